@@ -4,7 +4,11 @@
  * `deno task test [FILTER…]` runs only the test files whose path contains one of the words.
  */
 
+import { type FileResult, runTestFile } from "./runner/test_file.ts";
 import { ensurePackages, TEST_PACKAGES } from "./setup.ts";
+
+/** A test file that takes longer hangs. */
+const FILE_MS = 10 * 60_000;
 
 const root = new URL("..", import.meta.url).pathname;
 const deno = Deno.execPath();
@@ -30,9 +34,9 @@ function testFiles(dir: string): string[] {
   return found.sort();
 }
 
-/** Passes bytes on to standard output, which may be a pipe that takes some now and some later. */
-async function show(bytes: Uint8Array): Promise<void> {
-  for (let rest = bytes; rest.length > 0;) {
+/** Writes to standard output, which may be a pipe that takes some now and some later. */
+async function show(text: string): Promise<void> {
+  for (let rest = new TextEncoder().encode(text); rest.length > 0;) {
     try {
       rest = rest.subarray(Deno.stdout.writeSync(rest));
     } catch (e) {
@@ -40,43 +44,6 @@ async function show(bytes: Uint8Array): Promise<void> {
       await new Promise((resolve) => setTimeout(resolve, 5));
     }
   }
-}
-
-interface Counts {
-  passed: number;
-  failed: number;
-  skipped: number;
-}
-
-/** Runs the tests, handing on their output, and returns their counts from deno's closing line. */
-async function runTests(
-  files: string[],
-  print: (bytes: Uint8Array) => Promise<void> | void,
-): Promise<Counts> {
-  if (files.length === 0) return { passed: 0, failed: 0, skipped: 0 };
-  const golden = Deno.makeTempDirSync({ prefix: "scoutfs-golden-" });
-  const child = new Deno.Command(deno, {
-    args: ["test", "-A", "--no-check", ...files],
-    cwd: root,
-    env: { NO_COLOR: "1", DENO_NO_UPDATE_CHECK: "1", SCOUTFS_GOLDEN_CACHE: golden },
-    stdout: "piped",
-    stderr: "inherit",
-  }).spawn();
-  let tail = "";
-  for await (const chunk of child.stdout) {
-    await print(chunk);
-    tail = (tail + new TextDecoder().decode(chunk)).slice(-4096);
-  }
-  const { success } = await child.status;
-  Deno.removeSync(golden, { recursive: true });
-  const line = tail.match(/(\d+) passed.*?\| (\d+) failed(?:.*?\| (\d+) ignored)?/);
-  if (line === null) {
-    console.error("the tests ended without counts");
-    Deno.exit(1);
-  }
-  const counts = { passed: +line[1], failed: +line[2], skipped: +(line[3] ?? 0) };
-  if (!success && counts.failed === 0) counts.failed = 1;
-  return counts;
 }
 
 ensurePackages(TEST_PACKAGES);
@@ -87,20 +54,33 @@ if (words.length === 0) {
   step("types", ["check", "--quiet", "."]);
 }
 console.log("== tests");
-const files = testFiles(`${root}tests`).filter((f) =>
-  words.length === 0 || words.some((w) => f.includes(w))
-);
-// Tests of whole programs wait much for the kernel: the others run beside them, and are shown after.
-const isProgram = (file: string) => /\/tests\/(mount|cli)\//.test(file);
-const later: Uint8Array[] = [];
-const counts = await Promise.all([
-  runTests(files.filter((f) => !isProgram(f)), show),
-  runTests(files.filter(isProgram), (bytes) => void later.push(bytes)),
-]);
-for (const bytes of later) await show(bytes);
-const sum = (what: keyof Counts) => counts.reduce((n, c) => n + c[what], 0);
-const [passed, failed] = [sum("passed"), sum("failed")];
-await show(
-  new TextEncoder().encode(`${passed} passed, ${failed} failed, ${sum("skipped")} skipped\n`),
-);
-Deno.exit(failed === 0 && passed > 0 ? 0 : 1);
+const files = testFiles(`${root}tests`).map((file) => file.slice(root.length))
+  .filter((file) => words.length === 0 || words.some((word) => file.includes(word)));
+const golden = Deno.makeTempDirSync({ prefix: "scoutfs-golden-" });
+const results = new Map<string, FileResult>();
+let shown = Promise.resolve();
+
+/** Takes files from `queue` until it is empty. */
+async function work(queue: string[]): Promise<void> {
+  for (let file = queue.shift(); file !== undefined; file = queue.shift()) {
+    // Files that were asked for by name may be long forms.
+    const limit = words.length > 0 ? new AbortController().signal : AbortSignal.timeout(FILE_MS);
+    const result = await runTestFile(file, { SCOUTFS_GOLDEN_CACHE: golden }, limit);
+    results.set(file, result);
+    shown = shown.then(() => show(result.output));
+  }
+}
+
+// Tests of whole programs share the machine's devices and helpers, so they take turns. They wait
+// much for the kernel: the others run beside them.
+const isProgram = (file: string) => /^tests\/(mount|cli|cluster)\//.test(file);
+const others = files.filter((file) => !isProgram(file));
+await Promise.all([work(others), work(files.filter(isProgram)).then(() => work(others))]);
+await shown;
+Deno.removeSync(golden, { recursive: true });
+
+for (const [file, { failed }] of results) if (failed > 0) await show(`FAILED: ${file}\n`);
+const sum = (what: "passed" | "failed" | "skipped") =>
+  results.values().reduce((n, result) => n + result[what], 0);
+await show(`${sum("passed")} passed, ${sum("failed")} failed, ${sum("skipped")} skipped\n`);
+Deno.exit(sum("failed") === 0 && sum("passed") > 0 ? 0 : 1);

@@ -80,8 +80,9 @@ function restore(file: string): string {
   if (path === undefined) {
     path = `${SHARED ?? workFolder()}/${file}`;
     if (!existsSync(path)) {
-      zstd(["-d", "-q", "--sparse", "-o", `${path}.part`, `${FOLDER}/${file}.zst`]);
-      Deno.renameSync(`${path}.part`, path);
+      const part = `${path}.${Deno.pid}`; // Another test file may be at the same image.
+      zstd(["-d", "-q", "--sparse", "-o", part, `${FOLDER}/${file}.zst`]);
+      Deno.renameSync(part, path);
     }
     restored.set(file, path);
   }

@@ -1,0 +1,42 @@
+/**
+ * Ending what a test file left behind. Its processes are known by a mark in their environment, which
+ * also those inherit that went into the background; nobody else's process or mount is touched.
+ */
+
+import { readFile } from "../../net/fencing/host_record.ts";
+import { processesWith, processOf, run, signal } from "../helpers/volume.ts";
+
+/** Kills the processes that have `mark`; returns a line for each that says where it was. */
+export async function endLeftovers(mark: Record<string, string>): Promise<string[]> {
+  const pids = processesWith(mark);
+  const lines = pids.map(describe);
+  const inherited = new Set(fuseConnections(Deno.pid));
+  const connections = new Set(pids.flatMap(fuseConnections)).difference(inherited);
+  for (const pid of pids) signal(processOf(pid), "SIGKILL");
+  if (connections.size > 0) await abort([...connections]);
+  return lines;
+}
+
+function describe(pid: number): string {
+  const command = (readFile(`/proc/${pid}/cmdline`) ?? "").replaceAll("\0", " ").trim();
+  return `process ${pid} in ${readFile(`/proc/${pid}/wchan`)}: ${command.slice(0, 200)}`;
+}
+
+/** Of the ScoutFS mounts that a process sees, as the kernel numbers them. */
+function fuseConnections(pid: number): number[] {
+  let table: string;
+  try {
+    table = Deno.readTextFileSync(`/proc/${pid}/mountinfo`);
+  } catch {
+    return []; // It has just ended, which the kernel tells by one of three errors.
+  }
+  const mounts = table.matchAll(/^\d+ \d+ (\d+):(\d+) .* - fuse(?:blk)?\.scoutfs /gm);
+  return [...mounts].map(([, major, minor]) => Number(major) * 2 ** 20 + Number(minor));
+}
+
+/** Who waits in the kernel for a mount does not die before its connection is cut. */
+async function abort(connections: readonly number[]): Promise<void> {
+  const script = `d=/sys/fs/fuse/connections; mount -t fusectl none $d
+    for n; do echo 1 > $d/$n/abort; done`;
+  await run("unshare", ["--mount", "sh", "-c", script, "sh", ...connections.map(String)]);
+}

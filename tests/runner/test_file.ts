@@ -1,0 +1,55 @@
+/**
+ * Runs one test file so that it cannot hold up the others: in a process and, where that is allowed,
+ * a mount namespace of its own, for a limited time. Its output goes to a file, because a pipe would
+ * stay open as long as any process that it started.
+ */
+
+import { run } from "../helpers/volume.ts";
+import { endLeftovers } from "./leftovers.ts";
+
+const ROOT = new URL("../..", import.meta.url).pathname;
+const PRELOAD = new URL("preload.ts", import.meta.url).pathname;
+
+const UNSHARE = ["unshare", "--mount", "--propagation", "private"];
+const APART = (await run("env", [...UNSHARE, "true"])).code === 0 ? UNSHARE : [];
+
+export interface FileResult {
+  readonly passed: number;
+  readonly failed: number;
+  readonly skipped: number;
+  readonly output: string;
+}
+
+/** A file that has not ended when `limit` is aborted has failed. */
+export async function runTestFile(
+  file: string,
+  env: Record<string, string>,
+  limit: AbortSignal,
+): Promise<FileResult> {
+  const log = Deno.makeTempFileSync({ prefix: "scoutfs-test-output-" });
+  const mark = { SCOUTFS_TEST_OUTPUT: log };
+  const test = [Deno.execPath(), "test", "-A", "--no-check", "--preload", PRELOAD, file];
+  const child = new Deno.Command("sh", {
+    args: ["-c", 'exec "$@" >> "$SCOUTFS_TEST_OUTPUT" 2>&1', "sh", ...APART, ...test],
+    cwd: ROOT,
+    env: { NO_COLOR: "1", DENO_NO_UPDATE_CHECK: "1", ...env, ...mark },
+    stdin: "null",
+  }).spawn();
+  const late = new Promise<null>((resolve) => limit.onabort = () => resolve(null));
+  const status = await Promise.race([child.status, late]);
+  const leftovers = await endLeftovers(mark);
+  const said = Deno.readTextFileSync(log).trimEnd();
+  Deno.removeSync(log);
+  const counts = /^(?:ok|FAILED) \| (\d+) passed.*?\| (\d+) failed(?:.*?\| (\d+) ignored)?/m
+    .exec(said);
+  const [passed, failed, skipped] = [1, 2, 3].map((i) => Number(counts?.[i] ?? 0));
+  const notes = leftovers.map((line) => `killed: ${line}`);
+  if (status === null) notes.unshift(`${file} did not end in time`);
+  const well = status?.success === true && counts !== null;
+  return {
+    passed,
+    failed: well ? failed : Math.max(1, failed),
+    skipped,
+    output: [said, ...notes, "\n"].join("\n"),
+  };
+}
