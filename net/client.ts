@@ -8,12 +8,14 @@
  * socket has returned before the next attempt begins, since all of them run synchronously (§28,
  * 18); responses to requests of a former server are dropped (cluster H8). Nothing is sent to a
  * server outside of this process before the metadata device was flushed, see
- * `ServerLink.ownServer`.
+ * `ServerLink.ownServer`. No request goes to a server whose writes are not seen on our device: a
+ * copy of a volume names the server of the original, which a commit from here would destroy.
  */
 
 import { FormatError } from "../format/bytes.ts";
 import { ipv4Text } from "../format/block.ts";
-import { ECONNREFUSED, EMSGSIZE, strerror } from "../format/errno.ts";
+import { QUORUM_EVENT_ELECT } from "../format/constants.ts";
+import { ECONNREFUSED, EINVAL, EMSGSIZE, strerror } from "../format/errno.ts";
 import {
   CMD_FAREWELL,
   CMD_GREETING,
@@ -29,6 +31,7 @@ import type { Gate } from "../fs/io/gate.ts";
 import type { ServerLink } from "../fs/io/link.ts";
 import { type Completion, Connection } from "./connection.ts";
 import { encodeFrame, type FrameHeader, FrameReader, ProtocolError } from "./frame.ts";
+import { copyError } from "./quorum/introduction.ts";
 import { findLeader, type Leader } from "./quorum/leader.ts";
 import type { Log } from "./log.ts";
 import { MountedClientsReader } from "./store/mounted_clients.ts";
@@ -65,13 +68,15 @@ export interface ClientEnv {
   readonly log: Log;
   /** Nobody listens where the leader in this slot should. */
   readonly onRefused?: (slot: number) => void;
+  /** This mount will never be a client, and no server knows it; `farewell` is still to follow. */
+  readonly onRejected?: (why: FsError) => void;
 }
 
 /** Serves a request of the server; see ServerLink.setHandler. */
 export type Handler = (payload: Uint8Array, respond: (payload: Uint8Array) => void) => void;
 
-/** `idle` between attempts, `closed` for good. */
-export type ClientState = "idle" | "connecting" | "greeting" | "active" | "closed";
+/** `idle` between attempts, `retreating` from the server of other devices, `closed` for good. */
+export type ClientState = "idle" | "connecting" | "greeting" | "active" | "retreating" | "closed";
 
 export class ClientConnection implements ServerLink {
   readonly #env: ClientEnv;
@@ -83,8 +88,6 @@ export class ClientConnection implements ServerLink {
   /** Term of the last server that accepted a greeting; 0: none yet. */
   #serverTerm = 0;
   #ownServer = false;
-  /** Slot of the leader that is being connected. */
-  #leaderSlot = -1;
   #delay = RETRY_DELAY_MS;
   #stream: Stream | null = null;
   #reader: FrameReader | null = null;
@@ -122,7 +125,7 @@ export class ClientConnection implements ServerLink {
     return this.#serverTerm;
   }
 
-  /** Begins to look for a server, and never gives up. */
+  /** Begins to look for a server, and gives up only when one rejects a new mount. */
   start(): void {
     assert(this.#state === "idle" && this.#timer === null, "client started twice");
     this.#attemptAfter(0);
@@ -177,11 +180,8 @@ export class ClientConnection implements ServerLink {
     this.#state = "closed";
     const { reactor } = this.#env;
     if (this.#timer !== null) reactor.clearTimer(this.#timer);
-    if (this.#watchTimer !== null) reactor.clearTimer(this.#watchTimer);
     if (this.#farewellTimer !== null) reactor.clearTimer(this.#farewellTimer);
-    this.#reader?.stop();
-    this.#stream?.close();
-    this.#stream = null;
+    this.#hangUp();
     this.#connection.abort();
     this.#farewell?.resolve();
   }
@@ -237,8 +237,7 @@ export class ClientConnection implements ServerLink {
     if (this.#state === "closed") return stream.close();
     this.#state = "greeting";
     this.#stream = stream;
-    this.#leaderSlot = leader.slot;
-    const reader = new FrameReader("client", (h, payload) => this.#frame(h, payload));
+    const reader = new FrameReader("client", (h, payload) => this.#frame(leader, h, payload));
     this.#reader = reader;
     stream.onData = (bytes) => {
       this.#heard = true;
@@ -273,7 +272,6 @@ export class ClientConnection implements ServerLink {
       this.#heard = false;
       if (newer === null || newer.term <= leader.term) return this.#watch(stream, leader);
       this.#delay = 0;
-      stream.close();
       this.#lost(stream, `there is a new one at ${addrText(newer)}`);
     });
   }
@@ -281,28 +279,41 @@ export class ClientConnection implements ServerLink {
   /** The socket is gone: keeps what is unanswered and tries again. */
   #lost(stream: Stream, why: string): void {
     if (this.#stream !== stream) return;
-    this.#stream = null;
-    if (this.#watchTimer !== null) this.#env.reactor.clearTimer(this.#watchTimer);
-    this.#watchTimer = null;
-    this.#reader?.stop();
-    this.#reader = null;
-    this.#connection.detach();
+    this.#hangUp();
     if (this.#state === "closed") return;
     this.#state = "idle";
     this.#sayOnce(`lost the server: ${why}`);
     this.#attemptAfter(this.#delay);
   }
 
+  #hangUp(): void {
+    if (this.#watchTimer !== null) this.#env.reactor.clearTimer(this.#watchTimer);
+    this.#watchTimer = null;
+    this.#reader?.stop();
+    this.#reader = null;
+    this.#stream?.close();
+    this.#stream = null;
+    this.#connection.detach();
+  }
+
   // Frames
 
-  #frame(h: FrameHeader, payload: Uint8Array): void {
-    if (h.cmd === CMD_GREETING) return this.#greeted(h, payload);
-    if (this.#state !== "active") throw new ProtocolError("message before the greeting");
-    this.#connection.receive(h, payload);
+  #frame(leader: Leader, h: FrameHeader, payload: Uint8Array): void {
+    if (h.cmd === CMD_GREETING) return this.#greeted(leader, h, payload);
+    if (this.#state === "active") return this.#connection.receive(h, payload);
+    if (this.#state !== "retreating") throw new ProtocolError("message before the greeting");
+    if (h.cmd === CMD_FAREWELL) {
+      this.#reject(copyError(this.#env.device, `the server at ${addrText(leader)}`));
+    }
   }
 
   /** cluster §13.2. */
-  #greeted(h: FrameHeader, payload: Uint8Array): void {
+  #greeted(leader: Leader, h: FrameHeader, payload: Uint8Array): void {
+    if (h.errno === EINVAL && this.#serverTerm === 0) {
+      const why = `the server at ${addrText(leader)} refuses this mount: it serves another ` +
+        "volume or format version, or its allow_from leaves this host out; its log says which";
+      return this.#reject(new FsError(EINVAL, why));
+    }
     if (h.errno !== 0) {
       throw new ProtocolError(`it refuses us: ${strerror(h.errno)} (${h.errno})`);
     }
@@ -312,12 +323,17 @@ export class ClientConnection implements ServerLink {
     if (g.fsid !== fsid || g.fmtVers !== fmtVers) {
       throw new ProtocolError("the server serves another filesystem or format version");
     }
+    // Our item was durable before the server answered (cluster §13.3), its ELECT before it started.
+    if (this.#serverTerm === 0 && !this.#mounted.has(this.#env.rid)) return this.#retreat();
     if (g.serverTerm !== this.#serverTerm) {
+      if (this.#blocks.readSlot(leader.slot).events[QUORUM_EVENT_ELECT].term < g.serverTerm) {
+        throw new ProtocolError("it serves a copy of this volume");
+      }
       this.#connection.peerRestarted();
       this.#env.log(`accepted by the server of term ${g.serverTerm}`);
     }
     this.#serverTerm = g.serverTerm;
-    this.#ownServer = this.#leaderSlot === this.#env.slot;
+    this.#ownServer = leader.slot === this.#env.slot;
     // What was submitted to the own server may tell of blocks that were left to it to flush.
     if (!this.#ownServer) {
       this.#env.device.flush();
@@ -327,6 +343,21 @@ export class ClientConnection implements ServerLink {
     this.#said.clear();
     this.#state = "active";
     this.#connection.attach(this.#stream!);
+  }
+
+  /** Says farewell and nothing else: a server has the host of a client fenced that just vanishes. */
+  #retreat(): void {
+    this.#state = "retreating";
+    const { seq, id } = this.#connection.takeGreetingNumbers();
+    this.#stream!.send(encodeFrame(seq, id, CMD_FAREWELL, false, 0, null));
+  }
+
+  #reject(why: FsError): void {
+    this.#known = false;
+    this.#state = "idle";
+    this.#hangUp();
+    this.#farewell?.resolve();
+    this.#env.onRejected?.(why);
   }
 
   #serve(cmd: number, id: number, payload: Uint8Array): void {
@@ -348,7 +379,6 @@ export class ClientConnection implements ServerLink {
       if (!(e instanceof ProtocolError || e instanceof FormatError || e instanceof FsError)) {
         throw e;
       }
-      stream.close();
       this.#lost(stream, e.message);
     }
   }
@@ -372,7 +402,8 @@ export class ClientConnection implements ServerLink {
       if (this.#state === "closed") return;
       if (!this.#env.gate.open) return this.close();
       // While a greeting is being answered, our item may be about to be made.
-      if (this.#state !== "greeting" && this.#ownItemGone()) return this.#farewell?.resolve();
+      const answered = this.#state !== "greeting" && this.#state !== "retreating";
+      if (answered && this.#ownItemGone()) return this.#farewell?.resolve();
       this.#pollFarewell();
     });
   }

@@ -63,6 +63,8 @@ class Message {
   ) {}
 }
 
+/** A peer that asks on without taking so many responses is not given more memory. */
+export const MAX_UNACKNOWLEDGED = 1 << 16;
 const BATCH_BYTES = 16384;
 const EMPTY = new Uint8Array(0);
 /** Bytes of a LOCK payload that name the lock. */
@@ -93,7 +95,7 @@ export class Connection {
     this.#nextSeq = env.firstSeq;
   }
 
-  /** Seq and id for a greeting that its owner sends itself. */
+  /** Seq and id for a request that the socket's owner sends itself, such as the greeting. */
   takeGreetingNumbers(): { seq: number; id: number } {
     return { seq: this.#nextSeq++, id: this.#nextId++ };
   }
@@ -179,8 +181,11 @@ export class Connection {
   /** A frame other than a greeting arrived. What it throws must close the socket. */
   receive(h: FrameHeader, payload: Uint8Array): void {
     if (h.seq <= this.#recvSeq) return; // resent, seen already
-    this.#recvSeq = h.seq;
     this.#release(h.recvSeq);
+    if (this.#responses.length - this.#acked >= MAX_UNACKNOWLEDGED) {
+      throw new ProtocolError("it does not take its responses");
+    }
+    this.#recvSeq = h.seq;
     if (h.response) this.#complete(h, payload);
     else this.#env.onRequest(h.cmd, h.id, payload);
   }

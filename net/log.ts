@@ -1,2 +1,16 @@
 /** Where the cluster code says what an administrator should know: one line, no newline. */
 export type Log = (line: string) => void;
+
+/** Lines that are told apart before a log may repeat itself. */
+const MAX_REMEMBERED = 1000;
+
+/** For what a peer can cause as often as it likes: a log that has each line once. */
+export function withoutRepeats(log: Log): Log {
+  const said = new Set<string>();
+  return (line) => {
+    if (said.has(line)) return;
+    if (said.size === MAX_REMEMBERED) said.clear();
+    said.add(line);
+    log(line);
+  };
+}

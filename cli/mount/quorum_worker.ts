@@ -59,6 +59,7 @@ runWorker<ToQuorum>((context) => {
     device,
     fsid: init.fsid,
     slots,
+    allowFrom: init.options.allowFrom,
     slot: init.options.quorumSlotNr,
     rid: init.rid,
     gate,
@@ -67,6 +68,7 @@ runWorker<ToQuorum>((context) => {
     knownDead,
     log,
     onFailure: (e) => tell(failure(e)),
+    onRejected: ({ errno, message }) => tell({ is: "refused", errno, message }),
   });
   // A server of ours must be able to listen, whenever it is elected: better to know it now.
   const own = slots[init.options.quorumSlotNr];

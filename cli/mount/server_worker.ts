@@ -37,6 +37,7 @@ runWorker<ToServer>((context) => {
     device,
     fsid: init.fsid,
     slots,
+    allowFrom: init.options.allowFrom,
     slot: init.options.quorumSlotNr,
     rid: init.rid,
     gate,

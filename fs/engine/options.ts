@@ -5,12 +5,15 @@
 
 import { EINVAL, ERANGE } from "../../format/errno.ts";
 import { FsError } from "../io/errors.ts";
+import { type Network, parseIpv4, parseNetwork } from "../io/networks.ts";
 import { isGenericFlag, isGenericOption } from "./generic_options.ts";
 
 /** Options of one mount. The engine reads those that may change at run time at every use. */
 export interface MountOptions {
   /** POSIX ACLs are enforced and can be set. */
   acl: boolean;
+  /** Where the clients of this member's server may be; none: anywhere. */
+  allowFrom: readonly Network[];
   /** Data preallocation in 4 KiB blocks. */
   dataPreallocBlocks: number;
   /** Preallocate only for streaming appends; else aligned regions. */
@@ -35,7 +38,8 @@ export interface MountOptions {
   /** The administrator vouches that every former mount is dead. */
   assumeFenced: boolean;
   /** Command that fences a mount (net/fencing/agents.ts, FenceHook); "": none. */
-  fenceRun: string; /** Arguments of `fenceRun`. */
+  fenceRun: string;
+  /** Arguments of `fenceRun`. */
   fenceRunArgs: string[];
   /** ADDR:PORT where Prometheus metrics are served; "": nowhere. */
   metrics: string;
@@ -45,6 +49,7 @@ export interface MountOptions {
 
 export const DEFAULT_MOUNT_OPTIONS: Readonly<MountOptions> = {
   acl: true,
+  allowFrom: [],
   dataPreallocBlocks: 2048,
   dataPreallocContigOnly: true,
   inoAllocPerLock: 1024,
@@ -132,6 +137,8 @@ export function parseMountOptions(text: string): MountOptions {
       options.metadevPath = value;
     } else if (name === "server_addr") {
       options.serverAddr = parseServerAddr(value ?? "");
+    } else if (name === "allow_from") {
+      options.allowFrom = [...options.allowFrom, ...parseAllowFrom(value ?? "")];
     } else if (name === "fence_run") {
       if (value === null || !value.startsWith("/")) {
         throw new FsError(EINVAL, "mount option fence_run needs the absolute path of a command");
@@ -171,16 +178,26 @@ function unknown(name: string, valued: boolean): string {
     : `unknown mount option ${JSON.stringify(name)}`;
 }
 
+/** Joined by `+`, since a comma ends the option. */
+function parseAllowFrom(text: string): Network[] {
+  return text.split("+").map((part) => {
+    const network = parseNetwork(part);
+    if (network !== null) return network;
+    throw new FsError(
+      EINVAL,
+      `mount option allow_from: ${JSON.stringify(part)} is no IPv4 network, such as 10.0.0.0/24`,
+    );
+  });
+}
+
 /** Port of members that were given none; below those of outgoing connections. */
 const DEFAULT_PORT = 24700;
 
 /** `ADDRESS` or `ADDRESS:PORT`. */
 function parseServerAddr(text: string): { addr: number; port: number } {
-  const parts = /^(\d{1,3})\.(\d{1,3})\.(\d{1,3})\.(\d{1,3})(?::(\d{1,5}))?$/.exec(text);
-  const bytes = parts?.slice(1, 5).map(Number) ?? [];
-  const port = Number(parts?.[5] ?? DEFAULT_PORT);
-  const [first = 0] = bytes;
-  if (parts === null || bytes.some((b) => b > 255) || first === 0 || first >= 224) {
+  const [, host = "", digits = DEFAULT_PORT] = /^([^:]*)(?::(\d{1,5}))?$/.exec(text) ?? [];
+  const addr = parseIpv4(host), port = Number(digits);
+  if (addr === null || addr >>> 24 === 0 || addr >>> 24 >= 224) {
     throw new FsError(
       EINVAL,
       `mount option server_addr: ${JSON.stringify(text)} is no IPv4 address`,
@@ -189,7 +206,7 @@ function parseServerAddr(text: string): { addr: number; port: number } {
   if (port < 1 || port > 65534) {
     throw new FsError(EINVAL, `mount option server_addr: ${port} is no port for a server`);
   }
-  return { addr: bytes.reduce((sum, b) => sum * 256 + b, 0), port };
+  return { addr, port };
 }
 
 /** Throws EINVAL when the metadata device was not named. */

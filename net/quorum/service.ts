@@ -29,7 +29,8 @@ import type { Device } from "../../fs/io/device.ts";
 import type { Ipv4Addr, Random, Reactor, TimerId, UdpSocket } from "../../fs/io/env.ts";
 import { assert, FsError } from "../../fs/io/errors.ts";
 import type { Gate } from "../../fs/io/gate.ts";
-import type { Log } from "../log.ts";
+import { type Access, isAllowed } from "../access.ts";
+import { type Log, withoutRepeats } from "../log.ts";
 import {
   type Effect,
   ELECTION_JITTER_MS,
@@ -41,6 +42,7 @@ import {
   votesNeeded,
 } from "./election.ts";
 import { Canvass, CANVASS_ASK, CANVASS_MS, CANVASS_NO, CANVASS_YES, MISSED_MS } from "./canvass.ts";
+import { copyError, HELLO, STRANGER, tagged, tagOf, untagged } from "./introduction.ts";
 import { QuorumTraffic } from "./status.ts";
 import {
   checkSlots,
@@ -49,7 +51,6 @@ import {
   presentSlots,
   previousLeaders,
   type SlotRecord,
-  type Slots,
   SmallBlocks,
 } from "./blocks.ts";
 
@@ -68,13 +69,12 @@ export interface ServerControl {
   onState: () => void;
 }
 
-export interface QuorumEnv {
+export interface QuorumEnv extends Access {
   readonly reactor: Reactor;
   readonly random: Random;
   /** Metadata device. */
   readonly device: Device;
   readonly fsid: bigint;
-  readonly slots: Slots;
   /** Mount option `quorum_slot_nr`. */
   readonly slot: number;
   readonly rid: bigint;
@@ -90,6 +90,8 @@ export interface QuorumEnv {
   readonly log: Log;
   /** The service ended by itself: this member does not vote or lead any more (cluster §6.6). */
   readonly onFailure: (error: unknown) => void;
+  /** The service has left right after its start: the other members use other devices. */
+  readonly onRejected?: (why: FsError) => void;
 }
 
 type Phase = "new" | "running" | "leaving" | "ended";
@@ -119,9 +121,11 @@ export class QuorumService {
   #unaccounted = false;
   #serverEvent = 0;
   readonly #traffic = new QuorumTraffic();
+  readonly #logRefusal: Log;
 
   constructor(env: QuorumEnv) {
     this.#env = env;
+    this.#logRefusal = withoutRepeats(env.log);
     this.#blocks = new SmallBlocks(env.device, env.fsid);
     this.#canvass = new Canvass(env.slot);
   }
@@ -158,7 +162,9 @@ export class QuorumService {
     assert(this.#phase === "new", "quorum service started twice");
     const { slots, slot, reactor, server } = this.#env;
     checkSlots(slots, slot);
-    this.#socket = reactor.bindUdp(slots[slot]!, (bytes) => this.#receive(bytes));
+    this.#socket = reactor.bindUdp(slots[slot]!, (bytes, from) => {
+      if (isAllowed(this.#env, from.addr)) this.#receive(bytes);
+    });
     try {
       const records = this.#readableSlots();
       const term = startingTerm(records.readable);
@@ -179,6 +185,7 @@ export class QuorumService {
     this.#phase = "running";
     server.onState = () => this.#serverChanged();
     this.#leaderHeard = reactor.now();
+    this.#sendCanvass(tagged(HELLO, tagOf(this.#env.rid)), "others");
     // So that the others know from now on that a silence of ours means something.
     this.#sendCanvass(CANVASS_ASK, "others");
     this.#arm();
@@ -290,7 +297,7 @@ export class QuorumService {
     if (!message.crcOk() || message.fsid !== this.#env.fsid) return;
     if (message.type >= QUORUM_MSG_TYPES || message.from >= QUORUM_MAX_SLOTS) return;
     if (this.#env.slots[message.from] === null) return;
-    const term = readTerm(message);
+    const term = saneNumber(message, "term");
     if (term === null) return;
     const now = this.#env.reactor.now();
     if (term === 0 && message.type === QUORUM_MSG_VOTE && this.#heardCanvass(message)) return;
@@ -310,10 +317,17 @@ export class QuorumService {
     } else if (type === QUORUM_MSG_RESIGNATION) this.#leaderSlot = -1;
   }
 
-  /** Questions and answers of canvass.ts; false: an ordinary vote of term 0. */
+  /** Messages of canvass.ts and introduction.ts; false: an ordinary vote of term 0. */
   #heardCanvass(message: QuorumMessage): boolean {
-    const { from, version } = message;
-    switch (version) {
+    const { from } = message;
+    const { kind, tag } = untagged(saneNumber(message, "version") ?? 0);
+    switch (kind) {
+      case HELLO:
+        this.#checkNewcomer(from, tag);
+        return true;
+      case STRANGER:
+        if (tag === tagOf(this.#env.rid)) this.#leaveAsStranger(from);
+        return true;
       case CANVASS_ASK: {
         const missed = this.#env.reactor.now() - this.#leaderHeard >= MISSED_MS;
         const there = this.role === "leader" || (this.#leaderSlot >= 0 && !missed);
@@ -322,13 +336,26 @@ export class QuorumService {
       }
       case CANVASS_YES:
       case CANVASS_NO:
-        this.#canvass.answered(from, version === CANVASS_YES);
+        this.#canvass.answered(from, kind === CANVASS_YES);
         break;
       default:
         return false;
     }
     if (this.#canvass.open) this.#turn(null);
     return true;
+  }
+
+  #checkNewcomer(slot: number, tag: number): void {
+    const record = this.#readableSlots().readable.find((r) => r.slot === slot);
+    if (record === undefined || tagOf(record.events[QUORUM_EVENT_BEGIN].rid) === tag) return;
+    this.#logRefusal(`quorum: refused a member in slot ${slot}: it uses a copy of this volume`);
+    this.#sendCanvass(tagged(STRANGER, tag), slot);
+  }
+
+  #leaveAsStranger(told: number): void {
+    const { device, onRejected, onFailure } = this.#env;
+    const why = copyError(device, `the member in quorum slot ${told}`);
+    this.stop().then(() => onRejected?.(why), onFailure);
   }
 
   /**
@@ -522,10 +549,10 @@ function startingTerm(records: readonly SlotRecord[]): number {
   return term;
 }
 
-/** The datagram's term, or null when it is no sane number. */
-function readTerm(message: QuorumMessage): number | null {
+/** A field of a datagram, or null when it is no sane number. */
+function saneNumber(message: QuorumMessage, field: "term" | "version"): number | null {
   try {
-    return message.term;
+    return message[field];
   } catch (e) {
     if (e instanceof FormatError) return null;
     throw e;

@@ -44,6 +44,8 @@ export class ServerClient implements LockHolder, OpenMapPeer {
   peer: Ipv4Addr = { addr: 0, port: 0 };
   /** Runs while waiting for a new socket. */
   reconnectTimer: TimerId | null = null;
+  /** A new mount that has not asked for anything yet. */
+  unused = false;
   /** Its FAREWELL was answered: it will not come back. */
   saidFarewell = false;
   /** A LOCK_RECOVER request is unanswered. */

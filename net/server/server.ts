@@ -14,6 +14,7 @@ import type { Device } from "../../fs/io/device.ts";
 import { type Ipv4Addr, type Listener, type Reactor, sleep } from "../../fs/io/env.ts";
 import { assert, FsError } from "../../fs/io/errors.ts";
 import type { Gate } from "../../fs/io/gate.ts";
+import { type Access, isAllowed } from "../access.ts";
 import { FENCE_LIMIT_MS, type FenceAgent, FenceRequests, mountName } from "../fencing/requests.ts";
 import type { Log } from "../log.ts";
 import { type ServerState, votesNeeded } from "../quorum/election.ts";
@@ -22,13 +23,12 @@ import {
   presentSlots,
   type PreviousLeader,
   previousLeaders,
-  type Slots,
   slotsOf,
   SmallBlocks,
 } from "../quorum/blocks.ts";
 import { SlotQuestions, takeSlots } from "../quorum/claims.ts";
 import type { ServerControl } from "../quorum/service.ts";
-import { ServerSocket } from "./greeting_socket.ts";
+import { Lobby } from "./lobby.ts";
 import { ServerTerm } from "./term.ts";
 import type { ServerStore } from "../store/interface.ts";
 
@@ -52,12 +52,11 @@ export interface StoreHooks {
   readonly sendSync: (rid: bigint) => void;
 }
 
-export interface ServerEnv {
+export interface ServerEnv extends Access {
   readonly reactor: Reactor;
   /** Metadata device: the super block and quorum blocks are read from it. */
   readonly device: Device;
   readonly fsid: bigint;
-  readonly slots: Slots;
   /** Our slot: its address is where the server listens. */
   readonly slot: number;
   /** This mount's rid. */
@@ -85,9 +84,7 @@ export class Server implements ServerControl {
   #term: ServerTerm | null = null;
   #store: ServerStore | null = null;
   #listener: Listener | null = null;
-  /** Greetings that arrived before the server was up. */
-  #early: { socket: ServerSocket; id: number; payload: Uint8Array }[] = [];
-  #earlySockets = new Set<ServerSocket>();
+  #lobby: Lobby | null = null;
   #stopRequested = false;
 
   constructor(env: ServerEnv) {
@@ -142,14 +139,8 @@ export class Server implements ServerControl {
     );
     const blocks = new SmallBlocks(this.#env.device, fsid);
     await this.#fencePreviousLeaders(blocks, term, inherited);
-    this.#listener = reactor.listenTcp(addr, { keepaliveMs }, (stream) => {
-      const socket: ServerSocket = new ServerSocket(stream, {
-        greeted: (s, id, payload) => this.#greeted(s, id, payload),
-        closed: (s, why) => this.#closed(s, why),
-      });
-      if (this.#term === null) this.#earlySockets.add(socket);
-      else this.#term.accepted(socket);
-    });
+    const lobby = this.#lobby = new Lobby(reactor);
+    this.#listener = reactor.listenTcp(addr, { keepaliveMs }, (stream) => lobby.accept(stream));
     blocks.readSuper();
     const superBuf = blocks.copy();
     this.#fillOwnSlot(superBuf);
@@ -167,6 +158,7 @@ export class Server implements ServerControl {
       term,
       store,
       fences: this.#fences,
+      allows: (peer) => isAllowed(this.#env, peer),
       knownDead: this.#env.knownDead,
       onReclaimed: (client) => this.#env.onReclaimed?.(client),
       get votesNeeded() {
@@ -180,7 +172,7 @@ export class Server implements ServerControl {
     this.#enter("up");
     this.#term.begin();
     log(`server of term ${term} ready at ${ipv4Text(addr.addr)}:${addr.port}`);
-    this.#admitEarly();
+    lobby.open(this.#term);
     if (store.openSlots.length > 0) {
       this.#giveSlots(store, new SlotQuestions(this.#env.device, fsid));
     }
@@ -190,7 +182,8 @@ export class Server implements ServerControl {
   #fillOwnSlot(superBuf: Uint8Array): void {
     const { slots, slot } = this.#env;
     const { qconf } = SuperBlock.at(superBuf), own = slots[slot]!;
-    if (!qconf.openSlots().includes(slot)) return;
+    const recorded = slotsOf(qconf)[slot];
+    if (recorded?.addr === own.addr && recorded.port === own.port) return;
     if (qconf.presentSlots().length > 0) {
       throw new FsError(EBUSY, "another host has become the volume's first member");
     }
@@ -264,31 +257,12 @@ export class Server implements ServerControl {
     if (this.#stopRequested) throw new FsError(EIO, "asked to stop while starting");
   }
 
-  #greeted(socket: ServerSocket, id: number, payload: Uint8Array): void {
-    if (this.#term !== null) this.#term.greeted(socket, id, payload);
-    else this.#early.push({ socket, id, payload });
-  }
-
-  #closed(socket: ServerSocket, why: string): void {
-    this.#earlySockets.delete(socket);
-    this.#term?.closed(socket, why);
-  }
-
-  #admitEarly(): void {
-    const early = this.#early;
-    this.#early = [];
-    const term = this.#term!;
-    for (const socket of this.#earlySockets) term.accepted(socket);
-    this.#earlySockets.clear();
-    for (const e of early) if (!e.socket.closed) term.greeted(e.socket, e.id, e.payload);
-  }
-
   /** cluster §15.3; also after a failed start. */
   async #tearDown(): Promise<void> {
     this.#listener?.close();
     this.#listener = null;
-    for (const socket of [...this.#earlySockets]) socket.fail("server stops");
-    this.#early = [];
+    this.#lobby?.close();
+    this.#lobby = null;
     try {
       if (this.#term !== null) await this.#term.stop();
     } catch (e) {

@@ -28,7 +28,7 @@ import { FarewellWorker } from "./farewell.ts";
 import { type FenceRequests, ridText } from "../fencing/requests.ts";
 import { ProtocolError } from "../frame.ts";
 import { LockServer } from "./lock_server.ts";
-import type { Log } from "../log.ts";
+import { type Log, withoutRepeats } from "../log.ts";
 import { OpenMaps } from "./open_maps.ts";
 import { PENDING_GREETING, PENDING_LOCKS, Recovery } from "./recovery.ts";
 import { requestRule, ROOTS_BYTES } from "../requests.ts";
@@ -45,8 +45,6 @@ const RECHECK_MS = 1_000;
  * kept.
  */
 const MAX_LAST_SEQS = 1024;
-/** Refused peers, and reasons, that are told apart before the log may repeat itself. */
-const MAX_REFUSALS = 1000;
 /** The greeting response took seq 1. */
 const FIRST_SEQ = 2;
 
@@ -57,6 +55,8 @@ export interface TermEnv {
   readonly term: number;
   readonly store: ServerStore;
   readonly fences: FenceRequests;
+  /** Whether a client may be at this address. */
+  readonly allows: (addr: number) => boolean;
   readonly knownDead: (rid: bigint) => boolean;
   readonly onReclaimed: (rid: bigint) => void;
   readonly votesNeeded: number;
@@ -86,13 +86,14 @@ export class ServerTerm implements ClientEvents, SocketEvents {
   #reclaimBusy = false;
   #reclaiming: Promise<void> = Promise.resolve();
   #inFlight = 0;
-  /** Lines about refused greetings that the log has. */
-  readonly #refusals = new Set<string>();
+  /** A refused client may ask again ten times a second, for ever. */
+  readonly #logRefusal: Log;
   #drained: (() => void) | null = null;
   #recheckTimer: TimerId | null = null;
 
   constructor(env: TermEnv) {
     this.#env = env;
+    this.#logRefusal = withoutRepeats(env.log);
     const { reactor, store } = env;
     this.recovery = new Recovery({
       timers: reactor,
@@ -156,11 +157,6 @@ export class ServerTerm implements ClientEvents, SocketEvents {
 
   // Sockets and greetings (cluster §12.3, §12.4, §13.3)
 
-  /** A socket exists; its greeting is still to come. */
-  accepted(socket: ServerSocket): void {
-    this.#sockets.add(socket);
-  }
-
   greeted(socket: ServerSocket, id: number, payload: Uint8Array): void {
     this.#sockets.add(socket);
     this.#greet(socket, id, payload).catch((e) => {
@@ -182,9 +178,12 @@ export class ServerTerm implements ClientEvents, SocketEvents {
   }
 
   async #greet(socket: ServerSocket, id: number, payload: Uint8Array): Promise<void> {
-    const { store, fences } = this.#env;
+    const { store, fences, allows } = this.#env;
+    if (!allows(socket.stream.peer.addr)) {
+      return this.#refuse(socket, id, EINVAL, "not in a network of allow_from");
+    }
     const g = this.#readGreeting(payload);
-    if (g === null) return this.#refuse(socket, id, EINVAL, "wrong filesystem or format version");
+    if (typeof g === "string") return this.#refuse(socket, id, EINVAL, g);
     if (g.serverTerm === 0) {
       try {
         const addr = InetAddr.alloc();
@@ -204,15 +203,16 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     this.#admit(socket, id, g);
   }
 
-  /** Null unless everything fits this volume. */
-  #readGreeting(payload: Uint8Array): GreetingRequest | null {
+  /** The greeting, or why it does not fit this volume. */
+  #readGreeting(payload: Uint8Array): GreetingRequest | string {
     const { store } = this.#env;
-    if (payload.length !== Greeting.SIZE) return null;
+    if (payload.length !== Greeting.SIZE) return `it has ${payload.length} bytes`;
     const g = Greeting.at(payload);
     try {
       const { fsid, fmtVers, rid, serverTerm, flags } = g;
-      if (fsid !== store.fsid || fmtVers !== store.fmtVers) return null;
-      if (rid === 0n || rid === 0xffff_ffff_ffff_ffffn) return null;
+      if (fsid !== store.fsid) return `it is for another volume, fsid ${ridText(fsid)}`;
+      if (fmtVers !== store.fmtVers) return `format version ${fmtVers}, not ${store.fmtVers}`;
+      if (rid === 0n || rid === 0xffff_ffff_ffff_ffffn) return `no mount has rid ${ridText(rid)}`;
       return {
         rid,
         serverTerm,
@@ -220,19 +220,13 @@ export class ServerTerm implements ClientEvents, SocketEvents {
         quorum: (flags & GREETING_FLAG_QUORUM) !== 0,
       };
     } catch (e) {
-      if (e instanceof FormatError) return null;
+      if (e instanceof FormatError) return e.message;
       throw e;
     }
   }
 
   #refuse(socket: ServerSocket, id: number, errno: number, why: string): void {
-    // A refused client asks again ten times a second, for ever: say it once.
-    const line = `refused a greeting from ${ipv4Text(socket.stream.peer.addr)}: ${why}`;
-    if (!this.#refusals.has(line)) {
-      if (this.#refusals.size >= MAX_REFUSALS) this.#refusals.clear();
-      this.#refusals.add(line);
-      this.#env.log(line);
-    }
+    this.#logRefusal(`refused a greeting from ${ipv4Text(socket.stream.peer.addr)}: ${why}`);
     socket.answerGreeting(id, errno, null);
     socket.fail(why);
   }
@@ -249,6 +243,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     if (!known && !firstContact && !g.farewell) return socket.fail("its connection was given up");
     if (client === undefined) {
       client = new ServerClient(g.rid, this);
+      client.unused = g.serverTerm === 0;
       this.#clients.set(g.rid, client);
     }
     this.#rebind(client, socket, id);
@@ -361,6 +356,13 @@ export class ServerTerm implements ClientEvents, SocketEvents {
       else connection.respond(cmd, id, 0, new Uint8Array(ROOTS_BYTES));
       return;
     }
+    if (client.unused && rule.servedBy === "farewells") {
+      this.#env.log(
+        `client ${ridText(client.rid)} at ${ipv4Text(client.peer.addr)} leaves without mounting, ` +
+          "as one does whose devices are a copy of this volume",
+      );
+    }
+    client.unused = false;
     switch (rule.servedBy) {
       case "store":
         return this.#store(client, connection, cmd, id, payload);

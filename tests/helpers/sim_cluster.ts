@@ -5,16 +5,31 @@
  */
 
 import assert from "node:assert/strict";
-import { QUORUM_BLKNO, QUORUM_BLOCKS, SM_SIZE, SUPER_BLKNO } from "../../format/constants.ts";
+import { QuorumBlock } from "../../format/quorum.ts";
+import {
+  QUORUM_BLKNO,
+  QUORUM_BLOCKS,
+  QUORUM_EVENT_BEGIN,
+  SM_SIZE,
+  SUPER_BLKNO,
+} from "../../format/constants.ts";
 import { SuperBlock } from "../../format/super.ts";
 import type { Key } from "../../format/key.ts";
 import type { Device } from "../../fs/io/device.ts";
+import type { FsError } from "../../fs/io/errors.ts";
+import type { Network } from "../../fs/io/networks.ts";
 import { Gate } from "../../fs/io/gate.ts";
 import { MemDevice } from "../../fs/io/memory_device.ts";
 import { makeFilesystem } from "../../fs/volume/mkfs.ts";
 import { ClientConnection } from "../../net/client.ts";
 import { type FenceAgent, type FenceRequest, ridText } from "../../net/fencing/requests.ts";
-import { type Slots, slotsOf, SmallBlocks } from "../../net/quorum/blocks.ts";
+import {
+  isReplaced,
+  presentSlots,
+  type Slots,
+  slotsOf,
+  SmallBlocks,
+} from "../../net/quorum/blocks.ts";
 import { QuorumService } from "../../net/quorum/service.ts";
 import { Server } from "../../net/server/server.ts";
 import { openServerStore, type ServerStore } from "../../net/store/store.ts";
@@ -164,6 +179,9 @@ export interface NodeOptions {
   noClient: boolean;
   /** Longest pause of the model mount between two locks. */
   pauseMs: number;
+  /** Its metadata device, if not the cluster's. */
+  meta: MemDevice;
+  allowFrom: Network[];
 }
 
 /** A device whose writes pass a node's gate and are watched. */
@@ -197,10 +215,16 @@ class NodeDevice implements Device {
   close(): void {}
 
   #check(buf: Uint8Array, off: number): void {
+    const { cluster, slot } = this.node;
+    if (this.inner !== cluster.meta) return;
     const blkno = off / SM_SIZE;
-    if (blkno === SUPER_BLKNO) this.node.cluster.superWritten(this.node, buf);
+    if (blkno === SUPER_BLKNO) cluster.superWritten(this.node, buf);
     if (blkno >= QUORUM_BLKNO && blkno < QUORUM_BLKNO + QUORUM_BLOCKS) {
-      assert.equal(blkno - QUORUM_BLKNO, this.node.slot, "a mount writes its own block (3)");
+      const owner = QuorumBlock.at(buf).events(QUORUM_EVENT_BEGIN).rid;
+      assert.ok(
+        blkno - QUORUM_BLKNO === slot || cluster.fenced.has(owner),
+        "a mount writes its own block, or the end of a fenced one (3)",
+      );
     }
   }
 }
@@ -241,6 +265,8 @@ export class SimNode {
   /** Left cleanly. */
   left = false;
   quorumFailed = false;
+  /** Why the cluster does not take this mount. */
+  rejected: FsError | null = null;
 
   constructor(
     readonly cluster: SimCluster,
@@ -254,7 +280,11 @@ export class SimNode {
     this.reactor = world.process(addr);
     this.serverReactor = world.process(addr);
     this.quorumReactor = world.process(addr);
-    this.device = new NodeDevice(cluster.meta, this);
+    this.device = new NodeDevice(options.meta ?? cluster.meta, this);
+    const { allowFrom = [] } = options;
+    const onRejected = (why: FsError) => this.rejected ??= why;
+    const tellQuorum = (say: () => void) => this.quorumReactor.setTimer(0, say);
+    this.gate.lookout = { clock: this.reactor, replaced: () => this.#replaced() };
     const log = (line: string): void => {
       const text = `${world.now.toFixed(1)} ${slot ?? "c"} ${
         ridText(this.rid).slice(0, 6)
@@ -289,6 +319,8 @@ export class SimNode {
         return this.store;
       },
       fenceAgents: [new FenceOracle(this)],
+      allowFrom,
+      onReclaimed: (rid) => tellQuorum(() => this.quorum?.fenced(rid)),
       knownDead,
       log,
     });
@@ -306,6 +338,8 @@ export class SimNode {
       knownDead,
       log,
       onFailure: () => this.quorumFailed = true,
+      allowFrom,
+      onRejected,
     });
     this.quorum?.start();
     this.client = new ClientConnection({
@@ -316,6 +350,8 @@ export class SimNode {
       fmtVers: FMT_VERS,
       rid: this.rid,
       slot: slot ?? -1,
+      onRefused: (leader) => tellQuorum(() => this.quorum?.leaderRefuses(leader)),
+      onRejected,
       keepaliveMs: 24_000,
       gate: this.gate,
       log,
@@ -328,6 +364,15 @@ export class SimNode {
       options.pauseMs ?? 100,
     );
     if (options.noClient !== true) this.client.start();
+  }
+
+  /** A leader's lease ran out: as a real mount does, it ends if another has taken its place. */
+  #replaced(): boolean {
+    const blocks = new SmallBlocks(this.device, FSID);
+    const records = presentSlots(this.cluster.slots).map((nr) => blocks.readSlot(nr));
+    if (!isReplaced(records, this.slot!, this.rid)) return false;
+    this.crash();
+    return true;
   }
 
   #watchServer(): Server {

@@ -1,0 +1,24 @@
+/** IPv4 networks, as administrators write them: `10.0.0.0/24`, or the address of one host. */
+
+export interface Network {
+  readonly addr: number;
+  /** How many leading bits of `addr` count. */
+  readonly prefix: number;
+}
+
+/** Null where the text is no address. */
+export function parseIpv4(text: string): number | null {
+  const bytes = /^\d{1,3}(\.\d{1,3}){3}$/.test(text) ? text.split(".").map(Number) : null;
+  if (bytes === null || bytes.some((b) => b > 255)) return null;
+  return bytes.reduce((sum, b) => sum * 256 + b, 0);
+}
+
+/** Null where the text is no network. */
+export function parseNetwork(text: string): Network | null {
+  const [, host = "", bits = "32"] = /^([^/]*)(?:\/(\d{1,2}))?$/.exec(text) ?? [];
+  const addr = parseIpv4(host), prefix = Number(bits);
+  return addr === null || prefix > 32 ? null : { addr, prefix };
+}
+
+export const contains = (network: Network, addr: number): boolean =>
+  Math.clz32(network.addr ^ addr) >= network.prefix;

@@ -1,0 +1,35 @@
+/**
+ * Keeping a member out of elections whose devices are a copy (a snapshot) of the others'. A copy has
+ * the same fsid and slots, so all its messages look right; but nobody else sees what it writes.
+ *
+ * A member that has recorded BEGIN says HELLO with a tag of its rid. Who does not find that rid in
+ * the slot's block answers STRANGER with the same tag, and the newcomer leaves. Both travel as the
+ * messages of a canvass do (canvass.ts), the tag in the upper half of the version.
+ */
+
+import { EINVAL } from "../../format/errno.ts";
+import type { Device } from "../../fs/io/device.ts";
+import { FsError } from "../../fs/io/errors.ts";
+
+export const HELLO = 0x5343_0004;
+export const STRANGER = 0x5343_0005;
+
+const HALF = 2 ** 32;
+
+/** 20 bits, so that a version stays below 2^53. */
+export const tagOf = (rid: bigint): number => Number(rid >> 44n);
+
+export const tagged = (kind: number, tag: number): number => tag * HALF + kind;
+
+export const untagged = (version: number): { kind: number; tag: number } => ({
+  kind: version % HALF,
+  tag: Math.floor(version / HALF),
+});
+
+/** Why a mount is refused whose metadata device is not the one that `peer` uses. */
+export const copyError = (device: Device, peer: string): FsError =>
+  new FsError(
+    EINVAL,
+    `${device.name}: ${peer} uses another copy of this volume; a snapshot needs quorum addresses ` +
+      "of its own (change-quorum-config) to be mounted beside its original",
+  );
