@@ -9,6 +9,7 @@
  */
 
 import { Command, Option } from "@commander-js/extra-typings";
+import { useFastCrc32c } from "../../fs/sys/crc.ts";
 import { makePlan, type Outcome, type Plan, simulate } from "./scenario.ts";
 
 /** Lines of a timeline that are printed; the last ones tell most. */
@@ -129,5 +130,6 @@ async function inProcesses(jobs: number): Promise<number> {
   return ended.filter((e) => !e.success).length;
 }
 
+await useFastCrc32c();
 const failed = options.jobs > 1 ? await inProcesses(options.jobs) : await campaign();
 Deno.exit(failed > 0 ? 1 : 0);

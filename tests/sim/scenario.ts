@@ -65,7 +65,7 @@ export interface PlanOptions {
 export function makePlan(seed: number, options: PlanOptions): Plan {
   const random = new SeededRandom(seed * 7919 + 13);
   const nodes = options.minNodes + random.below(options.maxNodes - options.minNodes + 1);
-  const members = Math.min(nodes, 3);
+  const members = random.oneIn(4) ? nodes : Math.min(nodes, 3);
   const faults: Fault[] = [];
   for (let at = 0;;) {
     at += random.below(2 * options.faultEveryMs);
@@ -101,6 +101,8 @@ interface Seat {
   ended: Promise<void>[];
 }
 
+/** A host that died is back after this at the latest. */
+const REBOOT_MS = 45_000;
 /** How long a calm cluster may take for whatever still waits. */
 const CALM_MS = 300_000;
 
@@ -162,6 +164,8 @@ class Run {
       this.note(seat.nr, "is dead");
       history.crashed(id);
       for (const process of seat.processes) this.running.delete(process);
+      // Somebody switches a fenced host on again, or the rest of the run would be idle.
+      this.#mountLater(seat, REBOOT_MS);
       if (seat.host === host) seat.host = null;
     };
     const guard = (done: Promise<void>): Promise<void> =>
@@ -209,8 +213,7 @@ class Run {
     switch (fault.what) {
       case "crash":
         host?.node.crash();
-        after(() => !this.stopping && seat.host === null && this.mount(seat));
-        return;
+        return this.#mountLater(seat, fault.ms);
       case "cut":
         for (const s of this.seats) if (s !== seat) world.cut(seat.addr, s.addr);
         return after(() => world.healAll());
@@ -252,7 +255,13 @@ class Run {
     }
     this.note(seat.nr, "has left");
     if (seat.host === host) seat.host = null;
-    world.schedule(null, ms, () => !this.stopping && seat.host === null && this.mount(seat));
+    this.#mountLater(seat, ms);
+  }
+
+  #mountLater(seat: Seat, ms: number): void {
+    this.cluster.world.schedule(null, ms, () => {
+      if (!this.stopping && seat.host === null) this.mount(seat);
+    });
   }
 
   async run(): Promise<string[]> {
@@ -266,14 +275,18 @@ class Run {
     await world.run(plan.ms);
     world.healAll();
     this.stopping = true;
-    for (const seat of this.seats) {
-      // Without a majority of its members no cluster goes on.
-      if (seat.host === null) this.mount(seat);
-      else seat.host.diskMs = 0;
-      seat.host!.diskFails = false;
+    for (const { host } of this.seats) {
+      if (host === null) continue;
+      host.diskMs = 0;
+      host.diskFails = false;
     }
-    const calm = () =>
-      this.running.size === 0 && this.seats.every(({ host }) => host === null || host.mounted);
+    const quietAt = begun + Math.max(0, ...plan.faults.map((f) => f.at + f.ms));
+    const calm = () => {
+      // Fencing may still end hosts, and without a majority of its members no cluster goes on.
+      for (const seat of this.seats) if (seat.host === null) this.mount(seat);
+      return world.now >= quietAt && this.running.size === 0 &&
+        this.seats.every(({ host }) => host?.mounted);
+    };
     if (!await world.run(CALM_MS, calm)) return this.#stuck();
     const problems = this.history.check();
     if (problems.length > 0) return problems;
@@ -281,25 +294,22 @@ class Run {
   }
 
   #stuck(): string[] {
-    return this.seats.flatMap(({ nr, processes, host }) =>
-      host === null
-        ? []
-        : processes.filter((p) => p.doing !== "").map((p, i) =>
-          `node ${nr}, process ${i}: still in "${p.doing}" ${CALM_MS / 1000} s after all was well`
-        )
-    );
+    return [
+      `the cluster is not at rest ${CALM_MS / 1000} s after all was well`,
+      ...this.seats.map(({ nr, processes, host }) =>
+        `node ${nr}: ${host?.state}; processes in ${JSON.stringify(processes.map((p) => p.doing))}`
+      ),
+    ];
   }
 
   /** All unmount; the volume must be sound. */
   async #end(): Promise<string[]> {
     const { world, meta, data } = this.cluster;
-    let left = 0, leaving = 0;
     for (const { host } of this.seats) {
-      if (host === null) continue;
-      leaving++;
-      host.leave().then(() => left++, (e) => world.failure ??= e);
+      host?.leave().catch((e) => host.node.alive && (world.failure ??= e));
     }
-    if (!await world.run(CALM_MS, () => left === leaving)) {
+    const gone = () => this.seats.every(({ host }) => host === null || host.node.left);
+    if (!await world.run(CALM_MS, gone)) {
       return this.seats.flatMap(({ nr, host }) =>
         host === null || host.node.left ? [] : [`node ${nr} could not unmount: ${host.state}`]
       );
