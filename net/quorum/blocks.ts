@@ -5,7 +5,8 @@
  * Invariants: only the mount that holds a slot writes its block, and after BEGIN only if the
  * block's BEGIN still carries its rid (cluster §4.3); events of other kinds are preserved. The one
  * exception is the end of a mount that was fenced: it cannot record it any more, and tools that ask
- * whether the volume is in use would wait for it for ever.
+ * whether the volume is in use would wait for it for ever. That write may cross the BEGIN of the slot's
+ * next mount, which then puts its own block back.
  */
 
 import {
@@ -155,6 +156,8 @@ export function isReplaced(records: readonly SlotRecord[], slot: number, rid: bi
 /** Access to the small blocks of a volume; one buffer, so not reentrant. */
 export class SmallBlocks {
   readonly #buf: Uint8Array;
+  /** Our slot's block as we wrote it last, and the mount that had the slot before us. */
+  #own: { block: Uint8Array; predecessor: bigint } | null = null;
   constructor(readonly device: Device, readonly fsid: bigint) {
     this.#buf = device.allocBuffer(SM_SIZE);
   }
@@ -173,11 +176,18 @@ export class SmallBlocks {
   /** Records an event in our own slot (cluster §4.3); throws CorruptError or DeviceError. */
   record(slot: number, event: number, term: number, rid: bigint, clock: Clock): void {
     const block = this.#readQuorumBlock(slot);
-    if (event !== QUORUM_EVENT_BEGIN && block.events(QUORUM_EVENT_BEGIN).rid !== rid) {
-      throw new CorruptError(`quorum slot ${slot} is used by another mount`);
+    const holder = block.events(QUORUM_EVENT_BEGIN).rid;
+    if (event === QUORUM_EVENT_BEGIN) {
+      this.#own = { block: new Uint8Array(QuorumBlock.SIZE), predecessor: holder };
+    } else if (holder !== rid) {
+      if (holder !== this.#own?.predecessor || block.mayRun) {
+        throw new CorruptError(`quorum slot ${slot} is used by another mount`);
+      }
+      this.#buf.set(this.#own.block);
     }
     this.#set(block, event, term, rid, clock);
     this.#writeSlot(slot);
+    this.#own?.block.set(this.#buf.subarray(0, QuorumBlock.SIZE));
   }
 
   #set(block: QuorumBlock, event: number, term: number, rid: bigint, clock: Clock): void {
