@@ -24,6 +24,7 @@ import {
   GREETING_FLAG_FAREWELL,
   GREETING_FLAG_QUORUM,
 } from "../format/wire.ts";
+import type { Counters } from "../fs/io/counters.ts";
 import type { Device } from "../fs/io/device.ts";
 import type { Random, Reactor, Stream, TimerId } from "../fs/io/env.ts";
 import { assert, errnoOf, FsError } from "../fs/io/errors.ts";
@@ -66,6 +67,7 @@ export interface ClientEnv {
   readonly keepaliveMs: number;
   readonly gate: Gate;
   readonly log: Log;
+  readonly counters?: Counters;
   /** Nobody listens where the leader in this slot should. */
   readonly onRefused?: (slot: number) => void;
   /** This mount will never be a client, and no server knows it; `farewell` is still to follow. */
@@ -147,6 +149,7 @@ export class ClientConnection implements ServerLink {
   /** See ServerLink. Throws ENOLINK when the link was shut down. */
   submit(cmd: number, payload: Uint8Array, complete: Completion): void {
     this.#env.gate.check();
+    this.#env.counters?.add("net_send_messages");
     this.#connection.request(cmd, payload, complete);
   }
 
@@ -299,6 +302,7 @@ export class ClientConnection implements ServerLink {
   // Frames
 
   #frame(leader: Leader, h: FrameHeader, payload: Uint8Array): void {
+    this.#env.counters?.add("net_recv_messages");
     if (h.cmd === CMD_GREETING) return this.#greeted(leader, h, payload);
     if (this.#state === "active") return this.#connection.receive(h, payload);
     if (this.#state !== "retreating") throw new ProtocolError("message before the greeting");
@@ -367,6 +371,7 @@ export class ClientConnection implements ServerLink {
     handler(payload, (response) => {
       // What a former server asked is not the present one's business (cluster H8).
       if (this.#serverTerm !== term || this.#state === "closed") return;
+      this.#env.counters?.add("net_send_messages");
       this.#connection.respond(cmd, id, 0, response);
     });
   }

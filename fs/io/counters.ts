@@ -8,6 +8,8 @@
 export const COUNTERS = [
   "log_merge_complete",
   "log_merge_start",
+  "net_recv_messages",
+  "net_send_messages",
   "orphan_scan",
   "orphan_scan_empty",
   "orphan_scan_error",
