@@ -4,9 +4,8 @@
  * and only thinks that the leader is gone, must not come back with one.
  *
  * The questions travel as quorum messages that members of the reference ignore: a VOTE of term 0
- * with something in the version, which they do not look at (cluster §5, §6.2 step 1). Who has never
- * answered may be such a member: its silence counts as consent, since it would not answer a question
- * but may well vote. Who has answered before and is silent now is not there.
+ * with something in the version, which they do not look at (cluster §5, §6.2 step 1). Such a member
+ * consents in its own way: it stands, votes or resigns. Silence is never consent.
  *
  * Members that ask at the same moment give way to the lowest slot, so that votes do not split.
  */
@@ -26,10 +25,8 @@ export type Advice = "stand" | "ask" | "wait" | "refrain";
 
 export class Canvass {
   readonly #slot: number;
-  /** Slots that have answered or asked before. */
-  readonly #knows = new Set<number>();
-  /** Slots whose other messages came since the question. */
-  readonly #spoke = new Set<number>();
+  /** Slots that stood, voted or resigned since the last heartbeat, and did not answer after it. */
+  readonly #leaderless = new Set<number>();
   readonly #consent = new Set<number>();
   #refused = false;
   /** When the question went out; null: none is open. */
@@ -50,21 +47,20 @@ export class Canvass {
     if (this.#askedAt === null) {
       this.#askedAt = now;
       this.#consent.clear();
-      this.#spoke.clear();
       this.#refused = false;
       return "ask";
     }
     if (this.#refused) return this.#close("refrain");
     if (this.#consent.size + 1 >= votesNeeded) return this.#close("stand");
     if (now - this.#askedAt < CANVASS_MS) return "wait";
-    for (const slot of this.#spoke) if (!this.#consent.has(slot)) this.#knows.delete(slot);
-    const possible = others.filter((s) => this.#consent.has(s) || !this.#knows.has(s)).length;
+    const possible = others.filter((s) => this.#consent.has(s) || this.#leaderless.has(s)).length;
+    this.#leaderless.clear();
     return this.#close(possible + 1 >= votesNeeded ? "stand" : "refrain");
   }
 
   /** An answer came. */
   answered(from: number, yes: boolean): void {
-    this.#knows.add(from);
+    this.#leaderless.delete(from);
     if (this.#askedAt === null) return;
     if (yes) this.#consent.add(from);
     else this.#refused = true;
@@ -75,7 +71,6 @@ export class Canvass {
    * question of ours that has to give way is closed.
    */
   asked(from: number, leaderThere: boolean): boolean {
-    this.#knows.add(from);
     if (leaderThere) return false;
     if (this.#askedAt === null) return true;
     if (this.#slot < from) return false;
@@ -85,8 +80,10 @@ export class Canvass {
 
   /** Another kind of message came from this slot; a heartbeat, of whatever term, is a refusal. */
   heard(from: number, heartbeat: boolean): void {
-    this.#spoke.add(from);
-    if (heartbeat) this.#refused = true;
+    if (heartbeat) {
+      this.#refused = true;
+      this.#leaderless.clear();
+    } else this.#leaderless.add(from);
   }
 
   /** The reason to ask is gone. */

@@ -162,9 +162,7 @@ export class QuorumService {
     assert(this.#phase === "new", "quorum service started twice");
     const { slots, slot, reactor, server } = this.#env;
     checkSlots(slots, slot);
-    this.#socket = reactor.bindUdp(slots[slot]!, (bytes, from) => {
-      if (isAllowed(this.#env, from.addr)) this.#receive(bytes);
-    });
+    this.#socket = this.#bind();
     try {
       const records = this.#readableSlots();
       const term = startingTerm(records.readable);
@@ -186,9 +184,14 @@ export class QuorumService {
     server.onState = () => this.#serverChanged();
     this.#leaderHeard = reactor.now();
     this.#sendCanvass(tagged(HELLO, tagOf(this.#env.rid)), "others");
-    // So that the others know from now on that a silence of ours means something.
-    this.#sendCanvass(CANVASS_ASK, "others");
     this.#arm();
+  }
+
+  #bind(): UdpSocket {
+    const { reactor, slots, slot } = this.#env;
+    return reactor.bindUdp(slots[slot]!, (bytes, from) => {
+      if (isAllowed(this.#env, from.addr)) this.#receive(bytes);
+    });
   }
 
   /**

@@ -167,6 +167,7 @@ Deno.test("a member that starts cut off does not end a healthy leader's term", a
     for (const n of [a, b]) c.world.cut(slotAddr(2), n.addr);
     const late = c.node(2);
     await c.world.run(13_000);
+    assert.equal(late.quorum!.term, term, "it does not stand alone");
     c.world.healAll();
     await mounted(c, late);
     await c.world.run(5_000);

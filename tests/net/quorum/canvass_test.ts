@@ -23,10 +23,10 @@ Deno.test("enough consent is enough at once, one refusal ends it", () => {
   assert.equal(c.advise(4, OTHERS, NEEDED), "refrain");
 });
 
-Deno.test("silence is consent only of who has never answered", () => {
+Deno.test("silence is no consent; who stands or votes without answering gives it", () => {
   const c = new Canvass(0);
   c.advise(0, OTHERS, NEEDED);
-  assert.equal(c.advise(CANVASS_MS, OTHERS, NEEDED), "stand", "they may be of another kind");
+  assert.equal(c.advise(CANVASS_MS, OTHERS, NEEDED), "refrain", "we may be cut off");
   for (const slot of OTHERS) c.answered(slot, true);
   c.advise(1_000, OTHERS, NEEDED);
   assert.equal(c.advise(1_000 + CANVASS_MS, OTHERS, NEEDED), "refrain", "nobody is there");
