@@ -68,7 +68,7 @@ export function* mergeTrees(
   options: MergeOptions,
 ): Generator<void, Key | null> {
   for (let key = start;;) {
-    const { items, last } = readInputs({ cache: t.cache }, inputs, key, end);
+    const { items, last } = yield* readInputs({ cache: t.cache }, inputs, key, end);
     for (let done = 0; done < items.length;) {
       const next = items[done]!.key;
       if (options.isFull() || (options.isPart && !isBalanced(t, root))) return next;
@@ -81,31 +81,35 @@ export function* mergeTrees(
 }
 
 /** The newest versions from `key` on, as far as one leaf of each tree reaches: up to `last`. */
-function readInputs(
+function* readInputs(
   t: Tree,
   inputs: readonly BtreeRoot[],
   key: Key,
   end: Key,
-): { items: TreeItem[]; last: Key } {
+): Generator<void, { items: TreeItem[]; last: Key }> {
   const range: KeyRange = { start: key, end };
   for (const root of inputs) {
     if (root.height > 1) narrow(descend(t, root, key, range, 1), key, range);
   }
-  let items: TreeItem[] = [];
+  const lists: TreeItem[][] = [];
   for (const root of inputs) {
     const leaf: TreeItem[] = [];
     readItems(t, root, key, range, (item) => {
       leaf.push({ key: item.key, seq: item.seq, flags: item.flags, val: item.val.slice() });
     });
-    items = combine(items, leaf);
+    if (leaf.length > 0) lists.push(leaf);
+    yield;
   }
-  return { items, last: range.end };
+  // In pairs, so that an item is not looked at once for each of thousands of trees.
+  while (lists.length > 1) {
+    lists.push(combine(lists.shift()!, lists.shift()!));
+    yield;
+  }
+  return { items: lists[0] ?? [], last: range.end };
 }
 
 /** Joins two lists in key order: totals are added, of other versions the newest stays. */
 function combine(a: TreeItem[], b: TreeItem[]): TreeItem[] {
-  if (a.length === 0) return b;
-  if (b.length === 0) return a;
   const all: TreeItem[] = [];
   let i = 0, j = 0;
   while (i < a.length && j < b.length) {

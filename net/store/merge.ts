@@ -1,15 +1,13 @@
 /**
  * Log merging on the server's side (transactions-and-logs §17): handing out parts of fs_root with
- * the keys that are to be merged into them, taking the results, putting them in their places, and
- * removing the merged log trees at the end.
+ * the keys that are to be merged into them, taking the results and putting them in their places.
+ * What follows then is in merge_end.ts.
  *
  * - While a request is out fs_root is not changed: requests depend on its last-level parents.
  * - Every step, also one that fails, leaves a state that any server continues from: a completion without lists has been
  *   put in its place; nr_complete says 8 until all of them are done with.
  * - Where space is short, each completion is put in its place before the next request, and what was
  *   merged is taken out of the log trees (trim.ts).
- * - All merged log trees go in one commit. Among them one can hold a deletion that hides what
- *   another one has: readers must see both or neither.
  */
 
 import {
@@ -20,13 +18,9 @@ import {
 import { FormatError } from "../../format/bytes.ts";
 import { EINVAL, ENOENT } from "../../format/errno.ts";
 import { Key } from "../../format/key.ts";
-import { LogTrees } from "../../format/log_trees.ts";
 import {
-  LOG_MERGE_STATUS_KEY,
   LogMergeComplete,
   logMergeCompleteKey,
-  LogMergeFreeing,
-  logMergeFreeingKey,
   type LogMergeRange,
   logMergeRangeKey,
   LogMergeRequest,
@@ -35,14 +29,15 @@ import {
 } from "../../format/merge.ts";
 import { mountedClientKey } from "../../format/mounted_client.ts";
 import { dirtyItem, insert, lookup, remove } from "../../fs/trees/btree.ts";
-import { CorruptError, errnoError, FsError, isDamage, noSpace } from "../../fs/io/errors.ts";
+import { errnoError, FsError, isDamage, noSpace } from "../../fs/io/errors.ts";
 import { fillList } from "../../fs/trees/meta_alloc.ts";
 import { partOf, rebalance, replacePart } from "../../fs/trees/subtree.ts";
+import { MergeEnd } from "./merge_end.ts";
 import {
+  CHANGE_BLOCKS,
   completions,
   firstToMerge,
   insertRange,
-  isInput,
   isRangeTaken,
   mergeStatus,
   nextRange,
@@ -58,15 +53,13 @@ import { trimMerged } from "./trim.ts";
 const BATCH = 8;
 /** Commits that one GET_LOG_MERGE may cause only to get freed blocks back. */
 const SPACE_COMMITS = 8;
-/** What one item's change in the server's trees, with a part of fs_root, takes at most. */
-const CHANGE_BLOCKS = 64;
 
 /**
  * GET_LOG_MERGE: the work of `rid`, or ENOENT if there is none now. Damage in what is being merged
  * ends merging, not the server: readers of everything else are served as before.
  */
 export function getLogMerge(core: StoreCore, rid: bigint, answer: LogMergeRequest): Step {
-  const tried: Tried = { commits: 0 };
+  const tried: Tried = { commits: 0, end: new MergeEnd(core) };
   return () => {
     if (core.mergeDamage !== null) throw errnoError(ENOENT);
     try {
@@ -80,9 +73,11 @@ export function getLogMerge(core: StoreCore, rid: bigint, answer: LogMergeReques
   };
 }
 
-/** What one GET_LOG_MERGE has done to get space. */
+/** What one GET_LOG_MERGE has done in its steps so far. */
 interface Tried {
+  /** Commits to get space. */
   commits: number;
+  readonly end: MergeEnd;
 }
 
 function handOut(core: StoreCore, rid: bigint, answer: LogMergeRequest, tried: Tried): boolean {
@@ -107,7 +102,7 @@ function handOut(core: StoreCore, rid: bigint, answer: LogMergeRequest, tried: T
     const isDue = status.nrComplete >= BATCH ||
       (core.isShort && status.nrComplete > 0 && !hasSpliced);
     if (status.nrRequests === 0 && (range === null || isDue)) {
-      if (!splice(core)) return false;
+      if (!splice(core, tried.end)) return false;
       hasSpliced = true;
       continue;
     }
@@ -277,7 +272,7 @@ export function checkCompletion(sent: LogMergeComplete): void {
  * (transactions-and-logs §17.5); without any range left the merge ends. False: continue after a
  * commit.
  */
-function splice(core: StoreCore): boolean {
+function splice(core: StoreCore, end: MergeEnd): boolean {
   const { tree, dirty } = core;
   const all = completions(core);
   const status = writableStatus(core);
@@ -307,42 +302,9 @@ function splice(core: StoreCore): boolean {
     }
     remove(tree, dirty.logMerge, logMergeCompleteKey(done.seq));
   }
-  if (nextRange(core, Key.ZEROS) === null) return endMerge(core);
+  if (nextRange(core, Key.ZEROS) === null) return end.step();
   const last = writableStatus(core);
   last.nextRangeKey = Key.ZEROS;
   last.nrComplete = waiting;
-  return true;
-}
-
-/**
- * Everything is merged: the inputs are no log trees any more, their blocks are to be freed
- * (transactions-and-logs §17.6).
- */
-function endMerge(core: StoreCore): boolean {
-  const { tree, dirty } = core;
-  const seq = writableStatus(core).seq;
-  const inputs: { key: Key; lt: LogTrees }[] = [];
-  core.forEachLogTrees((lt, key) => {
-    if (isInput(lt, seq)) inputs.push({ key, lt: LogTrees.at(lt.bytes.slice()) });
-  });
-  // Each frees a bloom block; its items are in a few leaves.
-  const changes = CHANGE_BLOCKS + (inputs.length >> 4);
-  if (!core.hasRoom(changes, changes + inputs.length)) return false;
-  const inodes = inputs.reduce((sum, { lt }) => sum + lt.inodeCountDelta, dirty.inodeCount);
-  if (inodes < 0) throw new CorruptError(`log trees leave a count of ${inodes} inodes`);
-  for (const { key, lt } of inputs) {
-    if (lt.itemRoot.height > 0) {
-      const freeing = LogMergeFreeing.alloc();
-      freeing.root.copyFrom(lt.itemRoot);
-      freeing.seq = core.counterNext();
-      insert(tree, dirty.logMerge, logMergeFreeingKey(freeing.seq), freeing.bytes);
-    }
-    if (!lt.bloomRef.isNull) tree.alloc.freeMeta(lt.bloomRef.blkno);
-    remove(tree, dirty.logsRoot, key);
-  }
-  dirty.inodeCount = inodes;
-  remove(tree, dirty.logMerge, LOG_MERGE_STATUS_KEY);
-  core.mergeEnded();
-  core.options.counters?.add("log_merge_complete");
   return true;
 }

@@ -24,6 +24,9 @@ import type { SuperBlock } from "../../format/super.ts";
 import { dirtyItem, forEachItem, insert, lookup, next } from "../../fs/trees/btree.ts";
 import { exactly, type StoreCore } from "./transaction.ts";
 
+/** What one item's change in the server's trees, with a part of fs_root, takes at most. */
+export const CHANGE_BLOCKS = 64;
+
 const FIRST_RANGE = Key.of(ZONE_LOG_MERGE_RANGE, 0, 0);
 
 /** The merge that is under way, a copy; null if there is none. */

@@ -47,6 +47,8 @@ const newRound = (): Round => ({ passed: new Set(), asked: new Set() });
 export class MergeStart {
   /** Of log trees that began while this server was there: the seq of the first transaction. */
   readonly #first = new Map<bigint, { nr: number; seq: number }>();
+  /** The root block that each mount's log tree had when its last transaction was opened. */
+  readonly #roots = new Map<bigint, number>();
   #round: Round | null = null;
   #arrivals = 0;
 
@@ -55,6 +57,7 @@ export class MergeStart {
   /** A transaction of `lt` was opened. */
   opened({ rid, nr, getTransSeq, itemRoot }: LogTrees): void {
     if (itemRoot.height === 0) this.#first.set(rid, { nr, seq: getTransSeq });
+    this.#roots.set(rid, itemRoot.ref.blkno);
   }
 
   /**
@@ -67,9 +70,10 @@ export class MergeStart {
       this.#round = null;
       return;
     }
-    const { newest, greatest } = this.#survey();
+    const { newest, greatest, finalized } = this.#survey();
     const own = newest.find((n) => n.rid === rid);
-    if (this.#round === null && !this.#isWanted(newest, own)) return;
+    // What departed mounts, or the round of a former server, have left is merged at once.
+    if (this.#round === null && !this.#isWanted(newest, own) && !finalized) return;
     const round = this.#round ??= newRound();
     let inputs = greatest;
     // Its next transaction is the first of its log tree: newer than everything.
@@ -84,6 +88,7 @@ export class MergeStart {
       !n.lt.isFinalized && !(isFresh && n.rid === rid) && this.#firstSeq(n) <= inputs
     );
     if (inTheWay.length === 0) {
+      this.#forgetDeparted(newest);
       this.#begin();
       return;
     }
@@ -98,17 +103,18 @@ export class MergeStart {
     }
   }
 
-  /** The newest log tree of every mount, and the greatest item seq of finalized ones. */
-  #survey(): { newest: Newest[]; greatest: number } {
+  /** The newest log tree of every mount, whether any tree is finalized, their greatest item seq. */
+  #survey(): { newest: Newest[]; finalized: boolean; greatest: number } {
     const newest: Newest[] = [];
-    let greatest = 0;
+    let finalized = false, greatest = 0;
     this.core.forEachLogTrees((lt) => {
       const { rid } = lt;
       if (newest.at(-1)?.rid === rid) newest.pop();
       newest.push({ rid, lt: LogTrees.at(lt.bytes.slice()) });
+      finalized ||= lt.isFinalized;
       if (lt.isFinalized && lt.itemRoot.height > 0) greatest = Math.max(greatest, lt.maxItemSeq);
     });
-    return { newest, greatest };
+    return { newest, finalized, greatest };
   }
 
   /** No item that the tree has or will get has a lesser seq. */
@@ -121,10 +127,11 @@ export class MergeStart {
   /** Is there enough to merge? */
   #isWanted(newest: readonly Newest[], own: Newest | undefined): boolean {
     if (this.core.options.mergeNow?.() === true) return true;
-    // What departed mounts have left is merged at once.
-    if (newest.some(({ lt }) => lt.isFinalized || lt.itemRoot.height >= TALL)) return true;
+    if (newest.some(({ lt }) => lt.itemRoot.height >= TALL)) return true;
     if (own === undefined || own.lt.itemRoot.height < 2) return false;
-    return own.lt.metaAvail.isLow || this.#isLarge(own.lt);
+    // The tree of a mount at rest will not grow, and its deletions give space only when merged.
+    const isAtRest = this.#roots.get(own.rid) === own.lt.itemRoot.ref.blkno;
+    return isAtRest || own.lt.metaAvail.isLow || this.#isLarge(own.lt);
   }
 
   #isLarge({ itemRoot }: LogTrees): boolean {
@@ -137,6 +144,14 @@ export class MergeStart {
       // Its owner will find the damage.
       if (!isDamage(e)) throw e;
       return false;
+    }
+  }
+
+  #forgetDeparted(newest: readonly Newest[]): void {
+    for (const { rid, lt } of newest) {
+      if (!lt.isFinalized) continue;
+      this.#first.delete(rid);
+      this.#roots.delete(rid);
     }
   }
 

@@ -8,6 +8,7 @@
  *   zones.ts            zones of the data device             §5.4
  *   merge_start.ts      when log trees are merged            §16
  *   merge.ts, merge_items.ts   merging them                  §17
+ *   merge_end.ts        removing them when they are merged   §17.6
  *   trim.ts             freeing parts of log trees early, where space is short
  *   freeing.ts          freeing what was merged              §19
  *   srch.ts             compaction of search files           §20

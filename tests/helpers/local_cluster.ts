@@ -12,11 +12,15 @@ import type { TimerId, Timers } from "../../fs/io/env.ts";
 import { assert, errnoOf, FsError } from "../../fs/io/errors.ts";
 import type { ServerLink } from "../../fs/io/link.ts";
 import { MemDevice } from "../../fs/io/memory_device.ts";
+import { useFastCrc32c } from "../../fs/sys/crc.ts";
 import { makeFilesystem } from "../../fs/volume/mkfs.ts";
 import { type LockHolder, LockServer } from "../../net/server/lock_server.ts";
 import { type OpenMapPeer, OpenMaps } from "../../net/server/open_maps.ts";
 import { openServerStore, type ServerStore } from "../../net/store/store.ts";
 import { SeededRandom } from "./sim_reactor.ts";
+
+// As mounts do: with tables, checksums are much of the time of every test that commits.
+await useFastCrc32c();
 
 /** A clock that is read from outside and timers that fire when told; zero delays fire soon. */
 export class ManualTimers implements Timers {

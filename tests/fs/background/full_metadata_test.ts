@@ -48,8 +48,6 @@ Deno.test("full metadata: what deleted files took comes back by a merge that beg
   const deleted = m.fs.orphans.drain();
   await cluster.timers.advance(120_000);
   await deleted;
-  cluster.mergeSoon = true;
-  await m.sync();
   await cluster.timers.advance(60_000);
   assert.ok(isMerged(cluster.meta), cluster.refused.at(-1));
   const after = freeMeta(cluster);
