@@ -140,6 +140,11 @@ export class AllocListBlock extends View {
   setEntry(i: number, blkno: number): void {
     setU64(this.v, this.o + 56 + 8 * i, blkno);
   }
+  /** Copies `count` entries from index `from` on to index `to`; the two may overlap. */
+  moveEntries(to: number, from: number, count: number): void {
+    const entries = new Uint8Array(this.v.buffer, this.v.byteOffset + this.o + 56);
+    entries.copyWithin(8 * to, 8 * from, 8 * (from + count));
+  }
   /**
    * Whether every valid entry is greater than the one before; looks at words, whatever they say.
    */

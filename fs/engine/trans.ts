@@ -658,7 +658,7 @@ export class Trans implements Transactions {
       { cache: env.cache, writer: this.#writer },
       lt.metaAvail,
       lt.metaFreed,
-      { deviceBlocks: env.cache.deviceBlocks },
+      { deviceBlocks: env.cache.deviceBlocks, circular: true },
     );
     const tree = { cache: env.cache, writer: this.#writer, alloc };
     const isNew = lt.nr !== this.#open?.lt.nr;

@@ -11,6 +11,8 @@
  * - Dirty blocks stay in memory until written or forgotten. Clean ones leave least recently used
  *   first, but the 64 used last always stay: a block handed out is good until 64 others have been
  *   read or made, and whoever needs it longer copies what it needs or pins it.
+ * - Blocks that were replaced by their copies leave before all others, so that a stream of small
+ *   commits neither fills the cache nor touches new memory.
  * - Memory: the limit, or 64 blocks more than were ever dirty at once if that is greater. Buffers
  *   are reused, never returned.
  */
@@ -60,8 +62,10 @@ export class Block implements BlockBytes {
   writer: BlockWriter | null = null;
   /** Uses that outlast 64 other blocks; it is not evicted while there are any. */
   pins = 0;
-  /** Of a list block: its entries are known to ascend. Taking some from the front keeps that. */
-  ascending = false;
+  /** Of a list block: its entries are known to be in the order in which they are to be used. */
+  ordered = false;
+  /** It was copied to be changed, and not used since. */
+  replaced = false;
   /** Neighbours in the order of last use; both null while dirty. */
   newer: Block | null = null;
   older: Block | null = null;
@@ -95,6 +99,8 @@ export class BlockCache {
   readonly #blocks = new Map<number, Block>();
   /** Buffers that have not been used yet. */
   #fresh: Block[] = [];
+  /** The last blocks that were `replaced`, oldest first. */
+  readonly #replaced = new Set<Block>();
   #allocated = 0;
   #clean = 0;
   #newest: Block | null = null;
@@ -132,6 +138,7 @@ export class BlockCache {
     if (b !== undefined) {
       if (b.seqLo === seqLo && b.seqHi === seqHi && b.magic === magic) {
         this.hits++;
+        if (b.replaced) this.#keep(b);
         if (b !== this.#newest && b.writer === null) {
           this.#unlist(b);
           this.#list(b);
@@ -180,8 +187,12 @@ export class BlockCache {
     this.checkFree(blkno);
     const b = this.#take();
     if (from === null) b.buf.fill(0);
-    else b.buf.set(from.buf);
-    b.ascending = false;
+    else {
+      b.buf.set(from.buf);
+      from.replaced = true;
+      this.#replaced.add(from);
+    }
+    b.ordered = false;
     return this.#begin(b, writer, blkno, magic);
   }
 
@@ -248,7 +259,7 @@ export class BlockCache {
     }
     this.misses++;
     const b = this.#take();
-    b.ascending = false;
+    b.ordered = false;
     try {
       const off = blkno * LG_SIZE;
       this.dev.read(b.buf, off);
@@ -304,7 +315,7 @@ export class BlockCache {
 
   /** A buffer of unspecified content that is neither listed nor cached. */
   #take(): Block {
-    const b = this.#fresh.pop();
+    const b = this.#takeReplaced() ?? this.#fresh.pop();
     if (b !== undefined) return b;
     if (this.#allocated >= this.#limitBlocks) {
       const oldest = this.#evict();
@@ -316,6 +327,25 @@ export class BlockCache {
     }
     this.#allocated += SLAB_BLOCKS;
     return new Block(slab.subarray(0, LG_SIZE));
+  }
+
+  /** The buffer of a replaced block since whose last use the kept number of others were made. */
+  #takeReplaced(): Block | undefined {
+    while (this.#replaced.size > KEPT_BLOCKS) {
+      const b = this.#replaced.values().next().value!;
+      this.#keep(b);
+      if (b.pins > 0) continue;
+      this.#unlist(b);
+      if (this.#blocks.get(b.blkno) === b) this.#blocks.delete(b.blkno);
+      return b;
+    }
+    return undefined;
+  }
+
+  /** A replaced block is like any other again. */
+  #keep(b: Block): void {
+    b.replaced = false;
+    this.#replaced.delete(b);
   }
 
   /**
@@ -344,6 +374,7 @@ export class BlockCache {
   }
 
   #unlist(b: Block): void {
+    if (b.replaced) this.#keep(b);
     if (b.newer !== null) b.newer.older = b.older;
     else this.#newest = b.older;
     if (b.older !== null) b.older.newer = b.newer;

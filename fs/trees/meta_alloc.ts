@@ -4,7 +4,11 @@
  *
  * A list is a chain of blocks of block numbers. Invariants: `total_nr` counts the numbers of the
  * whole chain, `first_nr` those of its first block; a transaction uses only the first blocks; what
- * it frees goes to the freed list and is never allocated again by it.
+ * it frees is never allocated again by it.
+ *
+ * What is freed goes to the freed list. A *circular* allocator spares small transactions that block:
+ * at their end the few numbers go back into the avail list, behind those that are used next. They
+ * are free as soon as that list is the stable one, and nobody allocates from it before.
  */
 
 import { AllocListBlock, type AllocListHead, type AllocRoot } from "../../format/alloc.ts";
@@ -25,6 +29,14 @@ import { extentCost, insertExtent, takeFront } from "./extent_alloc.ts";
  */
 const LIST_ROTATE = 2046;
 
+/** A transaction that frees no more blocks is small. */
+const SMALL = 16;
+/**
+ * Allocations until a number that went back is used again, if the list has so many: the time that
+ * readers of older roots have before they must begin anew.
+ */
+const CIRCLE = 256;
+
 /** What a transaction can still allocate and free. */
 export interface Remaining {
   readonly avail: number;
@@ -36,6 +48,8 @@ export interface ListAllocatorOptions {
   readonly deviceBlocks: number;
   /** Remember every block of the transaction and refuse to allocate or free one twice. */
   paranoid?: boolean;
+  /** Small transactions leave the freed list alone. */
+  readonly circular?: boolean;
 }
 
 /** A tree context whose blocks come from lists. */
@@ -51,6 +65,10 @@ export interface AllocTree extends WriteTree {
 export class ListAllocator implements MetaAllocator {
   #availBlock: AllocListBlock | null = null;
   #freedBlock: AllocListBlock | null = null;
+  /** Freed by a circular allocator, and in no list before `finish`. */
+  #held: number[] = [];
+  /** Put into the avail list by `finish`, but not free before `committed`. */
+  #returned: number[] = [];
   readonly #paranoid: { given: Set<number>; returned: Set<number> } | null;
 
   constructor(
@@ -70,7 +88,7 @@ export class ListAllocator implements MetaAllocator {
   allocMeta(): number {
     if (this.#availBlock === null) this.#begin();
     const list = this.#availBlock!;
-    if (list.nr === 0) throw noSpace();
+    if (this.#allocatable <= 0) throw noSpace();
     const blkno = entryOf(list, list.start);
     this.#checkRange(blkno);
     consume(list, this.avail, 1);
@@ -86,16 +104,16 @@ export class ListAllocator implements MetaAllocator {
 
   freeMeta(blkno: number): void {
     this.#checkRange(blkno);
-    if (this.#freedBlock === null) this.#begin();
-    const list = this.#freedBlock!;
-    if (list.nr === ALLOC_LIST_MAX_BLOCKS) throw new FsError(EIO, "the freed list is full");
+    this.prepare();
+    if (this.#freeable <= 0) throw new FsError(EIO, "the freed list is full");
     if (this.#paranoid !== null) {
       if (this.#paranoid.returned.has(blkno)) {
         throw new AssertionError(`block ${blkno} is freed twice`);
       }
       this.#paranoid.returned.add(blkno);
     }
-    push(list, this.freed, blkno);
+    if (this.#freedBlock === null) this.#held.push(blkno);
+    else push(this.#freedBlock, this.freed, blkno);
   }
 
   /** Reads and changes now what the first use would: later ones need nothing of the device. */
@@ -105,14 +123,28 @@ export class ListAllocator implements MetaAllocator {
 
   /** Whether fewer than `n` allocations or frees are left (transactions-and-logs §4.4). */
   low(n: number): boolean {
-    return this.avail.firstNr < n || ALLOC_LIST_MAX_BLOCKS - this.freed.firstNr < n;
+    const isUnused = this.#availBlock === null;
+    const slots = isUnused ? ALLOC_LIST_MAX_BLOCKS - this.freed.firstNr : this.#freeable;
+    return this.#allocatable < n || slots < n;
   }
 
   /** As `low` counts, but anticipating that the first use will begin a new freed block. */
   remaining(): Remaining {
-    let freed = ALLOC_LIST_MAX_BLOCKS - this.freed.firstNr;
-    if (this.#freedBlock === null && freed < LIST_ROTATE) freed = ALLOC_LIST_MAX_BLOCKS - 2;
-    return { avail: this.avail.firstNr, freed };
+    return { avail: this.#allocatable, freed: this.#freeable };
+  }
+
+  /** While numbers are held, a block is kept for the freed list that they may need. */
+  get #allocatable(): number {
+    return this.avail.firstNr - this.#returned.length - Math.min(1, this.#held.length);
+  }
+
+  get #freeable(): number {
+    const slots = ALLOC_LIST_MAX_BLOCKS - this.freed.firstNr;
+    if (this.#freedBlock !== null) return slots;
+    const waiting = this.#held.length + this.#returned.length;
+    if (slots < LIST_ROTATE) return ALLOC_LIST_MAX_BLOCKS - Math.max(2, waiting);
+    // With them goes the number of the list's present block.
+    return waiting === 0 ? slots : slots - waiting - 1;
   }
 
   /** Whether `n` more would exceed the `budget` of allocations or frees since `before`. */
@@ -130,12 +162,18 @@ export class ListAllocator implements MetaAllocator {
 
   /**
    * Ends the transaction's use, right before its writer is written. The next allocation begins
-   * another transaction, or goes on with this one if that write failed.
+   * another transaction, or goes on with this one if that write failed. May fail and be repeated.
    */
   finish(): void {
+    if (this.#held.length > 0) this.#listHeld(this.#availBlock!);
     this.#availBlock = this.#freedBlock = null;
     this.#paranoid?.given.clear();
     this.#paranoid?.returned.clear();
+  }
+
+  /** The finished transaction is stable. True if what it freed is in the avail list. */
+  committed(): boolean {
+    return this.#returned.splice(0).length > 0;
   }
 
   /** Whether `head` is one of the two that this transaction uses. */
@@ -146,39 +184,65 @@ export class ListAllocator implements MetaAllocator {
   /** The first use in a transaction (transactions-and-logs §4.2). */
   #begin(): void {
     const { t: { cache, writer }, avail, freed } = this;
-    if (!avail.ref.isNull && cache.peek(avail.ref.blkno)?.writer === writer) {
+    const isDirty = ({ ref }: AllocListHead) =>
+      !ref.isNull && cache.peek(ref.blkno)?.writer === writer;
+    if (isDirty(avail)) {
       // finished, but the write failed: the transaction goes on with the blocks it has
-      this.#availBlock = readFirst(cache, avail);
-      this.#freedBlock = readFirst(cache, freed);
+      this.#useAvail(readFirst(cache, avail));
+      if (isDirty(freed)) this.#freedBlock = readFirst(cache, freed);
       return;
     }
     if (avail.ref.isNull || avail.firstNr < 2) throw noSpace();
     // All that can fail comes before the first change.
     const old = readFirst(cache, avail);
-    const availOld = avail.ref.blkno;
-    const availNew = entryOf(old, old.start), freedNew = entryOf(old, old.start + 1);
+    const availOld = avail.ref.blkno, availNew = entryOf(old, old.start);
     this.#checkRange(availNew);
-    this.#checkRange(freedNew);
-    const freedOld = BlockRef.alloc();
-    freedOld.copyFrom(freed.ref);
-    const rotate = !freedOld.isNull && ALLOC_LIST_MAX_BLOCKS - freed.firstNr < LIST_ROTATE;
-    if (!freedOld.isNull) readFirst(cache, freed);
+    this.#checkRange(entryOf(old, old.start + 1));
+    if (!freed.ref.isNull) readFirst(cache, freed);
+
+    const block = writer.moveTo(avail.ref, MAGIC_ALLOC_LIST, availNew);
+    const list = listOf(block);
+    consume(list, avail, 1);
+    this.#useAvail(list);
+    this.freeMeta(availOld);
+    if (this.options.circular !== true) this.#openFreed(list);
+    if (!block.ordered) sortEntries(list);
+    block.ordered = true;
+  }
+
+  /** What a commit that failed has put back is still in use by the stable state. */
+  #useAvail(list: AllocListBlock): void {
+    this.#availBlock = list;
+    this.#held = this.#returned.splice(0);
+    for (const blkno of this.#held) takeOut(list, this.avail, blkno);
+  }
+
+  /** Makes the freed list writable, at the next number of `from`; it gets what is held. */
+  #openFreed(from: AllocListBlock): void {
+    const { t: { cache, writer }, freed } = this;
+    const blkno = entryOf(from, from.start);
+    this.#checkRange(blkno);
+    const old = BlockRef.alloc();
+    old.copyFrom(freed.ref);
+    if (!old.isNull) readFirst(cache, freed);
+    const rotate = !old.isNull && ALLOC_LIST_MAX_BLOCKS - freed.firstNr < LIST_ROTATE;
     if (rotate) {
       freed.ref.zero();
       freed.firstNr = 0;
     }
+    const list = this.#freedBlock = listOf(writer.moveTo(freed.ref, MAGIC_ALLOC_LIST, blkno));
+    consume(from, this.avail, 1);
+    for (const held of this.#held.splice(0)) push(list, freed, held);
+    if (rotate) list.next.copyFrom(old);
+    else if (!old.isNull) this.freeMeta(old.blkno);
+  }
 
-    const freedBlock = listOf(writer.moveTo(freed.ref, MAGIC_ALLOC_LIST, freedNew));
-    if (rotate) freedBlock.next.copyFrom(freedOld);
-    const block = writer.moveTo(avail.ref, MAGIC_ALLOC_LIST, availNew);
-    const availBlock = listOf(block);
-    consume(availBlock, avail, 2);
-    if (!block.ascending) sortEntries(availBlock);
-    block.ascending = true;
-    this.#availBlock = availBlock;
-    this.#freedBlock = freedBlock;
-    this.freeMeta(availOld);
-    if (!freedOld.isNull && !rotate) this.freeMeta(freedOld.blkno);
+  /** Held numbers go back into `avail` if they are few and have room there, else to the freed list. */
+  #listHeld(avail: AllocListBlock): void {
+    const count = this.#held.length;
+    if (count > Math.min(SMALL, avail.start) || avail.nr < SMALL) return this.#openFreed(avail);
+    this.#returned = this.#held.splice(0);
+    this.#returned.forEach((blkno, i) => putBack(avail, this.avail, blkno, CIRCLE - count + i));
   }
 
   #checkRange(blkno: number): void {
@@ -357,7 +421,7 @@ function readFirst(cache: BlockCache, head: AllocListHead): AllocListBlock {
 /** The first block, writable; a new one if the list has none. */
 function dirtyFirst(t: AllocTree, head: AllocListHead): AllocListBlock {
   const block = t.writer.dirty(head.ref, MAGIC_ALLOC_LIST, t.alloc);
-  block.ascending = false;
+  block.ordered = false;
   return checkFirst(listOf(block), head);
 }
 
@@ -396,6 +460,32 @@ function consume(list: AllocListBlock, head: AllocListHead, n: number): void {
   list.nr = nr;
   head.firstNr = nr;
   head.totalNr -= n;
+}
+
+/**
+ * Puts a number before the `most`th, into room at the front. The list ascends in a circle from its
+ * first number on: so neighbours stay together, and what was allocated last comes last again.
+ */
+function putBack(list: AllocListBlock, head: AllocListHead, blkno: number, most: number): void {
+  const { start, nr } = list;
+  const first = entryOf(list, start);
+  const comesLater = (n: number) => (n < first) === (blkno < first) ? n > blkno : n < first;
+  let before = Math.min(most, nr);
+  while (before > SMALL && comesLater(entryOf(list, start + before - 1))) before--;
+  list.moveEntries(start - 1, start, before);
+  list.setEntry(start - 1 + before, blkno);
+  list.start = start - 1;
+  list.nr = head.firstNr = nr + 1;
+  head.totalNr++;
+}
+
+/** Removes a number that the block has. */
+function takeOut(list: AllocListBlock, head: AllocListHead, blkno: number): void {
+  const { start } = list;
+  let before = 0;
+  while (entryOf(list, start + before) !== blkno) before++;
+  list.moveEntries(start + 1, start, before);
+  consume(list, head, 1);
 }
 
 function sortEntries(list: AllocListBlock): void {

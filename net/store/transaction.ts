@@ -4,8 +4,9 @@
  *
  * Invariants:
  * - Nothing that the stable super references is overwritten. Blocks come from the active avail list
- *   only, freed blocks go to the active freed list only; lists of clients are spliced onto the
- *   idle freed list; lists are filled from `meta_alloc[A]` and drained into `meta_alloc[F]`.
+ *   only; freed blocks go to the active freed list, or back into that avail list for later
+ *   transactions (fs/trees/meta_alloc.ts); lists of clients are spliced onto the idle freed list;
+ *   lists are filled from `meta_alloc[A]` and drained into `meta_alloc[F]`.
  *   Roles change only after a super write (§13.2).
  * - Only the super write switches state. Before it every block that it reaches is written and
  *   flushed, after it the device is flushed again, and only then is anybody answered. A failure
@@ -167,6 +168,7 @@ export class StoreCore {
     this.#freedHeads = [dirty.serverMetaFreed(0), dirty.serverMetaFreed(1)];
     this.#metaRoots = [dirty.metaAlloc(0), dirty.metaAlloc(1)];
     const space = {
+      circular: true,
       get deviceBlocks(): number {
         return Math.floor(dev.size / LG_SIZE);
       },
@@ -408,7 +410,7 @@ export class StoreCore {
    */
   #commitFor(finished: Work[], unfinished: Work[]): { error: unknown } | null {
     try {
-      this.#commit();
+      this.#commit(unfinished.length > 0);
     } catch (e) {
       const error = asCorrupt(e, "the server's structures");
       if (isDamage(error)) this.#damaged(error);
@@ -439,8 +441,11 @@ export class StoreCore {
     }
   }
 
-  /** transactions-and-logs §13.4. Throws with everything dirty kept. */
-  #commit(): void {
+  /**
+   * transactions-and-logs §13.4. Throws with everything dirty kept. `wantsRoom`: work goes on behind
+   * it, and may wait for a full list.
+   */
+  #commit(wantsRoom: boolean): void {
     if (this.#refusal !== null) throw this.#refusal;
     const { alloc } = this.tree;
     this.#refillIdle();
@@ -457,7 +462,10 @@ export class StoreCore {
     this.stable.copyFrom(this.dirty);
     this.commits++;
     this.options.counters?.add("server_commit_worker");
-    this.#active = this.#active === 0 ? 1 : 0;
+    // A list that got back what it gave goes on: its blocks stay neighbours, written by one call.
+    const goesOn = alloc.committed() && !wantsRoom && !this.isShort &&
+      this.hasRoom(this.metaPolicy.holdBudget);
+    if (!goesOn) this.#active = this.#active === 0 ? 1 : 0;
     const avail = this.metaAvail.totalLen, freed = this.metaFreed.totalLen;
     if (avail < 2 * this.metaPolicy.reserved && freed > avail) {
       this.#availRoot = this.#availRoot === 0 ? 1 : 0;

@@ -51,7 +51,7 @@ function logItems(cluster: LocalCluster): number {
   return count;
 }
 
-Deno.test("an fsync of an appended block writes six metadata blocks, however many came before", async () => {
+Deno.test("an fsync of an appended block writes four metadata blocks, however many came before", async () => {
   const cluster = await LocalCluster.make({ metaBytes: 1 << 30, dataBytes: 1 << 30 });
   const m = await LocalFs.mount(cluster);
   const name = new TextEncoder().encode("log");
@@ -86,11 +86,11 @@ Deno.test("an fsync of an appended block writes six metadata blocks, however man
     least = Math.min(least, meta.blocks - before);
     assert.deepEqual(cluster.requests, [CMD_COMMIT_LOG_TREES, CMD_GET_LOG_TREES]);
   }
-  // The mount: a leaf and its two lists; the server: the same. Now and then lists are refilled.
-  assert.equal(least, 6);
-  assert.ok(meta.blocks <= 6.25 * rounds, `${meta.blocks} blocks in ${rounds} commits`);
+  // The mount: a leaf and its list; the server: the same. Now and then lists are refilled.
+  assert.equal(least, 4);
+  assert.ok(meta.blocks <= 4.1 * rounds, `${meta.blocks} blocks in ${rounds} commits`);
   assert.equal(meta.small, rounds, "one super block each");
-  assert.ok(meta.calls <= 3.6 * rounds, `${meta.calls} writes in ${rounds} commits`);
+  assert.ok(meta.calls <= 3.2 * rounds, `${meta.calls} writes in ${rounds} commits`);
   assert.ok(meta.reads <= 0.1 * rounds, `${meta.reads} reads in ${rounds} commits`);
   assert.equal(meta.flushes, 2 * rounds, "before the super block and behind it");
   assert.deepEqual(data, { ...data, blocks: 0, calls: rounds, reads: 0, flushes: rounds });

@@ -448,3 +448,45 @@ Deno.test("transactions never reuse what they freed, and lose nothing", () => {
     { numRuns: 100 },
   );
 });
+
+/** A circular allocator whose avail list, in block 10, has blocks 100 to 499. */
+function newCircular() {
+  const t = newVolume(1000);
+  const avail = AllocListHead.alloc(), freed = AllocListHead.alloc();
+  seedList(t, avail, 10, range(100, 500));
+  const alloc = new ListAllocator(t, avail, freed, { deviceBlocks: 1000, circular: true });
+  return { t, avail, freed, alloc };
+}
+
+Deno.test("small transactions go round 256 blocks, and need no freed list", () => {
+  const { t, avail, freed, alloc } = newCircular();
+  const used = [11];
+  for (let i = 0; i < 1000; i++) {
+    alloc.freeMeta(used.at(-1)!);
+    const blkno = alloc.allocMeta();
+    assert.equal(blkno, avail.ref.blkno + 1, "beside the list block");
+    assert.ok(!used.slice(-128).includes(blkno), `${blkno} comes again too soon`);
+    used.push(blkno);
+    alloc.finish();
+    t.writer.write();
+    assert.ok(alloc.committed());
+  }
+  assert.ok(freed.isZero());
+  assert.equal(new Set(contents(t.cache, avail).entries).size, 400);
+});
+
+Deno.test("what a small transaction freed is not allocated after its commit has failed", () => {
+  for (const written of [false, true]) {
+    const { t, avail, freed, alloc } = newCircular();
+    const taken = [alloc.allocMeta()];
+    alloc.freeMeta(11);
+    alloc.finish();
+    assert.ok(contents(t.cache, avail).entries.includes(11));
+    if (written) t.writer.write();
+    while (alloc.remaining().avail > 0) taken.push(alloc.allocMeta());
+    assert.throws(() => alloc.allocMeta(), isErrno(ENOSPC));
+    alloc.finish();
+    assert.equal(Math.min(...taken), 101);
+    assert.deepEqual(contents(t.cache, freed).entries, written ? [10, 11, 100] : [10, 11]);
+  }
+});
