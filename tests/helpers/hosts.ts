@@ -5,6 +5,8 @@
  */
 
 import assert from "node:assert/strict";
+import { readdirSync } from "node:fs";
+import { tmpdir } from "node:os";
 import { mountTable } from "../../fs/fuse/mount.ts";
 import { isRunning, readFile } from "../../net/fencing/host_record.ts";
 import { freePort } from "./ports.ts";
@@ -23,6 +25,9 @@ import {
 const PROGRAM = new URL("../../scoutfs.ts", import.meta.url).pathname;
 
 export class TestHost {
+  /** More variables for its commands. */
+  variables: Record<string, string> = {};
+
   constructor(
     readonly nr: number,
     readonly dir: string,
@@ -45,7 +50,9 @@ export class TestHost {
 
   async scoutfs(...args: string[]): Promise<Ran> {
     const command = ["run", "-A", "--no-check", PROGRAM, ...args];
-    return withoutPatience(await run(Deno.execPath(), command, { env: this.env }));
+    return withoutPatience(
+      await run(Deno.execPath(), command, { env: { ...this.env, ...this.variables } }),
+    );
   }
 
   /** Mounts; as member of the slot with the host's number unless `options` say otherwise. */
@@ -98,6 +105,12 @@ export class TestHost {
     return (readFile(`${this.run}/mount.log`) ?? "").includes(text);
   }
 
+  get leads(): boolean {
+    const root = `${this.run}/fs/scoutfs`;
+    return this.mounted &&
+      readdirSync(root).some((name) => readFile(`${root}/${name}/quorum/is_leader`) === "1");
+  }
+
   /** The content of the mount's control file. */
   async control(path: string): Promise<string> {
     const root = `${this.run}/fs/scoutfs`;
@@ -106,43 +119,79 @@ export class TestHost {
   }
 }
 
-/** A test with `count` hosts on one new volume, whose slots are the first `slots` of them. */
+export interface HostsOptions {
+  count: number;
+  /** Arguments of mkfs, instead of a quorum slot for every host. */
+  mkfs?: readonly string[];
+  /** Of each device. */
+  bytes?: number;
+  /** Where the images are made. */
+  store?: string;
+}
+
+/** Runs `body` with hosts on one new volume; false where there are no loop devices to be had. */
+export async function withHosts(
+  { count, mkfs, bytes = 256 << 20, store = tmpdir() }: HostsOptions,
+  body: (hosts: TestHost[]) => Promise<void>,
+): Promise<boolean> {
+  const dir = await Deno.realPath(await Deno.makeTempDir({ dir: store, prefix: "scoutfs-hosts-" }));
+  const hosts: TestHost[] = [];
+  try {
+    if (!await attach(dir, count, bytes, hosts)) return false;
+    const port = freePort();
+    const slots = hosts.flatMap((h) => ["-Q", `${h.nr},${h.addr},${port}`]);
+    const [first] = hosts;
+    const made = await first.scoutfs("mkfs", "-A", ...mkfs ?? slots, first.meta, first.data);
+    assert.equal(made.code, 0, made.err);
+    await body(hosts);
+    return true;
+  } finally {
+    await detach(dir, hosts);
+  }
+}
+
+/** A test with hosts on one new volume, skipped with the reason where none can be had. */
 export function hostsTest(
   name: string,
-  { count, mkfs }: { count: number; mkfs?: readonly string[] },
-  body: (hosts: TestHost[]) => Promise<void>,
+  options: HostsOptions,
+  body: (hosts: TestHost[], t: Deno.TestContext) => Promise<void>,
 ): void {
   const why = whyNoMounts();
   Deno.test({
     name: why === null ? name : `${name} (skipped: ${why})`,
     ignore: why !== null,
-    fn: async () => {
-      const dir = await Deno.realPath(await Deno.makeTempDir({ prefix: "scoutfs-hosts-" }));
-      const hosts: TestHost[] = [];
-      try {
-        if (!await attach(dir, count, hosts)) {
-          console.log("skipped: no loop devices to be had");
-          return;
-        }
-        const port = freePort();
-        const slots = hosts.flatMap((h) => ["-Q", `${h.nr},${h.addr},${port}`]);
-        const [first] = hosts;
-        assert.ok(first !== undefined);
-        const made = await first.scoutfs("mkfs", "-A", ...mkfs ?? slots, first.meta, first.data);
-        assert.equal(made.code, 0, made.err);
-        await body(hosts);
-      } finally {
-        await detach(dir, hosts);
-      }
+    fn: async (t) => {
+      const ran = await withHosts(options, (hosts) => body(hosts, t));
+      if (!ran) console.log("skipped: no loop devices to be had");
     },
   });
 }
 
+/** Unmounts all that are mounted; the volume must be clean. */
+export async function leaveClean(hosts: readonly TestHost[]): Promise<void> {
+  for (const host of hosts) if (host.mounted) await host.umount();
+  for (const host of hosts) await host.ended();
+  const checked = await hosts[0].scoutfs("fsck", "-n", hosts[0].meta, hosts[0].data);
+  assert.equal(checked.code, 0, checked.out + checked.err);
+}
+
+/** The host whose server is up, once there is one. */
+export async function leaderOf(hosts: readonly TestHost[]): Promise<TestHost> {
+  let leader: TestHost | undefined;
+  await until(() => (leader = hosts.find((host) => host.leads)) !== undefined, "a leader");
+  return leader!;
+}
+
 /** Images, and loop devices over them for every host; false where there are none to be had. */
-async function attach(dir: string, count: number, hosts: TestHost[]): Promise<boolean> {
+async function attach(
+  dir: string,
+  count: number,
+  bytes: number,
+  hosts: TestHost[],
+): Promise<boolean> {
   for (const image of ["meta", "data"]) {
     await Deno.writeFile(`${dir}/${image}`, new Uint8Array());
-    await Deno.truncate(`${dir}/${image}`, 256 << 20);
+    await Deno.truncate(`${dir}/${image}`, bytes);
   }
   for (let nr = 0; nr < count; nr++) {
     const home = `${dir}/${nr}`;
