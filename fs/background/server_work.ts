@@ -59,6 +59,8 @@ export class WorkBench {
   ): Promise<T> {
     const { fs, cache } = this;
     const writer = new BlockWriter(cache);
+    // The blocks that came may be of a part that the device has since shortly.
+    fs.meta.grow?.();
     const deviceBlocks = Math.floor(fs.meta.size / LG_SIZE);
     const alloc = new ListAllocator({ cache, writer }, avail, freed, { deviceBlocks });
     try {

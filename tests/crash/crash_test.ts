@@ -12,24 +12,21 @@
 
 import assert from "node:assert/strict";
 import { DATA_DEV_START_BLKNO, SM_SIZE } from "../../format/constants.ts";
-import { FsError } from "../../fs/io/errors.ts";
 import { MemDevice } from "../../fs/io/memory_device.ts";
 import { makeFilesystem } from "../../fs/volume/mkfs.ts";
-import { getattr } from "../../fs/ops/attr.ts";
 import { write } from "../../fs/ops/data.ts";
-import { create, lookup, readlink, rmdir, unlink } from "../../fs/ops/names.ts";
-import { readdir } from "../../fs/ops/readdir.ts";
+import { create, rmdir, unlink } from "../../fs/ops/names.ts";
 import { statfs } from "../../fs/ops/statfs.ts";
-import { getXattr, listXattr } from "../../fs/ops/xattr.ts";
 import { checkVolume as fsck, isSound } from "../../fs/check/check.ts";
 import { checkVolume } from "../helpers/check_volume.ts";
-import { readBytes } from "../helpers/read_bytes.ts";
 import { LocalCluster } from "../helpers/local_cluster.ts";
 import { LocalFs } from "../helpers/local_fs.ts";
 import { isMerged } from "../helpers/merged.ts";
 import { SeededRandom } from "../helpers/sim_reactor.ts";
 import { Timeline } from "../helpers/timeline.ts";
-import { describe, type Kind, type Node, type State, TICK, utf8, Workload } from "./workload.ts";
+import { type Crashed, forCrashPoints } from "./points.ts";
+import { readAll, readFile } from "./read_state.ts";
+import { describe, type Node, type State, utf8, Workload } from "./workload.ts";
 
 const META_BYTES = 256 << 20;
 const DATA_BYTES = 64 << 20;
@@ -54,16 +51,6 @@ const SCENARIOS: readonly Scenario[] = [
   { name: "one mount, merging", mounts: 1, scarce: false, merging: true },
   { name: "two mounts, merging", mounts: 2, scarce: false, merging: true },
 ];
-const text = (u: Uint8Array): string => new TextDecoder().decode(u);
-
-/** Points to try of a workload with `length` of them: all, or a sorted sample. */
-function samplePoints(length: number, few: number, random: SeededRandom): number[] {
-  const how = Deno.env.get("SCOUTFS_CRASH_POINTS") ?? String(few);
-  const all = Array.from({ length: length + 1 }, (_, i) => i);
-  if (how === "all") return all;
-  const chance = Number(how) / all.length;
-  return all.filter(() => random.below(1 << 30) < chance * (1 << 30));
-}
 
 function newVolume(seed: number, scarce: boolean): Timeline {
   const dataBytes = scarce ? SCARCE_BYTES : DATA_BYTES;
@@ -163,61 +150,6 @@ async function recover(
   return (await LocalCluster.open(meta, data, random.u32())).runClock();
 }
 
-const KINDS: Record<number, Kind> = { 0o04: "dir", 0o10: "file", 0o12: "link" };
-
-/** What is there now, by inode number, and the number of the last operation that is in it. */
-async function readAll(m: LocalFs): Promise<{ tick: number; found: State }> {
-  const found = new Map<number, Node>();
-  const visit = async (ino: number): Promise<void> => {
-    const { mode, nlink, size } = await m.run((op, fs) => {
-      const { mode, nlink, size } = getattr(op, fs, ino);
-      return { mode, nlink, size };
-    });
-    const kind = KINDS[mode >> 12]!;
-    const entries = new Map<string, number>();
-    if (kind === "dir") {
-      await m.run((op, fs) => {
-        entries.clear();
-        readdir(op, fs, ino, 2, (child, _pos, _type, from, off, length) => {
-          entries.set(text(from.subarray(off, off + length)), child);
-          return true;
-        });
-      });
-      for (const [name, child] of entries) {
-        assert.equal(await m.run((op, fs) => lookup(op, fs, ino, utf8(name))), child);
-        m.fs.refs.forget(child, 1);
-      }
-    }
-    const target = kind === "link" ? text(await m.run((op, fs) => readlink(op, fs, ino))) : "";
-    const xattrs = new Map<string, string>();
-    const listed = text(await m.run((op, fs) => listXattr(op, fs, ino)));
-    for (const x of [...listed.split("\0").slice(0, -1), "scoutfs.hide.srch.h"]) {
-      const value = await m.run((op, fs) => getXattr(op, fs, ino, utf8(x))).catch((e: unknown) => {
-        if (!(e instanceof FsError) || !x.includes("hide")) throw e;
-        return null;
-      });
-      if (value !== null) xattrs.set(x, text(value));
-    }
-    const bytes = kind === "file" ? await readFile(m, ino, size) : new Uint8Array(0);
-    found.set(ino, { kind, ino, mode: mode & 0o7777, nlink, entries, xattrs, target, bytes });
-    for (const child of entries.values()) if (!found.has(child)) await visit(child);
-  };
-  await visit(1);
-  const root = found.get(1)!;
-  const xattrs = new Map(root.xattrs);
-  const tick = Number(xattrs.get(TICK) ?? 0);
-  xattrs.delete(TICK);
-  found.set(1, { ...root, xattrs });
-  return { tick, found };
-}
-
-async function readFile(m: LocalFs, ino: number, size: number): Promise<Uint8Array> {
-  const caller = { uid: 0, gid: 0, pid: 0, umask: 0 };
-  const bytes = await readBytes(m.fs, { ino, offset: 0, length: size, caller, id: 1 });
-  assert.equal(bytes.length, size, `inode ${ino}: bytes to the end of the file`);
-  return bytes;
-}
-
 /** Compares what was found with the states it may be: `tick` or already some of the next one. */
 function judge(found: State, tick: number, states: readonly State[], upper: number): void {
   const candidates = [tick, tick + 1].filter((i) =>
@@ -314,9 +246,8 @@ async function mergeToEnd(cluster: LocalCluster): Promise<void> {
   assert.ok(isMerged(cluster.meta));
 }
 
-async function crashAt(run: Recording, point: number, random: SeededRandom): Promise<void> {
-  const lossy = random.below(3);
-  const crashed = run.volume.crash(point, () => lossy === 0 || (lossy === 1 && random.oneIn(2)));
+async function checkCrashed(run: Recording, crashed: Crashed): Promise<void> {
+  const { point, random } = crashed;
   assert.deepEqual(checkVolume(crashed.meta, crashed.data).problems, [], "as the crash left it");
   const judged = fsck(crashed.meta, crashed.data);
   assert.ok(isSound(judged), judged.problems.map((p) => p.message).join("; "));
@@ -342,17 +273,8 @@ for (const scenario of SCENARIOS) {
   for (let seed = 1; seed <= SEEDS; seed++) {
     Deno.test(`crashes anywhere lose nothing acknowledged: ${scenario.name}, seed ${seed}`, async () => {
       const run = await record(seed, scenario, 150);
-      const random = new SeededRandom(seed * 1000);
-      for (const point of samplePoints(run.volume.length, 75, random)) {
-        const trial = random.u32();
-        try {
-          await crashAt(run, point, new SeededRandom(trial));
-        } catch (e) {
-          throw new Error(`crash after ${point} of ${run.volume.length}, trial ${trial}`, {
-            cause: e,
-          });
-        }
-      }
+      const sample = { few: 75, seed: seed * 1000 };
+      await forCrashPoints(run.volume, sample, (crashed) => checkCrashed(run, crashed));
     });
   }
 }

@@ -29,7 +29,6 @@ export const TICK = "user.tick";
 const SCATTER_FROM = 100;
 const ROOT_INO = 1;
 const MAX_FILE = 200_000;
-const MAX_NODES = 60;
 
 export type Kind = "dir" | "file" | "link";
 
@@ -71,6 +70,8 @@ export class Workload {
   #nextId = 1;
   /** Operations that found the data device full. */
   refused = 0;
+  /** With so many, creations give way to removals. */
+  maxNodes = 60;
 
   constructor(
     /** Where the next operation runs. */
@@ -162,7 +163,7 @@ export class Workload {
         : await this.#grow();
     }
     const dice = random.below(100);
-    const full = this.#now.size >= MAX_NODES;
+    const full = this.#now.size >= this.maxNodes;
     if (dice < 10) return full ? await this.#remove() : await this.#create("file");
     if (dice < 15) return full ? await this.#remove() : await this.#create("dir");
     if (dice < 18) return full ? await this.#remove() : await this.#create("link");

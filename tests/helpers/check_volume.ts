@@ -213,9 +213,10 @@ function checkBlooms(cache: BlockCache, books: Ownership, bad: (text: string) =>
   for (const lt of books.logTrees) {
     if (lt.bloomRef.isNull) continue;
     const block = cache.read(lt.bloomRef, MAGIC_BLOOM);
-    const bits = block.buf.subarray(BloomBlock.SIZE, BloomBlock.SIZE + FOREST_BLOOM_BITS / 8);
     let set = 0;
-    for (let byte of bits) for (; byte !== 0; byte &= byte - 1) set++;
+    for (let at = 0; at < FOREST_BLOOM_BITS / 8; at += 4) {
+      for (let word = block.v.getInt32(BloomBlock.SIZE + at); word !== 0; word &= word - 1) set++;
+    }
     const { totalSet } = BloomBlock.at(block.buf);
     if (set !== totalSet) {
       bad(`bloom of log tree ${lt.rid}.${lt.nr}: ${set} bits, total_set ${totalSet}`);

@@ -12,8 +12,8 @@ const LONG = Deno.env.get("SCOUTFS_FILL_ROUNDS");
 const ROUNDS = Number(LONG ?? 2);
 /** Log merging gives metadata space back some time after the last change, in seconds. */
 const MERGED_WITHIN = 120;
-/** Metadata that an empty volume may keep more than a new one, in percent: pools of its mount. */
-const KEPT_PERCENT = 5;
+/** Metadata that an empty volume may keep more than a new one, in blocks: a log tree, and lists. */
+const KEPT_BLOCKS = 24;
 
 interface Free {
   readonly type: string;
@@ -50,13 +50,15 @@ mountTest("filled by ordinary programs and emptied, a volume has all its space",
     await v.sh("rm -r d");
     assert.equal((await free(v)).data, before.data, `data blocks after round ${round}`);
     if (LONG === undefined) continue;
-    const wanted = before.meta * (1 - KEPT_PERCENT / 100);
+    const wanted = before.meta - KEPT_BLOCKS;
     let { meta } = await free(v);
     for (let s = 0; meta < wanted && s < MERGED_WITHIN; s++) {
       await new Promise((resolve) => setTimeout(resolve, 1000));
       ({ meta } = await free(v));
     }
-    assert.ok(meta >= wanted, `round ${round}: ${meta} of ${before.meta} metadata blocks are free`);
+    const result = `round ${round}: ${meta} of ${before.meta} metadata blocks are free`;
+    assert.ok(meta >= wanted, result);
+    console.log(result);
   }
   await v.umount();
   const checked = await v.scoutfs("fsck", "-n", v.meta, v.data);

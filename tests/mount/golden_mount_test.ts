@@ -94,6 +94,11 @@ async function walk(v: TestVolume, index: string): Promise<[number, number][]> {
   return parseWalk(lines(r.out));
 }
 
+async function assertFsckClean(v: TestVolume, images: GoldenImages): Promise<void> {
+  const checked = await v.scoutfs("fsck", "-n", images.meta, images.data);
+  assert.equal(checked.code, 0, checked.out + checked.err);
+}
+
 async function checkAcls(v: TestVolume, manifest: Manifest): Promise<void> {
   // Versions of getfacl differ in whether they show the leading "./".
   const expected = manifest.section("acls").map((l) => l.replace("# file: ./", "# file: "));
@@ -298,6 +303,7 @@ goldenMount("tall", "equals its manifest, also when it is merged", "", async (v,
     clean: true,
   });
   assert.deepEqual(found.problems, []);
+  await assertFsckClean(v, images);
 });
 
 goldenMount(
@@ -341,6 +347,7 @@ goldenMount(
     });
     assert.deepEqual(left.problems, []);
     assert.deepEqual(left.orphans, []);
+    await assertFsckClean(v, images);
   },
 );
 

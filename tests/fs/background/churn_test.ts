@@ -66,6 +66,7 @@ Deno.test("churn: free space comes back, however often the metadata device is wr
   const end = await settle(cluster, m);
   const what = `${freeMeta} metadata blocks were free, ${end.freeMeta} are`;
   assert.ok(end.freeMeta >= freeMeta - SLACK_BLOCKS, `${what}, ${written / LG_SIZE} written`);
+  if (TIMES > 1) console.log(what);
   assert.equal(end.freeData, freeData);
   assert.deepEqual(end.next.log, []);
   await end.next.unmount();

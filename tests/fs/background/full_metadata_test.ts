@@ -4,12 +4,15 @@
  */
 
 import assert from "node:assert/strict";
-import { ENOSPC } from "../../../format/errno.ts";
+import { ENOENT, ENOSPC } from "../../../format/errno.ts";
 import { create, unlink } from "../../../fs/ops/names.ts";
+import { setXattr } from "../../../fs/ops/xattr.ts";
+import { forCrashPoints } from "../../crash/points.ts";
 import { checkVolume } from "../../helpers/check_volume.ts";
 import { LocalCluster } from "../../helpers/local_cluster.ts";
 import { committedItems, LocalFs } from "../../helpers/local_fs.ts";
 import { isMerged } from "../../helpers/merged.ts";
+import { Timeline } from "../../helpers/timeline.ts";
 
 const META_BYTES = 160 << 20;
 /** More files than fit. */
@@ -76,3 +79,46 @@ Deno.test("full metadata: more is merged than there is room for a second time", 
   assert.deepEqual(m.log, []);
   await m.unmount();
 });
+
+Deno.test("full metadata: after a crash while it fills or is merged, deletion gives all back", async () => {
+  const made = await LocalCluster.make({ metaBytes: META_BYTES, dataBytes: 64 << 20 });
+  const before = freeMeta(made);
+  const volume = Timeline.from(made.meta, made.data);
+  const synced = await fillWithAttributes(volume);
+  await forCrashPoints(volume, { few: 2 }, async ({ meta, data, point }) => {
+    assert.deepEqual(checkVolume(meta, data).problems, []);
+    const cluster = await LocalCluster.open(meta, data);
+    const m = await LocalFs.mount(cluster);
+    const acknowledged = synced.filter((at) => at <= point).length;
+    let files = 0;
+    await assert.rejects(async () => {
+      for (;; files++) await m.run((op, fs) => unlink(op, fs, 1, name(files)));
+    }, { errno: ENOENT });
+    assert.ok(files >= acknowledged, `${files} of ${acknowledged} files`);
+    await cluster.timers.advance(240_000);
+    const after = freeMeta(cluster);
+    assert.ok(after >= before - SLACK_BLOCKS, `${after} of ${before} blocks are free: ${m.log}`);
+    await m.unmount();
+  });
+});
+
+/** Fills the volume, then lets it be merged. Returns for each file the point at which it was synced. */
+async function fillWithAttributes(volume: Timeline): Promise<number[]> {
+  const cluster = await LocalCluster.open(volume.meta, volume.data);
+  const m = await LocalFs.mount(cluster);
+  const attribute = new TextEncoder().encode("user.x"), value = new Uint8Array(60_000);
+  const synced: number[] = [];
+  await assert.rejects(async () => {
+    for (let n = 0; n < LIMIT; n++) {
+      const ino = await m.run((op, fs) => create(op, fs, 1, name(n), 0o100644));
+      await m.run((op, fs) => setXattr(op, fs, ino, attribute, value, 0));
+      if (n % 50 !== 0) continue;
+      await m.sync();
+      while (synced.length <= n) synced.push(volume.length);
+    }
+  }, { errno: ENOSPC });
+  await cluster.timers.advance(60_000);
+  assert.ok(isMerged(cluster.meta), cluster.refused.at(-1));
+  cluster.stop();
+  return synced;
+}

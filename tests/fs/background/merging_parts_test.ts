@@ -1,21 +1,21 @@
 /**
  * A volume whose fs_root has several last-level parents is merged part by part, by several mounts at
- * once, and crashes meanwhile: SCOUTFS_MERGE_CRASHES times.
+ * once, and crashes meanwhile.
  */
 
 import assert from "node:assert/strict";
 import { create, unlink } from "../../../fs/ops/names.ts";
 import { setXattr } from "../../../fs/ops/xattr.ts";
 import { CMD_GET_LOG_MERGE } from "../../../format/wire.ts";
+import { crc32c } from "../../../format/crc32c.ts";
+import { forCrashPoints } from "../../crash/points.ts";
 import { checkVolume } from "../../helpers/check_volume.ts";
 import { LocalCluster } from "../../helpers/local_cluster.ts";
 import { committedItems, LocalFs } from "../../helpers/local_fs.ts";
 import { isMerged } from "../../helpers/merged.ts";
-import { SeededRandom } from "../../helpers/sim_reactor.ts";
 import { Timeline } from "../../helpers/timeline.ts";
 
 const utf8 = (s: string): Uint8Array => new TextEncoder().encode(s);
-const TRIALS = Number(Deno.env.get("SCOUTFS_MERGE_CRASHES") ?? 2);
 /** Nearly a leaf of items. */
 const VALUE_BYTES = 60_000;
 
@@ -28,11 +28,7 @@ async function makeFile(m: LocalFs, n: number): Promise<void> {
 
 /** Items with a digest of their values. */
 function content(cluster: LocalCluster): string[] {
-  return committedItems(cluster).map(({ key, val }) => {
-    let sum = 0;
-    for (const byte of val) sum = Math.imul(sum, 31) + byte | 0;
-    return `${key} ${val.length} ${sum}`;
-  });
+  return committedItems(cluster).map(({ key, val }) => `${key} ${val.length} ${crc32c(val)}`);
 }
 
 Deno.test("merging: parts of a tall fs_root, by two mounts, with crashes at any point", async () => {
@@ -68,17 +64,14 @@ Deno.test("merging: parts of a tall fs_root, by two mounts, with crashes at any 
   assert.deepEqual(checkVolume(volume.meta, volume.data).problems, []);
   next.stop();
 
-  const random = new SeededRandom(7);
-  for (let trial = 0; trial < TRIALS; trial++) {
-    const point = begun + random.below(volume.length - begun);
-    const crashed = volume.crash(point, () => random.oneIn(2));
-    assert.deepEqual(checkVolume(crashed.meta, crashed.data).problems, [], `crash at ${point}`);
-    const recovered = await LocalCluster.open(crashed.meta, crashed.data);
+  await forCrashPoints(volume, { few: 2, from: begun }, async ({ meta, data }) => {
+    assert.deepEqual(checkVolume(meta, data).problems, []);
+    const recovered = await LocalCluster.open(meta, data);
     const m = await LocalFs.mount(recovered);
     await recovered.timers.advance(90_000);
-    assert.ok(isMerged(crashed.meta), `merged after a crash at ${point}`);
-    assert.deepEqual(content(recovered), before, `crash at ${point}`);
+    assert.ok(isMerged(meta));
+    assert.deepEqual(content(recovered), before);
     await m.unmount();
     recovered.stop();
-  }
+  });
 });
