@@ -122,7 +122,10 @@ export class OrphanScan {
     let batch: number[] = [];
     for (const ino of listed) {
       if (this.#stopped) return;
-      if (deleter.isBusy(ino)) continue;
+      if (deleter.isBusy(ino)) {
+        this.fs.onOrphanInUse(ino);
+        continue;
+      }
       const itsGroup = Math.floor(ino / INODE_GROUP_SIZE);
       if (map === null || itsGroup !== group) {
         await deleter.deleteAll(batch);

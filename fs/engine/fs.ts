@@ -130,6 +130,8 @@ export abstract class Fs {
   readonly #onDefect: (e: AssertionError | FsError) => void;
   /** Takes back what the kernel caches (see LockHooks); the FUSE session sets it when it begins. */
   onInvalidateInodes: LockHooks["onInvalidateInodes"] = () => {};
+  /** The scan found an orphan that this mount still refers to; set by the front. */
+  onOrphanInUse: (ino: number) => void = () => {};
   /** Messages of I/O errors that the log has. */
   readonly #ioErrors = new Set<string>();
   /** Reports of corruption by source. */
