@@ -12,6 +12,7 @@
 
 import { BENCH_PACKAGES, ensurePackages } from "../setup.ts";
 import { freePort, loopDevice, must, ROOT, serve, tmpfs } from "./beds.ts";
+import { memory, processorTime, server } from "./usage.ts";
 
 interface Options {
   files: number;
@@ -21,8 +22,6 @@ interface Options {
 /** The largest population of one directory in the first part. */
 const PER_DIRECTORY = 1000;
 const LINE = 100_000;
-/** Clock ticks of /proc, microseconds each. */
-const TICK = 10_000;
 /** Of these files two fill the cache of file data; larger ones are not kept in it. */
 const FILES_MIB = 128;
 
@@ -34,36 +33,6 @@ function options(args: string[]): Options {
     else throw new Error(`unknown argument ${args[i]}`);
   }
   return o;
-}
-
-/** The process that serves `mountpoint`. */
-function server(mountpoint: string): number {
-  for (const entry of Deno.readDirSync("/proc")) {
-    if (!/^\d+$/.test(entry.name)) continue;
-    let args: string[];
-    try {
-      args = Deno.readTextFileSync(`/proc/${entry.name}/cmdline`).split("\0");
-    } catch {
-      continue; // It ended meanwhile.
-    }
-    if (!args.includes(mountpoint) || !args.includes("mount") || args.includes("taskset")) continue;
-    return Number(entry.name);
-  }
-  throw new Error(`no process serves ${mountpoint}`);
-}
-
-/** Mebibytes of a field of the status of a process. */
-function memory(pid: number, field: string): number {
-  const status = Deno.readTextFileSync(`/proc/${pid}/status`);
-  return Number(new RegExp(`^${field}:\\s*(\\d+) kB`, "m").exec(status)![1]) / 1024;
-}
-
-/** Processor time of a process, µs. */
-function processorTime(pid: number): number {
-  const stat = Deno.readTextFileSync(`/proc/${pid}/stat`);
-  // Behind the name, which may contain anything: state is field 3, utime 14, stime 15.
-  const fields = stat.slice(stat.lastIndexOf(")") + 2).split(" ");
-  return (Number(fields[11]) + Number(fields[12])) * TICK;
 }
 
 /** Runs a part and prints how long it took. */

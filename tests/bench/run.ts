@@ -8,11 +8,12 @@
  *
  * `deno task bench [--rounds N] [--warmup N] [--files N] [--mib N] [--systems A,B] [--json FILE]
  * [--store DIR] [ROW…]` measures the rows whose names contain a given ROW, and those that they
- * need; `deno task bench archive` what archive.ts says. With --store the devices are files in DIR
+ * need; `deno task bench NAME` runs one of `OTHERS`. With --store the devices are files in DIR
  * instead: on a disk, flushes then cost what they do there.
  */
 
 import { BENCH_PACKAGES, ensurePackages } from "../setup.ts";
+import { benchAging } from "./aging.ts";
 import { benchArchive } from "./archive.ts";
 import { type Bed, beds, folder, must, ROOT, tmpfs } from "./beds.ts";
 
@@ -44,6 +45,9 @@ interface Options {
   rows: string[];
 }
 
+/** Benchmarks with tables and arguments of their own. */
+const OTHERS = new Map([["aging", benchAging], ["archive", benchArchive]]);
+
 const WRITE_ROW = "sequential write 1 MiB";
 
 /** In order: later rows use what earlier ones made, and the last rows of a round remove it. */
@@ -56,8 +60,8 @@ const ROWS: Row[] = [
   { name: "readdir", op: "readdir", count: (o) => o.files, cold: true, needs: "create+close" },
   { name: "mkdir", op: "mkdir", count: (o) => o.files / 4 },
   { name: "rmdir", op: "rmdir", count: (o) => o.files / 4, needs: "mkdir" },
-  { name: "fsync append 4 KiB", op: "fsync", count: () => 200 },
-  { name: "fsync append 4 KiB, 16 callers", op: "fsync16", count: () => 800 },
+  { name: "fsync append 4 KiB", op: "fsync", count: (o) => o.files / 2 },
+  { name: "fsync append 4 KiB, 16 callers", op: "fsync16", count: (o) => o.files * 2 },
   { name: WRITE_ROW, op: "seqwrite", count: (o) => o.mib, unit: "B/s" },
   {
     name: "sequential read 1 MiB",
@@ -112,7 +116,7 @@ function measure(workload: string, bed: Bed, row: Row, o: Options): number {
   // What `rename` renames: unlink has taken the files of the create row.
   if (row.op === "rename") must("taskset", ["-c", "0", workload, "create", bed.dir, `${count}`]);
   if (row.cold) {
-    must("sync", []);
+    must("sync", ["-f", bed.dir]);
     Deno.writeTextFileSync("/proc/sys/vm/drop_caches", "3");
   }
   const run = () => must("taskset", ["-c", "0", workload, row.op, bed.dir, `${count}`]);
@@ -135,8 +139,9 @@ function show(row: Row, rate: number): string {
 }
 
 ensurePackages(BENCH_PACKAGES);
-if (Deno.args[0] === "archive") {
-  await benchArchive(Deno.args.slice(1));
+const other = OTHERS.get(Deno.args[0]);
+if (other !== undefined) {
+  await other(Deno.args.slice(1));
   Deno.exit(0);
 }
 const o = options(Deno.args);

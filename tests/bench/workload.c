@@ -6,6 +6,7 @@
  *   workload populate DIR COUNT PER-DIRECTORY
  *
  * populate makes directories of so many files each and prints a line for every 100,000 files.
+ * age makes COUNT files in directories of 1000, renames all, and removes every other one.
  */
 #define _GNU_SOURCE
 #include <dirent.h>
@@ -99,6 +100,30 @@ static void *appends(void *arg)
 	return NULL;
 }
 
+static const char *aged(char *to, char prefix, long i)
+{
+	snprintf(to, sizeof path, "%s/d%08ld/%c%08ld", dir, i / 1000, prefix, i);
+	return to;
+}
+
+static void age(long n)
+{
+	for (long i = 0; i < n; i++) {
+		if (i % 1000 == 0 && mkdir(file("d", i / 1000), 0755))
+			die("mkdir", path);
+		int fd = open(aged(path, 'f', i), O_CREAT | O_EXCL | O_WRONLY, 0644);
+		if (fd < 0)
+			die("create", path);
+		close(fd);
+	}
+	for (long i = 0; i < n; i++)
+		if (rename(aged(path, 'f', i), aged(path2, 'r', i)))
+			die("rename", path);
+	for (long i = 0; i < n; i += 2)
+		if (unlink(aged(path, 'r', i)))
+			die("unlink", path);
+}
+
 int main(int argc, char **argv)
 {
 	if (argc != 4 && argc != 5)
@@ -133,6 +158,8 @@ int main(int argc, char **argv)
 			}
 		}
 		return 0;
+	} else if (!strcmp(op, "age")) {
+		age(n);
 	} else if (!strcmp(op, "stat")) {
 		for (long i = 0; i < n; i++)
 			if (stat(file("f", i), &st))
