@@ -17,6 +17,7 @@ import {
   IocInoPathResult,
   IocStatfsMore,
   IocWalkInodes,
+  IocWalkInodesEntry,
   referringEntryBytes,
 } from "../../format/ioctl.ts";
 import { EINVAL, ENAMETOOLONG, EOVERFLOW } from "../../format/errno.ts";
@@ -41,20 +42,22 @@ import {
 import { inoPath, nextBackref } from "../ops/paths.ts";
 import { allocPools, commitDeletions, readSuper } from "../ops/statfs.ts";
 import { stableSeq, walkInodes } from "../ops/walk.ts";
+import { commitOwnChanges } from "./finding.ts";
+import { Walks } from "./walks.ts";
 
 /** interfaces §9.1. */
 export async function walkInodesIoctl(fs: Fs, rq: IoctlRequest): Promise<IoctlReply> {
   const arg = argument(rq, IocWalkInodes);
-  const { first, last } = arg;
-  if (!rq.syncArrives && fs.items.dirtyItems > 0) await fs.trans.sync();
-  const found = await walkInodes(
-    fs,
-    arg.index,
-    { seq: first.major, ino: first.ino },
-    { seq: last.major, ino: last.ino },
-    Math.min(arg.nrEntries, MAX_ENTRIES),
-  );
+  const { index } = arg, walks = rq.syncArrives ? null : Walks.of(fs);
+  const first = { seq: arg.first.major, ino: arg.first.ino };
+  const last = { seq: arg.last.major, ino: arg.last.ino };
+  if (walks !== null && !walks.resume(index, first)) await commitOwnChanges(fs);
+  const found = await walkInodes(fs, index, first, last, Math.min(arg.nrEntries, MAX_ENTRIES));
   await fs.callerMemory.write(rq.caller.pid, arg.entriesPtr, found.bytes);
+  if (walks !== null && found.count > 0) {
+    const end = IocWalkInodesEntry.at(found.bytes, (found.count - 1) * IocWalkInodesEntry.SIZE);
+    walks.pause(index, { seq: end.major, ino: end.ino + 1n });
+  }
   return returns(found.count);
 }
 

@@ -116,6 +116,23 @@ Deno.test("WALK_INODES: commits what applications did, orders by change, moves w
   await b.m.unmount();
 });
 
+Deno.test("WALK_INODES ends for walkers that write into the mount; their next walk is current", async () => {
+  const b = await bench();
+  const list = await make(b.m, 1, "list", S_IFREG | 0o644);
+  const arg = IocWalkInodes.alloc();
+  arg.last.major = MAX;
+  arg.entriesPtr = FakeMemory.BASE;
+  arg.nrEntries = 100;
+  const call = async () => (await b.call(IOC_WALK_INODES, arg.bytes)).result;
+  assert.equal(await call(), 2);
+  arg.first.copyFrom(IocWalkInodesEntry.at(b.memory.bytes, IocWalkInodesEntry.SIZE));
+  arg.first.ino++;
+  await put(b.m, list, 0, 10);
+  assert.equal(await call(), 0);
+  assert.equal(await call(), 1);
+  await b.m.unmount();
+});
+
 Deno.test("WALK_INODES crosses lock groups of sequence numbers", async () => {
   const b = await bench();
   const inos: number[] = [];
