@@ -1,54 +1,87 @@
 /**
- * What searches remember of blocks of search logs: which name hashes they cannot have. Logs are not
- * sorted, so a search would decode all that was logged since the last compaction, each time.
+ * What searches remember of blocks of search files: where in them a name hash can be. Without it a
+ * search would decode a block of each sorted file and, since logs are not sorted, all that was logged
+ * since the last compaction, each time.
  *
- * A filter belongs to a block's number and seq: what is stored under them never changes. 2^17 bits for
- * some 6,000 entries, of which a hash has two: one block in 400 is decoded in vain.
+ * A block is cut into 32 runs of entries, each with a Bloom filter and with what it takes to decode
+ * from its start. Bit r of every word belongs to run r, so that four words answer for all runs. Of
+ * runs with 200 different hashes one in a thousand is decoded in vain.
+ *
+ * A filter belongs to a block's number and seq: what is stored under them never changes.
  */
 
 import type { BlockRef } from "../../format/block.ts";
-import { SrchBlock } from "../../format/srch.ts";
-import type { Block } from "./block_cache.ts";
-import { readSrchEntries } from "./srch_file.ts";
+import { decodeSrchEntry, forEachSrchEntry, SrchBlock, SrchEntry } from "../../format/srch.ts";
 
-const BITS = 1 << 17;
-/** 16 KiB each. */
+const RUNS = 32;
+const WORDS = 4096;
+const MASK = WORDS - 1;
+/** 17 KiB each. */
 const MAX_FILTERS = 512;
 
-interface Filter {
-  readonly seqLo: number;
-  readonly seqHi: number;
-  readonly words: Uint32Array;
-}
+export class SrchFilter {
+  readonly #words = new Int32Array(WORDS);
+  /** Where in the block each run begins, and where the last one ends. */
+  readonly #starts = new Uint32Array(RUNS + 1);
+  /** The entry before each run: entries are stored as differences. */
+  readonly #bases = new Uint8Array(RUNS * SrchEntry.SIZE);
 
-export class SrchFilters {
-  /** By block number, the oldest first. */
-  readonly #filters = new Map<number, Filter>();
+  /** Throws FormatError for a block that contradicts itself. */
+  constructor(block: SrchBlock) {
+    const words = this.#words, perRun = Math.ceil(block.entryNr / RUNS);
+    let run = 0, entries = 0, at = SrchBlock.SIZE;
+    this.#starts.fill(at + block.entryBytes)[0] = at;
+    forEachSrchEntry(block, (entry, bytes) => {
+      const { hashLo, hashHi } = entry, bit = 1 << run;
+      words[hashLo & MASK]! |= bit;
+      words[hashLo >>> 16 & MASK]! |= bit;
+      words[hashHi & MASK]! |= bit;
+      words[hashHi >>> 16 & MASK]! |= bit;
+      at += bytes;
+      if (++entries % perRun !== 0 || ++run === RUNS) return;
+      this.#starts[run] = at;
+      this.#base(run).copyFrom(entry);
+    });
+  }
 
-  /** False if the block that `ref` leads to certainly has no entry of that name hash. */
-  mayHave(ref: BlockRef, read: () => Block, hashLo: number, hashHi: number): boolean {
-    const { blkno, seqLo, seqHi } = ref;
-    let filter = this.#filters.get(blkno);
-    if (filter === undefined || filter.seqLo !== seqLo || filter.seqHi !== seqHi) {
-      filter = { seqLo, seqHi, words: fill(read()) };
-      this.#filters.delete(blkno);
-      this.#filters.set(blkno, filter);
-      if (this.#filters.size > MAX_FILTERS) {
-        this.#filters.delete(this.#filters.keys().next().value!);
+  #base(run: number): SrchEntry {
+    return SrchEntry.at(this.#bases, run * SrchEntry.SIZE);
+  }
+
+  /** The runs that may have the hash of `wanted`, a bit for each. */
+  runsWith({ hashLo, hashHi }: SrchEntry): number {
+    const words = this.#words;
+    return words[hashLo & MASK]! & words[hashLo >>> 16 & MASK]! &
+      words[hashHi & MASK]! & words[hashHi >>> 16 & MASK]!;
+  }
+
+  /** Visits the entries of some runs of the block that this was made of. */
+  readRuns(block: SrchBlock, runs: number, visit: (entry: SrchEntry) => void): void {
+    const entry = SrchEntry.alloc();
+    for (let run = 0; run < RUNS; run++) {
+      if ((runs >>> run & 1) === 0) continue;
+      entry.copyFrom(this.#base(run));
+      const end = block.o + this.#starts[run + 1]!;
+      for (let at = block.o + this.#starts[run]!; at < end;) {
+        at += decodeSrchEntry(block.v, at, end, entry, entry);
+        visit(entry);
       }
     }
-    return isSet(filter.words, hashLo) && isSet(filter.words, hashHi);
   }
 }
 
-const isSet = (words: Uint32Array, hash: number): boolean =>
-  (words[(hash & BITS - 1) >>> 5]! >>> (hash & 31) & 1) !== 0;
+export class SrchFilters {
+  /** By block number, the one that was used longest ago first. */
+  readonly #known = new Map<number, { seqLo: number; seqHi: number; filter: SrchFilter }>();
 
-function fill(block: Block): Uint32Array {
-  const words = new Uint32Array(BITS / 32);
-  if (new SrchBlock(block.v, 0).entryNr === 0) return words;
-  readSrchEntries(block, ({ hashLo, hashHi }) => {
-    for (const hash of [hashLo, hashHi]) words[(hash & BITS - 1) >>> 5]! |= 1 << (hash & 31);
-  });
-  return words;
+  /** The filter of the block that `ref` leads to, which is read if there is none yet. */
+  of({ blkno, seqLo, seqHi }: BlockRef, read: () => SrchBlock): SrchFilter {
+    const known = this.#known.get(blkno);
+    const isCurrent = known?.seqLo === seqLo && known.seqHi === seqHi;
+    const filter = isCurrent ? known.filter : new SrchFilter(read());
+    this.#known.delete(blkno);
+    this.#known.set(blkno, { seqLo, seqHi, filter });
+    if (this.#known.size > MAX_FILTERS) this.#known.delete(this.#known.keys().next().value!);
+    return filter;
+  }
 }

@@ -7,16 +7,15 @@
  * greatest inode numbers are dropped and the search ends before them.
  */
 
-import type { BlockRef } from "../../format/block.ts";
 import type { BtreeRoot } from "../../format/btree.ts";
 import { TYPE_SRCH_BLOCKS, TYPE_SRCH_LOG } from "../../format/constants.ts";
 import { Key } from "../../format/key.ts";
 import { SrchBlock, SrchEntry, SrchFile } from "../../format/srch.ts";
 import { asCorrupt, CorruptError, StaleError } from "../io/errors.ts";
-import type { Block, BlockCache } from "./block_cache.ts";
+import type { BlockCache } from "./block_cache.ts";
 import { forEachItem } from "./btree.ts";
 import { forEachLogTree } from "./forest.ts";
-import { readSrchBlock, readSrchEntries, srchRef } from "./srch_file.ts";
+import { readSrchBlock, srchRef } from "./srch_file.ts";
 import type { SrchFilters } from "./srch_filter.ts";
 
 /** What a search reads through. */
@@ -25,7 +24,7 @@ export interface SearchSource {
   /** Roots of the stable super, asked anew for each attempt: `() => fs.roots.fresh()`. */
   readonly roots: () => Promise<SearchRoots>;
   /** What former searches of the mount found out. */
-  readonly filters?: SrchFilters;
+  readonly filters: SrchFilters;
   /** Awaited after every block: lets other events be served when this went on for long. */
   readonly pause: () => Promise<void> | void;
 }
@@ -67,7 +66,7 @@ export async function searchXattrs(
     try {
       await searchAll(source, roots, hits);
     } catch (e) {
-      if (!(e instanceof StaleError)) throw e;
+      if (!(e instanceof StaleError)) throw asCorrupt(e, "a search file");
       if (failed !== null && sameRoots(failed, roots)) throw e.asDamage;
       failed = roots;
       continue;
@@ -100,33 +99,44 @@ async function searchAll(source: SearchSource, roots: SearchRoots, hits: Hits): 
     if (srchFile.height > 0) logs.push(SrchFile.at(srchFile.bytes.slice()));
   });
   for (const file of sorted) await searchSorted(source, file, hits);
-  // A log's own bounds can be too narrow (transactions-and-logs T11): those of its blocks decide.
-  for (const file of logs) {
-    for (let blk = 0; blk < file.blocks; blk++) {
-      const ref = srchRef({ cache }, file, 0, blk);
-      const read = () => readSrchBlock({ cache }, file, blk);
-      if (source.filters === undefined || hits.mayBeIn(source.filters, ref, read)) {
-        hits.readBlock(read());
-        await source.pause();
-      }
-    }
+  for (const file of logs) await searchLog(source, file, hits);
+}
+
+/** Good until the next pause. */
+const blockOf = ({ cache }: SearchSource, file: SrchFile, blk: number): SrchBlock =>
+  new SrchBlock(readSrchBlock({ cache }, file, blk).v, 0);
+
+/** Decodes only the parts of a block that may have hits. */
+function searchBlock(source: SearchSource, file: SrchFile, blk: number, hits: Hits): void {
+  const read = () => blockOf(source, file, blk);
+  const filter = source.filters.of(srchRef({ cache: source.cache }, file, 0, blk), read);
+  const runs = filter.runsWith(hits.first);
+  if (runs !== 0) filter.readRuns(read(), runs, (entry) => hits.take(entry));
+}
+
+/** Looks at every block: a log's own bounds can be too narrow (transactions-and-logs T11). */
+async function searchLog(source: SearchSource, file: SrchFile, hits: Hits): Promise<void> {
+  for (let blk = 0; blk < file.blocks; blk++) {
+    searchBlock(source, file, blk, hits);
+    await source.pause();
   }
 }
 
 /** Finds the first block that can have hits, and reads on until one is beyond them. */
 async function searchSorted(source: SearchSource, file: SrchFile, hits: Hits): Promise<void> {
-  const t = { cache: source.cache };
   let low = 0, high = file.blocks;
   while (low < high) {
     const middle = Math.floor((low + high) / 2);
-    const block = new SrchBlock(readSrchBlock(t, file, middle).v, 0);
+    const block = blockOf(source, file, middle);
     // The last block may be empty (transactions-and-logs T12).
     if (block.entryNr > 0 && hits.isBefore(block.last)) low = middle + 1;
     else high = middle;
     await source.pause();
   }
   for (let blk = low; blk < file.blocks; blk++) {
-    if (!hits.readBlock(readSrchBlock(t, file, blk))) return;
+    const block = blockOf(source, file, blk);
+    if (block.entryNr > 0 && hits.isBehind(block.first)) return;
+    searchBlock(source, file, blk, hits);
     await source.pause();
   }
 }
@@ -135,58 +145,42 @@ async function searchSorted(source: SearchSource, file: SrchFile, hits: Hits): P
 class Hits {
   /** The ids of an inode: nearly always one. */
   readonly #found = new Map<number, number | Set<number>>();
-  readonly #first: SrchEntry;
+  /** The smallest entry that counts. */
+  readonly first: SrchEntry;
   readonly #hashLo: number;
   readonly #hashHi: number;
   /** The last inode that is covered. */
   last: number;
 
   constructor(hash: bigint, first: number, last: number, private readonly limit: number) {
-    this.#first = SrchEntry.alloc();
-    this.#first.set(hash, first, 0);
-    this.#hashLo = this.#first.hashLo;
-    this.#hashHi = this.#first.hashHi;
+    this.first = SrchEntry.alloc();
+    this.first.set(hash, first, 0);
+    this.#hashLo = this.first.hashLo;
+    this.#hashHi = this.first.hashHi;
     this.last = last;
   }
 
-  mayBeIn(filters: SrchFilters, ref: BlockRef, read: () => Block): boolean {
-    return filters.mayHave(ref, read, this.#hashLo, this.#hashHi);
-  }
-
   isBefore(entry: SrchEntry): boolean {
-    return entry.compare(this.#first) < 0;
+    return entry.compare(this.first) < 0;
   }
 
-  #isBehind(entry: SrchEntry): boolean {
+  isBehind(entry: SrchEntry): boolean {
     const { hashHi, hashLo } = entry;
     if (hashHi !== this.#hashHi) return hashHi > this.#hashHi;
     return hashLo !== this.#hashLo ? hashLo > this.#hashLo : entry.ino > this.last;
   }
 
-  /** Takes the hits of a block; false if all of it is behind what is searched. */
-  readBlock(b: Parameters<typeof readSrchEntries>[0]): boolean {
-    const block = new SrchBlock(b.v, 0);
-    try {
-      if (block.entryNr === 0 || this.isBefore(block.last)) return true;
-      if (this.#isBehind(block.first)) return false;
-      readSrchEntries(b, (entry) => this.#take(entry));
-    } catch (e) {
-      throw asCorrupt(e, `search block ${b.blkno}`);
-    }
-    if (this.#found.size > 2 * this.limit) this.#shorten();
-    return true;
-  }
-
-  #take(entry: SrchEntry): void {
+  take(entry: SrchEntry): void {
     if (entry.hashLo !== this.#hashLo || entry.hashHi !== this.#hashHi) return;
     const { ino, id } = entry;
-    if (ino < this.#first.ino || ino > this.last) return;
+    if (ino < this.first.ino || ino > this.last) return;
     const known = this.#found.get(ino);
     if (known === undefined) this.#found.set(ino, id);
     else if (known === id) this.#found.delete(ino);
     else if (typeof known === "number") this.#found.set(ino, new Set([known, id]));
     else if (!known.delete(id)) known.add(id);
     else if (known.size === 0) this.#found.delete(ino);
+    if (this.#found.size > 2 * this.limit) this.#shorten();
   }
 
   /** Drops the greatest inodes, so that as many as may be tracked remain. */

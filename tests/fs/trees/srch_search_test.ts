@@ -7,6 +7,7 @@ import { Key } from "../../../format/key.ts";
 import { next } from "../../../fs/trees/btree.ts";
 import { create } from "../../../fs/ops/names.ts";
 import { removeXattr, setXattr } from "../../../fs/ops/xattr.ts";
+import { SrchFilters } from "../../../fs/trees/srch_filter.ts";
 import { type SearchResult, searchXattrs } from "../../../fs/trees/srch_search.ts";
 import { LocalCluster } from "../../helpers/local_cluster.ts";
 import { LocalFs } from "../../helpers/local_fs.ts";
@@ -20,6 +21,7 @@ async function search(m: LocalFs, name: string, next: number, last: number, room
   const source = {
     cache: m.fs.cache,
     roots: () => m.fs.roots.fresh(),
+    filters: new SrchFilters(),
     pause: () => {},
   };
   const hash = srchNameHash(utf8(name));
