@@ -54,11 +54,26 @@ export const returns = (result: number): IoctlReply => ({ result, output: NOTHIN
 /** A filled structure. */
 export const returnsStruct = (output: Uint8Array): IoctlReply => ({ result: 0, output });
 
+/**
+ * Arguments are cut from larger buffers, which are never used twice: a view of bytes of their own
+ * costs an allocation outside the heap, as much as the work of a small ioctl.
+ */
+const SLAB_BYTES = 16384;
+const newSlab = () => {
+  const bytes = new Uint8Array(SLAB_BYTES);
+  return { bytes, view: new DataView(bytes.buffer), used: 0 };
+};
+let slab = newSlab();
+
 /** The argument of a W command as a view of its class; EFAULT when it is shorter than that. */
 export function argument<T extends View>(rq: IoctlRequest, make: ViewClass<T>): T {
   const { input } = rq;
   if (input.length < make.SIZE) throw errnoError(EFAULT);
-  return new make(new DataView(input.buffer, input.byteOffset, input.length));
+  if (slab.used + input.length > SLAB_BYTES) slab = newSlab();
+  const at = slab.used;
+  slab.bytes.set(input, at);
+  slab.used += input.length;
+  return new make(slab.view, at);
 }
 
 /**

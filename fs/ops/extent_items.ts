@@ -25,6 +25,8 @@ import type { Op } from "../engine/op.ts";
 import { type Extent, ExtentMap, MAX_BLOCK } from "./extents.ts";
 
 const KNOWN_FLAGS = SEF_OFFLINE | SEF_UNWRITTEN;
+/** The value of the item that is being made: the item cache copies it. */
+const NEW_VALUE = DataExtentVal.alloc();
 
 /** The first extent of the inode whose last block is ≥ `block`; while gathering. */
 export function nextExtent(op: Op, fs: Fs, h: InodeHandle, block: number): Extent | null {
@@ -130,7 +132,7 @@ export class FileExtents extends ExtentMap {
     let i = this.#extents.length;
     while (i > 0 && this.#extents[i - 1]!.start > start) i--;
     this.#extents.splice(i, 0, e);
-    const val = DataExtentVal.alloc();
+    const val = NEW_VALUE;
     val.blkno = blkno;
     val.flags = flags;
     const key = extentKey(this.#h.ino, start + len - 1, len);
