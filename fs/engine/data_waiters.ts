@@ -122,12 +122,12 @@ export class DataWaiters {
     return this.#byId.has(id);
   }
 
-  /** A signal for the request: its wait, if it waits, ends with EINTR. Whether it did wait. */
-  interrupt(id: RequestId): boolean {
+  /** The request's wait ends, as for a signal unless told otherwise. Whether it did wait. */
+  interrupt(id: RequestId, errno = EINTR): boolean {
     const waiter = this.#byId.get(id);
     if (waiter === undefined) return false;
     this.#remove(waiter);
-    waiter.reject(errnoError(EINTR));
+    waiter.reject(errnoError(errno));
     return true;
   }
 

@@ -13,8 +13,8 @@
  *   O_NONBLOCK.
  * - While there is an alias, no attributes are cached, of any file: the kernel cannot know that two
  *   of its inodes are one file.
- * - Without an alias this costs one look at a counter in each LOOKUP: the handlers that translate are
- *   in the table only as long as needed.
+ * - Without an alias this costs one look at a counter in each LOOKUP and OPEN: the handlers that
+ *   translate are in the table only as long as needed.
  */
 
 import { getU64, setU64 } from "../../format/bytes.ts";
@@ -66,7 +66,7 @@ export class NodeAliases implements KernelNotifier {
   readonly #aliases = new Map<number, Alias>();
   /** The nodes of unanswered requests that came by an alias. */
   readonly #nodes = new Map<RequestId, number>();
-  /** Threads that opened an alias and look again for the file itself. */
+  /** Threads that opened an alias and look again for the file itself: the alias may go meanwhile. */
   readonly #opening = new Map<number, number>();
   /** Threads that made an ioctl. */
   readonly #agents = new Set<number>();
@@ -85,11 +85,15 @@ export class NodeAliases implements KernelNotifier {
   /** Puts itself before the handlers of `table`. */
   begin(table: HandlerTable): void {
     this.#table = table;
-    const lookup = table[abi.LOOKUP]!, ioctl = table[abi.IOCTL]!;
+    const lookup = table[abi.LOOKUP]!, open = table[abi.OPEN]!, ioctl = table[abi.IOCTL]!;
     table[abi.LOOKUP] = (req) => {
       const answer = lookup(req);
       if (this.#waiters.changing === 0) return answer;
       return after(answer, (length) => this.#lead(req, length));
+    };
+    table[abi.OPEN] = (req) => {
+      if (this.#opening.size > 0) this.#opening.delete(req.pid);
+      return open(req);
     };
     table[abi.IOCTL] = (req) => {
       if (this.#agents.size === MAX_AGENTS) this.#agents.clear();
@@ -167,6 +171,7 @@ export class NodeAliases implements KernelNotifier {
   #release(ino: number): void {
     const nodes = this.#nodesOf(ino);
     if (nodes.length > 0) void this.#notifier.prune(nodes);
+    if (this.#waiters.changing === 0 && this.#aliases.size === 0) this.#opening.clear();
   }
 
   #forget(node: number, count: number): void {
@@ -179,7 +184,6 @@ export class NodeAliases implements KernelNotifier {
     if (this.#aliases.size > 0 || this.#plain === null) return;
     for (const [opcode, handler] of this.#plain.entries()) this.#table[opcode] = handler;
     this.#plain = null;
-    this.#opening.clear();
   }
 
   // ---- while there are aliases ----

@@ -87,11 +87,8 @@ export function fileHandlers(context: ServeContext, table: HandlerTable): void {
     }
     if (!fillsPages) return done.then(() => 0);
     const answering = cache.fillWaits(ino, offset, length);
-    context.fills.begin(req.unique, req.pid);
-    return done.finally(() => {
-      context.fills.end(req.unique);
-      answering();
-    }).then(() => 0);
+    const filled = done.finally(answering);
+    return context.fills.watch(req.unique, { thread: req.pid, ino, offset }, filled).then(() => 0);
   };
   /**
    * A kernel that keeps what it writes believes that it appended at the size it knew. Where another

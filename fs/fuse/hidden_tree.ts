@@ -10,7 +10,16 @@
  */
 
 import { ROOT_INO } from "../../format/constants.ts";
-import { EACCES, EINVAL, EISDIR, ENODATA, ENOENT, ENOTTY, EPERM } from "../../format/errno.ts";
+import {
+  EACCES,
+  EINVAL,
+  EISDIR,
+  ENAMETOOLONG,
+  ENODATA,
+  ENOENT,
+  ENOTTY,
+  EPERM,
+} from "../../format/errno.ts";
 import { Inode } from "../../format/items.ts";
 import { bytesOfText, textOfBytes } from "../../format/text.ts";
 import { LOCK_READ } from "../../format/wire.ts";
@@ -44,6 +53,8 @@ const DT_DIR = 4;
 const DT_REG = 8;
 /** What files of such trees say that their size is. */
 const FILE_BYTES = 4096;
+/** The longest target of a symbolic link that the kernel takes. */
+const MAX_LINK_BYTES = 4095;
 const O_ACCMODE = 3;
 const O_RDONLY = 0;
 const O_WRONLY = 1;
@@ -213,6 +224,7 @@ class HiddenTree {
     const up = bytesOfText("../../");
     return run(fs, req, (op) => {
       const path = ino === ROOT_INO ? new Uint8Array(0) : inoPath(op, fs, ino, 0, 0).path;
+      if (up.length + path.length > MAX_LINK_BYTES) throw errnoError(ENAMETOOLONG);
       req.out.bytes.set(up);
       req.out.bytes.set(path, up.length);
       return up.length + path.length;

@@ -14,7 +14,7 @@ import {
   IocStage,
 } from "../../format/ioctl.ts";
 import { SM_SIZE } from "../../format/constants.ts";
-import { EINVAL, ENOENT, EOVERFLOW, ESTALE } from "../../format/errno.ts";
+import { EINVAL, EIO, ENOENT, EOVERFLOW, ESTALE } from "../../format/errno.ts";
 import { LOCK_READ } from "../../format/wire.ts";
 import { CAP_SYS_ADMIN } from "../engine/caller.ts";
 import type { Fs } from "../engine/fs.ts";
@@ -43,6 +43,10 @@ const O_DSYNC = 0o10000;
 
 /** Staged data is copied from the caller in pieces of this size. */
 const STAGE_BYTES = 1 << 20;
+
+/** An offset or length as a number. What is too large for one stays too large, and aligned or not. */
+const clampBytes = (n: bigint): number =>
+  n < 2n ** 53n ? Number(n) : 2 ** 53 + (n % BigInt(SM_SIZE) === 0n ? 0 : SM_SIZE / 2);
 
 /** interfaces §9.3. */
 export async function releaseIoctl(fs: Fs, rq: IoctlRequest): Promise<IoctlReply> {
@@ -96,7 +100,7 @@ export async function stageIoctl(fs: Fs, rq: IoctlRequest): Promise<IoctlReply> 
     throw errnoError(EINVAL);
   }
   const { ino, caller } = rq;
-  const offset = clampU64(arg.offset);
+  const offset = clampBytes(arg.offset);
   await fs.runner.run(
     (op) => void checkStage(op, fs, { ino, offset, dataVersion }, length),
     caller,
@@ -154,9 +158,9 @@ export async function moveBlocksIoctl(fs: Fs, rq: IoctlRequest): Promise<IoctlRe
   const request: MoveRequest = {
     from,
     to: rq.ino,
-    fromOffset: clampU64(fromOff),
-    length: clampU64(len),
-    toOffset: clampU64(toOff),
+    fromOffset: clampBytes(fromOff),
+    length: clampBytes(len),
+    toOffset: clampBytes(toOff),
     dataVersion: arg.dataVersion,
     stage: flags !== 0n,
     caller: rq.caller,
@@ -183,6 +187,8 @@ export async function dataWaiting(fs: Fs, rq: IoctlRequest): Promise<IoctlReply>
 
 /** Operation bits that the reference refuses; it does not look at higher ones. */
 const UNKNOWN_WAIT_OPS = 0x7f8n;
+/** The kernel drops an answer with a greater errno, and its request would wait for ever. */
+const MAX_FUSE_ERRNO = 511n;
 
 /** interfaces §9.11: waiters of this mount fail with an error of the archive's. */
 export async function dataWaitErr(fs: Fs, rq: IoctlRequest): Promise<IoctlReply> {
@@ -198,7 +204,8 @@ export async function dataWaitErr(fs: Fs, rq: IoctlRequest): Promise<IoctlReply>
   }
   const size = BigInt(SM_SIZE);
   const first = clampU64(offset / size), last = clampU64((offset + count - 1n) / size);
-  return returns(fs.waiters.fail(inode, first, last, Number(op & 7n), -Number(err)));
+  const errno = -err > MAX_FUSE_ERRNO ? EIO : Number(-err);
+  return returns(fs.waiters.fail(inode, first, last, Number(op & 7n), errno));
 }
 
 async function isRegular(fs: Fs, ino: number): Promise<boolean> {

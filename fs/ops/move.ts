@@ -7,7 +7,7 @@
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
-import { EINVAL, EISDIR, ENODATA, ENOENT, EPERM, ESTALE } from "../../format/errno.ts";
+import { EFBIG, EINVAL, EISDIR, ENODATA, ENOENT, EPERM, ESTALE } from "../../format/errno.ts";
 import { LOCK_WRITE } from "../../format/wire.ts";
 import type { Caller } from "../engine/caller.ts";
 import type { Fs } from "../engine/fs.ts";
@@ -15,7 +15,7 @@ import type { Op } from "../engine/op.ts";
 import { errnoError, type FsError } from "../io/errors.ts";
 import { FileExtents } from "./extent_items.ts";
 import { type ExtentLookup, isOffline } from "./extents.ts";
-import { blocksOf, readEnd, touch, zeroBeyond } from "./file.ts";
+import { blocksOf, MAX_FILE_SIZE, readEnd, touch, zeroBeyond } from "./file.ts";
 import { gatherUpdate, getInode, type InodeHandle, isDir, writeInode } from "./inode.ts";
 import { MAY_WRITE, requirePermission } from "./permission.ts";
 import { finishTruncate, freeBlocks } from "./truncate.ts";
@@ -41,7 +41,7 @@ export interface MoveRequest {
 
 /**
  * Moves what `from` has of the range, up to its size. EPERM (retention), EINVAL, ESTALE, EISDIR,
- * EACCES, ENODATA, ENOENT; a part may have been moved then.
+ * EACCES, ENODATA, EFBIG, ENOENT; a part may have been moved then.
  */
 export async function moveBlocks(fs: Fs, rq: MoveRequest): Promise<void> {
   await fs.claims.withExclusivePair(rq.from, rq.to, async () => {
@@ -87,6 +87,8 @@ function check(op: Op, fs: Fs, rq: MoveRequest, from: InodeHandle, to: InodeHand
   if (from.inode.offlineBlocks > 0 || (!rq.stage && to.inode.offlineBlocks > 0)) {
     throw errnoError(ENODATA);
   }
+  const bytes = Math.min(rq.length, from.inode.size - rq.fromOffset);
+  if (Math.max(rq.fromOffset, rq.toOffset) + bytes > MAX_FILE_SIZE) throw errnoError(EFBIG);
   return true;
 }
 

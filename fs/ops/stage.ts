@@ -6,7 +6,7 @@
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
-import { EINVAL, ESTALE } from "../../format/errno.ts";
+import { EFBIG, EINVAL, ESTALE } from "../../format/errno.ts";
 import { LOCK_WRITE } from "../../format/wire.ts";
 import type { Caller } from "../engine/caller.ts";
 import type { Fs } from "../engine/fs.ts";
@@ -14,7 +14,7 @@ import type { Cancel, Op } from "../engine/op.ts";
 import { errnoError } from "../io/errors.ts";
 import { FileExtents } from "./extent_items.ts";
 import { mapForWrite, type MappedRun, unmappedBlocks } from "./extents.ts";
-import { dataAllocator } from "./file.ts";
+import { dataAllocator, MAX_FILE_SIZE } from "./file.ts";
 import { gatherUpdate, getInode, type InodeHandle, writeInode } from "./inode.ts";
 import { type Payload, readEdges, relieve, storeRuns } from "./payload.ts";
 import { finishTruncate } from "./truncate.ts";
@@ -34,7 +34,7 @@ export interface StageRequest extends Payload {
 
 /**
  * The checks of a stage of `length` bytes at `offset`: EINVAL for anything but whole blocks of a
- * regular file or its end, ESTALE when its contents have another version.
+ * regular file or its end, ESTALE when its contents have another version, EFBIG as for a write.
  */
 export function checkStage(
   op: Op,
@@ -47,6 +47,7 @@ export function checkStage(
   const { size } = h.inode;
   if (!h.isReg || end > size || (end % SM_SIZE !== 0 && end !== size)) throw errnoError(EINVAL);
   if (h.inode.dataVersionBig !== range.dataVersion) throw errnoError(ESTALE);
+  if (end > MAX_FILE_SIZE) throw errnoError(EFBIG);
   return h;
 }
 

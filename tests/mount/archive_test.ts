@@ -11,6 +11,7 @@ import { mountTest, run, type TestVolume } from "../helpers/volume.ts";
 
 const RELEASE = 0x4018e803;
 const STAGE = 0x4020e804;
+const DATA_WAITING = 0x4028e806;
 const SETATTR_MORE = 0x4030e807;
 const DATA_WAIT_ERR = 0x4030e80b;
 const MOVE_BLOCKS = 0x4030e80d;
@@ -141,10 +142,14 @@ mountTest("raw ioctls of an archive agent", {}, async (v) => {
 
   // Waiters get the archive's error; nobody else may give one.
   const { ino } = await Deno.stat(path);
-  const reader = v.trySh("cat new > /dev/null");
+  const reader = v.trySh("timeout 120 cat new > /dev/null");
   const waitErr = on(DATA_WAIT_ERR, u64s(ino!, 5, 0, 4096, 1, -5), { path: v.mnt, flags: 0 });
   await expectCalls([[waitErr, EPERM]], { uid: NOBODY });
-  for (let found = 0; found === 0;) found = (await callIoctls([waitErr]))[0]!.result;
+  const list = on(DATA_WAITING, u64s(0, 0, 0, 0, 1), { buffers: [{ at: 24, bytes: 24 }] });
+  for (let tries = 0; (await callIoctls([list]))[0]!.buffers[0] !== u64s(ino!, 0, 1); tries++) {
+    assert.ok(tries < 300, "the reader is not listed");
+  }
+  assert.equal((await callIoctls([waitErr]))[0]!.result, 1);
   assert.match((await reader).err, /Input\/output error/);
   await v.umountAndWait();
 });

@@ -132,6 +132,9 @@ async function resize(v: TestVolume): Promise<void> {
   assert.equal((await call(4095, 0)).errno, EINVAL);
   assert.equal((await call(0, 65537)).errno, EINVAL);
   assert.equal((await call(0, 0, { uid: NOBODY })).errno, EPERM);
+  await Deno.truncate(v.data, 70000 * 4096);
+  assert.equal((await call(0, 70000)).result, 0);
+  assert.equal((await v.scoutfs("statfs", "-s", "total_data_blocks", v.mnt)).out, "70000\n");
 }
 
 mountTest("raw ioctls about tagged xattrs, quotas and sizes", {}, async (v) => {

@@ -51,11 +51,17 @@ async function partlyOffline(v: TestVolume): Promise<string> {
 
 /** Until `count` positions are waited for; the list. */
 async function waiting(v: TestVolume, count: number): Promise<string[]> {
-  for (;;) {
+  for (let tries = 0;; tries++) {
+    assert.ok(tries < 300, "nobody waits");
     const [list] = await commands(v, ["data-waiting", "-I", "0", "-B", "0", "."]);
     const lines = list!.trimEnd().split("\n").map((line) => line.replace(/^ino \d+ /, ""));
     if (list !== "" && lines.length >= count) return lines;
   }
+}
+
+/** Until this is all that is waited for: read-ahead is listed for a moment. */
+async function waitingFor(v: TestVolume, line: string): Promise<void> {
+  for (let tries = 0; (await waiting(v, 1)).join() !== line; tries++) assert.ok(tries < 300, line);
 }
 
 mountTest("offline data: read-ahead does not wait, a page fault holds nobody up", {}, async (v) => {
@@ -65,7 +71,7 @@ mountTest("offline data: read-ahead does not wait, a page fault holds nobody up"
     await bounded(v, "python3", "-c", READ_AHEAD, "d/f", from!, bytes!);
   }
   const reader = bounded(v, "python3", "-c", MAPPED_READ, "d/f", "409600");
-  assert.deepEqual(await waiting(v, 1), ["iblock 100 ops read"], "only who wants the data");
+  await waitingFor(v, "iblock 100 ops read");
   // Opening drops pages unless it is told not to; a second fault in online data reads around it.
   assert.equal((await bounded(v, "head", "-c", "4096", "d/f")).length > 0, true);
   await bounded(v, "setfattr", "-n", "user.a", "-v", "1", "d/f");
@@ -96,6 +102,8 @@ mountTest("offline data: a waiting write and change of size hold nobody up", {},
   const write = "printf hello | dd of=d/f bs=1 seek=10 conv=notrunc status=none";
   const writer = bounded(v, "sh", "-c", write);
   assert.deepEqual(await waiting(v, 1), ["iblock 64 ops write"]);
+  // The second inode comes and goes with each of these opens.
+  await bounded(v, "sh", "-ec", `for i in $(seq 200); do : < d/f; : <> .scoutfs/ino/${ino}; done`);
   await bounded(v, "setfattr", "-n", "user.a", "-v", "1", "d/f");
   await bounded(v, "chmod", "600", "d/f");
   await bounded(v, "ln", "d/f", "d/link");
@@ -122,6 +130,35 @@ mountTest("offline data: a waiting write and change of size hold nobody up", {},
   assert.equal(await bounded(v, "stat", "-c", "%i %a %h %s", "d/moved"), `${ino} 640 1 1000000\n`);
   await v.umountAndWait();
   assert.doesNotMatch(await v.log(), / error: /);
+});
+
+mountTest("offline data: data-wait-err ends every kind of wait, at once", {}, async (v) => {
+  await v.mount();
+  const version = await partlyOffline(v);
+  const { ino } = await Deno.stat(`${v.mnt}/d/f`);
+  const cases: [op: string, err: number, script: string, says: RegExp][] = [
+    ["read", -61, "sha256sum d/f", /No data available/],
+    // More than FUSE can carry.
+    ["read", -4095, "sha256sum d/f", /Input\/output error/],
+    ["write", -28, "echo x | dd of=d/f conv=notrunc", /No space left on device/],
+    ["change_size", -5, "truncate -s 1000000 d/f", /Input\/output error/],
+    ["read", -5, `ulimit -c 0; python3 -c '${MAPPED_READ}' d/f 409600`, /Bus error/],
+  ];
+  for (const [op, err, script, says] of cases) {
+    const waiter = bounded(v, "sh", "-c", `exec 2>&1; ${script}; true`);
+    const block = script.includes("mmap") ? 100 : 64;
+    await waitingFor(v, `iblock ${block} ops ${op}`);
+    const fail = (range: string) =>
+      `data-wait-err -I ${ino} -V ${version} ${range} -O ${op} -E ${err}`.split(" ");
+    assert.deepEqual(await commands(v, fail("-F 0 -C 256K"), fail("-F 0 -C -1")), [
+      "data_wait_err found 0 waiters.\n",
+      "data_wait_err found 1 waiters.\n",
+    ]);
+    assert.match(await waiter, says);
+  }
+  await commands(v, ["stage", `${v.dir}/copy`, "d/f", "-V", version]);
+  await bounded(v, "cmp", "d/f", `${v.dir}/copy`);
+  await v.umountAndWait();
 });
 
 mountTest("release takes cached pages back: who reads on waits for the archive", {}, async (v) => {
