@@ -1,6 +1,7 @@
 /** `scoutfs counters DIRECTORY`: how often things happened in a mount (interfaces §12.2). */
 
 import { EINVAL } from "../format/errno.ts";
+import { printable } from "../format/text.ts";
 import { FsError } from "../fs/io/errors.ts";
 import { runtimePath } from "../fs/sys/paths.ts";
 import { JSON_OBJECT } from "./terminal/arguments.ts";
@@ -18,14 +19,16 @@ function readCounters(directory: string): Counter[] {
       return fn();
     } catch (e) {
       const errno = errnoOfFailure(e);
-      throw errno === undefined ? e : failedTo(`open '${path}'`, errno);
+      throw errno === undefined ? e : failedTo(`open '${printable(path)}'`, errno);
     }
   };
   const names = tried(dir, () => [...Deno.readDirSync(dir)].map((entry) => entry.name)).sort();
   return names.map((name) => {
     const path = `${dir}/${name}`;
     const text = tried(path, () => Deno.readTextFileSync(path));
-    if (!/^-?\d+\n$/.test(text)) throw new FsError(EINVAL, `'${path}' has no number and newline`);
+    if (!/^-?\d+\n$/.test(text)) {
+      throw new FsError(EINVAL, `'${printable(path)}' has no number and newline`);
+    }
     return [name, text.trimEnd()];
   });
 }

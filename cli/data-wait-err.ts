@@ -32,7 +32,7 @@ export const command: CommandSpec = {
       .option("-I, --inode <ino>", "inode number of the file")
       .option("-V, --version <version>", "its data_version")
       .option("-F, --offset <offset>", "first byte of the range")
-      .option("-C, --count <count>", "bytes of the range")
+      .option("-C, --count <count>", "bytes of the range; with offset 0, -1 is all")
       .option("-O, --op <op>", "what waits: read, write or change_size")
       .option("-E, --err <err>", "what it gets: a negative errno, -5 for EIO")
       .option(...PATH_OPTION)
@@ -47,7 +47,7 @@ export const command: CommandSpec = {
         arg.ino = parseU64(inode);
         arg.dataVersion = parseU64(version);
         arg.offset = parseSize(offset);
-        arg.count = parseSize(count);
+        arg.count = count === "-1" ? parseU64(count) : parseSize(count);
         arg.op = parseOp(op);
         arg.err = parseErr(err);
         using volume = new OpenPath(mountPath(option, path));

@@ -7,12 +7,12 @@ import {
   IocGetReferringEntries,
 } from "../format/ioctl.ts";
 import { jsonText, printable, textOfBytes } from "../format/text.ts";
-import { JSON_LINES, mountPath, PATH_ARGUMENT, PATH_OPTION } from "./terminal/arguments.ts";
-import { type CommandSpec, UsageError } from "./terminal/command.ts";
+import { mountPath } from "./terminal/arguments.ts";
+import type { CommandSpec } from "./terminal/command.ts";
+import { inodeListArguments, parseInode } from "./terminal/inode_list.ts";
 import { jsonNumber } from "./terminal/fields.ts";
 import { OpenPath, pointerTo } from "./terminal/ioctl.ts";
 import { printList } from "./terminal/list.ts";
-import { parseU64 } from "./terminal/parse.ts";
 
 const BUFFER_BYTES = 65536;
 
@@ -53,13 +53,9 @@ function* entries(volume: OpenPath, ino: bigint): Generator<Entry> {
 
 export const command: CommandSpec = {
   setup(c) {
-    c.argument("[ino]", "inode number")
-      .argument(...PATH_ARGUMENT)
-      .option(...PATH_OPTION)
-      .option(...JSON_LINES)
+    inodeListArguments(c)
       .action((inoText, path, options) => {
-        const ino = inoText === undefined ? 0n : parseU64(inoText);
-        if (ino === 0n) throw new UsageError("must provide inode number");
+        const ino = parseInode(inoText);
         using volume = new OpenPath(mountPath(options.path, path));
         printList(entries(volume, ino), options, {
           text: ({ dir, pos, type, name }) =>

@@ -3,11 +3,11 @@
 import { ENOENT } from "../format/errno.ts";
 import { IOC_INO_PATH, IocInoPath, IocInoPathResult } from "../format/ioctl.ts";
 import { jsonText, printable, textOfBytes } from "../format/text.ts";
-import { JSON_LINES, mountPath, PATH_ARGUMENT, PATH_OPTION } from "./terminal/arguments.ts";
-import { type CommandSpec, UsageError } from "./terminal/command.ts";
+import { mountPath } from "./terminal/arguments.ts";
+import type { CommandSpec } from "./terminal/command.ts";
+import { inodeListArguments, parseInode } from "./terminal/inode_list.ts";
 import { IoctlError, OpenPath, pointerTo } from "./terminal/ioctl.ts";
 import { printList } from "./terminal/list.ts";
-import { parseU64 } from "./terminal/parse.ts";
 
 /** The most that `result_bytes` can say. */
 const RESULT_BYTES = 65535;
@@ -37,16 +37,13 @@ function* paths(volume: OpenPath, ino: bigint): Generator<string> {
 
 export const command: CommandSpec = {
   setup(c) {
-    c.argument("[ino]", "inode number")
-      .argument(...PATH_ARGUMENT)
-      .option(...PATH_OPTION)
-      .option(...JSON_LINES)
+    inodeListArguments(c)
+      .option("-z, --zero", "print paths exactly, each ended by a NUL: for scripts")
       .action((inoText, path, options) => {
-        const ino = inoText === undefined ? 0n : parseU64(inoText);
-        if (ino === 0n) throw new UsageError("must provide inode number");
+        const ino = parseInode(inoText);
         using volume = new OpenPath(mountPath(options.path, path));
         printList(paths(volume, ino), options, {
-          text: printable,
+          text: (found) => options.zero ? found : printable(found),
           json: (found) => jsonText("path", found),
         });
       });

@@ -2,14 +2,15 @@
  * `scoutfs stage ARCHIVE-FILE FILE -V VERSION`: brings data back from the archive (interfaces §12.4).
  */
 
+import { SM_SIZE } from "../format/constants.ts";
 import { EIO } from "../format/errno.ts";
 import { IOC_STAGE, IocStage } from "../format/ioctl.ts";
 import { printable } from "../format/text.ts";
 import { FsError } from "../fs/io/errors.ts";
-import { closeFd, cString, errno, libc, O_CLOEXEC, O_RDONLY, O_RDWR } from "../fs/sys/libc.ts";
+import { errno, libc, O_RDWR } from "../fs/sys/libc.ts";
 import { mapMemory } from "../fs/sys/memory.ts";
 import { runtimePath } from "../fs/sys/paths.ts";
-import { type CommandSpec, errnoText, failedTo, UsageError } from "./terminal/command.ts";
+import { type CommandSpec, errnoText, UsageError } from "./terminal/command.ts";
 import { CountLine } from "./terminal/count_line.ts";
 import { IoctlError, OpenPath, pointerTo } from "./terminal/ioctl.ts";
 import { parseSize, parseU64 } from "./terminal/parse.ts";
@@ -62,6 +63,26 @@ function stageAll(
   }
 }
 
+/** Pipes and devices have the size 0: to stage nothing and succeed would leave readers waiting. */
+function wholeLength(archive: string): bigint {
+  const { isFile, size } = Deno.statSync(runtimePath(archive));
+  if (isFile) return BigInt(size);
+  throw new UsageError(`must provide --length: '${printable(archive)}' is not a regular file`);
+}
+
+/**
+ * A copy that does not fit is that of another file. The mount would refuse only its last piece, when
+ * the others have become the contents.
+ */
+function checkEnd(file: string, end: bigint): void {
+  const size = BigInt(Deno.statSync(runtimePath(file)).size);
+  if (end === size || (end < size && end % BigInt(SM_SIZE) === 0n)) return;
+  throw new FsError(
+    EIO,
+    `nothing staged: the data would end at byte ${end}, '${printable(file)}' has ${size} bytes`,
+  );
+}
+
 export const command: CommandSpec = {
   setup(c) {
     c.argument("[archive-file]", "where the data is, from its beginning: a file, pipe or device")
@@ -76,19 +97,15 @@ export const command: CommandSpec = {
         if (version === 0n) throw new UsageError("must provide file version with --data-version");
         const offset = parseSize(options.offset ?? "0");
         const length = parseSize(options.length ?? "0");
-        const from = libc.open(cString(archive), O_RDONLY | O_CLOEXEC, 0);
-        if (from < 0) throw failedTo(`open '${printable(archive)}'`, errno());
+        using from = new OpenPath(archive);
+        using to = new OpenPath(file, O_RDWR);
+        const all = length === 0n ? wholeLength(archive) : length;
+        if (all > PIECE) checkEnd(file, offset + all);
+        const line = new CountLine("staged");
         try {
-          using to = new OpenPath(file, O_RDWR);
-          const all = length === 0n ? BigInt(Deno.statSync(runtimePath(archive)).size) : length;
-          const line = new CountLine("staged");
-          try {
-            stageAll(from, to, offset, all, version, line);
-          } finally {
-            line.clear();
-          }
+          stageAll(from.fd, to, offset, all, version, line);
         } finally {
-          closeFd(from);
+          line.clear();
         }
       });
   },

@@ -2,6 +2,7 @@
 
 import { EINVAL } from "../format/errno.ts";
 import { IOC_WALK_INODES, IocWalkInodes, IocWalkInodesEntry } from "../format/ioctl.ts";
+import { printable } from "../format/text.ts";
 import { FsError } from "../fs/io/errors.ts";
 import { JSON_LINES, mountPath, PATH_ARGUMENT, PATH_OPTION } from "./terminal/arguments.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
@@ -36,8 +37,11 @@ export function parsePosition(text: string, which: "first" | "last"): Position {
   const bad = numbers.findIndex((n) => n === null);
   const minor = numbers[1] ?? 0n;
   if (bad >= 0 || parts.length > 3 || (minor > U32_MAX && minor !== U64_MAX)) {
-    printError(`bad index pos at '${parts.slice(bad < 0 ? 1 : bad).join(".")}'`);
-    throw new FsError(EINVAL, `invalid ${which} position '${text}', try '1.2.3' or '-1'`);
+    printError(`bad index pos at '${printable(parts.slice(bad < 0 ? 1 : bad).join("."))}'`);
+    throw new FsError(
+      EINVAL,
+      `invalid ${which} position '${printable(text)}', try '1.2.3' or '-1'`,
+    );
   }
   return { major: numbers[0]!, minor: Number(minor & U32_MAX), ino: numbers[2] ?? 0n };
 }
@@ -94,13 +98,20 @@ export const command: CommandSpec = {
       .argument(...PATH_ARGUMENT)
       .option(...PATH_OPTION)
       .option(...JSON_LINES)
+      // The parser takes -1 for a number, but -1.-1.-1 for an option.
+      .allowUnknownOption()
       .action((name, firstText, lastText, path, options) => {
+        const unknown = [name, firstText, lastText, path].find((arg = "") => /^-\D/.test(arg));
+        if (unknown !== undefined) throw new UsageError(`unknown option '${printable(unknown)}'`);
         if (name === undefined) throw new UsageError("must provide index name");
         if (firstText === undefined) throw new UsageError("must provide first position");
         if (lastText === undefined) throw new UsageError("must provide last position");
         const index = INDEXES.get(name.toLowerCase());
         if (index === undefined) {
-          throw new FsError(EINVAL, `unknown index '${name}', try 'meta_seq' or 'data_seq'`);
+          throw new FsError(
+            EINVAL,
+            `unknown index '${printable(name)}', try 'meta_seq' or 'data_seq'`,
+          );
         }
         const first = parsePosition(firstText, "first");
         const last = parsePosition(lastText, "last");

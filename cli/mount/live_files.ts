@@ -19,6 +19,7 @@ import type { HiddenDirectory, HiddenFile } from "../../fs/fuse/hidden_tree.ts";
 import { COUNTERS } from "../../fs/io/counters.ts";
 import { errnoError, FsError } from "../../fs/io/errors.ts";
 import type { MountedFs } from "../../fs/mounted.ts";
+import { parseU64 } from "../terminal/parse.ts";
 
 const EMPTY = new Uint8Array(0);
 /** Bytes of a number that the reference reads. */
@@ -93,11 +94,8 @@ function zoneBlocks(fs: MountedFs): HiddenFile {
       const options = VolumeOptions.alloc();
       const clears = /^[\r\n]/.test(text);
       if (text.length > MAX_NUMBER_BYTES && !clears) throw errnoError(ERANGE);
-      const digits = text.trim();
-      if (!clears && !/^(0x[0-9a-f]+|\d+)$/i.test(digits)) throw errnoError(EINVAL);
-      const octal = /^0[0-7]+$/.test(digits);
-      const blocks = clears ? 0n : BigInt(octal ? `0o${digits}` : digits);
-      options.setOption(option, blocks);
+      if (/^\s*-/.test(text) && !clears) throw errnoError(EINVAL);
+      options.setOption(option, clears ? 0n : parseU64(text.trim()));
       await fs.link.request(clears ? CMD_CLEAR_VOLOPT : CMD_SET_VOLOPT, options.bytes);
     },
   };

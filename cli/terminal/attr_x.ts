@@ -36,6 +36,20 @@ function parseBit(text: string): bigint {
   return n;
 }
 
+/** For what SET_ATTR_X accepts and does not look at: it only has to be a number. */
+const ignored: AttrXField["set"] = (_to, text) => void parseU64(text);
+
+const time = (
+  sec: "ctimeSec" | "crtimeSec",
+  nsec: "ctimeNsec" | "crtimeNsec",
+): Pick<AttrXField, "get" | "set"> => ({
+  get: (a) => `${a[sec]}.${a[nsec]}`,
+  set: (a, text) => {
+    const parsed = parseTimespec(text);
+    [a[sec], a[nsec]] = [parsed.sec, parsed.nsec];
+  },
+});
+
 /** In the order of printing. */
 export const ATTR_X_FIELDS: readonly AttrXField[] = [
   {
@@ -44,7 +58,7 @@ export const ATTR_X_FIELDS: readonly AttrXField[] = [
     bit: IOC_IAX_META_SEQ,
     what: "transaction that last changed the inode",
     get: (a) => a.metaSeq,
-    set: (a, text) => a.metaSeq = Number(parseU64(text)),
+    set: ignored,
   },
   {
     name: "data_seq",
@@ -52,7 +66,7 @@ export const ATTR_X_FIELDS: readonly AttrXField[] = [
     bit: IOC_IAX_DATA_SEQ,
     what: "transaction that last changed its data",
     get: (a) => a.dataSeq,
-    set: (a, text) => a.dataSeq = Number(parseU64(text)),
+    set: ignored,
   },
   {
     name: "data_version",
@@ -68,7 +82,7 @@ export const ATTR_X_FIELDS: readonly AttrXField[] = [
     bit: IOC_IAX_ONLINE_BLOCKS,
     what: "blocks whose data is here",
     get: (a) => a.onlineBlocks,
-    set: (a, text) => a.onlineBlocks = Number(parseU64(text)),
+    set: ignored,
   },
   {
     name: "offline_blocks",
@@ -76,29 +90,21 @@ export const ATTR_X_FIELDS: readonly AttrXField[] = [
     bit: IOC_IAX_OFFLINE_BLOCKS,
     what: "blocks whose data is in the archive",
     get: (a) => a.offlineBlocks,
-    set: (a, text) => a.offlineBlocks = Number(parseU64(text)),
+    set: ignored,
   },
   {
     name: "ctime",
     letter: "c",
     bit: IOC_IAX_CTIME,
     what: "time of the last change, SEC.NSEC",
-    get: (a) => `${a.ctimeSec}.${a.ctimeNsec}`,
-    set: (a, text) => {
-      const { sec, nsec } = parseTimespec(text);
-      [a.ctimeSec, a.ctimeNsec] = [sec, nsec];
-    },
+    ...time("ctimeSec", "ctimeNsec"),
   },
   {
     name: "crtime",
     letter: "r",
     bit: IOC_IAX_CRTIME,
     what: "time of creation, SEC.NSEC",
-    get: (a) => `${a.crtimeSec}.${a.crtimeNsec}`,
-    set: (a, text) => {
-      const { sec, nsec } = parseTimespec(text);
-      [a.crtimeSec, a.crtimeNsec] = [sec, nsec];
-    },
+    ...time("crtimeSec", "crtimeNsec"),
   },
   {
     name: "size",

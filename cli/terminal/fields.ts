@@ -1,5 +1,6 @@
 /** `NAME VALUE` lines of `stat` and `statfs`, one field alone, or JSON (interfaces §12.2). */
 
+import { printable } from "../../format/text.ts";
 import { printError, printLine } from "./output.ts";
 
 const NAME_WIDTH = 17;
@@ -22,7 +23,7 @@ export function printFields(fields: readonly Field[], options: FieldOptions): vo
   if (singleField !== undefined) {
     const field = fields.find((f) => f.name === singleField);
     if (field === undefined) {
-      printError(`unknown field: '${singleField}'`);
+      printError(`unknown field: '${printable(singleField)}'`);
       Deno.exitCode = 1;
     } else printLine(options.json ? JSON.stringify(field.json) : field.text);
   } else if (options.json) {

@@ -14,15 +14,15 @@ export interface EntryFormat<T> {
  */
 export function printList<T>(
   entries: Iterable<T>,
-  options: { json?: true },
+  options: { json?: true; zero?: true },
   format: EntryFormat<T>,
 ): void {
-  const out = new Output();
+  const out = new Output(), end = options.zero ? "\0" : "\n";
   let nr = 0;
   try {
     for (const entry of entries) {
       out.write(
-        (options.json ? JSON.stringify(format.json(entry)) : format.text(entry, nr)) + "\n",
+        (options.json ? JSON.stringify(format.json(entry)) : format.text(entry, nr)) + end,
       );
       nr++;
     }

@@ -6,6 +6,7 @@
 import { parseIpv4 } from "../../format/block.ts";
 import { QUORUM_MAX_SLOTS } from "../../format/constants.ts";
 import { ERANGE } from "../../format/errno.ts";
+import { printable } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { QuorumSlotSetting } from "../../fs/volume/mkfs.ts";
 import { invalidValue } from "./command.ts";
@@ -28,7 +29,7 @@ function leadingNumber(text: string): { value: bigint; rest: string } | undefine
 export function parseU64(text: string): bigint {
   const n = leadingNumber(text);
   if (n === undefined || n.rest !== "" || n.value > U64_MAX || n.value < -U64_MAX) {
-    throw invalidValue(`invalid 64bit value: '${text}'`);
+    throw invalidValue(`invalid 64bit value: '${printable(text)}'`);
   }
   return BigInt.asUintN(64, n.value);
 }
@@ -37,7 +38,7 @@ export function parseU64(text: string): bigint {
 export function parseS64(text: string): bigint {
   const n = leadingNumber(text);
   if (n === undefined || n.rest !== "" || n.value > S64_MAX || n.value < -S64_MAX - 1n) {
-    throw invalidValue(`invalid 64bit value: '${text}'`);
+    throw invalidValue(`invalid 64bit value: '${printable(text)}'`);
   }
   return n.value;
 }
@@ -46,7 +47,7 @@ export function parseS64(text: string): bigint {
 export function parseNumber(text: string, min: number, max: number): number {
   const value = parseS64(text);
   if (value < BigInt(min) || value > BigInt(max)) {
-    throw new FsError(ERANGE, `value '${text}' must be between ${min} and ${max}`);
+    throw new FsError(ERANGE, `value '${printable(text)}' must be between ${min} and ${max}`);
   }
   return Number(value);
 }
@@ -61,17 +62,23 @@ const FRACTION = /^\s*\+?(\d*)\.(\d+)/;
  */
 export function parseSize(text: string): bigint {
   const n = sizeNumber(text);
-  if (n === undefined || n.value < 0n) throw invalidValue(`invalid 64bit value: '${text}'`);
+  if (n === undefined || n.value < 0n) {
+    throw invalidValue(`invalid 64bit value: '${printable(text)}'`);
+  }
   const letter = n.rest.trimStart().charAt(0);
   const power = letter === "" ? 0 : SUFFIXES.indexOf(letter.toUpperCase());
   if (power < 0) {
     throw new FsError(
       ERANGE,
-      `unknown suffix: '${letter}' in '${text}': a size is a number of bytes, or one with K, M, G, T, P or E`,
+      `unknown suffix: '${printable(letter)}' in '${
+        printable(text)
+      }': a size is a number of bytes, or one with K, M, G, T, P or E`,
     );
   }
   const value = (n.value << BigInt(10 * power)) / n.divisor;
-  if (value > U64_MAX) throw new FsError(ERANGE, `size '${text}' is beyond 2^64−1 bytes`);
+  if (value > U64_MAX) {
+    throw new FsError(ERANGE, `size '${printable(text)}' is beyond 2^64−1 bytes`);
+  }
   return value;
 }
 
@@ -95,26 +102,28 @@ export function parseTimespec(text: string): { sec: bigint; nsec: number } {
   if (
     sec === undefined || sec.rest !== "" || sec.value > S64_MAX || sec.value < -S64_MAX ||
     nsec === undefined || nsec.rest !== "" || nsec.value < 0n || nsec.value > 1_000_000_000n
-  ) throw invalidValue(`invalid timespec string: '${text}'`);
+  ) throw invalidValue(`invalid timespec string: '${printable(text)}'`);
   return { sec: sec.value, nsec: Number(nsec.value) };
 }
 
 /** A quorum slot `NR,ADDR,PORT`; what is wrong with it, if that is none. */
 export function parseQuorumSlot(text: string): QuorumSlotSetting | string {
   const m = /^(\d+),([^,]+),(\d+)$/.exec(text);
-  if (m === null) return `extra unparsed trailing characters in quorum slot '${text}'`;
+  if (m === null) return `extra unparsed trailing characters in quorum slot '${printable(text)}'`;
   const [, nrText, addrText, portText] = m as unknown as [string, string, string, string];
   const nr = Number(nrText), port = Number(portText), addr = parseIpv4(addrText);
   if (nr >= QUORUM_MAX_SLOTS) {
-    return `invalid nr '${nr}' in quorum slot '${text}', must be between 0 and ${
+    return `invalid nr '${nr}' in quorum slot '${printable(text)}', must be between 0 and ${
       QUORUM_MAX_SLOTS - 1
     }`;
   }
   if (port < 1 || port > 65535) {
-    return `invalid ipv4 port '${portText}' in quorum slot '${text}', must be between 1 and 65535`;
+    return `invalid ipv4 port '${portText}' in quorum slot '${
+      printable(text)
+    }', must be between 1 and 65535`;
   }
   if (addr === undefined || addr === 0 || addr === 0xffff_ffff) {
-    return `invalid ipv4 address '${addrText}' in quorum slot '${text}'`;
+    return `invalid ipv4 address '${printable(addrText)}' in quorum slot '${printable(text)}'`;
   }
   return { nr, addr, port };
 }

@@ -1,6 +1,7 @@
 /** Quota rules as text (interfaces §12.1) and as the commands about them read and change them. */
 
-import { errnoText, UsageError } from "./command.ts";
+import { PATH_ARGUMENT } from "./arguments.ts";
+import { type CommandSpec, errnoText, UsageError } from "./command.ts";
 import { EINVAL } from "../../format/errno.ts";
 import {
   QUOTA_NAME_SELECT,
@@ -17,7 +18,7 @@ import {
 import { QuotaRuleVal } from "../../format/items.ts";
 import { printable } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { IoctlError, type OpenPath, pointerTo } from "./ioctl.ts";
+import { IoctlError, OpenPath, pointerTo } from "./ioctl.ts";
 import { printError, printLine } from "./output.ts";
 import { parseNumber, parseU64 } from "./parse.ts";
 
@@ -101,7 +102,7 @@ export function readRules(volume: OpenPath): QuotaRuleVal[] {
 
 export type RuleChange = "add" | "delete";
 
-export function changeRule(volume: OpenPath, change: RuleChange, rule: QuotaRuleVal): void {
+function changeRule(volume: OpenPath, change: RuleChange, rule: QuotaRuleVal): void {
   const command = change === "add" ? IOC_ADD_QUOTA_RULE : IOC_DEL_QUOTA_RULE;
   volume.ioctl(command, rule.bytes, "MOD_QUOTA_RULE ioctl");
 }
@@ -125,4 +126,20 @@ export function quotaPath(option: string | undefined, argument: string | undefin
 }
 
 export const PATH_NEEDED = ["-p, --path <path>", "any path of the mount"] as const;
-export const RULE_HELP = "'PRIO V,S,F V,S,F V,S,F OP LIMIT RF', see docs/interfaces.md";
+const RULE_HELP = "'PRIO V,S,F V,S,F V,S,F OP LIMIT RF', see docs/interfaces.md";
+
+/** The command that adds or deletes one rule. */
+export const ruleCommand = (change: RuleChange): CommandSpec => ({
+  setup(c) {
+    c.argument(...PATH_ARGUMENT)
+      .option(...PATH_NEEDED)
+      .option("-r, --rule <rule>", RULE_HELP)
+      .action((argument, options) => {
+        const path = quotaPath(options.path, argument);
+        if (options.rule === undefined) throw new UsageError("must provide rule string");
+        const rule = parseRule(options.rule);
+        using volume = new OpenPath(path);
+        changeRule(volume, change, rule);
+      });
+  },
+});

@@ -39,6 +39,12 @@ async function byNumber(v: TestVolume): Promise<void> {
   for (const change of ["mkdir .scoutfs/x", `ln d/e .scoutfs/x`, `rmdir .scoutfs/ino`]) {
     assert.notEqual((await v.trySh(change)).code, 0, change);
   }
+  const deep =
+    `n=$(printf %0250d 0); for i in $(seq 20); do mkdir $n; cd -P $n; done; stat -c %i .`;
+  assert.match(
+    (await v.trySh(`readlink -v .scoutfs/ino/$(bash -c '${deep}')`)).err,
+    /name too long/,
+  );
   const asNobody = await v.trySh(
     `echo x > h; chmod 644 h; su nobody -s /bin/sh -c "cat .scoutfs/ino/$(stat -c %i h)"`,
   );
@@ -66,6 +72,7 @@ async function options(v: TestVolume): Promise<void> {
   assert.equal(read("volume_options/data_alloc_zone_blocks"), "");
   assert.equal(put(zones, "5000"), "EINVAL");
   assert.equal(put(zones, "x"), "EINVAL");
+  assert.equal(put(zones, `${2n ** 64n + 1048576n}`), "EINVAL");
   assert.equal(put(zones, "1048576\n"), undefined);
   assert.equal(read("volume_options/data_alloc_zone_blocks"), "1048576");
   assert.equal(put(zones, "\n"), undefined);
