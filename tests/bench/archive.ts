@@ -19,7 +19,7 @@ import {
 import { OpenPath } from "../../cli/terminal/ioctl.ts";
 import { closeFd, cString, libc, O_CLOEXEC, O_EXCL, O_RDWR, sysError } from "../../fs/sys/libc.ts";
 import { type Bed, beds, must, ROOT, tmpfs } from "./beds.ts";
-import { finding, printFindings } from "./finding.ts";
+import { finding, printFindings, shareProcessor } from "./finding.ts";
 
 const O_CREAT = 0o100;
 /** Files that are made before it is the other kind's turn. */
@@ -183,6 +183,7 @@ const median = (xs: number[]): number => xs.toSorted((a, b) => a - b)[xs.length 
 /** Measures and prints a table of medians. */
 export async function benchArchive(args: readonly string[]): Promise<void> {
   const o = options(args);
+  shareProcessor();
   const store = tmpfs();
   const [bed] = await beds(store.path, ["scoutfs"]);
   try {

@@ -25,6 +25,8 @@ const TOTALS = 1000;
 const PER_DIRECTORY = 1000;
 const U64_MAX = 0xffff_ffff_ffff_ffffn;
 const REPEATS = 7;
+/** Tags that are looked for, each once. */
+const SEARCHES = 101;
 
 export interface Finding {
   readonly row: string;
@@ -37,11 +39,16 @@ export interface Finding {
 
 const median = (xs: number[]): number => xs.toSorted((a, b) => a - b)[xs.length >> 1]!;
 
-function repeated(row: string, files: number, body: () => number): Finding {
+function repeated(
+  row: string,
+  files: number,
+  body: (nr: number) => number,
+  repeats = REPEATS,
+): Finding {
   let found = 0;
-  const times = Array.from({ length: REPEATS }, () => {
+  const times = Array.from({ length: repeats }, (_, nr) => {
     const start = performance.now();
-    found = body();
+    found = body(nr);
     return performance.now() - start;
   });
   return { row, files, ms: median(times), found };
@@ -87,6 +94,7 @@ function walk(volume: OpenPath, room: number): number {
 function measure(bed: Bed, files: number): Finding[] {
   must("sync", ["-f", bed.dir]);
   using volume = new OpenPath(bed.dir);
+  const searchTag = (nr: number) => search(volume, `scoutfs.srch.tag.${nr}`);
   const command = () => {
     const args = ["run", "-A", "--no-check", `${ROOT}/scoutfs.ts`, "walk-inodes", "meta_seq"];
     const walked = must("sh", [
@@ -98,16 +106,21 @@ function measure(bed: Bed, files: number): Finding[] {
       "-1",
       bed.dir,
     ]);
-    return Number(walked);
+    // Every 26th line is a heading.
+    return Number(walked) - Math.ceil(Number(walked) / 26);
   };
   return [
-    repeated("search of one tag", files, () => search(volume, "scoutfs.srch.tag.7")),
+    repeated("first search after tagging", files, () => searchTag(SEARCHES), 1),
+    repeated("search of one tag", files, searchTag, SEARCHES),
     repeated("totals", files, () => totals(volume)),
     repeated("walk, ioctl, 1024 a call", files, () => walk(volume, 1024)),
     repeated("walk, ioctl, 65536 a call", files, () => walk(volume, 65536)),
     repeated("walk-inodes, printed", files, command),
   ];
 }
+
+/** This thread and the programs that it starts run where the mount does (beds.ts). */
+export const shareProcessor = (): void => void must("taskset", ["-p", "-c", "0", `${Deno.pid}`]);
 
 /** Measures with a tenth of the files, and with all. */
 export function finding(bed: Bed, tagged: number): Finding[] {
@@ -116,7 +129,7 @@ export function finding(bed: Bed, tagged: number): Finding[] {
   must("cc", ["-O2", "-o", load, `${ROOT}/tests/bench/tag.c`]);
   for (const [from, to] of [[0, tagged / 10], [tagged / 10, tagged]] as const) {
     const numbers = [from, to, PER_DIRECTORY, tagged / HITS, TOTALS].map(String);
-    must("taskset", ["-c", "0", load, bed.dir, ...numbers]);
+    must(load, [bed.dir, ...numbers]);
     results.push(...measure(bed, to));
   }
   return results;
@@ -132,6 +145,7 @@ export function printFindings(results: readonly Finding[]): void {
 
 if (import.meta.main) {
   const tagged = Deno.args[0] === "--tagged" ? Number(Deno.args[1]) : 1_000_000;
+  shareProcessor();
   const store = tmpfs();
   const [bed] = await beds(store.path, ["scoutfs"]);
   try {
