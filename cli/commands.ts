@@ -23,6 +23,14 @@ export const COMMANDS: readonly CommandEntry[] = [
     load: () => import("./mount.ts"),
   },
   {
+    name: "umount",
+    group: "Core admin",
+    synopsis: "[-f] [-l] MOUNTPOINT",
+    summary: "Unmount a filesystem and wait for its last commit",
+    example: "umount /mnt",
+    load: () => import("./umount.ts"),
+  },
+  {
     name: "install-mount-helper",
     group: "Core admin",
     synopsis: "[-d DIRECTORY] [-r]",

@@ -11,10 +11,16 @@ import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { MountLog } from "./mount/log.ts";
 import { runMount } from "./mount/main.ts";
 import { optionHelp } from "./mount/option_help.ts";
-import { runtimeDir } from "./mount/paths.ts";
+import { runtimeDir, stateDir } from "./mount/paths.ts";
 import { devicePath } from "./terminal/device_tags.ts";
 import { selfArgs } from "./terminal/self.ts";
-import { errnoOfFailure, printError, printLine } from "./terminal/output.ts";
+import { errnoOfFailure, printError, printLine, tryPrintError } from "./terminal/output.ts";
+import { exactArguments } from "./terminal/arguments.ts";
+import { completeLine } from "./mount/last_mounts.ts";
+import type { MountParams } from "./mount/running.ts";
+import { textOfBytes } from "../format/text.ts";
+import { splitOptions } from "../fs/engine/generic_options.ts";
+import { exactCommand } from "../fs/sys/programs.ts";
 
 /** Set in the child's environment: it reports on standard output. */
 const CHILD = "SCOUTFS_MOUNT_CHILD";
@@ -30,12 +36,11 @@ export const command: CommandSpec = {
         if (dataPath === undefined || mountpoint === undefined) {
           throw new UsageError("must provide a data device and a mount point");
         }
-        const options = parseMountOptions((opts.options as string[]).join(","));
-        options.metadevPath = devicePath(options.metadevPath);
-        const params = { dataPath: devicePath(dataPath), mountpoint, options };
+        const params = paramsOf(dataPath, mountpoint, opts.options as string[]);
         if (opts.foreground === true) {
           await runMount(params, {
-            log: logToStderr,
+            // A terminal or pipe that is gone must not end a mount.
+            log: tryPrintError,
             onReady: () => {},
           });
           Deno.exit(0);
@@ -46,13 +51,12 @@ export const command: CommandSpec = {
   },
 };
 
-/** A line of a mount in front. A terminal or pipe that is gone must not end a mount. */
-function logToStderr(line: string): void {
-  try {
-    console.error(line);
-  } catch {
-    // There is nobody to tell.
-  }
+function paramsOf(device: string, mountpoint: string, lists: readonly string[]): MountParams {
+  const given = { dataPath: devicePath(device), words: lists.flatMap(splitOptions) };
+  const { dataPath, words } = completeLine(stateDir(), given, mountpoint);
+  const options = parseMountOptions(words.join(","));
+  options.metadevPath = devicePath(options.metadevPath);
+  return { dataPath, mountpoint, options, words };
 }
 
 function collect(value: string, before: string[]): string[] {
@@ -64,8 +68,7 @@ const PATIENCE_MS = 10_000;
 
 /** The parent: starts this same command line again, detached, and waits for its word. */
 async function startChild(): Promise<void> {
-  const child = new Deno.Command(Deno.execPath(), {
-    args: [...selfArgs(), ...Deno.args],
+  const child = exactCommand(Deno.execPath(), [...selfArgs(), ...exactArguments(Deno.args)], {
     env: { [CHILD]: "1" },
     stdin: "null",
     stdout: "piped",
@@ -89,9 +92,8 @@ async function startChild(): Promise<void> {
     PATIENCE_MS,
   );
   let said = "";
-  const decoder = new TextDecoder();
   for await (const bytes of child.stdout) {
-    said += decoder.decode(bytes, { stream: true });
+    said += textOfBytes(bytes);
     if (said.includes("\n")) break;
   }
   clearTimeout(waiting);
@@ -110,7 +112,7 @@ async function startChild(): Promise<void> {
 }
 
 /** The child: tells its parent how it went, then has nothing to do with any terminal. */
-async function serveInBackground(params: Parameters<typeof runMount>[0]): Promise<never> {
+async function serveInBackground(params: MountParams): Promise<never> {
   let log: MountLog | null = null;
   let told = false;
   const parent = Deno.ppid;

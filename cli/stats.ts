@@ -3,7 +3,7 @@
 import { JSON_OBJECT } from "./terminal/arguments.ts";
 import type { CommandSpec } from "./terminal/command.ts";
 import { printLine } from "./terminal/output.ts";
-import { printable } from "../format/text.ts";
+import { jsonText, printable } from "../format/text.ts";
 import { takeSample, watchedMounts } from "./mount/watch.ts";
 
 export const command: CommandSpec = {
@@ -17,7 +17,14 @@ export const command: CommandSpec = {
           const { leads, values } = sample;
           if (options.json) {
             const { name, data, meta, pid } = mount;
-            const facts = { mountpoint: mount.mountpoint, name, data, meta, pid, leads };
+            const facts = {
+              ...jsonText("mountpoint", mount.mountpoint),
+              name,
+              ...jsonText("data", data),
+              ...jsonText("meta", meta),
+              pid,
+              leads,
+            };
             printLine(JSON.stringify({ ...facts, ...Object.fromEntries(values) }));
             continue;
           }

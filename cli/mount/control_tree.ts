@@ -6,6 +6,7 @@
  */
 
 import { HIDDEN_NAME } from "../../fs/fuse/hidden_tree.ts";
+import { replaceLink } from "../../fs/sys/paths.ts";
 
 export interface ControlFacts {
   readonly fsid: string;
@@ -31,9 +32,13 @@ export function writeControlTree(runtimeDir: string, name: string, facts: Contro
   file("format_version", `${facts.fmtVers}\n`);
   file("fsid", `${facts.fsid}\n`);
   file("rid", `${facts.rid}\n`);
-  for (const live of LIVE) {
-    Deno.symlinkSync(`${facts.mountpoint}/${HIDDEN_NAME}/${live}`, `${dir}/${live}`);
-  }
+  linkLiveFiles(runtimeDir, name, facts.mountpoint);
+}
+
+/** Lets the links lead to where the mount is now. */
+export function linkLiveFiles(runtimeDir: string, name: string, mountpoint: string): void {
+  const dir = controlDir(runtimeDir, name);
+  for (const live of LIVE) replaceLink(`${dir}/${live}`, `${mountpoint}/${HIDDEN_NAME}/${live}`);
 }
 
 /** Replaces `quorum/FILE` as a whole: `is_leader` ("1" or "0") or `status` (interfaces §4.4). */

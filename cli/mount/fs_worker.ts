@@ -6,11 +6,11 @@
  * farewell, tell main "stopped".
  */
 
-import { EINTR } from "../../format/errno.ts";
+import { EINTR, EIO } from "../../format/errno.ts";
 import { sleep } from "../../fs/io/env.ts";
 import { procCredentials } from "../../fs/engine/caller.ts";
 import { MountedFs } from "../../fs/mounted.ts";
-import { offerOf } from "../../fs/fuse/kernels.ts";
+import { type KernelOffer, offerOf } from "../../fs/fuse/kernels.ts";
 import { serve } from "../../fs/fuse/serve.ts";
 import type { FuseSession } from "../../fs/fuse/session.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
@@ -28,7 +28,12 @@ import { counterValues, liveFiles } from "./live_files.ts";
 import type { SetOptions, ToFs, ToQuorum } from "./messages.ts";
 import { scrape } from "./state.ts";
 import { ownSlot } from "./guard.ts";
-import { failure, runWorker } from "./worker.ts";
+import { failure, runWorker, type WorkerContext } from "./worker.ts";
+import { Remounts } from "../../fs/fuse/remounts.ts";
+import { MountWatch } from "../../fs/sys/mount_table.ts";
+import { mountName } from "../../net/fencing/requests.ts";
+import { controlDir } from "./control_tree.ts";
+import { isForced } from "./umount_helper.ts";
 
 /**
  * How long DESTROY is answered later than it could be, so that umount(8) usually returns when nothing
@@ -36,7 +41,8 @@ import { failure, runWorker } from "./worker.ts";
  */
 const RELEASE_MS = 300;
 
-runWorker<ToFs>((context) => {
+/** Puts the filesystem together; `device` tells its MAJOR:MINOR once it is mounted. */
+function assemble(context: WorkerContext, device: () => string): Parts {
   const { init, reactor, gate, counters, log, tell } = context;
   const meta = openDevice(init.metaPath, { write: true, gate });
   const data = openDevice(init.dataPath, { write: true, gate });
@@ -61,11 +67,7 @@ runWorker<ToFs>((context) => {
       post(init.quorumBox, message);
     },
   });
-  // For trying what another kernel lacks (fs/fuse/kernels.ts).
-  const asKernel = Deno.env.get("SCOUTFS_AS_KERNEL");
-  const like = asKernel === undefined ? null : offerOf(asKernel);
   const readAhead = RingReader.open(data.fd);
-  let device = "";
   const fs = new MountedFs({
     meta,
     data,
@@ -81,117 +83,162 @@ runWorker<ToFs>((context) => {
     counters,
     credentials: procCredentials(PROCESSES),
     callerMemory: processMemory(reactor),
-    callerFiles: processFiles(reactor, () => device),
+    callerFiles: processFiles(reactor, device),
     // What our server keeps back for one mount; further ones are not counted here.
     reservedMetaBlocks: (total) => metaPolicy(total, 1).reserved,
     onDefect: (e) => tell(failure(e)),
   });
+  return { fs, link, imageFile: !data.isBlockDevice };
+}
 
-  const tellOptions = (options: SetOptions["options"]): void => {
-    if (init.options.quorumSlotNr < 0) return;
-    const message: SetOptions = { do: "setOptions", options };
-    for (const box of [init.quorumBox, init.serverBox]) post(box, message);
-  };
+interface Parts {
+  readonly fs: MountedFs;
+  readonly link: ClientConnection;
+  readonly imageFile: boolean;
+}
 
-  let started = false;
-  let leaving: Promise<void> | null = null;
-  /** Commits, leaves the cluster; main then ends quorum and guards. */
-  const leave = (): Promise<void> => leaving ??= doLeave();
-  const doLeave = async (): Promise<void> => {
+class FsWorker {
+  readonly #context: WorkerContext;
+  readonly #parts: Parts;
+  /** For trying what another kernel lacks (fs/fuse/kernels.ts). */
+  readonly #like: KernelOffer | null;
+  readonly #committed = Promise.withResolvers<void>();
+  /** Main has ended everything else. */
+  readonly #released = Promise.withResolvers<true>();
+  #session: FuseSession | null = null;
+  #device = "";
+  #started = false;
+  #leaving = false;
+
+  constructor(context: WorkerContext) {
+    const asKernel = Deno.env.get("SCOUTFS_AS_KERNEL");
+    this.#like = asKernel === undefined ? null : offerOf(asKernel);
+    this.#context = context;
+    this.#parts = assemble(context, () => this.#device);
+  }
+
+  async start(): Promise<void> {
     try {
-      if (started) {
+      this.#parts.link.start();
+      await this.#parts.fs.start();
+      this.#started = true;
+      this.#context.tell({ is: "ready" });
+    } catch (e) {
+      if (!this.#leaving) this.#context.tell(failure(e));
+    }
+  }
+
+  receive(message: ToFs): void {
+    switch (message.do) {
+      case "serve":
+        return this.#serve(message.fd, message.device);
+      case "measure":
+        return void this.#measure();
+      case "endWaits":
+        return this.#endWaits();
+      case "released":
+        return this.#released.resolve(true);
+      case "leave":
+        return void this.#leave();
+    }
+  }
+
+  #serve(fd: number, device: string): void {
+    const { init, reactor, log, tell } = this.#context, { fs, imageFile } = this.#parts;
+    const tellOptions = (options: SetOptions["options"]): void => {
+      if (init.options.quorumSlotNr < 0) return;
+      const message: SetOptions = { do: "setOptions", options };
+      for (const box of [init.quorumBox, init.serverBox]) post(box, message);
+    };
+    this.#device = device;
+    this.#session = serve({
+      fs,
+      reactor,
+      fd,
+      remounts: new Remounts(new MountWatch({ device, source: init.source }), init.options.vfs),
+      blockDevice: init.blockDevice,
+      imageFile,
+      log,
+      like: this.#like,
+      hiddenFiles: liveFiles({ fs, session: () => this.#session, tellOptions, log }),
+      onInit: () => tell({ is: "serving" }),
+      onRefused: (e) => tell({ is: "refused", errno: e.errno, message: e.message }),
+      onDestroy: () => this.#destroy(),
+      onEnd: (why) => this.#sessionEnded(why),
+    });
+  }
+
+  async #measure(): Promise<void> {
+    if (this.#session === null) return;
+    const { fs } = this.#parts;
+    const counters = [...counterValues(fs)].map(([name, value]) => [name, value()] as const);
+    const values = await scrape(fs, this.#session, Object.fromEntries(counters));
+    this.#context.tell({ is: "measured", scrape: values });
+  }
+
+  /** With EIO: after EINTR programs ask again. */
+  #endWaits(): void {
+    const { waiters } = this.#parts.fs;
+    let count = 0;
+    for (const { ino, iblock, op } of waiters.list(0, 0, Infinity)) {
+      count += waiters.fail(ino, iblock, iblock, op, EIO);
+    }
+    if (count > 0) this.#context.log(`warning: waits for offline data ended to unmount: ${count}`);
+    this.#context.tell({ is: "waitsEnded", count });
+  }
+
+  /** Until umount(8) may return: never longer than the last commit and a moment. */
+  async #destroy(): Promise<void> {
+    const { init, reactor, log, tell } = this.#context;
+    tell({ is: "unmounting", why: "unmounted" });
+    void this.#leave();
+    await this.#committed.promise;
+    if (await Promise.race([this.#released.promise, sleep(reactor, RELEASE_MS)])) return;
+    const when = init.options.quorumSlotNr < 0
+      ? "its server answers"
+      : "the other members of the quorum can do without this one";
+    log(`everything is committed; leaves the cluster in the background, when ${when}`);
+  }
+
+  #sessionEnded(why: string): void {
+    const { init, gate, tell } = this.#context;
+    if (this.#leaving) return tell({ is: "ended" });
+    // On a block device an orderly end begins with DESTROY.
+    if (init.blockDevice || isForced(controlDir(init.runtimeDir, mountName(init.fsid, init.rid)))) {
+      // Callers were cut off, and whoever did it may give our blocks to others now.
+      gate.close();
+      return tell({ is: "aborted" });
+    }
+    tell({ is: "unmounting", why });
+    tell({ is: "ended" });
+    void this.#leave();
+  }
+
+  /** Commits, leaves the cluster; main then ends quorum and guards. */
+  async #leave(): Promise<void> {
+    if (this.#leaving) return;
+    this.#leaving = true;
+    const { tell } = this.#context, { fs, link } = this.#parts;
+    try {
+      if (this.#started) {
         // Nobody is left to be answered.
         fs.waiters.close(EINTR);
         // The kernel knows no inode any more: what was unlinked while open can be deleted.
         fs.refs.forgetAll();
         await fs.stop();
       }
-      committed();
+      this.#committed.resolve();
       tell({ is: "committed" });
       await link.farewell();
       tell({ is: "stopped" });
     } catch (e) {
       tell(failure(e));
     }
-  };
-  let committed: () => void = () => {};
-  const durable = new Promise<void>((resolve) => committed = resolve);
-  let isReleased = false;
-  let release: () => void = () => {};
-  const released = new Promise<void>((resolve) => release = resolve);
-  /** Until umount(8) may return: never longer than the last commit and a moment. */
-  const untilUnmounted = async (): Promise<void> => {
-    void leave();
-    await durable;
-    await Promise.race([released, sleep(reactor, RELEASE_MS)]);
-    if (isReleased) return;
-    log(
-      init.options.quorumSlotNr < 0
-        ? "everything is committed; leaves the cluster in the background, when its server answers"
-        : "everything is committed; leaves the cluster in the background, when the other members " +
-          "of the quorum can do without this one",
-    );
-  };
+  }
+}
 
-  let session: FuseSession | null = null;
-  link.start();
-  fs.start().then(
-    () => {
-      started = true;
-      tell({ is: "ready" });
-    },
-    (e) => {
-      if (leaving === null) tell(failure(e));
-    },
-  );
-
-  return (message) => {
-    switch (message.do) {
-      case "serve":
-        device = message.device;
-        session = serve({
-          fs,
-          reactor,
-          fd: message.fd,
-          readOnly: init.readOnly,
-          blockDevice: init.blockDevice,
-          imageFile: !data.isBlockDevice,
-          log,
-          like,
-          onRefused: (e) => tell({ is: "refused", errno: e.errno, message: e.message }),
-          hiddenFiles: liveFiles({ fs, session: () => session, tellOptions, log }),
-          onDestroy: async () => {
-            tell({ is: "unmounting", why: "unmounted" });
-            await untilUnmounted();
-          },
-          onEnd: (why) => {
-            if (leaving === null && init.blockDevice) {
-              // Without DESTROY before it this is no orderly end: callers were cut off, and whoever
-              // did it may give our blocks to others now.
-              gate.close();
-              tell({ is: "aborted" });
-              return;
-            }
-            if (leaving === null) tell({ is: "unmounting", why });
-            tell({ is: "ended" });
-            void leave();
-          },
-        });
-        break;
-      case "measure": {
-        if (session === null) break;
-        const counters = [...counterValues(fs)].map(([name, value]) => [name, value()] as const);
-        void scrape(fs, session, Object.fromEntries(counters))
-          .then((values) => tell({ is: "measured", scrape: values }));
-        break;
-      }
-      case "released":
-        isReleased = true;
-        release();
-        break;
-      case "leave":
-        void leave();
-        break;
-    }
-  };
+runWorker<ToFs>((context) => {
+  const worker = new FsWorker(context);
+  void worker.start();
+  return (message) => worker.receive(message);
 });

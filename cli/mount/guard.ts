@@ -10,21 +10,32 @@ import type { Ipv4Addr } from "../../fs/io/env.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { SystemClock, SystemRandom } from "../../fs/sys/clock.ts";
 import { type BlockDevice, openDevice } from "../../fs/sys/device.ts";
-import { checkFreeSpace, openVolume, type Volume } from "../../fs/volume/open.ts";
+import { checkFreeSpace, openVolume, readSuperBlock, type Volume } from "../../fs/volume/open.ts";
 import { checkRoots } from "../../fs/volume/preflight.ts";
 import type { HostRecords } from "../../net/fencing/host_record.ts";
 import { mountName } from "../../net/fencing/requests.ts";
-import { type OwnSlot, previousLeaders, SmallBlocks } from "../../net/quorum/blocks.ts";
+import {
+  type OwnSlot,
+  presentSlots,
+  previousLeaders,
+  slotsOf,
+  SmallBlocks,
+} from "../../net/quorum/blocks.ts";
 import { claimSlot } from "../../net/quorum/claims.ts";
 import { rememberedMounts } from "../../net/store/mounted_clients.ts";
 import { runtimeDir } from "./paths.ts";
 import { openWhenFree } from "./record.ts";
+import { pause } from "./pause.ts";
+import { realPath } from "../../fs/sys/paths.ts";
 
 /** The volume, exclusively ours on this host until `close`. */
 export interface Guarded {
   readonly volume: Volume;
   readonly meta: BlockDevice;
   readonly data: BlockDevice;
+  /** Absolute and without symbolic links. */
+  readonly metaPath: string;
+  readonly dataPath: string;
   /**
    * Block devices are only tested for exclusive use here: the kernel then keeps them for the mount.
    */
@@ -53,6 +64,10 @@ export function checkNotLed(guarded: Guarded, options: MountOptions, records: Ho
 export const ownSlot = ({ quorumSlotNr, serverAddr }: MountOptions): OwnSlot | null =>
   serverAddr === null ? null : { slot: quorumSlotNr, addr: serverAddr };
 
+/** No other slot could elect a server. */
+export const hasOneSlot = ({ meta }: Guarded, options: MountOptions): boolean =>
+  presentSlots(slotsOf(readSuperBlock(meta).qconf, ownSlot(options))).length === 1;
+
 /** Finds or claims the slot of `server_addr`; −1: this host is a client only. */
 export async function findOwnSlot(
   guarded: Guarded,
@@ -73,7 +88,7 @@ export async function findOwnSlot(
         const { sec, nsec } = clock.monotonic();
         return sec * 1000 + nsec / 1e6;
       },
-      sleep: (ms) => new Promise((resolve) => setTimeout(resolve, ms)),
+      sleep: pause,
       below: (n) => random.below(n),
     });
     const at = `${ipv4Text(addr.addr)}:${addr.port}`;
@@ -124,7 +139,14 @@ export async function openGuarded(metaPath: string, dataPath: string): Promise<G
       const volume = openVolume(meta, data);
       checkFreeSpace(volume);
       checkRoots(volume, new SystemRandom());
-      return { volume, meta, data, blockDevice: data.isBlockDevice };
+      return {
+        volume,
+        meta,
+        data,
+        metaPath: metaReal,
+        dataPath: dataReal,
+        blockDevice: data.isBlockDevice,
+      };
     } catch (e) {
       data.close();
       throw e;
@@ -135,19 +157,11 @@ export async function openGuarded(metaPath: string, dataPath: string): Promise<G
   }
 }
 
-/** Absolute and without symbolic links; the path itself where that cannot be told. */
-export function realPath(path: string): string {
-  try {
-    return Deno.realPathSync(path);
-  } catch {
-    return path;
-  }
-}
-
 /** MAJ:MIN of a block device, or of the device that a file lies on. */
-export function deviceNumber(path: string, blockDevice: boolean): string {
-  const info = Deno.statSync(path);
-  const dev = (blockDevice ? info.rdev : info.dev) ?? 0;
+export function deviceNumber({ fd, isBlockDevice }: BlockDevice): string {
+  // Not by its name, which the mount may have covered.
+  const info = Deno.statSync(`/proc/self/fd/${fd}`);
+  const dev = (isBlockDevice ? info.rdev : info.dev) ?? 0;
   const major = Math.floor(dev / 256) % 4096, minor = dev % 256 + Math.floor(dev / 2 ** 20) * 256;
   return `${major}:${minor}`;
 }

@@ -6,9 +6,14 @@
 import { EIO, strerror } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { errnoOfFailure } from "../terminal/output.ts";
+import { bytesOfText } from "../../format/text.ts";
 
 /** A log that has grown to this is kept once, as `mount.log.1`. */
 const ROTATE_BYTES = 4 << 20;
+
+/** A line of the mount `name`; "error: " or "warning: " at its beginning joins the name. */
+export const namedLine = (name: string, line: string): string =>
+  `scoutfs ${name}${/^(error|warning): /.test(line) ? "" : ":"} ${line}`;
 
 export class MountLog {
   readonly path: string;
@@ -27,7 +32,7 @@ export class MountLog {
   write(line: string): void {
     const text = `${new Date().toISOString()} ${line.replaceAll("\n", "\n    ")}\n`;
     try {
-      Deno.writeTextFileSync(this.path, text, { append: true, mode: 0o640 });
+      Deno.writeFileSync(this.path, bytesOfText(text), { append: true, mode: 0o640 });
       if (Deno.statSync(this.path).size > ROTATE_BYTES) {
         Deno.renameSync(this.path, `${this.path}.1`);
       }

@@ -31,7 +31,8 @@ export interface WorkerInit {
   /** Mailboxes to write to. */
   quorumBox: number;
   serverBox: number;
-  readOnly: boolean;
+  /** What the kernel mounts. */
+  source: string;
   blockDevice: boolean;
 }
 
@@ -47,6 +48,8 @@ export type ToFs =
   | { do: "serve"; fd: number; device: string }
   /** For a scrape of the metrics. */
   | { do: "measure" }
+  /** Calls that wait for offline data fail. */
+  | { do: "endWaits" }
   /** Main has ended everything else: DESTROY need not wait any longer. */
   | { do: "released" }
   /** Leave the cluster without having been mounted. */
@@ -77,6 +80,9 @@ export type ToMain =
   /** server: a term could not begin. */
   | { is: "serverFailed"; errno: number; message: string }
   | { is: "measured"; scrape: Scrape }
+  | { is: "waitsEnded"; count: number }
+  /** fs: the kernel's handshake is answered. */
+  | { is: "serving" }
   /** fs: nothing can be served on this kernel. */
   | { is: "refused"; errno: number; message: string }
   /** fs: the kernel ends the session, or has. */

@@ -4,11 +4,16 @@
  */
 
 import { errnoOf, FsError } from "../../fs/io/errors.ts";
-import { mountTable } from "../../fs/fuse/mount.ts";
+import { isMountOf, mountAt, type MountEntry, mountTable } from "../../fs/sys/mount_table.ts";
 import { controlDir } from "./control_tree.ts";
-import { describeHolders, holdersOf } from "./namespaces.ts";
+import { describeHolders } from "./holders.ts";
+import { readJsonFiles, removeIfThere, writeJsonFile } from "./json_files.ts";
+import { pause } from "./pause.ts";
 import { EBUSY } from "../../format/errno.ts";
 import { isRunning } from "../../net/fencing/host_record.ts";
+
+/** The kernel has the filesystem; it has let go; the last commit is durable. */
+export type Phase = "serving" | "unmounted" | "committed";
 
 export interface MountRecord {
   /** f.FFFFFF.r.RRRRRR */
@@ -18,8 +23,10 @@ export interface MountRecord {
   readonly meta: string;
   readonly data: string;
   readonly mountpoint: string;
-  /** MAJOR:MINOR of the mounted filesystem; records of older mounts lack it. */
+  /** As the table of mounts has them. Records of older versions lack these two, and `phase`. */
   readonly device?: string;
+  readonly source?: string;
+  readonly phase?: Phase;
   readonly fsid: string;
   readonly rid: string;
 }
@@ -32,10 +39,7 @@ const PATIENCE_MS = 1_000;
 const dirOf = (runtimeDir: string) => `${runtimeDir}/mounts`;
 
 export function writeRecord(runtimeDir: string, record: MountRecord): void {
-  Deno.mkdirSync(dirOf(runtimeDir), { recursive: true });
-  const path = `${dirOf(runtimeDir)}/${record.name}.json`;
-  Deno.writeTextFileSync(`${path}.new`, JSON.stringify(record) + "\n");
-  Deno.renameSync(`${path}.new`, path);
+  writeJsonFile(dirOf(runtimeDir), record.name, record);
 }
 
 export function removeRecord(runtimeDir: string, name: string): void {
@@ -45,14 +49,6 @@ export function removeRecord(runtimeDir: string, name: string): void {
 /** The mount's directory of control files (interfaces §4), fence requests among them. */
 export function removeControlTree(runtimeDir: string, name: string): void {
   removeIfThere(controlDir(runtimeDir, name));
-}
-
-function removeIfThere(path: string): void {
-  try {
-    Deno.removeSync(path, { recursive: true });
-  } catch (e) {
-    if (!(e instanceof Deno.errors.NotFound)) throw e;
-  }
 }
 
 /** The records of mounts whose process is alive. */
@@ -69,23 +65,22 @@ export function sweepDead(runtimeDir: string): void {
   }
 }
 
-function allRecords(runtimeDir: string): MountRecord[] {
-  let entries: Deno.DirEntry[];
-  try {
-    entries = [...Deno.readDirSync(dirOf(runtimeDir))];
-  } catch {
-    return []; // No mount was ever made.
-  }
-  const records: MountRecord[] = [];
-  for (const { name } of entries) {
-    if (!name.endsWith(".json")) continue;
-    try {
-      records.push(JSON.parse(Deno.readTextFileSync(`${dirOf(runtimeDir)}/${name}`)));
-    } catch {
-      continue; // It ended while we looked, or was torn by a crash.
-    }
-  }
-  return records;
+const allRecords = (runtimeDir: string): MountRecord[] => readJsonFiles(dirOf(runtimeDir));
+
+/** Is this entry of the table of mounts served by that mount? */
+function serves({ device, source, phase, mountpoint }: MountRecord, entry: MountEntry): boolean {
+  if (device === undefined || source === undefined) return entry.target === mountpoint;
+  return phase === "serving" && isMountOf(entry, { device, source });
+}
+
+/** Where a mount is seen in our namespace. */
+export const placesOf = (record: MountRecord): MountEntry[] =>
+  mountTable().filter((entry) => serves(record, entry));
+
+/** The mount that serves the mount point `path`, which is absolute and without symbolic links. */
+export function recordAt(runtimeDir: string, path: string): MountRecord | undefined {
+  const entry = mountAt(path);
+  return entry && liveRecords(runtimeDir).find((record) => serves(record, entry));
 }
 
 /**
@@ -111,27 +106,27 @@ export async function openWhenFree<T>(
       // then.
       if (user === undefined) return open();
       const waited = performance.now() - begun;
-      const why = stillMounted(user);
+      const why = await stillInUse(user);
       if (why !== null || waited > ENDING_MS) {
         const what = why ?? `unmounted from ${user.mountpoint}, but not yet given up`;
         throw new FsError(EBUSY, `${path}: in use: ${what} by process ${user.pid}`);
       }
-      if (waited > PATIENCE_MS && !asked) {
+      if (waited > PATIENCE_MS && !asked && (user.phase ?? "committed") === "committed") {
         asked = true;
         askToEnd(user.pid);
       }
-      await new Promise((resolve) => setTimeout(resolve, 20));
+      await pause(user.phase === "serving" ? 200 : 20);
     }
   }
 }
 
-/** Where a mount is still in use as one; null when it is unmounted everywhere. */
-function stillMounted(user: MountRecord): string | null {
-  if (mountTable().some((m) => m.target === user.mountpoint)) {
-    return `mounted at ${user.mountpoint}`;
-  }
-  const holders = holdersOf(user.device ?? "");
-  return holders.length === 0 ? null : `unmounted here${describeHolders(holders)}; served`;
+/** Who still uses a mount; null when it is seen nowhere, and so about to end. */
+export async function stillInUse(record: MountRecord): Promise<string | null> {
+  const [place] = placesOf(record), { device, source, phase } = record;
+  if (place !== undefined) return `mounted at ${place.target}`;
+  if (phase !== "serving" || device === undefined || source === undefined) return null;
+  const holders = await describeHolders({ device, source });
+  return holders === "" ? null : `unmounted here${holders}; served`;
 }
 
 function askToEnd(pid: number): void {

@@ -4,7 +4,10 @@ import { ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { controlDir, serverState } from "./control_tree.ts";
 import { runtimeDir } from "./paths.ts";
-import { liveRecords, type MountRecord } from "./record.ts";
+import { liveRecords, type MountRecord, placesOf, recordAt } from "./record.ts";
+import { HIDDEN_NAME } from "../../fs/fuse/hidden_tree.ts";
+import { resolvePath } from "../../fs/sys/paths.ts";
+import { OpenPath } from "../terminal/ioctl.ts";
 
 export interface Sample {
   readonly mount: MountRecord;
@@ -17,14 +20,22 @@ export interface Sample {
 
 /** The mounts of this host, or the one at `mountpoint`; ENOENT when there is none there. */
 export function watchedMounts(mountpoint: string | undefined): MountRecord[] {
-  const all = liveRecords(runtimeDir()).sort((a, b) => a.mountpoint < b.mountpoint ? -1 : 1);
-  if (mountpoint === undefined) return all;
-  const real = Deno.realPathSync(mountpoint);
-  const found = all.filter((m) => m.mountpoint === real);
+  if (mountpoint === undefined) {
+    return liveRecords(runtimeDir()).flatMap(atItsPlace)
+      .sort((a, b) => a.mountpoint < b.mountpoint ? -1 : 1);
+  }
+  const record = recordAt(runtimeDir(), resolvePath(mountpoint));
+  const found = record === undefined ? [] : atItsPlace(record);
   if (found.length === 0) {
     throw new FsError(ENOENT, `${mountpoint}: no ScoutFS volume is mounted there`);
   }
   return found;
+}
+
+/** With the place where its root is seen now; nothing if there is none. */
+function atItsPlace(record: MountRecord): MountRecord[] {
+  const place = placesOf(record).find((m) => m.root === "/");
+  return place === undefined ? [] : [{ ...record, mountpoint: place.target }];
 }
 
 /** Null when the mount ended meanwhile. */
@@ -32,7 +43,8 @@ export async function takeSample(mount: MountRecord): Promise<Sample | null> {
   const dir = controlDir(runtimeDir(), mount.name);
   const values = new Map<string, number>();
   try {
-    const text = await Deno.readTextFile(`${dir}/state/all`);
+    using root = new OpenPath(mount.mountpoint);
+    const text = await Deno.readTextFile(`/proc/self/fd/${root.fd}/${HIDDEN_NAME}/state/all`);
     for (const [, name, value] of text.matchAll(/^(\w+) (\S+)$/gm)) {
       values.set(name!, Number(value));
     }

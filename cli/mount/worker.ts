@@ -12,6 +12,7 @@ import { HostRecords } from "../../net/fencing/host_record.ts";
 import { isReplaced, presentSlots, slotsOf, SmallBlocks } from "../../net/quorum/blocks.ts";
 import { ownSlot } from "./guard.ts";
 import type { SetOptions, ToMain, WorkerInit } from "./messages.ts";
+import { lastingPath } from "../../fs/sys/paths.ts";
 
 export interface WorkerContext {
   readonly init: WorkerInit;
@@ -46,10 +47,12 @@ export function runWorker<M>(
     const assumed = new Set(init.assumedDead);
     const records = new HostRecords(init.stateDir, init.fsid);
     const gate = new Gate(init.gate);
+    // Its name may lead elsewhere later: from another working directory, or into the mount itself.
+    const metaPath = lastingPath(init.metaPath);
     gate.lookout = {
       clock: reactor,
       replaced: () => {
-        const gone = leaderIsReplaced(init);
+        const gone = leaderIsReplaced(init, metaPath);
         if (gone) tell({ is: "failed", errno: ENOLINK, message: REPLACED });
         return gone;
       },
@@ -86,8 +89,8 @@ const REPLACED =
   "was elected: nothing more is written";
 
 /** Looks at the quorum blocks, with a handle of its own: the others may be in use. */
-function leaderIsReplaced(init: WorkerInit): boolean {
-  const device = openDevice(init.metaPath, { write: false });
+function leaderIsReplaced(init: WorkerInit, metaPath: string): boolean {
+  const device = openDevice(metaPath, { write: false });
   try {
     const blocks = new SmallBlocks(device, init.fsid);
     const slots = presentSlots(slotsOf(blocks.readSuper().qconf, ownSlot(init.options)));

@@ -37,7 +37,7 @@ const FLAGS: Readonly<Record<string, readonly [set: number, clear: number]>> = {
 const IGNORED = new Set(
   ("auto noauto user nouser users nousers owner noowner group nogroup defaults nofail _netdev " +
     "silent loud mand nomand lazytime nolazytime iversion noiversion bg fg allow_other " +
-    "default_permissions").split(" "),
+    "default_permissions seclabel").split(" "),
 );
 const IGNORED_VALUES = /^(user|uhelper|helper|comment|user_id|group_id|blksize|max_read)=|^[xX]-/;
 /** SELinux labels, which only a kernel with SELinux knows. */
@@ -67,3 +67,6 @@ export const isReadOnly = (options: readonly string[]): boolean => (mountFlags(o
 /** What is left to the kernel's security module. */
 export const securityOptions = (options: readonly string[]): string[] =>
   options.filter((option) => CONTEXT.test(option));
+
+/** The words of a list of options. A comma between double quotes, as SELinux labels have, parts none. */
+export const splitOptions = (text: string): string[] => text.match(/(?:"[^"]*"|[^,])+/g) ?? [];

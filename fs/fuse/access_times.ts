@@ -23,10 +23,22 @@ export function atimeRule(options: readonly string[]): AtimeRule {
   let rule: AtimeRule = "relative";
   for (const option of options) {
     if (option === "noatime") rule = "never";
-    else if (option === "strictatime" || option === "norelatime") rule = "always";
+    else if (option === "strictatime") rule = "always";
     else if (/^(atime|relatime|nostrictatime)$/.test(option)) rule = "relative";
   }
   return options.includes("ro") ? "never" : rule;
+}
+
+interface Rules {
+  readonly options: readonly string[];
+  readonly files: AtimeRule;
+  readonly directories: AtimeRule;
+}
+
+function rulesOf(options: readonly string[]): Rules {
+  const files = atimeRule(options);
+  const diratime = options.lastIndexOf("diratime") >= options.lastIndexOf("nodiratime");
+  return { options, files, directories: diratime ? files : "never" };
 }
 
 const isAfter = (a: Timespec, b: Timespec): boolean =>
@@ -36,20 +48,24 @@ export class AccessTimes {
   /** Files that were opened and not read since, whose time moves with the next read. */
   readonly #due = new Set<number>();
   readonly #clock: Pick<Timers, "realtime">;
-  readonly #files: AtimeRule;
-  readonly #directories: AtimeRule;
+  readonly #current: () => readonly string[];
+  #rules: Rules;
 
-  constructor(clock: Pick<Timers, "realtime">, options: readonly string[]) {
+  /** `current` gives the generic mount options, another array than `options` after a remount. */
+  constructor(
+    clock: Pick<Timers, "realtime">,
+    options: readonly string[],
+    current = () => options,
+  ) {
     this.#clock = clock;
-    this.#files = atimeRule(options);
-    const diratime = options.lastIndexOf("diratime") >= options.lastIndexOf("nodiratime");
-    this.#directories = diratime ? this.#files : "never";
+    this.#current = current;
+    this.#rules = rulesOf(options);
   }
 
   /** A file is opened; true when its time moves with the next read, which has to reach us. */
   opened(ino: number, inode: Inode, flags: number): boolean {
     if ((flags & O_ACCMODE) === O_WRONLY || (flags & O_NOATIME) !== 0) return false;
-    if (!this.#isDue(this.#files, inode)) return false;
+    if (!this.#isDue("files", inode)) return false;
     this.#due.add(ino);
     return true;
   }
@@ -61,7 +77,7 @@ export class AccessTimes {
 
   /** A directory or symbolic link is read. */
   visited(inode: Inode, isDirectory: boolean): void {
-    if (this.#isDue(isDirectory ? this.#directories : this.#files, inode)) this.move(inode);
+    if (this.#isDue(isDirectory ? "directories" : "files", inode)) this.move(inode);
   }
 
   /** The inode was read now. */
@@ -75,7 +91,10 @@ export class AccessTimes {
     if (this.#due.size > 0) this.#due.delete(ino);
   }
 
-  #isDue(rule: AtimeRule, inode: Inode): boolean {
+  #isDue(kind: "files" | "directories", inode: Inode): boolean {
+    const options = this.#current();
+    if (options !== this.#rules.options) this.#rules = rulesOf(options);
+    const rule = this.#rules[kind];
     if (rule !== "relative") return rule === "always";
     const { atime } = inode;
     return !isAfter(atime, inode.mtime) || !isAfter(atime, inode.ctime) ||

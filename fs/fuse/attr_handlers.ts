@@ -1,6 +1,6 @@
 /** Requests on attributes, extended attributes, and ioctls. */
 
-import { ENOTTY, ERANGE, EROFS } from "../../format/errno.ts";
+import { ENOTTY, ERANGE } from "../../format/errno.ts";
 import { assert, errnoError } from "../io/errors.ts";
 import { getattr, type Time } from "../ops/attr.ts";
 import type { CachedBytes } from "../ioctl/request.ts";
@@ -101,14 +101,6 @@ export function attrHandlers(context: ServeContext, table: HandlerTable): void {
     };
     return answer instanceof Promise ? answer.then(put) : put(answer);
   };
-
-  if (context.readOnly) {
-    for (const opcode of [abi.SETATTR, abi.SETXATTR, abi.REMOVEXATTR]) {
-      table[opcode] = () => {
-        throw errnoError(EROFS);
-      };
-    }
-  }
 }
 
 /** An xattr's value or list: its length alone when the caller has no room yet. */

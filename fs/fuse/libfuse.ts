@@ -5,13 +5,12 @@
 
 import { EIO, ENOENT } from "../../format/errno.ts";
 import { FsError } from "../io/errors.ts";
-import { addressOf, cString } from "../sys/libc.ts";
+import { addressOf, cString, errno, libc, sysError } from "../sys/libc.ts";
 
 const SYMBOLS = {
   fuse_session_new: { parameters: ["buffer", "buffer", "usize", "pointer"], result: "pointer" },
   fuse_session_mount: { parameters: ["pointer", "buffer"], result: "i32" },
   fuse_session_fd: { parameters: ["pointer"], result: "i32" },
-  fuse_session_unmount: { parameters: ["pointer"], result: "void" },
   fuse_session_destroy: { parameters: ["pointer"], result: "void" },
 } as const;
 
@@ -19,6 +18,7 @@ export type Libfuse = Deno.DynamicLibrary<typeof SYMBOLS>["symbols"];
 
 /** Bytes of an operations table without operations. */
 const NO_OPERATIONS = 8;
+const F_DUPFD_CLOEXEC = 1030;
 
 /** Libfuse of this host; ENOENT where there is none. */
 export function openLibfuse(): Libfuse {
@@ -35,11 +35,11 @@ export function openLibfuse(): Libfuse {
   );
 }
 
-/** Mounts with the options of FUSE's own mount programs; the descriptor, and what frees the session. */
+/** Mounts with the options of FUSE's own mount programs; returns the descriptor. */
 export function sessionMount(
   mountpoint: string,
   options: readonly string[],
-): { fd: number; free: () => void } {
+): number {
   const symbols = openLibfuse();
   const args = fuseArgs(["scoutfs", "-o", options.join(",")]);
   const table = new Uint8Array(NO_OPERATIONS);
@@ -49,13 +49,11 @@ export function sessionMount(
     symbols.fuse_session_destroy(session);
     throw new FsError(EIO, `mount at ${mountpoint} failed; see the line above`);
   }
-  return {
-    fd: symbols.fuse_session_fd(session),
-    free: () => {
-      symbols.fuse_session_unmount(session);
-      symbols.fuse_session_destroy(session);
-    },
-  };
+  // Ours is one that no program inherits: it would keep the connection alive.
+  const fd = libc.fcntl(symbols.fuse_session_fd(session), F_DUPFD_CLOEXEC, 0), code = errno();
+  symbols.fuse_session_destroy(session);
+  if (fd < 0) throw sysError("/dev/fuse", code);
+  return fd;
 }
 
 /** Strings whose addresses a structure holds must outlive it: libfuse copies them at once. */

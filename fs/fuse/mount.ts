@@ -2,20 +2,11 @@
  * Making and unmaking the kernel's side of a mount: for root by mount(2), for ordinary users
  * through libfuse. The protocol on the descriptor is ours.
  *
- * Order of use: `prepareMount` (checks that everything is there), `mount`, serve its `fd`; then
+ * Order of use: `checkMountable`, `kernelMount`, serve its `fd`; then
  * either the kernel ends the session (umount), or `unmount` does.
  */
 
-import {
-  EBUSY,
-  EIO,
-  ENODEV,
-  ENOENT,
-  ENOTDIR,
-  EPERM,
-  errnoNumber,
-  strerror,
-} from "../../format/errno.ts";
+import { EBUSY, EIO, ENODEV, ENOENT, EPERM, strerror } from "../../format/errno.ts";
 import { FsError } from "../io/errors.ts";
 import {
   closeFd,
@@ -24,8 +15,6 @@ import {
   F_GETFL,
   F_SETFL,
   libc,
-  libcNonblocking,
-  MNT_DETACH,
   O_CLOEXEC,
   O_NONBLOCK,
   O_RDWR,
@@ -33,6 +22,11 @@ import {
 } from "../sys/libc.ts";
 import { mountFlags, securityOptions } from "../engine/generic_options.ts";
 import { openLibfuse, sessionMount } from "./libfuse.ts";
+import { mountAt, type MountEntry, type MountIdentity, MountWatch } from "../sys/mount_table.ts";
+import { resolvePath } from "../sys/paths.ts";
+import { runTool } from "../sys/programs.ts";
+
+export { mountTable } from "../sys/mount_table.ts";
 
 const MS_RDONLY = 1;
 
@@ -49,19 +43,10 @@ export interface MountRequest {
 
 /** Everything a mount needs, before anything is touched. Throws FsError, one line. */
 export function checkMountable(mountpoint: string): void {
-  let info: Deno.FileInfo;
-  try {
-    info = Deno.statSync(mountpoint);
-  } catch (e) {
-    const code = errnoNumber((e as { code?: string }).code ?? "") ?? EIO;
-    throw new FsError(code, `mount point ${mountpoint}: ${strerror(code)}`);
-  }
-  if (!info.isDirectory) {
-    throw new FsError(ENOTDIR, `mount point ${mountpoint}: ${strerror(ENOTDIR)}`);
-  }
+  // With a slash at its end only a directory is found.
+  const real = resolvePath(mountpoint && `${mountpoint}/`, `mount point ${mountpoint}`);
   // Anything else may be there, as an automount point is, or the volume of a container.
-  const real = Deno.realPathSync(mountpoint);
-  if (mountTable().findLast((m) => m.target === real)?.type.endsWith(".scoutfs")) {
+  if (mountAt(real)?.type.endsWith(".scoutfs")) {
     throw new FsError(EBUSY, `mount point ${mountpoint}: something is mounted there already`);
   }
   const fd = libc.open(cString("/dev/fuse"), O_RDWR | O_CLOEXEC, 0);
@@ -94,80 +79,60 @@ function usersMayAllowOthers(): boolean {
   }
 }
 
-export interface MountEntry {
-  /** The kernel's number of the mount, unique among those that exist. */
-  readonly id: number;
-  readonly source: string;
-  readonly target: string;
-  readonly type: string;
-  /** MAJOR:MINOR of the mounted filesystem. */
-  readonly device: string;
-}
-
-/** What is mounted, as /proc/self/mountinfo has it. */
-export function mountTable(): MountEntry[] {
-  const unescape = (s: string) =>
-    s.replace(/\\([0-7]{3})/g, (_, o: string) => String.fromCharCode(parseInt(o, 8)));
-  return Deno.readTextFileSync("/proc/self/mountinfo").trimEnd().split("\n").map((line) => {
-    const [left = "", right = ""] = line.split(" - ");
-    const l = left.split(" "), r = right.split(" ");
-    return {
-      id: Number(l[0]),
-      source: unescape(r[1] ?? ""),
-      target: unescape(l[4] ?? ""),
-      type: r[0] ?? "",
-      device: l[2] ?? "",
-    };
-  });
+/**
+ * Unmounts what is at `path`; why not, or null. By another process, always: umount(2) waits for
+ * answers of the filesystem, and a thread of its server that did so would outlast `kill -9`.
+ */
+export function unmountPath(path: string, { lazy = false, force = false }): Promise<string | null> {
+  if (Deno.uid() !== 0 && !force) return runTool("fusermount3", [lazy ? "-uz" : "-u", path]);
+  // Without helpers, and without a look at the path.
+  return runTool("umount", [`-ic${lazy ? "l" : ""}${force ? "f" : ""}`, path]);
 }
 
 /** A kernel mount of ours. */
-export class KernelMount {
-  /** As it stood in the table once mounted: another mount may take its place later. */
-  readonly #entry: MountEntry | null;
+export class KernelMount implements MountIdentity {
+  /** Requests are read from it and answered to it; nonblocking. */
+  readonly fd: number;
+  /** Where it was mounted: absolute, without symbolic links. */
+  readonly mountpoint: string;
+  readonly device: string;
+  readonly source: string;
+  readonly #type: string;
+  readonly #watch: MountWatch;
 
-  constructor(
-    private readonly free: () => void,
-    /** Requests are read from it and answered to it; nonblocking. */
-    readonly fd: number,
-    /** Absolute, without symbolic links. */
-    readonly mountpoint: string,
-  ) {
-    // The last of several is on top.
-    this.#entry = mountTable().findLast((m) => m.target === mountpoint) ?? null;
+  constructor(fd: number, entry: MountEntry) {
+    this.fd = fd;
+    this.mountpoint = entry.target;
+    this.device = entry.device;
+    this.source = entry.source;
+    this.#type = entry.type;
+    this.#watch = new MountWatch(entry);
+  }
+
+  /** Where it is now in our namespace: it may have been moved, bound elsewhere too, or detached. */
+  places(): readonly MountEntry[] {
+    return this.#watch.entries();
   }
 
   /**
-   * umount(2) off the calling thread, since the serving thread must answer meanwhile. True when
-   * unmounted; false when busy. `lazy` detaches at once and serves until the last use ends.
+   * Unmounts it from all its places; why not, or null. `lazy` detaches at once and serves until the
+   * last use ends.
    */
-  async unmount(lazy: boolean): Promise<boolean> {
-    // Another mount may be at its place by now.
-    if (this.#entry !== null && !this.mounted) return true;
-    const r = await libcNonblocking.umount2(cString(this.mountpoint), lazy ? MNT_DETACH : 0);
-    if (r === 0) return true;
-    if (!this.mounted) return true;
-    if (Deno.uid() === 0) return false;
-    const args = lazy ? ["-u", "-z", this.mountpoint] : ["-u", this.mountpoint];
-    const out = await new Deno.Command("fusermount3", { args, stderr: "null" }).output();
-    return out.success;
+  async unmount(lazy: boolean): Promise<string | null> {
+    for (const { target } of this.places().toReversed()) {
+      const isThere = () => this.places().some((m) => m.target === target);
+      const why = isThere() && mountAt(target)?.device === this.device
+        ? await unmountPath(target, { lazy })
+        : `another mount covers ${target}`;
+      if (why !== null && isThere()) return why;
+    }
+    return null;
   }
 
-  /** MAJOR:MINOR of the mounted filesystem; "" where the table does not show it. */
-  get device(): string {
-    return this.#entry?.device ?? "";
-  }
-
-  /** Whether the kernel still has it at its place. */
-  get mounted(): boolean {
-    const entry = this.#entry;
-    return entry !== null &&
-      mountTable().some((m) => m.id === entry.id && m.device === entry.device);
-  }
-
-  /** After the session's end: frees the descriptor. */
+  /** After the session's end, in a process that goes on: frees the descriptors. */
   destroy(): void {
-    this.free();
+    this.#watch.close();
+    closeFd(this.fd);
   }
 
   /**
@@ -175,10 +140,8 @@ export class KernelMount {
    * and strict limits. Where sysfs is not writable the mount is slower, not wrong.
    */
   tune(): void {
-    const entry = this.#entry;
-    if (entry === null) return;
     // A mount on a block device has its number, but not its settings: those are that device's own.
-    const name = entry.type.startsWith("fuseblk") ? `${entry.device}-fuseblk` : entry.device;
+    const name = this.#type.startsWith("fuseblk") ? `${this.device}-fuseblk` : this.device;
     const settings = { read_ahead_kb: "1024", strict_limit: "0", max_ratio: "100" };
     for (const [setting, value] of Object.entries(settings)) {
       try {
@@ -192,18 +155,21 @@ export class KernelMount {
 
 /** Mounts; throws FsError. From here on callers of the filesystem wait until `fd` is served. */
 export function kernelMount(request: MountRequest): KernelMount {
-  const mountpoint = Deno.realPathSync(request.mountpoint);
-  const { fd, free } = Deno.uid() === 0
+  const mountpoint = resolvePath(request.mountpoint);
+  const fd = Deno.uid() === 0
     ? privilegedMount(request, mountpoint)
     : sessionMount(mountpoint, sessionOptions(request));
   setNonblocking(fd);
-  return new KernelMount(free, fd, mountpoint);
+  const entry = mountAt(mountpoint);
+  if (entry?.type.endsWith(".scoutfs")) return new KernelMount(fd, entry);
+  closeFd(fd);
+  throw new FsError(EIO, `mount point ${mountpoint}: unmounted or covered while mounting`);
 }
 
 function privilegedMount(
   { source, blockDevice, readOnly, options = [] }: MountRequest,
   mountpoint: string,
-): { fd: number; free: () => void } {
+): number {
   const fd = libc.open(cString("/dev/fuse"), O_RDWR | O_CLOEXEC, 0);
   if (fd < 0) throw sysError("/dev/fuse");
   const data = [
@@ -219,7 +185,7 @@ function privilegedMount(
   const type = cString(blockDevice ? "fuseblk.scoutfs" : "fuse.scoutfs");
   const flags = BigInt(mountFlags(options) | (readOnly ? MS_RDONLY : 0));
   if (libc.mount(cString(source), cString(mountpoint), type, flags, cString(data)) === 0) {
-    return { fd, free: () => closeFd(fd) };
+    return fd;
   }
   const code = errno();
   closeFd(fd);

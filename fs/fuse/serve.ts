@@ -17,13 +17,14 @@ import { Notifier } from "./notify.ts";
 import { PageFills } from "./page_fills.ts";
 import type { FuseRequest } from "./request.ts";
 import { FuseSession } from "./session.ts";
+import type { Remounts } from "./remounts.ts";
 
 export interface ServeOptions {
   fs: Fs;
   reactor: SystemReactor;
   /** The mount's descriptor, nonblocking. */
   fd: number;
-  readOnly: boolean;
+  remounts: Remounts;
   /** Mounted on a block device: the kernel sends SYNCFS and DESTROY. */
   blockDevice: boolean;
   /** Of image files the index of inodes is up to date without a sync, as scripts for them expect. */
@@ -33,8 +34,8 @@ export interface ServeOptions {
   onDestroy: () => Promise<void>;
   /** No request will come any more. */
   onEnd: (why: string) => void;
-  /** The kernel answered the handshake. */
-  onInit?: () => void;
+  /** The kernel has our answer to its handshake. */
+  onInit: () => void;
   /** Take no more than this kernel offers. */
   like?: KernelOffer | null;
   /** No mount can be served on this kernel. */
@@ -45,7 +46,7 @@ export interface ServeOptions {
 
 /** Begins to serve. */
 export function serve(options: ServeOptions): FuseSession {
-  const { fs, reactor, fd } = options;
+  const { fs, reactor, fd, remounts } = options;
   const notifier = new Notifier(reactor, fd, options.log, () => session.receive());
   const kernel = newestKernel();
   const { threadsOf } = PROCESSES;
@@ -62,10 +63,12 @@ export function serve(options: ServeOptions): FuseSession {
     fs,
     kernel,
     cache,
-    times: new AccessTimes(fs.clock, options.readOnly ? ["noatime"] : fs.options.vfs),
+    times: new AccessTimes(fs.clock, remounts.options(), () => remounts.options()),
     notifier,
     fills: new PageFills(fs.waiters, reactor, { awaitsFuse, isBeingKilled }),
-    readOnly: options.readOnly,
+    get readOnly() {
+      return remounts.readOnly;
+    },
     get syncArrives() {
       return options.blockDevice && options.imageFile !== true && kernel.syncfs;
     },
@@ -88,7 +91,7 @@ export function serve(options: ServeOptions): FuseSession {
     }
     // The kernel knows the root without having looked it up.
     fs.refs.addLookup(abi.ROOT_NODE);
-    options.onInit?.();
+    reactor.defer(options.onInit);
     return length;
   };
   handlers[abi.DESTROY] = () => options.onDestroy().then(() => 0);

@@ -67,7 +67,6 @@ export const libc = library.symbols;
 
 /** Calls that may block for long, off the calling thread; they lose errno and return -1 only. */
 const blocking = Deno.dlopen("libc.so.6", {
-  umount2: { parameters: ["buffer", "i32"], result: "i32", nonblocking: true },
   write: { parameters: ["i32", "buffer", "usize"], result: "isize", nonblocking: true },
   process_vm_readv: {
     parameters: ["i32", "buffer", "u32", "buffer", "u32", "u32"],
@@ -179,4 +178,3 @@ export const CLOCK_REALTIME = 0;
 export const CLOCK_MONOTONIC = 1;
 /** As the monotonic one, but it goes on while the machine is suspended. */
 export const CLOCK_BOOTTIME = 7;
-export const MNT_DETACH = 2;

@@ -63,7 +63,7 @@ function bind(loop: number, path: string, fd: number): boolean {
   if (ioctl(loop, LOOP_SET_FD, BigInt(fd)) !== 0) return false;
   const info = new Uint8Array(INFO_BYTES);
   new DataView(info.buffer).setUint32(INFO_FLAGS, FLAG_AUTOCLEAR, true);
-  info.set(new TextEncoder().encode(path).subarray(0, NAME_BYTES), INFO_NAME);
+  info.set(cString(path).subarray(0, NAME_BYTES), INFO_NAME);
   if (libc.ioctl(loop, LOOP_SET_STATUS64, info) === 0) return true;
   ioctl(loop, LOOP_CLR_FD, 0n);
   return false;

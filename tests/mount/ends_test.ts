@@ -10,7 +10,7 @@ const meta = (v: TestVolume) => Deno.readFile(v.meta);
 /** Names of the records by which a later mount could prove that an earlier one is dead. */
 function hostRecords(v: TestVolume): string[] {
   try {
-    return [...Deno.readDirSync(`${v.dir}/state`)]
+    return [...Deno.readDirSync(`${v.dir}/state`)].filter((e) => e.name !== "last")
       .flatMap((e) => [...Deno.readDirSync(`${v.dir}/state/${e.name}`)].map((f) => f.name));
   } catch {
     return [];

@@ -93,7 +93,7 @@ async function withMount(content: Uint8Array, body: (bed: Bed) => Promise<void>)
       try {
         await body({ dir, reactor, session, logged, handlers, interrupts, sh });
       } finally {
-        assert.ok(await mount.unmount(true));
+        assert.equal(await mount.unmount(true), null);
         while (ended === "") await sleep(reactor, 1);
       }
     })());

@@ -1,0 +1,120 @@
+/**
+ * What a mount tells the rest of its host about itself, kept current: its record, its control files,
+ * its metrics. Once it is mounted, a file that cannot be written does not end it.
+ */
+
+import { printable } from "../../format/text.ts";
+import type { KernelMount } from "../../fs/fuse/mount.ts";
+import { mountName, ridText } from "../../net/fencing/requests.ts";
+import { controlDir, linkLiveFiles, serverState, writeControlTree } from "./control_tree.ts";
+import { deviceNumber, type Guarded } from "./guard.ts";
+import { rememberMount } from "./last_mounts.ts";
+import { runtimeDir, stateDir } from "./paths.ts";
+import {
+  type MountRecord,
+  type Phase,
+  removeControlTree,
+  removeRecord,
+  writeRecord,
+} from "./record.ts";
+import type { Scrape } from "./state.ts";
+
+export class Publication {
+  readonly #guarded: Guarded;
+  readonly #name: string;
+  readonly #ids: { readonly fsid: string; readonly rid: string };
+  readonly #words: readonly string[];
+  readonly #log: (line: string) => void;
+  #record: MountRecord | null = null;
+  #stopMetrics = (): void => {};
+
+  /** `words`: the mount's options as they were written. */
+  constructor(
+    guarded: Guarded,
+    rid: bigint,
+    words: readonly string[],
+    log: (line: string) => void,
+  ) {
+    this.#guarded = guarded;
+    this.#name = mountName(guarded.volume.fsid, rid);
+    this.#ids = { fsid: ridText(guarded.volume.fsid), rid: ridText(rid) };
+    this.#words = words;
+    this.#log = log;
+  }
+
+  mounted({ mountpoint, device, source }: KernelMount): void {
+    const { metaPath, dataPath, data, volume } = this.#guarded;
+    this.#record = {
+      name: this.#name,
+      pid: Deno.pid,
+      meta: metaPath,
+      data: dataPath,
+      mountpoint,
+      device,
+      source,
+      phase: "serving",
+      ...this.#ids,
+    };
+    writeRecord(runtimeDir(), this.#record);
+    writeControlTree(runtimeDir(), this.#name, {
+      ...this.#ids,
+      fmtVers: volume.fmtVers,
+      dataDevice: deviceNumber(data),
+      mountpoint,
+    });
+  }
+
+  async serveMetrics(
+    address: string,
+    mountpoint: string,
+    ask: () => Promise<Scrape>,
+  ): Promise<void> {
+    // Loaded by those alone who want it.
+    const { serveMetrics } = await import("./metrics.ts");
+    const server = () => serverState(controlDir(runtimeDir(), this.#name));
+    this.#stopMetrics = serveMetrics(address, {
+      labels: { ...this.#ids, mountpoint },
+      ask,
+      server,
+    });
+  }
+
+  /** So that its line of /proc/mounts can mount it again. */
+  remember(): void {
+    this.#renew((record) => rememberMount(stateDir(), record, this.#words));
+  }
+
+  moved(mountpoint: string): void {
+    this.#renew((record) => {
+      writeRecord(runtimeDir(), this.#record = { ...record, mountpoint });
+      linkLiveFiles(runtimeDir(), this.#name, mountpoint);
+    });
+    this.remember();
+    this.#log(`moved to ${printable(mountpoint)}`);
+  }
+
+  enter(phase: Phase): void {
+    this.#renew((record) => writeRecord(runtimeDir(), this.#record = { ...record, phase }));
+  }
+
+  /** A later mount may have the devices now, and will want the address of the metrics too. */
+  devicesFreed(): void {
+    this.#stopMetrics();
+    this.#stopMetrics = () => {};
+    this.#record = null;
+    removeRecord(runtimeDir(), this.#name);
+  }
+
+  close(): void {
+    this.devicesFreed();
+    removeControlTree(runtimeDir(), this.#name);
+  }
+
+  #renew(write: (record: MountRecord) => void): void {
+    try {
+      if (this.#record !== null) write(this.#record);
+    } catch (e) {
+      this.#log(`warning: its records are out of date: ${e instanceof Error ? e.message : e}`);
+    }
+  }
+}

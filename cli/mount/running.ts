@@ -1,0 +1,303 @@
+/**
+ * One mount from its first write to its end: the order in which its parts begin and stop.
+ *
+ * The beginning: the host record, quorum (its BEGIN is the first write), the client until the root
+ * is read, the kernel mount. The end: the filesystem commits, umount(8) returns, the filesystem says
+ * farewell, the server and quorum stop and record it, records and locks go. Whatever waits for other
+ * hosts comes after the commit: the kernel holds locks while it waits, and every sync(2) of the host
+ * with them. A worker that dies takes the mount with it: nothing is written any more, the kernel's
+ * mount is detached, the exit status is not zero.
+ */
+
+import { EINTR, ENOLINK } from "../../format/errno.ts";
+import { printable } from "../../format/text.ts";
+import { runningMounts } from "../../fs/check/in_use.ts";
+import type { MountOptions } from "../../fs/engine/options.ts";
+import { Counters } from "../../fs/io/counters.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { Gate } from "../../fs/io/gate.ts";
+import { SystemRandom } from "../../fs/sys/clock.ts";
+import type { HostRecords } from "../../net/fencing/host_record.ts";
+import { mountName } from "../../net/fencing/requests.ts";
+import { rememberedMounts } from "../../net/store/mounted_clients.ts";
+import { Attachment } from "./attachment.ts";
+import { type Guarded, hasOneSlot, pruneRecords } from "./guard.ts";
+import { namedLine } from "./log.ts";
+import type { ToMain } from "./messages.ts";
+import { runtimeDir, stateDir } from "./paths.ts";
+import { pause } from "./pause.ts";
+import { Publication } from "./publication.ts";
+import { onRequestToEnd } from "./signals.ts";
+import { type CommonInit, type WorkerName, Workers } from "./workers.ts";
+
+export interface MountParams {
+  dataPath: string;
+  mountpoint: string;
+  options: MountOptions;
+  /** The options as they were written. */
+  words: readonly string[];
+}
+
+export interface MountEvents {
+  /** One line for the administrator. */
+  log: (line: string) => void;
+  /** The mount is usable. */
+  onReady: () => void;
+}
+
+/**
+ * How long a mount that was asked to make room still waits for the answer to its farewell. A server
+ * gives up a connection after 20 s: whoever takes this one's place has greeted it by then.
+ */
+const LAST_WAIT_MS = 10_000;
+
+const ABORTED = "unmounted by force: what was not committed is lost, nothing more is written";
+
+export class RunningMount {
+  readonly #params: MountParams;
+  readonly #guarded: Guarded;
+  readonly #records: HostRecords;
+  readonly #onReady: () => void;
+  readonly #log: (line: string) => void;
+  readonly #rid = newRid();
+  readonly #gate = new Gate();
+  readonly #workers = new Workers((name, message) => this.#hear(name, message));
+  readonly #attachment: Attachment;
+  readonly #publication: Publication;
+  /** What a signal does: gives the mount up, unmounts it, ends the wait for the cluster. */
+  #stage: "joining" | "attached" | "leaving" = "joining";
+  readonly #usable = Promise.withResolvers<void>();
+  /** Resolves when this process is asked not to wait for the cluster any longer. */
+  readonly #hurried = Promise.withResolvers<void>();
+  /** Rejects when a mount that is not usable yet will never be. */
+  readonly #givenUp = alarm();
+  /** Rejects when a worker failed. */
+  readonly #failure = alarm();
+  #failed = false;
+  /** Somebody cut the kernel's side off. */
+  #forced = false;
+  /** Somebody may have to prove that this mount is dead: it left something undone behind it. */
+  #leftUnfinished = false;
+
+  constructor(params: MountParams, guarded: Guarded, records: HostRecords, events: MountEvents) {
+    const name = mountName(guarded.volume.fsid, this.#rid);
+    this.#params = params;
+    this.#guarded = guarded;
+    this.#records = records;
+    this.#onReady = events.onReady;
+    this.#log = (line) => events.log(namedLine(name, line));
+    this.#publication = new Publication(guarded, this.#rid, params.words, this.#log);
+    this.#attachment = new Attachment(guarded, {
+      log: this.#log,
+      onMoved: (mountpoint) => this.#publication.moved(mountpoint),
+      endWaits: async () => (await this.#workers.ask({ do: "endWaits" }, "waitsEnded")).count,
+    });
+  }
+
+  async run(): Promise<void> {
+    const stopListening = onRequestToEnd(() => this.#askedToEnd());
+    try {
+      this.#log(printable(`mounting ${this.#guarded.data.name} at ${this.#params.mountpoint}`));
+      pruneRecords(this.#guarded, this.#records, this.#log);
+      this.#records.record(this.#rid, Deno.pid);
+      await this.#begin();
+      this.#onReady();
+      await this.#unlessFailed(this.#workers.said("fs", "unmounting"));
+      await this.#finish();
+    } catch (e) {
+      await this.#breakOff(e);
+      throw e;
+    } finally {
+      this.#attachment.abort();
+      stopListening();
+      this.#workers.terminate();
+      this.#publication.close();
+    }
+    this.#log("unmounted");
+  }
+
+  /** Up to the point where the mount is usable; one that does not come about leaves the cluster. */
+  async #begin(): Promise<void> {
+    try {
+      await this.#join();
+      await this.#attach();
+    } catch (e) {
+      if (this.#failed) throw e;
+      this.#log(`mount given up: ${e instanceof Error ? e.message : e}`);
+      if (this.#workers.has("fs")) {
+        this.#workers.send("fs", { do: "leave" });
+        await this.#unlessFailed(this.#workers.said("fs", "stopped"));
+      }
+      await this.#stopQuorum();
+      throw e;
+    }
+    this.#log("mounted");
+    this.#usable.resolve();
+  }
+
+  async #join(): Promise<void> {
+    const workers = this.#workers, init = this.#workerInit();
+    if (init.options.quorumSlotNr >= 0) {
+      workers.start("server", init);
+      workers.start("quorum", init);
+      await this.#unlessGivenUp(workers.said("quorum", "ready"));
+    }
+    this.#leftUnfinished = true;
+    workers.start("fs", init);
+    await this.#unlessGivenUp(workers.said("fs", "ready"));
+  }
+
+  async #attach(): Promise<void> {
+    const workers = this.#workers, { mountpoint, options } = this.#params;
+    this.#stage = "attached";
+    const kernel = await this.#attachment.mount(mountpoint, options.vfs);
+    this.#publication.mounted(kernel);
+    workers.send("fs", { do: "serve", fd: kernel.fd, device: kernel.device });
+    await this.#unlessGivenUp(workers.said("fs", "serving"));
+    if (options.metrics !== "") {
+      const measure = async () => (await workers.ask({ do: "measure" }, "measured")).scrape;
+      await this.#publication.serveMetrics(options.metrics, kernel.mountpoint, measure);
+    }
+    await this.#unlessFailed(this.#attachment.served(kernel));
+    this.#publication.remember();
+  }
+
+  #workerInit(): CommonInit {
+    const { options, dataPath } = this.#params;
+    const { volume, meta } = this.#guarded;
+    return {
+      metaPath: meta.name,
+      dataPath,
+      fsid: volume.fsid,
+      rid: this.#rid,
+      options,
+      counters: Counters.makeShared(),
+      gate: this.#gate.shared,
+      assumedDead: options.assumeFenced
+        ? [...rememberedMounts(meta, volume.fsid, new SystemRandom()), ...runningMounts(meta)]
+        : [],
+      stateDir: stateDir(),
+      runtimeDir: runtimeDir(),
+      source: this.#attachment.source,
+      blockDevice: this.#attachment.blockDevice,
+    };
+  }
+
+  /** The kernel's session is over, or asked to be by DESTROY. */
+  async #finish(): Promise<void> {
+    const workers = this.#workers;
+    this.#publication.enter("unmounted");
+    await this.#attachment.release();
+    await this.#unlessFailed(workers.said("fs", "committed"));
+    this.#stage = "leaving";
+    this.#publication.enter("committed");
+    const hasLeft = await this.#leavesBefore(this.#hurried.promise);
+    await this.#stopQuorum();
+    this.#guarded.meta.close();
+    this.#guarded.data.close();
+    this.#publication.devicesFreed();
+    if (!hasLeft && !await this.#leavesBefore(pause(LAST_WAIT_MS))) {
+      this.#log("warning: ended before the cluster took back its locks and space");
+      this.#leftUnfinished = true;
+    }
+    if (!this.#leftUnfinished) this.#records.forget(this.#rid);
+    // On a block device umount(8) waits a moment for this: then nothing of the mount is left.
+    workers.send("fs", { do: "released" });
+    await this.#unlessFailed(workers.said("fs", "ended"));
+  }
+
+  /** Is the farewell answered before `end`? */
+  #leavesBefore(end: Promise<void>): Promise<boolean> {
+    const left = this.#workers.said("fs", "stopped").then(() => true);
+    return this.#unlessFailed(Promise.race([left, end.then(() => false)]));
+  }
+
+  async #stopQuorum(): Promise<void> {
+    if (!this.#workers.has("quorum")) {
+      this.#leftUnfinished = false;
+      return;
+    }
+    this.#workers.send("quorum", { do: "stop" });
+    await this.#unlessFailed(this.#workers.said("quorum", "left"));
+  }
+
+  /** Nothing more is written; the kernel's mount goes, its users get errors. */
+  async #breakOff(e: unknown): Promise<void> {
+    const forced = this.#forced;
+    this.#failed = true;
+    this.#gate.close();
+    this.#log(`error: mount ends: ${e instanceof Error ? e.message : e}`);
+    this.#attachment.abort();
+    await this.#attachment.release({ forced });
+    if (!this.#leftUnfinished) this.#records.forget(this.#rid);
+  }
+
+  async #askedToEnd(): Promise<void> {
+    switch (this.#stage) {
+      case "joining":
+        return this.#givenUp.reject(interrupted());
+      case "attached":
+        await this.#usable.promise;
+        return await this.#attachment.unmount();
+      case "leaving":
+        this.#log("asked to end: releases its quorum slot and devices");
+        return this.#hurried.resolve();
+    }
+  }
+
+  /** What workers say without being waited for. */
+  #hear(name: WorkerName, m: ToMain): void {
+    switch (m.is) {
+      case "log":
+        return this.#log(m.line);
+      case "failed":
+        return this.#fail(name, new FsError(m.errno, m.message));
+      case "aborted":
+        if (this.#failed) return; // By ourselves.
+        this.#forced = true;
+        return this.#fail(name, new FsError(ENOLINK, ABORTED));
+      case "refused":
+        return this.#givenUp.reject(new FsError(m.errno, m.message));
+      case "serverFailed":
+        // With other slots, another member can serve.
+        if (this.#stage === "leaving" || !hasOneSlot(this.#guarded, this.#params.options)) return;
+        return this.#givenUp.reject(new FsError(m.errno, m.message));
+      case "left":
+        this.#leftUnfinished = !m.accounted;
+        return;
+      case "unmounting":
+        this.#log(`unmounting: ${m.why}`);
+        return this.#givenUp.reject(interrupted());
+    }
+  }
+
+  #fail(name: WorkerName, e: FsError): void {
+    // Whatever is in memory cannot be trusted any more, or has nobody to protect it.
+    this.#gate.close();
+    this.#log(`error: ${name}: ${e.message}`);
+    this.#failed = true;
+    this.#failure.reject(e);
+  }
+
+  #unlessGivenUp<T>(promise: Promise<T>): Promise<T> {
+    return this.#unlessFailed(Promise.race([promise, this.#givenUp.promise]));
+  }
+
+  #unlessFailed<T>(promise: Promise<T>): Promise<T> {
+    return Promise.race([promise, this.#failure.promise]);
+  }
+}
+
+const interrupted = (): FsError => new FsError(EINTR, "interrupted while mounting");
+
+/** A promise that can only be rejected, also while nobody waits for it. */
+function alarm(): PromiseWithResolvers<never> {
+  const made = Promise.withResolvers<never>();
+  made.promise.catch(() => {});
+  return made;
+}
+
+function newRid(): bigint {
+  const rid = new SystemRandom().u64();
+  return rid === 0n || rid === 0xffff_ffff_ffff_ffffn ? newRid() : rid;
+}

@@ -1,0 +1,90 @@
+/** The workers of a mount as the main isolate sees them: started, written to, waited for. */
+
+import { EIO } from "../../format/errno.ts";
+import { openMailbox, post } from "../../fs/sys/mailbox.ts";
+import type { ToFs, ToMain, ToQuorum, WorkerInit } from "./messages.ts";
+
+const FILES = {
+  quorum: "./quorum_worker.ts",
+  server: "./server_worker.ts",
+  fs: "./fs_worker.ts",
+};
+
+export type WorkerName = keyof typeof FILES;
+/** What is the same for all workers of a mount. */
+export type CommonInit = Omit<WorkerInit, "mailbox" | "thread" | "quorumBox" | "serverBox">;
+type Word = ToMain["is"];
+type Said<W extends Word> = Extract<ToMain, { is: W }>;
+
+export class Workers {
+  readonly #boxes = { quorum: openMailbox(), server: openMailbox(), fs: openMailbox() };
+  readonly #running = new Map<WorkerName, Worker>();
+  /** The first message of each worker and kind, come or awaited. */
+  readonly #first = new Map<string, PromiseWithResolvers<ToMain>>();
+  /** Who waits for the fs worker's next message of a kind. */
+  readonly #asking = new Map<Word, PromiseWithResolvers<ToMain>>();
+  readonly #onMessage: (name: WorkerName, message: ToMain) => void;
+
+  /** `onMessage` hears everything first; a worker that dies says "failed". */
+  constructor(onMessage: (name: WorkerName, message: ToMain) => void) {
+    this.#onMessage = onMessage;
+  }
+
+  start(name: WorkerName, common: CommonInit): void {
+    const worker = new Worker(new URL(FILES[name], import.meta.url), { type: "module", name });
+    worker.onmessage = (e: MessageEvent<ToMain>) => this.#receive(name, e.data);
+    worker.onerror = (e) => {
+      e.preventDefault();
+      const message = `the ${name} worker died: ${e.message}`;
+      this.#receive(name, { is: "failed", errno: EIO, message });
+    };
+    const init: WorkerInit = {
+      ...common,
+      mailbox: this.#boxes[name].readFd,
+      thread: Object.keys(FILES).indexOf(name),
+      quorumBox: this.#boxes.quorum.writeFd,
+      serverBox: this.#boxes.server.writeFd,
+    };
+    worker.postMessage(init);
+    this.#running.set(name, worker);
+  }
+
+  has(name: WorkerName): boolean {
+    return this.#running.has(name);
+  }
+
+  send<N extends "fs" | "quorum">(name: N, message: N extends "fs" ? ToFs : ToQuorum): void {
+    post(this.#boxes[name].writeFd, message);
+  }
+
+  /** Resolves when a worker has said `word`, also if that was before. */
+  said<W extends Word>(name: WorkerName, word: W): Promise<Said<W>> {
+    return awaited(this.#first, `${name} ${word}`).promise as Promise<Said<W>>;
+  }
+
+  /** The fs worker's answer. It is asked once for all who ask meanwhile: its mailbox has an end. */
+  ask<W extends Word>(question: ToFs, answer: W): Promise<Said<W>> {
+    if (!this.#asking.has(answer)) this.send("fs", question);
+    return awaited(this.#asking, answer).promise as Promise<Said<W>>;
+  }
+
+  terminate(): void {
+    for (const worker of this.#running.values()) worker.terminate();
+  }
+
+  #receive(name: WorkerName, message: ToMain): void {
+    this.#onMessage(name, message);
+    awaited(this.#first, `${name} ${message.is}`).resolve(message);
+    this.#asking.get(message.is)?.resolve(message);
+    this.#asking.delete(message.is);
+  }
+}
+
+function awaited<K>(
+  all: Map<K, PromiseWithResolvers<ToMain>>,
+  key: K,
+): PromiseWithResolvers<ToMain> {
+  const one = all.get(key) ?? Promise.withResolvers<ToMain>();
+  all.set(key, one);
+  return one;
+}

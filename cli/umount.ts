@@ -1,0 +1,85 @@
+/**
+ * `scoutfs umount`: umount(8), but it returns only when the last commit is durable, and `-f` writes
+ * nothing more, also for mounts without a block device, where the kernel sees to neither.
+ */
+
+import { EBUSY, EINVAL, EIO } from "../format/errno.ts";
+import { printable } from "../format/text.ts";
+import { unmountPath } from "../fs/fuse/mount.ts";
+import { FsError } from "../fs/io/errors.ts";
+import { closeFd, cString, libc, O_CLOEXEC, O_RDONLY } from "../fs/sys/libc.ts";
+import { mountAt } from "../fs/sys/mount_table.ts";
+import { realPath } from "../fs/sys/paths.ts";
+import { controlDir } from "./mount/control_tree.ts";
+import { runtimeDir } from "./mount/paths.ts";
+import { pause, pauseUntil } from "./mount/pause.ts";
+import { liveRecords, type MountRecord, recordAt, stillInUse } from "./mount/record.ts";
+import { whileForced } from "./mount/umount_helper.ts";
+import { type CommandSpec, UsageError } from "./terminal/command.ts";
+
+/** How long a mount that has committed gets to give its devices up; it may wait for its cluster. */
+const RELEASE_MS = 1000;
+/** How long one gets to notice that it was unmounted. */
+const NOTICE_MS = 60_000;
+
+export const command: CommandSpec = {
+  setup(c) {
+    c.argument("[mountpoint]", "where the volume is mounted")
+      .option("-f, --force", "throw away what is not committed, and write nothing more")
+      .option("-l, --lazy", "detach at once; the mount ends when its last user has")
+      .action(async (given, { force = false, lazy = false }) => {
+        if (given === undefined) throw new UsageError("must provide a mount point");
+        // With a slash at its end the path of a dead mount cannot be resolved.
+        const path = realPath(given.replace(/(?<=.)\/+$/, ""));
+        if (mountAt(path)?.type.endsWith(".scoutfs") !== true) {
+          throw new FsError(EINVAL, `${printable(given)}: no ScoutFS volume is mounted there`);
+        }
+        const why = await unmount(path, { force, lazy });
+        if (why !== null) throw new FsError(why.includes("busy") ? EBUSY : EIO, why);
+      });
+  },
+};
+
+/** Why it is still mounted, or null. */
+async function unmount(
+  path: string,
+  how: { force: boolean; lazy: boolean },
+): Promise<string | null> {
+  const record = recordAt(runtimeDir(), path);
+  if (how.force && record !== undefined) {
+    return await whileForced(controlDir(runtimeDir(), record.name), async () => {
+      const why = await unmountPath(path, how);
+      // A busy mount was cut off all the same, and detaches itself.
+      if (why !== null && !why.includes("busy")) return why;
+      await pauseUntil(() => current(record) === undefined, NOTICE_MS);
+      return current(record) === undefined ? null : `process ${record.pid} has not ended`;
+    });
+  }
+  if (how.force || how.lazy) return await unmountPath(path, how);
+  commit(path);
+  const why = await unmountPath(path, how);
+  if (why === null && record !== undefined) await untilCommitted(record);
+  return why;
+}
+
+/** For a mount that lives on elsewhere, or whose record we cannot see. A dead one has nothing left. */
+function commit(path: string): void {
+  const fd = libc.open(cString(path), O_RDONLY | O_CLOEXEC, 0);
+  if (fd < 0) return;
+  libc.fdatasync(fd);
+  closeFd(fd);
+}
+
+/** As long as the last commit takes; not at all for a filesystem that somebody keeps alive. */
+async function untilCommitted(record: MountRecord): Promise<void> {
+  const end = performance.now() + NOTICE_MS;
+  while (current(record)?.phase === "serving") {
+    if (performance.now() > end || await stillInUse(record) !== null) return;
+    await pause(100);
+  }
+  await pauseUntil(() => current(record)?.phase !== "unmounted", Infinity);
+  await pauseUntil(() => current(record) === undefined, RELEASE_MS);
+}
+
+const current = ({ name }: MountRecord): MountRecord | undefined =>
+  liveRecords(runtimeDir()).find((r) => r.name === name);

@@ -1,0 +1,51 @@
+/**
+ * The file of the kernel's `fusectl` by which a connection is aborted: after a write to it every
+ * request fails, also those that wait. An open one never acts on a later mount of the same number.
+ */
+
+import { closeFd, cString, libc, O_CLOEXEC, O_WRONLY, sysError } from "../sys/libc.ts";
+
+const { symbols: calls } = Deno.dlopen("libc.so.6", {
+  fsopen: { name: "syscall", parameters: ["i64", "buffer", "u32"], result: "i32" },
+  fsconfig: {
+    name: "syscall",
+    parameters: ["i64", "i32", "u32", "pointer", "pointer", "i32"],
+    result: "i32",
+  },
+  fsmount: { name: "syscall", parameters: ["i64", "i32", "u32", "u32"], result: "i32" },
+});
+
+const SYS_FSOPEN = 430n, SYS_FSCONFIG = 431n, SYS_FSMOUNT = 432n;
+const FSCONFIG_CMD_CREATE = 6;
+/** Of fsopen(2) and fsmount(2) alike. */
+const CLOEXEC = 1;
+const USUAL_PLACE = "/sys/fs/fuse/connections";
+
+/** Opens that of the mounted filesystem MAJOR:MINOR; throws FsError. */
+export function openAbortFile(device: string): number {
+  const [major = 0, minor = 0] = device.split(":").map(Number);
+  const own = mountUnseen();
+  try {
+    const path = `${own < 0 ? USUAL_PLACE : `/proc/self/fd/${own}`}/${
+      major * 2 ** 20 + minor
+    }/abort`;
+    const fd = libc.open(cString(path), O_WRONLY | O_CLOEXEC, 0);
+    if (fd < 0) throw sysError(path);
+    return fd;
+  } finally {
+    if (own >= 0) closeFd(own);
+  }
+}
+
+/**
+ * The descriptor of a `fusectl` that is mounted at no place, since containers have none at the
+ * usual one. Negative for ordinary users, and before Linux 5.2.
+ */
+function mountUnseen(): number {
+  const context = calls.fsopen(SYS_FSOPEN, cString("fusectl"), CLOEXEC);
+  if (context < 0) return -1;
+  const made = calls.fsconfig(SYS_FSCONFIG, context, FSCONFIG_CMD_CREATE, null, null, 0) === 0;
+  const mount = made ? calls.fsmount(SYS_FSMOUNT, context, CLOEXEC, 0) : -1;
+  closeFd(context);
+  return mount;
+}
