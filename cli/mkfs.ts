@@ -43,8 +43,8 @@ export const command: CommandSpec = {
       .option(
         "-Q, --quorum-slot <NR,ADDR,PORT>",
         "a quorum slot: number 0-14, IPv4 address and port; repeatable; or only how many members " +
-          "make the quorum, which hosts become that mount with server_addr (default: slot 0 on " +
-          "127.0.0.1 with a free port)",
+          "make a majority (2: three slots, for hosts that mount with server_addr) (default: slot 0 " +
+          "on 127.0.0.1 with a free port)",
         collect,
       )
       .option("-m, --max-meta-size <SIZE>", "use at most this much of the metadata device")
@@ -155,13 +155,13 @@ function readOptions(
   return { metaPath, dataPath, ...request };
 }
 
-/** `-Q COUNT`: how many members make the quorum; undefined where slots are given. */
+/** `-Q COUNT`: the most slots of which so many are a majority; undefined where slots are given. */
 function readSlotCount(given: readonly string[]): number | undefined {
   const [text = ""] = given;
   if (given.length !== 1 || !/^\d+$/.test(text)) return undefined;
-  const count = Number(text);
-  if (count >= 1 && count <= QUORUM_MAX_SLOTS) return count;
-  throw new FsError(EINVAL, `a quorum has 1 to ${QUORUM_MAX_SLOTS} members, not ${text}`);
+  const count = Number(text), most = (QUORUM_MAX_SLOTS + 1) / 2;
+  if (count >= 1 && count <= most) return 2 * count - 1;
+  throw new FsError(EINVAL, `a quorum has 1 to ${most} members, not ${text}`);
 }
 
 function asBytes(n: bigint): number {

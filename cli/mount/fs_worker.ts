@@ -61,6 +61,8 @@ function assemble(context: WorkerContext, device: () => string): Parts {
     keepaliveMs: init.options.tcpKeepaliveTimeoutMs,
     gate,
     log,
+    counters,
+    onRejected: ({ errno, message }) => tell({ is: "refused", errno, message }),
     onRefused: (slot) => {
       if (init.options.quorumSlotNr < 0) return;
       const message: ToQuorum = { do: "leaderRefuses", slot };

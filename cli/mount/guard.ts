@@ -27,6 +27,8 @@ import { runtimeDir } from "./paths.ts";
 import { openWhenFree } from "./record.ts";
 import { pause } from "./pause.ts";
 import { realPath } from "../../fs/sys/paths.ts";
+import { closeFd } from "../../fs/sys/libc.ts";
+import { udpSocket } from "../../fs/sys/sockets.ts";
 
 /** The volume, exclusively ours on this host until `close`. */
 export interface Guarded {
@@ -74,6 +76,8 @@ export async function findOwnSlot(
   addr: Ipv4Addr,
   log: (line: string) => void,
 ): Promise<number> {
+  // A mistyped address must not take a slot for ever.
+  closeFd(udpSocket(addr));
   const { fsid } = guarded.volume;
   const device = openDevice(guarded.meta.name, { write: true });
   const clock = new SystemClock(), random = new SystemRandom();

@@ -83,7 +83,7 @@ export type ToMain =
   | { is: "waitsEnded"; count: number }
   /** fs: the kernel's handshake is answered. */
   | { is: "serving" }
-  /** fs: nothing can be served on this kernel. */
+  /** The mount cannot come about, with this kernel or this cluster: it is given up in order. */
   | { is: "refused"; errno: number; message: string }
   /** fs: the kernel ends the session, or has. */
   | { is: "unmounting"; why: string }

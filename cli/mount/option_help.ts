@@ -9,6 +9,10 @@ export const OPTION_HELP: readonly (readonly [option: string, meaning: string])[
     "this host's address: it gets the quorum slot of that address, or claims an open one",
   ],
   ["acl, noacl", "POSIX ACLs are enforced and can be set (default), or not"],
+  [
+    "allow_from=NET[+NET...]",
+    "IPv4 networks or hosts that may be clients of this member's server (default all)",
+  ],
   ["assume_fenced", "you vouch that every mount the volume remembers is dead"],
   ["data_prealloc_blocks=N", "blocks of 4 KiB that are allocated ahead of writes (default 2048)"],
   ["data_prealloc_contig_only=0|1", "allocate ahead only in files written from their beginning"],

@@ -32,6 +32,8 @@ import type { FuseRequest } from "./request.ts";
 const MAX_BACKGROUND = 512;
 /** Of a request's fields: the header, then what INIT has without and with `flags2`. */
 const INIT_WITH_FLAGS2 = 40 + 20;
+/** Linux 6.18. */
+const PRUNE_MINOR = 45;
 
 /** What requests look like, and what the kernel does, where that depends on its age. */
 export interface KernelFeatures {
@@ -43,6 +45,8 @@ export interface KernelFeatures {
   setxattrExt: boolean;
   /** sync(2) and syncfs(2) reach mounts on block devices. */
   syncfs: boolean;
+  /** It can be told to forget inodes (NOTIFY_PRUNE). */
+  prunes: boolean;
 }
 
 /** A kernel of today, until INIT tells. */
@@ -51,6 +55,7 @@ export const newestKernel = (): KernelFeatures => ({
   mapsDirectIo: true,
   setxattrExt: true,
   syncfs: true,
+  prunes: true,
 });
 
 /**
@@ -79,6 +84,7 @@ export function answerInit(
   kernel.mapsDirectIo = (flags2 & DIRECT_IO_ALLOW_MMAP) !== 0;
   kernel.setxattrExt = (flags & SETXATTR_EXT) !== 0;
   kernel.syncfs = minor >= SYNCFS_MINOR;
+  kernel.prunes = minor >= PRUNE_MINOR;
 
   const pages = (flags & MAX_PAGES) !== 0 ? MAX_PAGES_VALUE : OLD_MAX_PAGES;
   const v = req.out.view;

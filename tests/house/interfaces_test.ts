@@ -31,6 +31,7 @@ const OURS = [
   "fenced",
   "metadump",
   "metarestore",
+  "umount",
   "install-mount-helper",
   "stats",
   "top",

@@ -51,7 +51,13 @@ Deno.test("each kernel gets back only what it offered, and what fits it", () => 
     assert.equal(v.getUint32(32, true) & ~offer.flags2, 0, `${release}: flags2 likewise`);
     assert.equal(v.getUint32(20, true), maxWrite, release);
     const { minor } = offer;
-    assert.deepEqual(kernel, { minor, mapsDirectIo: maps, setxattrExt: xattrs, syncfs: false });
+    assert.deepEqual(kernel, {
+      minor,
+      mapsDirectIo: maps,
+      setxattrExt: xattrs,
+      syncfs: false,
+      prunes: false,
+    });
   }
 });
 
