@@ -22,7 +22,7 @@
 
 import { LOCK_READ, LOCK_WRITE } from "../../format/wire.ts";
 import type { Inode } from "../../format/items.ts";
-import type { TimerId, Timers } from "../io/env.ts";
+import { type TimerId, type Timers, waitAtMost } from "../io/env.ts";
 import type { InodeRefs } from "../engine/refs.ts";
 import { isReg } from "../ops/inode.ts";
 import { FOPEN_DIRECT_IO, FOPEN_KEEP_CACHE, ROOT_NODE } from "./abi.ts";
@@ -36,6 +36,10 @@ const O_APPEND = 0o2000;
 
 /** Time between two attempts to have inodes forgotten that were in use when their lock went. */
 const LINGER_MS = 5_000;
+
+const PAGE_BYTES = 4096;
+/** The drop of a page that takes longer waits for its lock. */
+const LOCKED_PAGE_MS = 10;
 
 /** How often losing a lock begins again for READs that came meanwhile. */
 const MAX_YIELDS = 8;
@@ -146,12 +150,23 @@ export class KernelCache {
     this.#filled.add(ino);
   }
 
-  /** A READ that fills pages has to wait; returns what to call when it is about to be answered. */
-  fillWaits(ino: number, offset: number, length: number): () => void {
-    const end = this.#pages.wait(ino, offset, length);
+  /**
+   * A READ that fills pages, or a WRITE through them, has to wait; returns what to call and await
+   * when it is about to be answered.
+   *
+   * A WRITE may cover a part of a page. The kernel then keeps the page locked if the rest of it is
+   * unknown, and else keeps the rest, which a lost lock outdates. We cannot tell which: such a page
+   * is left out by drops while the WRITE waits, and dropped at its end, or behind it if it is locked.
+   */
+  fillWaits(ino: number, offset: number, length: number): () => void | Promise<void> {
+    const from = offset - offset % PAGE_BYTES;
+    const to = Math.ceil((offset + length) / PAGE_BYTES) * PAGE_BYTES;
+    const end = this.#pages.wait(ino, from, to - from);
     return () => {
-      end();
+      const spared = end();
       this.#filled.add(ino);
+      if (!spared || to - from === length) return;
+      return waitAtMost(this.#clock, LOCKED_PAGE_MS, this.#pages.drop(ino, from, to));
     };
   }
 

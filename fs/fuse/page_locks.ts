@@ -21,6 +21,11 @@ export interface ByteRange {
   readonly to: number;
 }
 
+interface Read extends ByteRange {
+  /** A drop went around it. */
+  spared: boolean;
+}
+
 interface Drop extends ByteRange {
   /** A READ began to wait within the range. */
   readonly obstructed: () => void;
@@ -33,7 +38,7 @@ const overlap = (a: ByteRange, b: ByteRange): boolean => a.from < b.to && b.from
 
 export class PageLocks {
   /** READs that wait, by inode. */
-  readonly #reads = new Map<number, Set<ByteRange>>();
+  readonly #reads = new Map<number, Set<Read>>();
   /** Drops that the kernel is at. */
   readonly #drops = new Map<number, Set<Drop>>();
 
@@ -48,14 +53,20 @@ export class PageLocks {
     return this.#drops.has(ino);
   }
 
-  /** A READ that fills pages has to wait; returns what to call right before its answer is sent. */
-  wait(ino: number, offset: number, length: number): () => void {
-    const read: ByteRange = { from: offset, to: offset + length };
+  /**
+   * A READ of these whole pages has to wait. Returns what to call right before its answer is sent,
+   * which says whether a drop has left them out.
+   */
+  wait(ino: number, offset: number, length: number): () => boolean {
+    const read: Read = { from: offset, to: offset + length, spared: false };
     add(this.#reads, ino, read);
     const stuck = [...this.#drops.get(ino) ?? []].filter((drop) => overlap(drop, read));
     for (const drop of stuck) drop.obstructed();
     if (stuck.length > 0) this.onStuck(ino);
-    return () => remove(this.#reads, ino, read);
+    return () => {
+      remove(this.#reads, ino, read);
+      return read.spared;
+    };
   }
 
   /** Drops the pages of `ino` from byte `from` up to `to` that were filled before this call. */
@@ -64,6 +75,7 @@ export class PageLocks {
       const range: ByteRange = { from, to };
       for (const read of this.#reads.get(ino) ?? []) {
         if (!overlap(range, read)) continue;
+        read.spared = true;
         const around: Promise<void>[] = [];
         if (from < read.from) around.push(this.drop(ino, from, read.from));
         if (read.to < to) around.push(this.drop(ino, read.to, to));
