@@ -45,7 +45,8 @@ mountTest("filled by ordinary programs and emptied, a volume has all its space",
     assert.equal(Number((await v.sh("sync . && df --output=avail .")).split("\n")[1]), 0);
     await fill(v, "echo more | cat > d/more");
     if (LONG !== undefined) {
-      await fill(v, 'seq -f "d/%0200g" 1000000 | xargs touch');
+      // Only this status makes xargs give up.
+      await fill(v, `seq -f d/%0200g 999999 | xargs -n 200 sh -c 'touch "$@" || exit 255' sh`);
     }
     await v.sh("rm -r d");
     assert.equal((await free(v)).data, before.data, `data blocks after round ${round}`);
