@@ -6,7 +6,7 @@
 import { EINVAL, ERANGE } from "../../format/errno.ts";
 import { FsError } from "../io/errors.ts";
 import { type Network, parseIpv4, parseNetwork } from "../io/networks.ts";
-import { isGenericFlag, isGenericOption } from "./generic_options.ts";
+import { isGenericFlag, isGenericOption, splitOptions } from "./generic_options.ts";
 
 /** Options of one mount. The engine reads those that may change at run time at every use. */
 export interface MountOptions {
@@ -117,7 +117,7 @@ const NUMBERS = new Map<string, NumberOption>([
 export function parseMountOptions(text: string): MountOptions {
   const options: MountOptions = { ...DEFAULT_MOUNT_OPTIONS, fenceRunArgs: [], vfs: [] };
   const seen = new Set<string>();
-  for (const part of text.split(",")) {
+  for (const part of splitOptions(text)) {
     if (part === "") continue;
     const eq = part.indexOf("=");
     const name = eq < 0 ? part : part.slice(0, eq);
