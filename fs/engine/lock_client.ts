@@ -199,12 +199,6 @@ export class LockClient {
     return lock;
   }
 
-  /** May items of `ino` be read here without asking the server? */
-  covers(ino: number): boolean {
-    const lock = this.#inodes.get(Math.floor(ino / INODE_GROUP_SIZE));
-    return lock !== undefined && readable(lock.openMode);
-  }
-
   /** Number of locks known here, with and without a mode. */
   get count(): number {
     return this.#ring.length;

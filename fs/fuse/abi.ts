@@ -152,6 +152,7 @@ export const IOCTL_DIR = 1 << 4;
 
 // Notifications.
 export const NOTIFY_INVAL_INODE = 2;
+export const NOTIFY_INVAL_ENTRY = 3;
 /** Forget names and inodes that nobody uses; Linux 6.18 and newer. */
 export const NOTIFY_PRUNE = 9;
 

@@ -5,7 +5,7 @@ import type { Op } from "../engine/op.ts";
 import type { AccessTimes } from "./access_times.ts";
 import type { KernelFeatures } from "./init.ts";
 import type { KernelCache } from "./kernel_cache.ts";
-import type { KernelNotifier } from "./notify.ts";
+import type { KernelNotifier, NameNotifier } from "./notify.ts";
 import type { PageFills } from "./page_fills.ts";
 import type { FuseRequest } from "./request.ts";
 import type { Handler } from "./session.ts";
@@ -15,7 +15,7 @@ export interface ServeContext {
   readonly fs: Fs;
   readonly cache: KernelCache;
   readonly times: AccessTimes;
-  readonly notifier: KernelNotifier;
+  readonly notifier: KernelNotifier & NameNotifier;
   readonly fills: PageFills;
   readonly readOnly: boolean;
   readonly kernel: KernelFeatures;

@@ -11,6 +11,8 @@ import { attrHandlers } from "./attr_handlers.ts";
 import { fileHandlers } from "./file_handlers.ts";
 import { isHiddenNode } from "./hidden_tree.ts";
 import type { HandlerTable, ServeContext } from "./handler.ts";
+import { orphanEvictor } from "./kept_orphans.ts";
+import { KnownNames } from "./known_names.ts";
 import { nameHandlers } from "./name_handlers.ts";
 import { type Handler, NO_ANSWER } from "./session.ts";
 
@@ -19,18 +21,20 @@ export function requestHandlers(context: ServeContext): HandlerTable {
   const { fs, cache } = context;
   const handlers: HandlerTable = [];
   fs.onInvalidateInodes = (first, last, mode) => cache.revoked(first, last, mode);
-  nameHandlers(context, handlers);
+  const names = new KnownNames();
+  fs.onOrphanInUse = orphanEvictor(context, names);
+  nameHandlers(context, names, handlers);
   attrHandlers(context, handlers);
   fileHandlers(context, handlers);
 
   handlers[abi.FORGET] = (req) => {
-    forget(context, req.ino, req.u64(0));
+    forget(context, names, req.ino, req.u64(0));
     return NO_ANSWER;
   };
   handlers[abi.BATCH_FORGET] = (req) => {
     const count = req.u32(0);
     for (let i = 0, at = 8; i < count; i++, at += abi.FORGET_ONE) {
-      forget(context, req.u64(at), req.u64(at + 8));
+      forget(context, names, req.u64(at), req.u64(at + 8));
     }
     return NO_ANSWER;
   };
@@ -57,11 +61,12 @@ const missing: Handler = () => {
   throw errnoError(ENOSYS);
 };
 
-function forget(context: ServeContext, ino: number, count: number): void {
+function forget(context: ServeContext, names: KnownNames, ino: number, count: number): void {
   assert(ino > 0, "FORGET of no inode");
   if (isHiddenNode(ino)) return;
   context.fs.refs.forget(ino, count);
   if (context.fs.refs.isUsed(ino)) return;
   context.cache.unused(ino);
   context.times.forget(ino);
+  names.forget(ino);
 }

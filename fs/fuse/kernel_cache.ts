@@ -22,7 +22,7 @@
 
 import { LOCK_READ, LOCK_WRITE } from "../../format/wire.ts";
 import type { Inode } from "../../format/items.ts";
-import { type TimerId, type Timers, waitAtMost } from "../io/env.ts";
+import { type Timers, waitAtMost } from "../io/env.ts";
 import type { InodeRefs } from "../engine/refs.ts";
 import { isReg } from "../ops/inode.ts";
 import { FOPEN_DIRECT_IO, FOPEN_KEEP_CACHE, ROOT_NODE } from "./abi.ts";
@@ -33,9 +33,6 @@ import { O_DIRECT } from "../../format/linux.ts";
 
 const O_ACCMODE = 3;
 const O_APPEND = 0o2000;
-
-/** Time between two attempts to have inodes forgotten that were in use when their lock went. */
-const LINGER_MS = 5_000;
 
 const PAGE_BYTES = 4096;
 /** The drop of a page that takes longer waits for its lock. */
@@ -50,11 +47,9 @@ export const opensForWriting = (flags: number): boolean => (flags & O_ACCMODE) !
 export interface KernelCacheParts {
   readonly notifier: KernelNotifier;
   readonly clock: Timers;
-  readonly kernel: Pick<KernelFeatures, "mapsDirectIo">;
+  readonly kernel: Pick<KernelFeatures, "mapsDirectIo" | "prunes">;
   /** What the kernel knows and has open. */
   readonly refs: InodeRefs;
-  /** Is the lock of `ino` held here? */
-  readonly isCovered: (ino: number) => boolean;
   /** The lock of `ino` is being taken away and something here must have it once more. */
   readonly reopenLock: (ino: number) => void;
 }
@@ -70,23 +65,15 @@ export class KernelCache {
   readonly #yields = new Map<number, number>();
   /** Changes of a file's size that the kernel waits for. */
   readonly #sizing = new Map<number, number>();
-  /**
-   * Inodes that were in use when their lock went, and are not covered again: if somebody deletes
-   * one, its space comes back only when the kernel here has forgotten it too.
-   */
-  readonly #lingering = new Set<number>();
-  #timer: TimerId | null = null;
   readonly #pages: PageLocks;
   readonly #notifier: KernelNotifier;
-  readonly #kernel: Pick<KernelFeatures, "mapsDirectIo">;
+  readonly #kernel: Pick<KernelFeatures, "mapsDirectIo" | "prunes">;
   readonly #refs: InodeRefs;
   readonly #clock: Timers;
   readonly #reopenLock: (ino: number) => void;
-  readonly #isCovered: (ino: number) => boolean;
 
   constructor(parts: KernelCacheParts) {
     this.#clock = parts.clock;
-    this.#isCovered = parts.isCovered;
     this.#notifier = parts.notifier;
     this.#kernel = parts.kernel;
     this.#refs = parts.refs;
@@ -244,61 +231,26 @@ export class KernelCache {
     await this.#notifier.answered();
     await Promise.all([
       this.#forgetIdle(idle),
-      ...open.map((ino) => {
-        this.#linger(ino);
-        return this.#drop(ino) ?? this.#notifier.attributesGone(ino);
-      }),
+      ...open.map((ino) => this.#drop(ino) ?? this.#notifier.attributesGone(ino)),
     ]);
   }
 
   /** Of what is not open, the kernel forgets all that is not used in another way. */
   async #forgetIdle(inos: readonly number[]): Promise<void> {
     if (inos.length === 0) return;
-    await this.#notifier.prune(inos);
+    if (this.#kernel.prunes) await this.#notifier.prune(inos);
     for (const ino of inos) {
       if (!this.#refs.isUsed(ino)) continue;
-      this.#linger(ino);
       const dropped = this.#drop(ino);
       if (dropped === null) this.#notifier.invalidateAttributes(ino);
       else await dropped;
     }
   }
 
-  /** The lock went while the inode was in use: it is to be forgotten when it is not any more. */
-  #linger(ino: number): void {
-    this.#lingering.add(ino);
-    if (this.#timer === null) this.#schedule();
-  }
-
-  #schedule(): void {
-    this.#timer = this.#clock.setTimer(LINGER_MS, () => {
-      this.#timer = null;
-      void this.#forgetLingering();
-    });
-  }
-
-  async #forgetLingering(): Promise<void> {
-    const closed: number[] = [];
-    for (const ino of this.#lingering) {
-      // With the lock back, its next loss does it.
-      if (this.#isCovered(ino)) this.#lingering.delete(ino);
-      else if (this.#refs.openCount(ino) === 0) closed.push(ino);
-    }
-    if (closed.length > 0 && !await this.#notifier.prune(closed)) this.#lingering.clear();
-    if (this.#lingering.size > 0 && this.#timer === null) this.#schedule();
-  }
-
   /** Nothing here uses the inode any more. */
   unused(ino: number): void {
     this.#versions.delete(ino);
     this.#filled.delete(ino);
-    this.#lingering.delete(ino);
     this.#yields.delete(ino);
-  }
-
-  /** No request will come any more. */
-  close(): void {
-    if (this.#timer !== null) this.#clock.clearTimer(this.#timer);
-    this.#lingering.clear();
   }
 }

@@ -11,6 +11,7 @@ import { create, link, lookup, readlink, rmdir, symlink, tmpfile, unlink } from 
 import { readdir } from "../ops/readdir.ts";
 import { rename } from "../ops/rename.ts";
 import * as abi from "./abi.ts";
+import type { KnownNames } from "./known_names.ts";
 import { Listings } from "./listings.ts";
 import { type FuseRequest, OUT_BYTES } from "./request.ts";
 import { type HandlerTable, run, type ServeContext } from "./handler.ts";
@@ -19,14 +20,25 @@ import { S_IFDIR, S_IFREG } from "../../format/linux.ts";
 
 const O_EXCL = 0o200;
 
-export function nameHandlers(context: ServeContext, table: HandlerTable): void {
-  const { fs, times } = context;
+export function nameHandlers(context: ServeContext, known: KnownNames, table: HandlerTable): void {
+  const { fs, times, kernel } = context;
   const listings = new Listings();
 
+  /** The answer will say that the name leads to `ino`, which is handed on. */
+  const named = (dir: number, name: Uint8Array, ino: number): number => {
+    if (!kernel.prunes) known.set(dir, name, ino);
+    return ino;
+  };
+
   /** An operation that ends in an entry, whose inode number `make` returns. */
-  const entry = (req: FuseRequest, make: (op: Op) => number): Answer =>
+  const entry = (
+    req: FuseRequest,
+    dir: number,
+    name: Uint8Array,
+    make: (op: Op) => number,
+  ): Answer =>
     run(fs, req, (op) => {
-      const ino = make(op);
+      const ino = named(dir, name, make(op));
       if (ino === 0) return -ENOENT;
       req.undo = () => fs.refs.forget(ino, 1);
       return abi.putEntry(req.out.view, 0, ino, resultOf(op));
@@ -57,27 +69,27 @@ export function nameHandlers(context: ServeContext, table: HandlerTable): void {
 
   table[abi.LOOKUP] = (req) => {
     const dir = req.ino, name = req.name(0);
-    return entry(req, (op) => lookup(op, fs, dir, name));
+    return entry(req, dir, name, (op) => lookup(op, fs, dir, name));
   };
   table[abi.MKNOD] = (req) => {
     const dir = req.ino, mode = req.u32(0), rdev = abi.decodeRdev(req.u32(4));
     req.umask = req.u32(8);
     const name = req.name(16);
-    return entry(req, (op) => create(op, fs, dir, name, mode, rdev));
+    return entry(req, dir, name, (op) => create(op, fs, dir, name, mode, rdev));
   };
   table[abi.MKDIR] = (req) => {
     const dir = req.ino, mode = S_IFDIR | (req.u32(0) & 0o7777);
     req.umask = req.u32(4);
     const name = req.name(8);
-    return entry(req, (op) => create(op, fs, dir, name, mode));
+    return entry(req, dir, name, (op) => create(op, fs, dir, name, mode));
   };
   table[abi.SYMLINK] = (req) => {
     const dir = req.ino, name = req.name(0), target = req.name(name.length + 1);
-    return entry(req, (op) => symlink(op, fs, dir, name, target));
+    return entry(req, dir, name, (op) => symlink(op, fs, dir, name, target));
   };
   table[abi.LINK] = (req) => {
     const dir = req.ino, ino = req.u64(0), name = req.name(8);
-    return entry(req, (op) => {
+    return entry(req, dir, name, (op) => {
       link(op, fs, ino, dir, name);
       return ino;
     });
@@ -88,7 +100,7 @@ export function nameHandlers(context: ServeContext, table: HandlerTable): void {
     const name = req.name(16);
     return opened(req, flags, (op) => {
       try {
-        return create(op, fs, dir, name, mode);
+        return named(dir, name, create(op, fs, dir, name, mode));
       } catch (e) {
         // Somebody was faster: the kernel looks again and opens what is there.
         if (e instanceof FsError && e.errno === EEXIST && (flags & O_EXCL) === 0) {
@@ -105,7 +117,10 @@ export function nameHandlers(context: ServeContext, table: HandlerTable): void {
   };
   table[abi.UNLINK] = (req) => {
     const dir = req.ino, name = req.name(0);
-    return done(req, (op) => unlink(op, fs, dir, name));
+    return done(req, (op) => {
+      unlink(op, fs, dir, name);
+      named(dir, name, 0);
+    });
   };
   table[abi.RMDIR] = (req) => {
     const dir = req.ino, name = req.name(0);
@@ -114,7 +129,10 @@ export function nameHandlers(context: ServeContext, table: HandlerTable): void {
   const renamed = (req: FuseRequest, flags: number, names: number): Answer => {
     const dir = req.ino, newDir = req.u64(0);
     const name = req.name(names), newName = req.name(names + name.length + 1);
-    return done(req, (op) => rename(op, fs, dir, name, newDir, newName, flags));
+    return done(req, (op) => {
+      rename(op, fs, dir, name, newDir, newName, flags);
+      if (!kernel.prunes) known.moved(dir, name, newDir, newName);
+    });
   };
   table[abi.RENAME] = (req) => renamed(req, 0, 8);
   table[abi.RENAME2] = (req) => renamed(req, req.u32(8), 16);

@@ -6,13 +6,14 @@
  */
 
 import { setU64 } from "../../format/bytes.ts";
-import { EBADF, EINVAL, ENODEV, ENOENT, ENOTCONN, strerror } from "../../format/errno.ts";
+import { EBADF, ENODEV, ENOENT, ENOTCONN, strerror } from "../../format/errno.ts";
 import { errno, libc, libcNonblocking } from "../sys/libc.ts";
 import type { SystemReactor } from "../sys/reactor.ts";
 import { RingWriter } from "../sys/ring_writer.ts";
-import { NOTIFY_INVAL_INODE, NOTIFY_PRUNE, OUT_HEADER } from "./abi.ts";
+import { NOTIFY_INVAL_ENTRY, NOTIFY_INVAL_INODE, NOTIFY_PRUNE, OUT_HEADER } from "./abi.ts";
 
 const INVAL_INODE = OUT_HEADER + 24;
+const INVAL_ENTRY = OUT_HEADER + 16;
 const PRUNE = OUT_HEADER + 16;
 
 /** What can be asked of the kernel. */
@@ -31,14 +32,19 @@ export interface KernelNotifier {
   dropPages(ino: number, from: number, to: number): Promise<void>;
   /**
    * Names and inodes that nobody uses are forgotten: their FORGETs were received when it resolves.
-   * False where the kernel cannot do that.
+   * From Linux 6.18 on; false where it failed.
    */
   prune(inos: readonly number[]): Promise<boolean>;
   /** Resolves when the answers of all operations that have ended were sent. */
   answered(): Promise<void>;
 }
 
-export class Notifier implements KernelNotifier {
+export interface NameNotifier {
+  /** The name is forgotten, and its inode if nobody uses it. Waits for changes of the directory. */
+  dropName(dir: number, name: Uint8Array): Promise<void>;
+}
+
+export class Notifier implements KernelNotifier, NameNotifier {
   readonly #reactor: SystemReactor;
   readonly #fd: number;
   readonly #log: (line: string) => void;
@@ -46,7 +52,6 @@ export class Notifier implements KernelNotifier {
   readonly #receive: () => void;
   readonly #attributes = invalInode(0, -1, 0);
   readonly #ring: RingWriter | null;
-  #canPrune = true;
 
   constructor(
     reactor: SystemReactor,
@@ -77,26 +82,23 @@ export class Notifier implements KernelNotifier {
     this.#check(await this.#write(invalInode(ino, from, length).bytes), ino);
   }
 
+  async dropName(dir: number, name: Uint8Array): Promise<void> {
+    const { view, bytes } = notification(NOTIFY_INVAL_ENTRY, INVAL_ENTRY + name.length + 1);
+    setU64(view, OUT_HEADER, dir);
+    view.setUint32(OUT_HEADER + 8, name.length, true);
+    bytes.set(name, INVAL_ENTRY);
+    this.#check(await this.#write(bytes), dir);
+  }
+
   async prune(inos: readonly number[]): Promise<boolean> {
-    if (!this.#canPrune) return false;
-    const bytes = new Uint8Array(PRUNE + inos.length * 8);
-    const view = new DataView(bytes.buffer);
-    view.setUint32(0, bytes.length, true);
-    view.setInt32(4, NOTIFY_PRUNE, true);
+    const { view, bytes } = notification(NOTIFY_PRUNE, PRUNE + inos.length * 8);
     view.setUint32(OUT_HEADER, inos.length, true);
     inos.forEach((ino, i) => setU64(view, PRUNE + i * 8, ino));
     const code = await this.#write(bytes);
-    if (code === EINVAL) {
-      this.#canPrune = false;
-      this.#log(
-        "this kernel cannot be told to forget files: of files deleted on other nodes, those that " +
-          "were looked at here keep their space until it forgets them by itself (Linux 6.18 can)",
-      );
-      return false;
-    }
-    await new Promise<void>((resolve) => this.#reactor.defer(resolve));
+    this.#check(code, inos[0]);
+    await this.answered();
     this.#receive();
-    return true;
+    return code === 0;
   }
 
   answered(): Promise<void> {
@@ -110,11 +112,7 @@ export class Notifier implements KernelNotifier {
     const n = await this.#reactor.outside(
       libcNonblocking.write(this.#fd, bytes, BigInt(bytes.length)),
     );
-    return Number(n) >= 0
-      ? 0
-      : new DataView(bytes.buffer).getInt32(4, true) === NOTIFY_PRUNE
-      ? EINVAL
-      : ENOENT;
+    return Number(n) >= 0 ? 0 : ENOENT;
   }
 
   #check(code: number, ino: number): void {
@@ -126,16 +124,26 @@ export class Notifier implements KernelNotifier {
   }
 }
 
+interface Notification {
+  readonly view: DataView;
+  readonly bytes: Uint8Array<ArrayBuffer>;
+}
+
+/** With its header filled in. */
+function notification(code: number, length: number): Notification {
+  const bytes = new Uint8Array(length), view = new DataView(bytes.buffer);
+  view.setUint32(0, length, true);
+  view.setInt32(4, code, true);
+  return { view, bytes };
+}
+
 /** A notification on one inode; offset −1: attributes only. */
 function invalInode(
   ino: number,
   offset: number,
   length: number,
-): { view: DataView; bytes: Uint8Array<ArrayBuffer> } {
-  const bytes = new Uint8Array(INVAL_INODE);
-  const view = new DataView(bytes.buffer);
-  view.setUint32(0, INVAL_INODE, true);
-  view.setInt32(4, NOTIFY_INVAL_INODE, true);
+): Notification {
+  const { view, bytes } = notification(NOTIFY_INVAL_INODE, INVAL_INODE);
   setU64(view, OUT_HEADER, ino);
   view.setBigInt64(OUT_HEADER + 8, BigInt(offset), true);
   view.setBigInt64(OUT_HEADER + 16, BigInt(length), true);

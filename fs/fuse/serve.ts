@@ -56,7 +56,6 @@ export function serve(options: ServeOptions): FuseSession {
     kernel,
     clock: reactor,
     refs: fs.refs,
-    isCovered: (ino) => fs.locks.covers(ino),
     reopenLock: (ino) => fs.locks.reopen(ino),
   });
   const context: ServeContext = {
@@ -101,10 +100,7 @@ export function serve(options: ServeOptions): FuseSession {
   const session: FuseSession = new FuseSession(reactor, fd, {
     handlers,
     log: options.log,
-    onEnd: (why) => {
-      cache.close();
-      options.onEnd(why);
-    },
+    onEnd: options.onEnd,
     onInterrupt: (req) => interrupt(context, req),
   });
   return session;

@@ -121,7 +121,6 @@ export class SimHost {
       kernel: newestKernel(),
       clock: node.reactor,
       refs: fs.refs,
-      isCovered: (ino) => fs.locks.covers(ino),
       reopenLock: (ino) => fs.locks.reopen(ino),
     });
     fs.refs.addLookup(1);

@@ -434,6 +434,10 @@ export class Kernel implements KernelNotifier {
     return true;
   }
 
+  dropName(): Promise<void> {
+    throw new Error("a kernel that prunes is not told names");
+  }
+
   answered(): Promise<void> {
     return new Promise((resolve) => this.host.world.schedule(this.host, 0, resolve));
   }

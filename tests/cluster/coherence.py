@@ -1,0 +1,158 @@
+"""coherence.py CASE A B: what is done in directory A is seen in B, the same one on another host."""
+
+import mmap
+import os
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+case, a, b = sys.argv[1], Path(sys.argv[2]), Path(sys.argv[3])
+PAGE = mmap.PAGESIZE
+
+
+def both(content, flags=os.O_RDONLY):
+    (a / "f").write_bytes(content)
+    return os.open(a / "f", os.O_RDWR), os.open(b / "f", flags)
+
+
+def together(*jobs):
+    with ThreadPoolExecutor(len(jobs)) as pool:
+        for done in [pool.submit(job) for job in jobs]:
+            done.result()
+
+
+def an_open_file_shows_every_change():
+    writer, reader = both(b"...")
+    for i in range(20):
+        os.pwrite(writer, b"%03d" % i, 0)
+        assert os.pread(reader, 9, 0) == b"%03d" % i
+
+
+def reading_while_another_overwrites():
+    writer, reader = both(bytes(64 * PAGE))
+    written = 0
+
+    def write():
+        nonlocal written
+        for i in range(1, 101):
+            os.pwrite(writer, bytes([i]) * 64 * PAGE, 0)
+            written = i
+
+    def read():
+        while (before := written) < 100:
+            assert min(os.pread(reader, 64 * PAGE, 0)[::PAGE]) >= before
+
+    together(write, read, read)
+
+
+def following_a_log():
+    _, reader = both(b"")
+    lines = [b"line %d\n" % i for i in range(300)]
+    whole = b"".join(lines)
+
+    def write():
+        with open(a / "f", "ab", buffering=0) as log:
+            for line in lines:
+                log.write(line)
+                time.sleep(0.001)
+
+    def follow():
+        seen = b""
+        while len(seen) < len(whole):
+            seen += os.read(reader, PAGE)
+        assert seen == whole, seen
+
+    together(write, follow)
+
+
+def appends_of_both_are_kept():
+    def append(where, who):
+        with open(where / "f", "ab", buffering=0) as log:
+            for i in range(100):
+                log.write(b"%s%d\n" % (who, i))
+
+    together(lambda: append(a, b"a"), lambda: append(b, b"b"))
+    wanted = sorted(f"{who}{i}" for who in "ab" for i in range(100))
+    for where in a, b:
+        assert sorted((where / "f").read_text().split()) == wanted
+
+
+def both_write_into_one_page():
+    fds, counts = both(bytes(PAGE), os.O_RDWR), [0, 0]
+
+    def count(me):
+        for i in range(1, 151):
+            os.pwrite(fds[me], bytes([i]), me)
+            counts[me], other = i, counts[1 - me]
+            seen = os.pread(fds[me], 2, 0)
+            assert seen[me] == i and seen[1 - me] >= other, (seen, i, other)
+
+    together(lambda: count(0), lambda: count(1))
+
+
+def shared_mappings():
+    here, there = (mmap.mmap(fd, 2 * PAGE) for fd in both(bytes(2 * PAGE), os.O_RDWR))
+    for i in range(1, 21):
+        here[i] = i
+        assert there[i] == i
+        here, there = there, here
+    assert (b / "f").read_bytes()[:21] == bytes(range(21))
+
+
+def private_mappings():
+    writer, reader = both(b"o" * 2 * PAGE)
+    private = mmap.mmap(reader, 2 * PAGE, mmap.MAP_PRIVATE)
+    private[0:1] = b"p"
+    for letter in b"x", b"y":
+        os.pwrite(writer, letter * 2 * PAGE, 0)
+        assert private[::PAGE] == b"p" + letter
+
+
+def a_mapped_file_is_written_anew():
+    _, reader = both(b"o" * 4 * PAGE)
+    mapping = mmap.mmap(reader, 4 * PAGE, prot=mmap.PROT_READ)
+    for letter in b"x", b"y":
+        (a / "f").write_bytes(letter * 4 * PAGE)
+        assert mapping[::PAGE] == letter * 4
+
+
+def a_directory_in_use_is_renamed():
+    (a / "old").mkdir()
+    os.chdir(b / "old")
+    listing = os.open(".", os.O_RDONLY)
+    (a / "old").rename(a / "new")
+    Path("made").touch()
+    assert os.listdir(listing) == os.listdir(a / "new") == ["made"]
+    assert not (b / "old").exists() and (b / "new").exists()
+    assert Path.cwd() == b / "new"
+
+
+def an_open_file_outlives_its_name():
+    writer, reader = both(b"kept")
+    os.close(writer)
+    (a / "f").unlink()
+    time.sleep(1)  # Several scans for orphans.
+    assert (os.fstat(reader).st_nlink, os.read(reader, 9)) == (0, b"kept")
+
+
+def files_that_were_looked_at_are_deleted():
+    def free():
+        space = os.statvfs(a)
+        return space.f_bfree * space.f_frsize
+
+    before, content = free(), b"x" * (32 << 20)
+    for path in a / "seen", a / "moved", a / "open", b / "made":
+        path.write_bytes(content)
+    os.link(b / "seen", b / "linked")
+    (b / "moved").rename(b / "here")
+    with open(b / "open", "rb") as held:
+        for path in a.iterdir():
+            path.unlink()
+        assert os.fstat(held.fileno()).st_nlink == 0
+    time.sleep(1)  # Free space may be remembered for so long.
+    while free() < before - len(content) // 2:
+        time.sleep(0.2)
+
+
+globals()[case]()
