@@ -13,7 +13,13 @@ import { isProblemCode, type ProblemCode, PROBLEMS } from "../fs/check/problems.
 import { TempFile } from "../fs/check/collect/temp_file.ts";
 import { FixedArea } from "../fs/repair/supers/fixed_area.ts";
 import { repairVolume } from "../fs/repair/repair.ts";
-import { applyUndo, UndoDevice, UndoFile, undoIdentity } from "../fs/repair/undo.ts";
+import {
+  applyUndo,
+  UndoDevice,
+  UndoFile,
+  type UndoFiles,
+  undoIdentity,
+} from "../fs/repair/undo.ts";
 import type { Device } from "../fs/io/device.ts";
 import { EINVAL } from "../format/errno.ts";
 import { FsError } from "../fs/io/errors.ts";
@@ -28,11 +34,12 @@ import { Display, type Mode, takeBack } from "./fsck/display.ts";
 import { type DevicePair, devicesOf } from "./fsck/fstab.ts";
 import { REPAIRED } from "./fsck/interrupt_state.ts";
 import { Interrupt } from "./fsck/interrupt.ts";
-import { liveRecords } from "./mount/record.ts";
+import { recordAt } from "./mount/record.ts";
 import { runtimeDir } from "./mount/paths.ts";
 import { printLine } from "./terminal/output.ts";
 import { parseQuorumSlot, parseSize } from "./terminal/parse.ts";
 import { formatSize } from "./terminal/sizes.ts";
+import { createFile, removeFile, resolvePath, runtimePath } from "../fs/sys/paths.ts";
 
 const CREW_WORKER = new URL("./fsck/crew_worker.ts", import.meta.url);
 
@@ -151,7 +158,7 @@ function optionsOf(metaPath: string | undefined, o: Arguments): FsckOptions {
     progress: o.progress === true,
     memory: parseMemory(o.memory),
     workers: parseWorkers(o.workers),
-    tempDir: o.tempDir,
+    tempDir: o.tempDir && runtimePath(o.tempDir),
     slots: parseSlots(o.quorumSlot ?? []),
     trustData: o.trustDataDevice === true,
   };
@@ -341,8 +348,8 @@ function check(
 
 /** Checks what a mount of this host serves; the mount goes on. */
 async function checkMounted(mountpoint: string, o: FsckOptions, show: Display): Promise<number> {
-  const path = realPath(mountpoint);
-  const record = liveRecords(runtimeDir()).find((r) => r.mountpoint === path);
+  const path = resolvePath(mountpoint);
+  const record = recordAt(runtimeDir(), path);
   if (record === undefined) {
     const why = `is not the mountpoint of a mount that is recorded in ${runtimeDir()}/mounts`;
     show.failure(`${mountpoint}: ${why}`);
@@ -380,13 +387,11 @@ async function checkMounted(mountpoint: string, o: FsckOptions, show: Display): 
   );
 }
 
-function realPath(path: string): string {
-  try {
-    return Deno.realPathSync(path);
-  } catch (e) {
-    throw new FsError(EINVAL, `${path}: ${e instanceof Error ? e.message : e}`);
-  }
-}
+/** Undo files, by names that need not be UTF-8. */
+const UNDO_FILES: UndoFiles = {
+  create: (path) => createFile(path, { mustBeNew: true }),
+  reach: runtimePath,
+};
 
 function repair(
   meta: BlockDevice,
@@ -397,7 +402,9 @@ function repair(
   help: Help,
   interrupt: Interrupt,
 ): number {
-  const file = o.undo === undefined ? null : new UndoFile(o.undo, undoIdentity(meta, data));
+  const file = o.undo === undefined
+    ? null
+    : new UndoFile(o.undo, undoIdentity(meta, data), UNDO_FILES);
   // What could not be saved for an undo is not written.
   const noted = [new NotedWrites(meta), new NotedWrites(data)] as const;
   const undoable = (index: 0 | 1): Device =>
@@ -443,7 +450,7 @@ function repair(
     return EXIT_FAILED | (modified() ? REPAIRED : 0);
   } finally {
     file?.close();
-    if (file !== null && file.bytesSaved === 0) Deno.removeSync(file.path);
+    if (file !== null && file.bytesSaved === 0) removeFile(file.path);
   }
 }
 
@@ -455,7 +462,7 @@ function undo(
   o: FsckOptions,
   show: Display,
 ): number {
-  const { restored, unfinished } = applyUndo(path, meta, data, o.force, fixed);
+  const { restored, unfinished } = applyUndo(path, meta, data, o.force, fixed, UNDO_FILES);
   show.line(
     `${meta.name}: ${formatSize(restored)} were restored` +
       (unfinished ? "; that repair had been interrupted, or the end of the undo file is lost" : ""),

@@ -1,6 +1,6 @@
 /** `scoutfs metadump`: the metadata of a volume in a small file, to be sent or kept. */
 
-import { EEXIST, EINVAL, EIO, errnoNumber } from "../format/errno.ts";
+import { EEXIST, EINVAL, EIO } from "../format/errno.ts";
 import { evidenceOfUse } from "../fs/check/in_use.ts";
 import type { Device } from "../fs/io/device.ts";
 import { dumpVolume } from "../fs/volume/dump/dump.ts";
@@ -9,8 +9,9 @@ import { useFastCrc32c } from "../fs/sys/crc.ts";
 import { openDevice } from "../fs/sys/device.ts";
 import { CountLine } from "./terminal/count_line.ts";
 import { type CommandSpec, failedTo, UsageError } from "./terminal/command.ts";
-import { tryPrintError } from "./terminal/output.ts";
+import { errnoOfFailure, tryPrintError } from "./terminal/output.ts";
 import { formatSize } from "./terminal/sizes.ts";
+import { createFile, removeFile, renameFile, runtimePath } from "../fs/sys/paths.ts";
 
 export const command: CommandSpec = {
   setup(c) {
@@ -103,9 +104,10 @@ function openOutput(path: string, force: boolean, sources: readonly string[]): O
   let file: Deno.FsFile;
   try {
     // Whatever has that name already, it may be what is to be dumped.
-    file = Deno.openSync(making, { write: true, createNew: making !== path });
+    if (making !== path) createFile(making, { mustBeNew: true });
+    file = Deno.openSync(runtimePath(making), { write: true });
   } catch (e) {
-    if (e instanceof Deno.errors.AlreadyExists) {
+    if (errnoOf(e) === EEXIST) {
       throw new FsError(
         EEXIST,
         `${making}: exists: another dump is being written, or one was interrupted: then remove it`,
@@ -119,18 +121,17 @@ function openOutput(path: string, force: boolean, sources: readonly string[]): O
       if (complete && making !== path) file.syncSync();
       file.close();
       if (making === path) return;
-      if (complete) Deno.renameSync(making, path);
-      else Deno.removeSync(making);
+      if (complete) renameFile(making, path);
+      else removeFile(making);
     },
   };
 }
 
-const errnoOf = (e: unknown): number =>
-  errnoNumber(e instanceof Error && "code" in e ? String(e.code) : "") ?? EIO;
+const errnoOf = (e: unknown): number => errnoOfFailure(e) ?? EIO;
 
 function statOf(path: string): Deno.FileInfo | null {
   try {
-    return Deno.statSync(path);
+    return Deno.statSync(runtimePath(path));
   } catch (e) {
     if (e instanceof Deno.errors.NotFound) return null;
     throw failedTo(`open '${path}'`, errnoOf(e));

@@ -1,6 +1,6 @@
 /** `scoutfs metarestore`: makes a volume of a file written by metadump. */
 
-import { EEXIST, EINVAL, EIO, EROFS, errnoNumber } from "../format/errno.ts";
+import { EEXIST, EINVAL, EIO, EROFS } from "../format/errno.ts";
 import { DumpReader } from "../fs/volume/dump/dump_file.ts";
 import { mustHold, restoreVolume } from "../fs/volume/dump/restore.ts";
 import { FsError } from "../fs/io/errors.ts";
@@ -9,6 +9,8 @@ import { useFastCrc32c } from "../fs/sys/crc.ts";
 import { type BlockDevice, openDevice } from "../fs/sys/device.ts";
 import { CountLine } from "./terminal/count_line.ts";
 import { type CommandSpec, failedTo, UsageError } from "./terminal/command.ts";
+import { createFile, removeFile, runtimePath, truncateFile } from "../fs/sys/paths.ts";
+import { errnoOfFailure } from "./terminal/output.ts";
 
 /** The least that a device must have. */
 const PAGE = 4096;
@@ -60,7 +62,7 @@ export const command: CommandSpec = {
           line.clear();
           for (const dev of opened) dev.close();
           if (file !== "-") input.close();
-          if (!done) { for (const path of made) Deno.removeSync(path); }
+          if (!done) { for (const path of made) removeFile(path); }
         }
       });
   },
@@ -69,7 +71,7 @@ export const command: CommandSpec = {
 function openInput(path: string): { readSync(into: Uint8Array): number | null; close(): void } {
   if (path === "-") return Deno.stdin;
   try {
-    return Deno.openSync(path);
+    return Deno.openSync(runtimePath(path));
   } catch (e) {
     throw failedTo(`open '${path}'`, errnoOf(e));
   }
@@ -77,7 +79,7 @@ function openInput(path: string): { readSync(into: Uint8Array): number | null; c
 
 function isSameFile(a: string, b: string): boolean {
   try {
-    const x = Deno.statSync(a), y = Deno.statSync(b);
+    const x = Deno.statSync(runtimePath(a)), y = Deno.statSync(runtimePath(b));
     return x.dev === y.dev && x.ino === y.ino;
   } catch (e) {
     if (e instanceof Deno.errors.NotFound) return false;
@@ -85,8 +87,7 @@ function isSameFile(a: string, b: string): boolean {
   }
 }
 
-const errnoOf = (e: unknown): number =>
-  errnoNumber(e instanceof Error && "code" in e ? String(e.code) : "") ?? EIO;
+const errnoOf = (e: unknown): number => errnoOfFailure(e) ?? EIO;
 
 /**
  * Opens what is to be written. A file that does not exist is made. What seems to hold something is
@@ -95,19 +96,19 @@ const errnoOf = (e: unknown): number =>
 function openTarget(path: string, bytes: number, force: boolean, made: string[]): BlockDevice {
   let isFile = true;
   try {
-    isFile = Deno.statSync(path).isFile;
+    isFile = Deno.statSync(runtimePath(path)).isFile;
   } catch (e) {
     if (!(e instanceof Deno.errors.NotFound)) throw failedTo(`open '${path}'`, errnoOf(e));
     try {
-      Deno.createSync(path).close();
+      createFile(path);
     } catch (why) {
       throw failedTo(`make '${path}'`, errnoOf(why));
     }
     made.push(path);
   }
   // A file that is too small holds nothing that could be looked at.
-  const small = isFile && Deno.statSync(path).size < PAGE;
-  if (small) Deno.truncateSync(path, bytes);
+  const small = isFile && Deno.statSync(runtimePath(path)).size < PAGE;
+  if (small) truncateFile(path, bytes);
   const dev = openDevice(path, { write: true, exclusive: true });
   try {
     if (dev.isReadOnly()) throw new FsError(EROFS, `${path}: is read-only`);
@@ -129,9 +130,9 @@ function openTarget(path: string, bytes: number, force: boolean, made: string[])
 /** An image file that was there becomes empty first, so that nothing of what it held shines through. */
 function emptied(dev: BlockDevice, bytes: number): BlockDevice {
   // The lock of the open device keeps others out meanwhile.
-  const path = dev.name, size = Math.max(bytes, Deno.statSync(path).size);
-  Deno.truncateSync(path, 0);
-  Deno.truncateSync(path, size);
+  const path = dev.name, size = Math.max(bytes, Deno.statSync(runtimePath(path)).size);
+  truncateFile(path, 0);
+  truncateFile(path, size);
   if (size === dev.size) return dev;
   dev.close();
   return openDevice(path, { write: true, exclusive: true });

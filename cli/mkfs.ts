@@ -12,17 +12,19 @@ import {
   QUORUM_MAX_SLOTS,
   SM_SIZE,
 } from "../format/constants.ts";
-import { EBUSY, EEXIST, EFBIG, EINVAL, errnoNumber, strerror } from "../format/errno.ts";
+import { EBUSY, EEXIST, EFBIG, EINVAL, strerror } from "../format/errno.ts";
 import { FsError } from "../fs/io/errors.ts";
 import { makeFilesystem, type QuorumSlotSetting, slotAddress } from "../fs/volume/mkfs.ts";
 import { findSignature } from "../fs/volume/signatures.ts";
 import { type BlockDevice, openDevice } from "../fs/sys/device.ts";
 import { formatUuid } from "../fs/volume/open.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
-import { printError, printLine } from "./terminal/output.ts";
+import { errnoOfFailure, printError, printLine } from "./terminal/output.ts";
 import { parseSize, parseU64 } from "./terminal/parse.ts";
 import { collect, parseSlots, requireNoConflict } from "./terminal/quorum_slots.ts";
 import { formatSize } from "./terminal/sizes.ts";
+import { createFile, realPath, removeFile, runtimePath, truncateFile } from "../fs/sys/paths.ts";
+import { exactCommand } from "../fs/sys/programs.ts";
 
 const GIB = 1024 ** 3;
 const MIB = 1024 ** 2;
@@ -226,7 +228,7 @@ async function mkfs(request: Request): Promise<void> {
     });
     printSummary(request, fsid, uuid, metaBytes, dataBytes, slots);
   } catch (e) {
-    for (const path of made) Deno.removeSync(path);
+    for (const path of made) removeFile(path);
     throw e;
   } finally {
     for (const dev of open) dev.close();
@@ -234,14 +236,7 @@ async function mkfs(request: Request): Promise<void> {
 }
 
 /** Whether two paths name one file or device, or would. */
-function isSameFile(a: string, b: string): boolean {
-  if (a === b) return true;
-  try {
-    return Deno.realPathSync(a) === Deno.realPathSync(b);
-  } catch {
-    return false; // One does not exist: opening it says so, or it is about to be made.
-  }
-}
+const isSameFile = (a: string, b: string): boolean => realPath(a) === realPath(b);
 
 /**
  * Opens what is to be overwritten, exclusively and without changing it; for a new image file
@@ -274,8 +269,8 @@ function openTarget(
   open: BlockDevice[],
 ): BlockDevice {
   if (newBytes === undefined) return claim;
-  Deno.truncateSync(claim.name, 0);
-  Deno.truncateSync(claim.name, newBytes);
+  truncateFile(claim.name, 0);
+  truncateFile(claim.name, newBytes);
   const dev = openDevice(claim.name, { write: true });
   open.push(dev);
   return dev;
@@ -287,29 +282,29 @@ function openTarget(
  */
 function checkImageSize(path: string, bytes: number): void {
   const dir = path.includes("/") ? path.slice(0, path.lastIndexOf("/") + 1) : ".";
-  let trial: string;
+  const trial = `${dir}/.scoutfs-mkfs-${crypto.randomUUID()}`;
   try {
-    trial = Deno.makeTempFileSync({ dir, prefix: ".scoutfs-mkfs-" });
+    createFile(trial, { mustBeNew: true });
   } catch {
     return; // No file can be made here: making the image says why.
   }
   try {
-    Deno.truncateSync(trial, bytes);
+    truncateFile(trial, bytes);
   } catch (e) {
-    const code = errnoNumber((e as { code?: string }).code ?? "") ?? EFBIG;
+    const code = errnoOfFailure(e) ?? EFBIG;
     throw new FsError(
       code,
       `${path}: an image file of ${formatSize(bytes)} cannot be made here: ${strerror(code)}`,
     );
   } finally {
-    Deno.removeSync(trial);
+    removeFile(trial);
   }
 }
 
 /** Makes an empty file. Only `-f` takes one that exists, and nothing but regular files. */
 function makeImage(path: string, force: boolean, made: string[]): void {
   try {
-    const existing = Deno.statSync(path);
+    const existing = Deno.statSync(runtimePath(path));
     if (!existing.isFile) {
       throw new FsError(EEXIST, `${path}: not a regular file: --size is for new image files`);
     }
@@ -319,9 +314,9 @@ function makeImage(path: string, force: boolean, made: string[]): void {
   } catch (e) {
     if (!(e instanceof Deno.errors.NotFound)) throw e;
     try {
-      Deno.createSync(path).close();
+      createFile(path);
     } catch (why) {
-      const code = errnoNumber((why as { code?: string }).code ?? "") ?? EINVAL;
+      const code = errnoOfFailure(why) ?? EINVAL;
       throw new FsError(code, `${path}: cannot make the image file: ${strerror(code)}`);
     }
     made.push(path);
@@ -345,8 +340,7 @@ async function askBlkid(
 ): Promise<{ kind: "filesystem" | "partition table"; type: string } | undefined> {
   let text: string;
   try {
-    const { stdout } = await new Deno.Command("blkid", {
-      args: ["-p", "-o", "export", path],
+    const { stdout } = await exactCommand("blkid", ["-p", "-o", "export", path], {
       stdin: "null",
       stderr: "null",
     }).output();

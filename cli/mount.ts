@@ -21,6 +21,7 @@ import type { MountParams } from "./mount/running.ts";
 import { textOfBytes } from "../format/text.ts";
 import { splitOptions } from "../fs/engine/generic_options.ts";
 import { exactCommand } from "../fs/sys/programs.ts";
+import { exists } from "../fs/sys/paths.ts";
 
 /** Set in the child's environment: it reports on standard output. */
 const CHILD = "SCOUTFS_MOUNT_CHILD";
@@ -37,6 +38,7 @@ export const command: CommandSpec = {
           throw new UsageError("must provide a data device and a mount point");
         }
         const params = paramsOf(dataPath, mountpoint, opts.options as string[]);
+        if (mayBeLeftOut(params)) return;
         if (opts.foreground === true) {
           await runMount(params, {
             // A terminal or pipe that is gone must not end a mount.
@@ -57,6 +59,12 @@ function paramsOf(device: string, mountpoint: string, lists: readonly string[]):
   const options = parseMountOptions(words.join(","));
   options.metadevPath = devicePath(options.metadevPath);
   return { dataPath, mountpoint, options, words };
+}
+
+/** To mount(8), a device that is missing is no error where fstab says `nofail`. */
+function mayBeLeftOut({ dataPath, options }: MountParams): boolean {
+  return Deno.env.get("SCOUTFS_AS_HELPER") === "1" && options.vfs.includes("nofail") &&
+    [dataPath, options.metadevPath].some((path) => path !== "" && !exists(path));
 }
 
 function collect(value: string, before: string[]): string[] {

@@ -70,6 +70,8 @@ export function manualPages(commands: readonly Described[]): Map<string, string>
       see("scoutfs", "mount"),
     ],
     ["mount.fuseblk.scoutfs.8", ".so man8/mount.scoutfs.8\n"],
+    ["mount.fuse.scoutfs.8", ".so man8/mount.scoutfs.8\n"],
+    forwarded("umount.fuse.scoutfs", "umount", "unmount a ScoutFS volume that has no block device"),
     forwarded("fsck.scoutfs", "fsck", "check and repair a ScoutFS volume"),
     forwarded("mkfs.scoutfs", "mkfs", "make a ScoutFS volume"),
   ]);

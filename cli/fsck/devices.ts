@@ -16,6 +16,7 @@ import { HostRecords } from "../../net/fencing/host_record.ts";
 import { MountedClientsReader } from "../../net/store/mounted_clients.ts";
 import { stateDir } from "../mount/paths.ts";
 import { WrappedDevice } from "../../fs/io/wrapped_device.ts";
+import { runtimePath } from "../../fs/sys/paths.ts";
 
 export interface DevicePaths {
   readonly meta: string;
@@ -100,7 +101,7 @@ function hasReadableSuper(dev: BlockDevice): boolean {
 
 function isSame(a: string, b: string): boolean {
   try {
-    const [x, y] = [Deno.statSync(a), Deno.statSync(b)];
+    const [x, y] = [Deno.statSync(runtimePath(a)), Deno.statSync(runtimePath(b))];
     if (x.isBlockDevice && y.isBlockDevice) return x.rdev === y.rdev;
     return x.dev === y.dev && x.ino === y.ino;
   } catch {

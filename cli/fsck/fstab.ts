@@ -7,6 +7,9 @@
 import { EINVAL } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { devicePath } from "../terminal/device_tags.ts";
+import { textOfBytes } from "../../format/text.ts";
+import { unescapeField } from "../../fs/sys/mount_table.ts";
+import { realPath } from "../../fs/sys/paths.ts";
 
 export interface DevicePair {
   readonly meta: string;
@@ -18,7 +21,7 @@ export function devicesOf(device: string): DevicePair {
   const path = Deno.env.get("LIBMOUNT_FSTAB") ?? "/etc/fstab";
   let text: string;
   try {
-    text = Deno.readTextFileSync(path);
+    text = textOfBytes(Deno.readFileSync(path));
   } catch (e) {
     throw new FsError(EINVAL, `${path}: ${e instanceof Error ? e.message : e}`);
   }
@@ -38,26 +41,12 @@ export function scoutfsLines(text: string): DevicePair[] {
   const pairs: DevicePair[] = [];
   for (const line of text.split("\n")) {
     const fields = line.trim().split(/\s+/);
-    const [spec, , type, options] = fields.map(unescape);
+    const [spec, , type, options] = fields.map(unescapeField);
     if (line.trim().startsWith("#") || spec === undefined || options === undefined) continue;
-    if (!(type ?? "").split(",").includes("scoutfs")) continue;
+    if (!(type ?? "").split(",").some((name) => /^(fuse(blk)?\.)?scoutfs$/.test(name))) continue;
     const option = options.split(",").find((o) => o.startsWith("metadev_path="));
     if (option === undefined) continue;
     pairs.push({ data: devicePath(spec), meta: devicePath(option.slice("metadev_path=".length)) });
   }
   return pairs;
-}
-
-/** Blanks in fields are written as octal numbers. */
-const unescape = (field: string): string =>
-  field.replace(/\\([0-7]{3})/g, (_, octal: string) => String.fromCharCode(parseInt(octal, 8)));
-
-/** The path without links; as it is if there is nothing. */
-function realPath(path: string): string {
-  try {
-    return Deno.realPathSync(path);
-  } catch (e) {
-    if (e instanceof Deno.errors.NotFound) return path;
-    throw e;
-  }
 }

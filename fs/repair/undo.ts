@@ -71,6 +71,19 @@ export function undoIdentity(meta: Device, data: Device): UndoIdentity {
   return { fsid, devices };
 }
 
+/** How undo files are found by their names. */
+export interface UndoFiles {
+  /** Makes an empty one; fails if there is one. */
+  create(path: string): void;
+  /** A path that the runtime can take to it. */
+  reach(path: string): string;
+}
+
+const RUNTIME_FILES: UndoFiles = {
+  create: (path) => Deno.openSync(path, { createNew: true, write: true }).close(),
+  reach: (path) => path,
+};
+
 /** Collects the old contents of both devices of one repair. */
 export class UndoFile {
   readonly #file: Deno.FsFile;
@@ -80,13 +93,15 @@ export class UndoFile {
   #failed = false;
 
   /** Creates `path`, which must not exist: an undo file is never overwritten. */
-  constructor(readonly path: string, identity: UndoIdentity) {
+  constructor(readonly path: string, identity: UndoIdentity, files = RUNTIME_FILES) {
     try {
-      this.#file = Deno.openSync(path, { createNew: true, write: true });
+      files.create(path);
+      this.#file = Deno.openSync(files.reach(path), { write: true });
     } catch (e) {
-      if (e instanceof Deno.errors.AlreadyExists) {
+      if (e instanceof Deno.errors.AlreadyExists || e instanceof FsError && e.errno === EEXIST) {
         throw new FsError(EEXIST, `${path}: the undo file exists already`);
       }
+      if (e instanceof FsError) throw e;
       throw new FsError(EINVAL, `${path}: ${e instanceof Error ? e.message : e}`);
     }
     const devices = identity.devices.map((dev) => ({ ...dev, name: dev.name.slice(-NAME) }));
@@ -224,10 +239,11 @@ export function applyUndo(
   data: Device,
   force: boolean,
   fixed = new FixedArea(meta),
+  files = RUNTIME_FILES,
 ): UndoResult {
   const devices = [fixed.guardMeta(meta), fixed.guardData(data)] as const;
   const refuse = (why: string) => new FsError(EINVAL, `${path}: ${why}`);
-  const file = new UndoReader(path);
+  const file = new UndoReader(path, files);
   try {
     const supers = checkIdentity(path, file.header(), devices).map((crc) => new Set([crc]));
     // All of the file is known good before anything is written.
@@ -338,12 +354,13 @@ class UndoReader {
 
   readonly #path: string;
 
-  constructor(path: string) {
+  constructor(path: string, files: UndoFiles) {
     this.#path = path;
     this.#file = this.#guard(() => {
+      const reached = files.reach(path);
       // Opening a pipe would wait for somebody to write to it.
-      if (!Deno.statSync(path).isFile) throw new Error("this is not an undo file");
-      return Deno.openSync(path, { read: true });
+      if (!Deno.statSync(reached).isFile) throw new Error("this is not an undo file");
+      return Deno.openSync(reached, { read: true });
     });
   }
 

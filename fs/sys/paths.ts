@@ -11,6 +11,7 @@ const { symbols: calls } = Deno.dlopen("libc.so.6", {
   realpath: { parameters: ["buffer", "buffer"], result: "pointer" },
   rename: { parameters: ["buffer", "buffer"], result: "i32" },
   symlink: { parameters: ["buffer", "buffer"], result: "i32" },
+  truncate: { parameters: ["buffer", "i64"], result: "i32" },
   unlink: { parameters: ["buffer"], result: "i32" },
 });
 
@@ -53,6 +54,11 @@ export function createFile(path: string, { mustBeNew = false } = {}): void {
   const fd = libc.open(cString(path), flags, 0o666);
   if (fd < 0) throw sysError(path);
   closeFd(fd);
+}
+
+/** Unlike the runtime's, it follows symbolic links. */
+export function truncateFile(path: string, bytes: number): void {
+  if (calls.truncate(cString(path), BigInt(bytes)) !== 0) throw sysError(path);
 }
 
 export function removeFile(path: string): void {

@@ -54,12 +54,42 @@ Deno.test("an image that the filesystem below cannot hold is named before any is
   const dir = await Deno.makeTempDir();
   try {
     await Deno.writeTextFile(`${dir}/meta`, "precious");
-    const sizes = ["--meta-size", "300 MiB", "--data-size", "4P"];
-    const r = await mkfs("-f", ...sizes, `${dir}/meta`, `${dir}/data`);
-    if (r.code === 0) return console.log("skipped: this filesystem takes files of 4 PiB");
-    assert.match(r.err, /data: an image file of 4\.00PB cannot be made here: File too large/);
-    assert.deepEqual([...Deno.readDirSync(dir)].map((e) => e.name), ["meta"]);
-    assert.equal(await Deno.readTextFile(`${dir}/meta`), "precious");
+    for (
+      const [meta, data, named] of [
+        ["300 MiB", "4P", "data: an image file of 4.00PB"],
+        ["1.5p", "1g", "meta: an image file of 1.50PB"],
+        ["1G", "900 TiB", "data: an image file of 900.00TB"],
+      ] as const
+    ) {
+      const r = await mkfs(
+        "-f",
+        "--meta-size",
+        meta,
+        "--data-size",
+        data,
+        `${dir}/meta`,
+        `${dir}/data`,
+      );
+      if (r.code === 0) return console.log("skipped: this filesystem takes such files");
+      assert.ok(r.err.includes(`${named} cannot be made here: File too large`), r.err);
+      assert.deepEqual([...Deno.readDirSync(dir)].map((e) => e.name), ["meta"]);
+      assert.equal(await Deno.readTextFile(`${dir}/meta`), "precious");
+    }
+  } finally {
+    await Deno.remove(dir, { recursive: true });
+  }
+});
+
+Deno.test("images get the size that was typed, also behind a symbolic link", async () => {
+  const dir = await Deno.makeTempDir();
+  try {
+    await Deno.writeTextFile(`${dir}/data`, "");
+    await Deno.symlink("data", `${dir}/link`);
+    for (const [size, mib] of [["10g", 10240], ["1.25 GiB", 1280], ["270MB", 270]] as const) {
+      const r = await mkfs("-f", "--size", size, `${dir}/meta`, `${dir}/link`);
+      assert.equal(r.code, 0, r.err);
+      assert.equal((await Deno.stat(`${dir}/data`)).size, mib * 2 ** 20);
+    }
   } finally {
     await Deno.remove(dir, { recursive: true });
   }

@@ -1,0 +1,121 @@
+/** The scripts that mount(8), umount(8) and fsck(8) call, around the quoted path of the program. */
+
+import { UMOUNT_HELPER } from "../mount/umount_helper.ts";
+
+/** By name. Remounts, and lines copied from /proc/mounts, go by the kernel's names of the type. */
+export const HELPERS: readonly (readonly [name: string, script: (program: string) => string])[] = [
+  ["mount.scoutfs", mountScript],
+  ["mount.fuseblk.scoutfs", mountScript],
+  ["mount.fuse.scoutfs", mountScript],
+  [UMOUNT_HELPER, umountScript],
+  ["fsck.scoutfs", fsckScript],
+];
+
+/** So that removal never touches somebody else's file. */
+export const MARK = "# Written by scoutfs install-mount-helper.";
+
+/** As mount(8) and umount(8) have it: 1 for wrong use, 32 for a failure. */
+const EXIT = `case $? in
+0) exit 0 ;;
+64) exit 1 ;;
+*) exit 32 ;;
+esac`;
+
+/** The options that are flags of the kernel: nothing else changes in a remount. */
+const REMOUNTED = "remount|r[ow]|a?sync|(no)?(suid|dev|exec|symfollow|(dir|rel|strict)?atime)";
+
+/** mount(8) calls a helper as `mount.scoutfs SOURCE DIR [-sfnv] [-N NS] [-o OPTIONS] [-t TYPE]`. */
+function mountScript(program: string): string {
+  return `#!/bin/sh
+${MARK}
+[ $# -ge 2 ] || { echo "usage: mount.scoutfs DATA-DEVICE MOUNTPOINT -o OPTIONS" >&2; exit 1; }
+source=$1
+dir=$2
+shift 2
+options=
+while getopts sfnvN:o:t: letter; do
+  case $letter in
+  f) exit 0 ;; # a mount that is only pretended
+  o) options=$OPTARG ;;
+  N) echo "mount.scoutfs: -N is not supported: use nsenter -m" >&2; exit 1 ;;
+  '?') exit 1 ;;
+  esac
+done
+case ,$options, in
+*,remount,*)
+  flags=$(printf '%s\\n' "$options" | tr , '\\n' | grep -aEx '${REMOUNTED}' | tr '\\n' ,)
+  # Both names keep mount(8) from reading fstab.
+  mount -i -t fuseblk.scoutfs -o "$flags" "$source" "$dir" || exit
+  # What is read-only is durable, also where the kernel does not pass sync on.
+  case ,$flags in *,ro,*) sync "$dir" || exit 32 ;; esac
+  exit 0
+  ;;
+esac
+SCOUTFS_AS_HELPER=1 ${program} mount -o "$options" -- "$source" "$dir"
+${EXIT}
+`;
+}
+
+/** umount(8) calls a helper as `umount.TYPE DIR [-flnrv] [-N NS] [-t TYPE]`. */
+function umountScript(program: string): string {
+  return `#!/bin/sh
+${MARK}
+[ $# -ge 1 ] || { echo "usage: ${UMOUNT_HELPER} MOUNTPOINT [-flr]" >&2; exit 1; }
+dir=$1
+shift
+flags=
+else_read_only=false
+while getopts flnrvN:t: letter; do
+  case $letter in
+  f | l) flags="$flags -$letter" ;;
+  r) else_read_only=true ;;
+  N) echo "${UMOUNT_HELPER}: -N is not supported: use nsenter -m" >&2; exit 1 ;;
+  '?') exit 1 ;;
+  esac
+done
+${program} umount $flags -- "$dir" || { $else_read_only && mount -o remount,ro "$dir"; }
+${EXIT}
+`;
+}
+
+/**
+ * fsck(8) calls a helper as `fsck.scoutfs [options] DEVICE`, at boot with -a; the other device is
+ * found in fstab. -f, "even if it is clean", is what a check of ours does always, and must not
+ * become our --force.
+ */
+function fsckScript(program: string): string {
+  return `#!/bin/sh
+${MARK}
+left=$#
+while [ "$left" -gt 0 ]; do
+  word=$1
+  shift
+  left=$((left - 1))
+  case $word in
+  --*) ;;
+  -?*)
+    letters=\${word#-}
+    word=-
+    while [ -n "$letters" ]; do
+      rest=\${letters#?}
+      case $letters in
+      C*) break ;; # with its number
+      [frVTM]*) ;;
+      a*) word=\${word}p ;;
+      *) word=$word\${letters%"$rest"} ;;
+      esac
+      letters=$rest
+    done
+    [ "$word" != - ] || continue
+    ;;
+  esac
+  set -- "$@" "$word"
+done
+# A runtime that cannot begin ends with 1, which says that the volume was repaired.
+if ! why=$(${program} --version 2>&1); then
+  printf '%s\\n' "fsck.scoutfs: the program cannot be run:" "$why" >&2
+  exit 128
+fi
+exec ${program} fsck "$@"
+`;
+}

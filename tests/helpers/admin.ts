@@ -1,0 +1,26 @@
+/**
+ * Tests that are what an administrator types: a bash script with the words of admin.sh, on a fresh
+ * volume, in a mount namespace of its own.
+ */
+
+import assert from "node:assert/strict";
+import { mountTest, run, type VolumeOptions } from "./volume.ts";
+
+const PROGRAM = new URL("../../scoutfs.ts", import.meta.url).pathname;
+const WORDS = new URL("./admin.sh", import.meta.url).pathname;
+const BOUNDED = ["-k", "10", "240", "unshare", "--mount", "--propagation", "private"];
+
+export function adminTest(name: string, script: string, options: VolumeOptions = {}): void {
+  mountTest(name, options, async (v) => {
+    await Deno.mkdir(`${v.dir}/bin`);
+    const command = `#!/bin/sh\nexec '${Deno.execPath()}' run -A --no-check '${PROGRAM}' "$@"\n`;
+    await Deno.writeTextFile(`${v.dir}/bin/scoutfs`, command, { mode: 0o755 });
+    const PATH = `${v.dir}/bin:${Deno.env.get("PATH")}`;
+    const env = { ...v.env, PATH, META: v.meta, DATA: v.data, MNT: v.mnt, OPTIONS: v.options };
+    // Into a file: a process that hangs would keep a pipe open.
+    const whole = `exec >said 2>&1; . '${WORDS}'\n${script}`;
+    const { code } = await run("timeout", [...BOUNDED, "bash", "-c", whole], { env, cwd: v.dir });
+    const log = (await v.log()).split("\n").slice(-8).join("\n");
+    assert.equal(code, 0, `${await Deno.readTextFile(`${v.dir}/said`)}\n${log}`);
+  });
+}
