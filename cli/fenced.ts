@@ -5,6 +5,7 @@
 
 import { EINVAL, ENOENT } from "../format/errno.ts";
 import { FsError } from "../fs/io/errors.ts";
+import { exactCommand } from "../fs/sys/programs.ts";
 import { scanRequests } from "./fenced/scan.ts";
 import { runtimeDir } from "./mount/paths.ts";
 import { liveRecords } from "./mount/record.ts";
@@ -54,8 +55,8 @@ interface Config {
 
 /** The file is a shell's, so a shell reads it. */
 async function readConfig(path: string): Promise<Config> {
-  const { success, stdout } = await new Deno.Command("bash", {
-    args: ["-c", 'set -a; [ -r "$0" ] && . "$0" >&2 && env -0', path],
+  const script = 'set -a; [ -r "$0" ] && . "$0" >&2 && env -0';
+  const { success, stdout } = await exactCommand("bash", ["-c", script, path], {
     stdin: "null",
     stderr: "inherit",
   }).output();
