@@ -309,6 +309,8 @@ export class QuorumService {
     if (message.type === QUORUM_MSG_HEARTBEAT) this.#traffic.heartbeat(now);
     else this.#traffic.leaderless();
     if (term >= this.#quorum!.term) this.#noteLeader(message, now);
+    // Somebody was faster: standing too would end the leader that it is about to become.
+    if (term > this.#quorum!.term) this.#canvass.cancel();
     this.#turn({ type: message.type, term, from: message.from });
   }
 

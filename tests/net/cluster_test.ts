@@ -196,6 +196,27 @@ Deno.test("clients leave a leader that was cut off as soon as there is a new one
   }
 });
 
+Deno.test("a silent leader has one successor, within the heartbeat timeout and a second", async () => {
+  for (let seed = 1; seed <= 60; seed++) {
+    const slots = seed % 2 === 0 ? 3 : 5, c = new SimCluster(seed, { slots });
+    // No time is spent on fencing.
+    const knownDead = (rid: bigint) => !c.nodes.get(rid)!.alive;
+    const nodes = [...Array(slots).keys(), null].map((slot) => c.node(slot, { knownDead }));
+    for (const n of nodes) await mounted(c, n);
+    await c.world.run(1_000 + seed * 17);
+    const leader = c.leader!, others = nodes.filter((n) => n !== leader);
+    for (const n of others) c.world.cut(leader.addr, n.addr);
+    leader.alive = false; // Without the resets of a process that ends.
+    leader.gate.close();
+    await c.world.until(
+      11_000,
+      () => c.leader?.server.running?.recovery.finished === true,
+      `seed ${seed}: all are back`,
+    );
+    assert.equal(others.filter((n) => n.term > leader.term).length, 1, `seed ${seed}: servers`);
+  }
+});
+
 Deno.test("a client that dies is fenced after 20 s and reclaimed", async () => {
   const c = new SimCluster(5, { slots: 1 });
   const a = c.node(0);
