@@ -10,7 +10,7 @@
  * reused, and writers wait for a commit at `limitPages`.
  */
 
-import type { Device } from "../io/device.ts";
+import { type Device, type Piece, writePieces } from "../io/device.ts";
 import { SM_SIZE } from "../../format/constants.ts";
 import { assert } from "../io/errors.ts";
 
@@ -150,9 +150,9 @@ export class DirtyData {
     while (this.flushStep()) await slice();
   }
 
-  #at(slot: number): Uint8Array {
+  #at(slot: number, pages = 1): Uint8Array {
     const off = (slot % SLAB_PAGES) * SM_SIZE;
-    return this.#slabs[(slot / SLAB_PAGES) | 0]!.subarray(off, off + SM_SIZE);
+    return this.#slabs[(slot / SLAB_PAGES) | 0]!.subarray(off, off + pages * SM_SIZE);
   }
 
   #forget(blkno: number): void {
@@ -162,31 +162,22 @@ export class DirtyData {
     this.#free.push(slot);
   }
 
-  /** Writes pages in ascending block order, each run of neighbours at once, then forgets them. */
+  /** Writes pages, given in ascending block order, then forgets them. */
   #writePages(blknos: Float64Array): void {
+    const pieces: Piece[] = [];
     for (let i = 0; i < blknos.length;) {
-      let j = i + 1;
-      while (j < blknos.length && blknos[j] === blknos[j - 1]! + 1) j++;
-      this.#writeRun(blknos.subarray(i, j));
-      i = j;
-    }
-    for (let i = blknos.length - 1; i >= 0; i--) this.#forget(blknos[i]!);
-  }
-
-  #writeRun(blknos: Float64Array): void {
-    const bufs: Uint8Array[] = [];
-    for (let i = 0; i < blknos.length;) {
-      const slot = this.#slots.get(blknos[i]!)!;
-      const room = Math.min(SLAB_PAGES - slot % SLAB_PAGES, blknos.length - i);
+      const blkno = blknos[i]!, slot = this.#slots.get(blkno)!;
+      const room = SLAB_PAGES - slot % SLAB_PAGES;
+      // Neighbours both on the device and in memory are one piece.
       let n = 1;
-      while (n < room && this.#slots.get(blknos[i + n]!) === slot + n) n++;
-      const off = (slot % SLAB_PAGES) * SM_SIZE;
-      bufs.push(this.#slabs[(slot / SLAB_PAGES) | 0]!.subarray(off, off + n * SM_SIZE));
+      while (n < room && blknos[i + n] === blkno + n && this.#slots.get(blkno + n) === slot + n) {
+        n++;
+      }
+      pieces.push({ buf: this.#at(slot, n), off: blkno * SM_SIZE });
+      this.#changed(blkno, n);
       i += n;
     }
-    const at = blknos[0]! * SM_SIZE;
-    this.#changed(blknos[0]!, blknos.length);
-    if (bufs.length === 1) this.#dev.write(bufs[0]!, at);
-    else this.#dev.writev(bufs, at);
+    writePieces(this.#dev, pieces);
+    for (let i = blknos.length - 1; i >= 0; i--) this.#forget(blknos[i]!);
   }
 }

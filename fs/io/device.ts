@@ -21,9 +21,33 @@ export interface Device {
   write(buf: Uint8Array, off: number): void;
   /** Writes the buffers one after the other at `off`; throws DeviceError. */
   writev(bufs: readonly Uint8Array[], off: number): void;
+  /** Writes pieces that do not overlap, at the same time; throws DeviceError. See `writePieces`. */
+  writeAtOnce?(pieces: readonly Piece[]): void;
   /** Makes all completed writes durable; throws DeviceError. */
   flush(): void;
   close(): void;
+}
+
+/** Bytes, and where they belong on a device. */
+export interface Piece {
+  readonly buf: Uint8Array;
+  readonly off: number;
+}
+
+/**
+ * Writes pieces in ascending order of their places: neighbours by one call, and all at the same time
+ * where the device can. After a DeviceError any of them may be written.
+ */
+export function writePieces(dev: Device, pieces: readonly Piece[]): void {
+  const runs: { bufs: Uint8Array[]; off: number }[] = [];
+  let end = -1;
+  for (const { buf, off } of pieces) {
+    if (off === end) runs.at(-1)!.bufs.push(buf);
+    else runs.push({ bufs: [buf], off });
+    end = off + buf.length;
+  }
+  if (runs.length > 1 && dev.writeAtOnce !== undefined) return dev.writeAtOnce(pieces);
+  for (const { bufs, off } of runs) dev.writev(bufs, off);
 }
 
 /** Has the device so many bytes? Looks again before it says no. */

@@ -17,7 +17,7 @@ import {
   errnoNumber,
   strerror,
 } from "../../format/errno.ts";
-import { type Device, reaches } from "../io/device.ts";
+import { type Device, type Piece, reaches } from "../io/device.ts";
 import { assert, DeviceError } from "../io/errors.ts";
 import type { Gate } from "../io/gate.ts";
 import {
@@ -36,6 +36,7 @@ import {
 } from "./libc.ts";
 import { Arena, PAGE } from "./memory.ts";
 import { runtimePath } from "./paths.ts";
+import { BATCH_WRITES, WriteBatch } from "./write_batch.ts";
 import { O_DIRECT } from "../../format/linux.ts";
 
 export interface OpenDeviceOptions {
@@ -111,6 +112,8 @@ export class BlockDevice implements Device {
   readonly #iovecs = new Iovecs(MAX_IOVECS);
   readonly #gate: Gate | null;
   readonly #writable: boolean;
+  /** Made when it is first needed. */
+  #batch: WriteBatch | null | undefined;
   #closed = false;
 
   constructor(
@@ -218,6 +221,18 @@ export class BlockDevice implements Device {
     }
   }
 
+  writeAtOnce(pieces: readonly Piece[]): void {
+    if (this.#batch === undefined) this.#batch = this.direct ? WriteBatch.open(this.fd) : null;
+    for (let first = 0; first < pieces.length; first += BATCH_WRITES) {
+      const some = pieces.slice(first, first + BATCH_WRITES);
+      for (const { buf, off } of some) this.#checkWrite(buf.length, off);
+      for (const { buf, off } of some) this.#batch?.add(buf, off);
+      if (this.#batch?.write() === true) continue;
+      // One by one, which also finds the reason of a failure.
+      for (const { buf, off } of some) this.write(buf, off);
+    }
+  }
+
   flush(): void {
     assert(!this.#closed, `${this.name}: flush after close`);
     this.#gate?.check();
@@ -230,6 +245,7 @@ export class BlockDevice implements Device {
   close(): void {
     if (this.#closed) return;
     this.#closed = true;
+    this.#batch?.close();
     closeFd(this.fd);
   }
 

@@ -23,7 +23,7 @@ import { checkBtreeShape } from "../../format/btree_verify.ts";
 import { LG_SHIFT, LG_SIZE, MAGIC_BTREE } from "../../format/constants.ts";
 import { blockCrc, sealBlock, storedCrc } from "../../format/crc32c.ts";
 import { getU64, setU64 } from "../../format/bytes.ts";
-import { type Device, reaches } from "../io/device.ts";
+import { type Device, reaches, writePieces } from "../io/device.ts";
 import type { Random } from "../io/env.ts";
 import { asCorrupt, assert, CorruptError, StaleError } from "../io/errors.ts";
 
@@ -31,7 +31,7 @@ import { asCorrupt, assert, CorruptError, StaleError } from "../io/errors.ts";
 const KEPT_BLOCKS = 64;
 /** Buffers are allocated this many blocks at a time. */
 const SLAB_BLOCKS = 16;
-/** Neighbouring blocks written by one call. */
+/** Blocks that are sealed, then written, at a time. */
 const MAX_RUN = 64;
 const DEFAULT_LIMIT = 64 * 1024 * 1024;
 
@@ -441,11 +441,11 @@ export class BlockWriter {
   /** Writes everything: crcs, then the blocks, neighbours together. Does not flush the device.
    * Throws DeviceError; then all blocks are still dirty and the write may be repeated. */
   write(): void {
-    while (!this.writeSlice(Infinity));
+    while (!this.writeSlice(MAX_RUN));
   }
 
   /**
-   * Does a part of `write`, at least `maxBlocks` blocks of it; true when all are written and clean.
+   * Does a part of `write`, `maxBlocks` blocks of it; true when all are written and clean.
    * Nothing may be dirtied between the slices of a write.
    */
   writeSlice(maxBlocks: number): boolean {
@@ -455,10 +455,9 @@ export class BlockWriter {
       this.#written = 0;
     }
     try {
-      for (const end = this.#written + maxBlocks; this.#written < end;) {
-        if (this.#written >= blocks.length) break;
-        this.#written += this.#writeRun(this.#written);
-      }
+      const some = blocks.slice(this.#written, this.#written + maxBlocks);
+      this.#writeBlocks(some);
+      this.#written += some.length;
     } catch (e) {
       this.#written = -1;
       throw e;
@@ -511,19 +510,12 @@ export class BlockWriter {
     return b;
   }
 
-  /** Writes the run of neighbouring blocks that begins at index `first`; returns its length. */
-  #writeRun(first: number): number {
-    const start = this.#blocks[first]!.blkno;
-    const bufs: Uint8Array[] = [];
-    for (let i = first; i < this.#blocks.length && bufs.length < MAX_RUN; i++) {
-      const b = this.#blocks[i]!;
-      if (b.blkno !== start + bufs.length) break;
+  #writeBlocks(blocks: readonly Block[]): void {
+    for (const b of blocks) {
       assert(getU64(b.v, HDR_BLKNO) === b.blkno, `block ${b.blkno} lost its header`);
       sealBlock(b.buf);
-      bufs.push(b.buf);
     }
-    this.cache.dev.writev(bufs, start * LG_SIZE);
-    return bufs.length;
+    writePieces(this.cache.dev, blocks.map(({ buf, blkno }) => ({ buf, off: blkno * LG_SIZE })));
   }
 }
 

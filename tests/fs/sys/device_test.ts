@@ -39,6 +39,13 @@ function roundTrip(path: string) {
   assert.deepEqual(back.subarray(0, 4096), out.subarray(4096, 8192));
   dev.read(back.subarray(0, 4096), (1 << 20) + 99 * 4096);
   assert.deepEqual(back.subarray(0, 4096), out.subarray(3 * 4096, 4 * 4096));
+  const pieces = many.map((buf, i) => ({ buf, off: (2 << 20) + i * 8192 }));
+  dev.writeAtOnce(pieces);
+  for (const { buf, off } of pieces) {
+    dev.read(back.subarray(0, 8192), off);
+    assert.deepEqual(back.subarray(0, 4096), buf);
+    assert.deepEqual(back.subarray(4096, 8192), new Uint8Array(4096));
+  }
   dev.close();
 }
 
@@ -65,6 +72,28 @@ Deno.test("a loop device keeps what is written, and its exclusive user keeps oth
       /in use: \/dev\/loop\d+ stands on this image file/,
     );
   } finally {
+    await loop.detach();
+  }
+});
+
+Deno.test("writes at once fail if one of them does, and pass no closed gate", async (t) => {
+  const loop = await loopDevice(4 << 20);
+  if (loop === null) {
+    return void await t.step({ name: "no loop devices here", fn: () => {}, ignore: true });
+  }
+  const gate = new Gate();
+  const dev = openDevice(loop.path, { write: true, gate });
+  try {
+    const buf = dev.allocBuffer(4096);
+    // As if the device had become smaller.
+    dev.size = 8 << 20;
+    const pieces = [0, 1, 5].map((mib) => ({ buf, off: mib << 20 }));
+    assert.throws(() => dev.writeAtOnce(pieces), /write of 4096 bytes at offset 5242880/);
+    dev.writeAtOnce(pieces.slice(0, 2));
+    gate.close();
+    assert.throws(() => dev.writeAtOnce(pieces.slice(0, 2)), FsError);
+  } finally {
+    dev.close();
     await loop.detach();
   }
 });

@@ -224,3 +224,15 @@ Deno.test("a crash at any point of a write leaves the committed blocks readable"
     for (const ref of stable) crashed.read(ref, MAGIC_BLOOM);
   }
 });
+
+Deno.test("a block that is changed by commit after commit does not fill the cache", () => {
+  const { t, refs } = committed(2);
+  for (let i = 0; i < 500; i++) {
+    t.writer.dirty(refs[0]!, MAGIC_BLOOM, t.alloc).buf[FILLER]!++;
+    t.writer.write();
+    t.alloc.commit();
+  }
+  assert.ok(t.cache.memoryBytes <= 80 * LG_SIZE, `${t.cache.memoryBytes} bytes`);
+  assert.deepEqual(refs.map((ref) => t.cache.read(ref, MAGIC_BLOOM).buf[FILLER]), [500 % 256, 1]);
+  assert.equal(t.cache.misses, 0);
+});
