@@ -6,10 +6,10 @@
 
 import { EACCES, EINVAL, EIO, errnoNumber, strerror } from "../format/errno.ts";
 import { FsError } from "../fs/io/errors.ts";
+import { HELPERS, MARK } from "./install/helpers.ts";
 import { copyProgram, installedCommand, removeProgram } from "./install/program.ts";
 import type { CommandSpec } from "./terminal/command.ts";
 import { printLine } from "./terminal/output.ts";
-import { HELPERS, MARK } from "./install/helpers.ts";
 
 const DEFAULT_DIR = "/sbin";
 /** Where a program that is not installed for good is copied, for helpers in the default place. */

@@ -3,15 +3,15 @@
 import { EEXIST, EINVAL, EIO } from "../format/errno.ts";
 import { evidenceOfUse } from "../fs/check/in_use.ts";
 import type { Device } from "../fs/io/device.ts";
-import { dumpVolume } from "../fs/volume/dump/dump.ts";
 import { FsError } from "../fs/io/errors.ts";
 import { useFastCrc32c } from "../fs/sys/crc.ts";
 import { openDevice } from "../fs/sys/device.ts";
-import { CountLine } from "./terminal/count_line.ts";
+import { createFile, removeFile, renameFile, runtimePath } from "../fs/sys/paths.ts";
+import { dumpVolume } from "../fs/volume/dump/dump.ts";
 import { type CommandSpec, failedTo, UsageError } from "./terminal/command.ts";
+import { CountLine } from "./terminal/count_line.ts";
 import { errnoOfFailure, tryPrintError } from "./terminal/output.ts";
 import { formatSize } from "./terminal/sizes.ts";
-import { createFile, removeFile, renameFile, runtimePath } from "../fs/sys/paths.ts";
 
 export const command: CommandSpec = {
   setup(c) {

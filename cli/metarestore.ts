@@ -1,15 +1,15 @@
 /** `scoutfs metarestore`: makes a volume of a file written by metadump. */
 
 import { EEXIST, EINVAL, EIO, EROFS } from "../format/errno.ts";
-import { DumpReader } from "../fs/volume/dump/dump_file.ts";
-import { mustHold, restoreVolume } from "../fs/volume/dump/restore.ts";
 import { FsError } from "../fs/io/errors.ts";
-import { findSignature } from "../fs/volume/signatures.ts";
 import { useFastCrc32c } from "../fs/sys/crc.ts";
 import { type BlockDevice, openDevice } from "../fs/sys/device.ts";
-import { CountLine } from "./terminal/count_line.ts";
-import { type CommandSpec, failedTo, UsageError } from "./terminal/command.ts";
 import { createFile, removeFile, runtimePath, truncateFile } from "../fs/sys/paths.ts";
+import { DumpReader } from "../fs/volume/dump/dump_file.ts";
+import { mustHold, restoreVolume } from "../fs/volume/dump/restore.ts";
+import { findSignature } from "../fs/volume/signatures.ts";
+import { type CommandSpec, failedTo, UsageError } from "./terminal/command.ts";
+import { CountLine } from "./terminal/count_line.ts";
 import { errnoOfFailure } from "./terminal/output.ts";
 
 /** The least that a device must have. */

@@ -14,17 +14,17 @@ import {
 } from "../format/constants.ts";
 import { EBUSY, EEXIST, EFBIG, EINVAL, strerror } from "../format/errno.ts";
 import { FsError } from "../fs/io/errors.ts";
-import { makeFilesystem, type QuorumSlotSetting, slotAddress } from "../fs/volume/mkfs.ts";
-import { findSignature } from "../fs/volume/signatures.ts";
 import { type BlockDevice, openDevice } from "../fs/sys/device.ts";
+import { createFile, realPath, removeFile, runtimePath, truncateFile } from "../fs/sys/paths.ts";
+import { exactCommand } from "../fs/sys/programs.ts";
+import { makeFilesystem, type QuorumSlotSetting, slotAddress } from "../fs/volume/mkfs.ts";
 import { formatUuid } from "../fs/volume/open.ts";
+import { findSignature } from "../fs/volume/signatures.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { errnoOfFailure, printError, printLine } from "./terminal/output.ts";
 import { parseSize, parseU64 } from "./terminal/parse.ts";
 import { collect, parseSlots, requireNoConflict } from "./terminal/quorum_slots.ts";
 import { formatSize } from "./terminal/sizes.ts";
-import { createFile, realPath, removeFile, runtimePath, truncateFile } from "../fs/sys/paths.ts";
-import { exactCommand } from "../fs/sys/programs.ts";
 
 const GIB = 1024 ** 3;
 const MIB = 1024 ** 2;

@@ -4,24 +4,25 @@
  */
 
 import { EINTR, EIO, strerror } from "../format/errno.ts";
-import { FsError } from "../fs/io/errors.ts";
+import { textOfBytes } from "../format/text.ts";
+import { splitOptions } from "../fs/engine/generic_options.ts";
 import { parseMountOptions } from "../fs/engine/options.ts";
+import { FsError } from "../fs/io/errors.ts";
 import { cString, libc, O_RDWR } from "../fs/sys/libc.ts";
-import { type CommandSpec, UsageError } from "./terminal/command.ts";
+import { exists } from "../fs/sys/paths.ts";
+import { exactCommand, inheritedDescriptors, openDescriptors } from "../fs/sys/programs.ts";
+import { findDevices } from "./mount/by_uuid.ts";
+import { completeLine, type MountLine } from "./mount/last_mounts.ts";
 import { MountLog } from "./mount/log.ts";
 import { runMount } from "./mount/main.ts";
 import { optionHelp } from "./mount/option_help.ts";
 import { runtimeDir, stateDir } from "./mount/paths.ts";
-import { devicePath } from "./terminal/device_tags.ts";
-import { selfArgs } from "./terminal/self.ts";
-import { errnoOfFailure, printError, printLine, tryPrintError } from "./terminal/output.ts";
-import { exactArguments } from "./terminal/arguments.ts";
-import { completeLine } from "./mount/last_mounts.ts";
+import { remount } from "./mount/remount.ts";
 import type { MountParams } from "./mount/running.ts";
-import { textOfBytes } from "../format/text.ts";
-import { splitOptions } from "../fs/engine/generic_options.ts";
-import { exactCommand } from "../fs/sys/programs.ts";
-import { exists } from "../fs/sys/paths.ts";
+import { exactArguments } from "./terminal/arguments.ts";
+import { type CommandSpec, UsageError } from "./terminal/command.ts";
+import { errnoOfFailure, printError, printLine, tryPrintError } from "./terminal/output.ts";
+import { selfArgs } from "./terminal/self.ts";
 
 /** Set in the child's environment: it reports on standard output. */
 const CHILD = "SCOUTFS_MOUNT_CHILD";
@@ -37,7 +38,9 @@ export const command: CommandSpec = {
         if (dataPath === undefined || mountpoint === undefined) {
           throw new UsageError("must provide a data device and a mount point");
         }
-        const params = paramsOf(dataPath, mountpoint, opts.options as string[]);
+        const words = (opts.options as string[]).flatMap(splitOptions);
+        if (isHelper() && words.includes("remount")) return await remount(mountpoint, words);
+        const params = paramsOf({ dataPath, words }, mountpoint);
         if (mayBeLeftOut(params)) return;
         if (opts.foreground === true) {
           await runMount(params, {
@@ -53,17 +56,19 @@ export const command: CommandSpec = {
   },
 };
 
-function paramsOf(device: string, mountpoint: string, lists: readonly string[]): MountParams {
-  const given = { dataPath: devicePath(device), words: lists.flatMap(splitOptions) };
+function paramsOf(given: MountLine, mountpoint: string): MountParams {
   const { dataPath, words } = completeLine(stateDir(), given, mountpoint);
   const options = parseMountOptions(words.join(","));
-  options.metadevPath = devicePath(options.metadevPath);
-  return { dataPath, mountpoint, options, words };
+  const { meta, data } = findDevices(options.metadevPath, dataPath);
+  return { dataPath: data, mountpoint, options: { ...options, metadevPath: meta }, words };
 }
+
+/** Called by mount(8), through the script of install/helpers.ts. */
+const isHelper = (): boolean => Deno.env.get("SCOUTFS_AS_HELPER") === "1";
 
 /** To mount(8), a device that is missing is no error where fstab says `nofail`. */
 function mayBeLeftOut({ dataPath, options }: MountParams): boolean {
-  return Deno.env.get("SCOUTFS_AS_HELPER") === "1" && options.vfs.includes("nofail") &&
+  return isHelper() && options.vfs.includes("nofail") &&
     [dataPath, options.metadevPath].some((path) => path !== "" && !exists(path));
 }
 
@@ -123,6 +128,7 @@ async function startChild(): Promise<void> {
 async function serveInBackground(params: MountParams): Promise<never> {
   let log: MountLog | null = null;
   let told = false;
+  const inherited = inheritedDescriptors();
   const parent = Deno.ppid;
   const watch = setInterval(() => {
     if (Deno.ppid !== parent) Deno.kill(Deno.pid, "SIGTERM");
@@ -135,7 +141,7 @@ async function serveInBackground(params: MountParams): Promise<never> {
         told = true;
         clearInterval(watch);
         printLine("ready");
-        leaveTerminal();
+        leaveTerminal(inherited);
       },
     });
   } catch (e) {
@@ -151,22 +157,23 @@ async function serveInBackground(params: MountParams): Promise<never> {
 }
 
 /**
- * Lets go of standard input, output and error, of which the runtime holds copies in every isolate:
- * whoever waits for the end of our output must not wait for the end of the mount.
+ * Lets go of standard input, output and error, of which the runtime holds copies in every isolate,
+ * and of what else was inherited: whoever waits for the end of our output, or for a lock that our
+ * starter held, must not wait for the end of the mount.
  */
-function leaveTerminal(): void {
-  const link = (fd: string): string => {
+function leaveTerminal(inherited: readonly number[]): void {
+  const link = (fd: number): string => {
     try {
       return Deno.readLinkSync(`/proc/self/fd/${fd}`);
     } catch {
       return ""; // Closed, as the descriptor of this very listing.
     }
   };
-  const standard = new Set(["0", "1", "2"].map(link));
+  const standard = new Set([0, 1, 2].map(link));
   standard.delete("");
-  const copies = [...Deno.readDirSync("/proc/self/fd")].map((e) => e.name)
+  const copies = openDescriptors()
     .filter((fd) => standard.has(link(fd)));
   const nowhere = libc.open(cString("/dev/null"), O_RDWR, 0);
-  for (const fd of copies) libc.dup2(nowhere, Number(fd));
+  for (const fd of [...copies, ...inherited]) libc.dup2(nowhere, fd);
   Deno.chdir("/");
 }

@@ -3,17 +3,14 @@
  * nothing more, also for mounts without a block device, where the kernel sees to neither.
  */
 
-import { EBUSY, EINVAL, EIO } from "../format/errno.ts";
-import { printable } from "../format/text.ts";
+import { EBUSY, EIO } from "../format/errno.ts";
 import { unmountPath } from "../fs/fuse/mount.ts";
 import { FsError } from "../fs/io/errors.ts";
 import { closeFd, cString, libc, O_CLOEXEC, O_RDONLY } from "../fs/sys/libc.ts";
-import { mountAt } from "../fs/sys/mount_table.ts";
-import { realPath } from "../fs/sys/paths.ts";
 import { controlDir } from "./mount/control_tree.ts";
 import { runtimeDir } from "./mount/paths.ts";
 import { pause, pauseUntil } from "./mount/pause.ts";
-import { liveRecords, type MountRecord, recordAt, stillInUse } from "./mount/record.ts";
+import { liveRecords, type MountRecord, recordAt, scoutfsAt, stillInUse } from "./mount/record.ts";
 import { whileForced } from "./mount/umount_helper.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
 
@@ -29,12 +26,7 @@ export const command: CommandSpec = {
       .option("-l, --lazy", "detach at once; the mount ends when its last user has")
       .action(async (given, { force = false, lazy = false }) => {
         if (given === undefined) throw new UsageError("must provide a mount point");
-        // With a slash at its end the path of a dead mount cannot be resolved.
-        const path = realPath(given.replace(/(?<=.)\/+$/, ""));
-        if (mountAt(path)?.type.endsWith(".scoutfs") !== true) {
-          throw new FsError(EINVAL, `${printable(given)}: no ScoutFS volume is mounted there`);
-        }
-        const why = await unmount(path, { force, lazy });
+        const why = await unmount(scoutfsAt(given).target, { force, lazy });
         if (why !== null) throw new FsError(why.includes("busy") ? EBUSY : EIO, why);
       });
   },

@@ -5,11 +5,11 @@
  */
 
 import { EINVAL } from "../../format/errno.ts";
-import { FsError } from "../../fs/io/errors.ts";
-import { devicePath } from "../terminal/device_tags.ts";
 import { textOfBytes } from "../../format/text.ts";
+import { FsError } from "../../fs/io/errors.ts";
 import { unescapeField } from "../../fs/sys/mount_table.ts";
 import { realPath } from "../../fs/sys/paths.ts";
+import { devicePath } from "../terminal/device_tags.ts";
 
 export interface DevicePair {
   readonly meta: string;

@@ -21,9 +21,6 @@ const EXIT = `case $? in
 *) exit 32 ;;
 esac`;
 
-/** The options that are flags of the kernel: nothing else changes in a remount. */
-const REMOUNTED = "remount|r[ow]|a?sync|(no)?(suid|dev|exec|symfollow|(dir|rel|strict)?atime)";
-
 /** mount(8) calls a helper as `mount.scoutfs SOURCE DIR [-sfnv] [-N NS] [-o OPTIONS] [-t TYPE]`. */
 function mountScript(program: string): string {
   return `#!/bin/sh
@@ -41,16 +38,6 @@ while getopts sfnvN:o:t: letter; do
   '?') exit 1 ;;
   esac
 done
-case ,$options, in
-*,remount,*)
-  flags=$(printf '%s\\n' "$options" | tr , '\\n' | grep -aEx '${REMOUNTED}' | tr '\\n' ,)
-  # Both names keep mount(8) from reading fstab.
-  mount -i -t fuseblk.scoutfs -o "$flags" "$source" "$dir" || exit
-  # What is read-only is durable, also where the kernel does not pass sync on.
-  case ,$flags in *,ro,*) sync "$dir" || exit 32 ;; esac
-  exit 0
-  ;;
-esac
 SCOUTFS_AS_HELPER=1 ${program} mount -o "$options" -- "$source" "$dir"
 ${EXIT}
 `;

@@ -7,33 +7,33 @@
  */
 
 import { EINTR, EIO } from "../../format/errno.ts";
-import { sleep } from "../../fs/io/env.ts";
 import { procCredentials } from "../../fs/engine/caller.ts";
-import { MountedFs } from "../../fs/mounted.ts";
 import { type KernelOffer, offerOf } from "../../fs/fuse/kernels.ts";
+import { Remounts } from "../../fs/fuse/remounts.ts";
 import { serve } from "../../fs/fuse/serve.ts";
 import type { FuseSession } from "../../fs/fuse/session.ts";
-import { SystemRandom } from "../../fs/sys/clock.ts";
+import { sleep } from "../../fs/io/env.ts";
+import { FlushPact } from "../../fs/io/flush_pact.ts";
+import { MountedFs } from "../../fs/mounted.ts";
 import { processFiles } from "../../fs/sys/caller_files.ts";
 import { processMemory } from "../../fs/sys/caller_memory.ts";
+import { SystemRandom } from "../../fs/sys/clock.ts";
 import { openDevice } from "../../fs/sys/device.ts";
 import { post } from "../../fs/sys/mailbox.ts";
+import { MountWatch } from "../../fs/sys/mount_table.ts";
 import { PROCESSES } from "../../fs/sys/processes.ts";
-import { FlushPact } from "../../fs/io/flush_pact.ts";
 import { RingReader } from "../../fs/sys/uring.ts";
 import { openVolume } from "../../fs/volume/open.ts";
 import { ClientConnection } from "../../net/client.ts";
+import { mountName } from "../../net/fencing/requests.ts";
 import { metaPolicy } from "../../net/store/reserve.ts";
+import { controlDir } from "./control_tree.ts";
+import { ownSlot } from "./guard.ts";
 import { counterValues, liveFiles } from "./live_files.ts";
 import type { SetOptions, ToFs, ToQuorum } from "./messages.ts";
 import { scrape } from "./state.ts";
-import { ownSlot } from "./guard.ts";
-import { failure, runWorker, type WorkerContext } from "./worker.ts";
-import { Remounts } from "../../fs/fuse/remounts.ts";
-import { MountWatch } from "../../fs/sys/mount_table.ts";
-import { mountName } from "../../net/fencing/requests.ts";
-import { controlDir } from "./control_tree.ts";
 import { isForced } from "./umount_helper.ts";
+import { failure, runWorker, type WorkerContext } from "./worker.ts";
 
 /**
  * How long DESTROY is answered later than it could be, so that umount(8) usually returns when nothing

@@ -3,13 +3,16 @@
  * anything is written to them.
  */
 
+import { ipv4Text } from "../../format/block.ts";
 import { EBUSY } from "../../format/errno.ts";
 import type { MountOptions } from "../../fs/engine/options.ts";
-import { ipv4Text } from "../../format/block.ts";
 import type { Ipv4Addr } from "../../fs/io/env.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { SystemClock, SystemRandom } from "../../fs/sys/clock.ts";
 import { type BlockDevice, openDevice } from "../../fs/sys/device.ts";
+import { closeFd } from "../../fs/sys/libc.ts";
+import { realPath } from "../../fs/sys/paths.ts";
+import { udpSocket } from "../../fs/sys/sockets.ts";
 import { checkFreeSpace, openVolume, readSuperBlock, type Volume } from "../../fs/volume/open.ts";
 import { checkRoots } from "../../fs/volume/preflight.ts";
 import type { HostRecords } from "../../net/fencing/host_record.ts";
@@ -24,11 +27,8 @@ import {
 import { claimSlot } from "../../net/quorum/claims.ts";
 import { rememberedMounts } from "../../net/store/mounted_clients.ts";
 import { runtimeDir } from "./paths.ts";
-import { openWhenFree } from "./record.ts";
 import { pause } from "./pause.ts";
-import { realPath } from "../../fs/sys/paths.ts";
-import { closeFd } from "../../fs/sys/libc.ts";
-import { udpSocket } from "../../fs/sys/sockets.ts";
+import { openWhenFree } from "./record.ts";
 
 /** The volume, exclusively ours on this host until `close`. */
 export interface Guarded {

@@ -4,9 +4,9 @@
  */
 
 import { EIO, strerror } from "../../format/errno.ts";
+import { bytesOfText } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { errnoOfFailure } from "../terminal/output.ts";
-import { bytesOfText } from "../../format/text.ts";
 
 /** A log that has grown to this is kept once, as `mount.log.1`. */
 const ROTATE_BYTES = 4 << 20;

@@ -3,14 +3,16 @@
  * same images. One JSON file per mount below the runtime directory, removed at its end.
  */
 
+import { EBUSY, EINVAL } from "../../format/errno.ts";
+import { printable } from "../../format/text.ts";
 import { errnoOf, FsError } from "../../fs/io/errors.ts";
 import { isMountOf, mountAt, type MountEntry, mountTable } from "../../fs/sys/mount_table.ts";
+import { realPath } from "../../fs/sys/paths.ts";
+import { isRunning } from "../../net/fencing/host_record.ts";
 import { controlDir } from "./control_tree.ts";
 import { describeHolders } from "./holders.ts";
 import { readJsonFiles, removeIfThere, writeJsonFile } from "./json_files.ts";
 import { pause } from "./pause.ts";
-import { EBUSY } from "../../format/errno.ts";
-import { isRunning } from "../../net/fencing/host_record.ts";
 
 /** The kernel has the filesystem; it has let go; the last commit is durable. */
 export type Phase = "serving" | "unmounted" | "committed";
@@ -76,6 +78,14 @@ function serves({ device, source, phase, mountpoint }: MountRecord, entry: Mount
 /** Where a mount is seen in our namespace. */
 export const placesOf = (record: MountRecord): MountEntry[] =>
   mountTable().filter((entry) => serves(record, entry));
+
+/** What is mounted at a path as somebody typed it; EINVAL unless it is ours, alive or dead. */
+export function scoutfsAt(given: string): MountEntry {
+  // With a slash at its end the path of a dead mount cannot be resolved.
+  const entry = mountAt(realPath(given.replace(/(?<=.)\/+$/, "")));
+  if (entry?.type.endsWith(".scoutfs")) return entry;
+  throw new FsError(EINVAL, `${printable(given)}: no ScoutFS volume is mounted there`);
+}
 
 /** The mount that serves the mount point `path`, which is absolute and without symbolic links. */
 export function recordAt(runtimeDir: string, path: string): MountRecord | undefined {

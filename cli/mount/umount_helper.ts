@@ -3,8 +3,8 @@
  * such a mount nor tells it of `umount -f`; umount(8) leaves both to a helper.
  */
 
-import { exists } from "../../fs/sys/paths.ts";
 import type { KernelMount } from "../../fs/fuse/mount.ts";
+import { exists } from "../../fs/sys/paths.ts";
 import { runTool } from "../../fs/sys/programs.ts";
 
 export const UMOUNT_HELPER = "umount.fuse.scoutfs";

@@ -1,13 +1,13 @@
 /** The numbers of this host's running mounts, for `scoutfs stats` and `scoutfs top`. */
 
 import { ENOENT } from "../../format/errno.ts";
+import { HIDDEN_NAME } from "../../fs/fuse/hidden_tree.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { resolvePath } from "../../fs/sys/paths.ts";
+import { OpenPath } from "../terminal/ioctl.ts";
 import { controlDir, serverState } from "./control_tree.ts";
 import { runtimeDir } from "./paths.ts";
 import { liveRecords, type MountRecord, placesOf, recordAt } from "./record.ts";
-import { HIDDEN_NAME } from "../../fs/fuse/hidden_tree.ts";
-import { resolvePath } from "../../fs/sys/paths.ts";
-import { OpenPath } from "../terminal/ioctl.ts";
 
 export interface Sample {
   readonly mount: MountRecord;

@@ -1,18 +1,18 @@
 /** What the workers of a mount have in common: how they start, report and end. */
 
 import { ENOLINK } from "../../format/errno.ts";
-import { errnoOf, FsError } from "../../fs/io/errors.ts";
 import { Counters } from "../../fs/io/counters.ts";
+import { errnoOf, FsError } from "../../fs/io/errors.ts";
 import { Gate } from "../../fs/io/gate.ts";
 import { useFastCrc32c } from "../../fs/sys/crc.ts";
 import { openDevice } from "../../fs/sys/device.ts";
 import { listen } from "../../fs/sys/mailbox.ts";
+import { lastingPath } from "../../fs/sys/paths.ts";
 import { SystemReactor } from "../../fs/sys/reactor.ts";
 import { HostRecords } from "../../net/fencing/host_record.ts";
 import { isReplaced, presentSlots, slotsOf, SmallBlocks } from "../../net/quorum/blocks.ts";
 import { ownSlot } from "./guard.ts";
 import type { SetOptions, ToMain, WorkerInit } from "./messages.ts";
-import { lastingPath } from "../../fs/sys/paths.ts";
 
 export interface WorkerContext {
   readonly init: WorkerInit;

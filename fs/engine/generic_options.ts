@@ -43,9 +43,11 @@ const IGNORED_VALUES = /^(user|uhelper|helper|comment|user_id|group_id|blksize|m
 /** SELinux labels, which only a kernel with SELinux knows. */
 const CONTEXT = /^(context|fscontext|defcontext|rootcontext)=/;
 
+/** Whether `name` sets or clears a flag of mount(2). */
+export const isKernelFlag = (name: string): boolean => Object.hasOwn(FLAGS, name);
+
 /** Whether `name` is one of these that takes no value. */
-export const isGenericFlag = (name: string): boolean =>
-  Object.hasOwn(FLAGS, name) || IGNORED.has(name);
+export const isGenericFlag = (name: string): boolean => isKernelFlag(name) || IGNORED.has(name);
 
 /** Whether `option`, with its value if it has one, is one of these. */
 export const isGenericOption = (option: string): boolean =>

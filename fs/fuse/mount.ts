@@ -7,6 +7,7 @@
  */
 
 import { EBUSY, EIO, ENODEV, ENOENT, EPERM, strerror } from "../../format/errno.ts";
+import { mountFlags, securityOptions } from "../engine/generic_options.ts";
 import { FsError } from "../io/errors.ts";
 import {
   closeFd,
@@ -20,13 +21,10 @@ import {
   O_RDWR,
   sysError,
 } from "../sys/libc.ts";
-import { mountFlags, securityOptions } from "../engine/generic_options.ts";
-import { openLibfuse, sessionMount } from "./libfuse.ts";
 import { mountAt, type MountEntry, type MountIdentity, MountWatch } from "../sys/mount_table.ts";
 import { resolvePath } from "../sys/paths.ts";
 import { runTool } from "../sys/programs.ts";
-
-export { mountTable } from "../sys/mount_table.ts";
+import { openLibfuse, sessionMount } from "./libfuse.ts";
 
 const MS_RDONLY = 1;
 

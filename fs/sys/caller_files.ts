@@ -3,8 +3,8 @@
 import { EBADF, EXDEV } from "../../format/errno.ts";
 import type { CallerFiles } from "../io/caller_files.ts";
 import { errnoError } from "../io/errors.ts";
-import type { SystemReactor } from "./reactor.ts";
 import { fileIdentity } from "./file_identity.ts";
+import type { SystemReactor } from "./reactor.ts";
 
 /** `device` tells the mount's, MAJOR:MINOR. */
 export function processFiles(reactor: SystemReactor, device: () => string): CallerFiles {

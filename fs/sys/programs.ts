@@ -2,7 +2,7 @@
 
 import { EINTR } from "../../format/errno.ts";
 import { bytesOfText, textOfBytes } from "../../format/text.ts";
-import { addressOf, cString, errno, sysError } from "./libc.ts";
+import { addressOf, cString, errno, libc, sysError } from "./libc.ts";
 
 const { symbols: calls } = Deno.dlopen("libc.so.6", {
   posix_spawn: {
@@ -18,6 +18,7 @@ const { symbols: calls } = Deno.dlopen("libc.so.6", {
   waitpid: { parameters: ["i32", "pointer", "i32"], result: "i32" },
 });
 
+const F_GETFD = 1;
 const POSIX_SPAWN_SETSID = 0x80;
 /** More than the C library needs for the actions or the attributes of posix_spawn(3). */
 const OPAQUE_BYTES = 512;
@@ -58,6 +59,10 @@ export async function runTool(program: string, args: readonly string[]): Promise
 /** The descriptors that are open in the calling thread. */
 export const openDescriptors = (): number[] =>
   [...Deno.readDirSync("/proc/thread-self/fd")].map((e) => Number(e.name));
+
+/** Those that came from whoever started us: all that we open ourselves are closed on exec. */
+export const inheritedDescriptors = (): number[] =>
+  openDescriptors().filter((fd) => libc.fcntl(fd, F_GETFD, 0) === 0);
 
 /**
  * Starts a shell script in a session of its own, with no environment and no descriptors but

@@ -42,9 +42,20 @@ cd /mnt
 [ "$sums" = "$(find . -type f | sort | xargs cksum | cksum)" ] || end "FAILED: contents differ"
 [ "$names" = "$(ls -lR | grep -v ^total | cksum)" ] || end "FAILED: names or attributes differ"
 must $scoutfs walk-inodes -p /mnt meta_seq 0 -- -1
-say "$(wc -l <out) inodes in the index"
+say "$(grep -vc '^#' out) inodes in the index"
 cd /tmp
-must umount /mnt
+server() { sed 's/.*"pid":\\([0-9]*\\).*/\\1/' /run/scoutfs/mounts/*.json; }
+ends() {
+  for i in $(seq 60); do grep -qs '^State:.[^Z]' /proc/$1/task/*/status || return 0; sleep 1; done
+  cat /proc/$1/task/*/stack; return 1
+}
+pid=$(server); kill $pid; must ends $pid
+# As when a container is killed: the mount is the last process of its namespace, its watchdog is gone.
+must unshare -m /sbin/mount.scoutfs data /mnt -o metadev_path=meta,quorum_slot_nr=0
+pid=$(server); must kill -9 $(cat /proc/$pid/task/*/children); sleep 1; kill -9 $pid; must ends $pid
+say "SIGTERM and kill -9 end it"
+must /sbin/mount.scoutfs data /mnt -o metadev_path=meta,quorum_slot_nr=0
+pid=$(server); must umount /mnt; must ends $pid
 grep "warning\\|error" /run/scoutfs/mount.log | cut -d' ' -f4- | sort -u | while read -r line; do say "log: $line"; done
 must $scoutfs fsck -n meta data
 end "all is well"

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { mountTest, type TestVolume } from "../helpers/volume.ts";
+import { adminTest } from "../helpers/admin.ts";
 
 const YEAR_2001 = "2001-02-03 04:05:06 UTC";
 
@@ -67,6 +68,13 @@ mountTest("a listing ends although the directory grows with every entry", {}, as
     my @b = readdir(D); rewinddir(D); my @c = readdir(D); print scalar(@a), " ", scalar(@b), " ",
     scalar(grep { $_ eq "late" } @c)'`);
   assert.equal(rewound, "602 0 1");
+  // Renaming, in directories of one answer and of many, to names that sort before and behind.
+  for (const [count, prefix] of [[1, "z"], [129, "0"], [700, "long".repeat(60)]] as const) {
+    const renamed = await v.sh(`mkdir ${count}; cd ${count}; seq ${count} | xargs touch
+      perl -e 'opendir(D, "."); while (defined($_ = readdir(D)) && $n < 2000) {
+        -f and rename($_, "${prefix}" . ++$n) } printf("%d", $n)'`);
+    assert.equal(renamed, `${count}`);
+  }
 });
 
 mountTest(
@@ -88,4 +96,14 @@ mountTest(
       assert.equal(await v.sh("stat -c %g shared/one/file"), "50\n");
     }
   },
+);
+
+adminTest(
+  "options of every filesystem reach the kernel, or are taken without effect",
+  `for pair in 'noexec,dirsync,iversion,nousers rw,dirsync,noexec,relatime' \\
+    'sync,noatime,nosuid,user=bin,noowner rw,sync,nosuid,noatime' \\
+    'ro,norelatime,symfollow,seclabel,context="u:r:t:s0:c1,c2" ro,relatime'; do
+    up "\${pair% *}"
+    has "$(grep " $MNT " /proc/mounts)" " \${pair#* },user_id"; down
+  done`,
 );

@@ -69,7 +69,9 @@ for (
     mount -T fstab $MNT
     is "$(grep " $MNT " /proc/mounts | cut -d' ' -f2-)" "\${line#* }"
     is "$(cat mnt/file mnt/.scoutfs/mount_options/lock_idle_count | xargs)" "text 77"
-    mount -o remount,rw,noatime mnt
+    fails 32 'unknown mount option "nonsense"' mount -o remount,rw,nonsense mnt
+    mount -o remount,rw,noatime,lock_idle_count=88 mnt
+    is "$(cat mnt/.scoutfs/mount_options/lock_idle_count)" 88
     scoutfs set-attr-x -p 7 mnt/file
     touch -d @1000 mnt/file; cat mnt/file; is $(stat -c %X mnt/file) 1000
     mount -o remount,strictatime mnt

@@ -44,8 +44,9 @@ adminTest(
 );
 
 adminTest(
-  "the watchdog holds nothing of the mount's starter, lets it be stopped, and ends with it",
-  `up 7>inherited; device=$(mountpoint -d mnt); ${SAFETY}
+  "mount and watchdog hold nothing of their starter's, survive other signals, and end together",
+  `flock lock scoutfs mount -o $OPTIONS $DATA mnt; flock -n lock true
+  device=$(mountpoint -d mnt); ${SAFETY}
   eventually '[ "$(readlink /proc/$watchdog/cwd)" = / ]'
   is "$(ls /proc/$watchdog/fd | xargs)" "0 1"
   kill -STOP $pid; kill -CONT $pid; kill -HUP $pid; kill $watchdog

@@ -5,7 +5,7 @@
  *     deno run -A tests/packaging/install.ts [SYSTEM]
  *
  * SYSTEM is a tree as debootstrap makes it, with the packages man-db and kmod; without one debootstrap
- * makes Debian 12. Needs root, the packages debootstrap and rpm, and the npm registry for the npm part.
+ * makes Debian 12. Needs root, the packages debootstrap, lintian and rpm, and the npm registry for the npm part.
  */
 
 const ROOT = new URL("../..", import.meta.url).pathname;
@@ -14,17 +14,17 @@ const PORT = 26000 + Deno.pid % 900;
 /** Runs as \`sh\` does in the system: mkfs, mount, write, umount, again, fsck. \`$1\` is the way to mount. */
 const USE = `set -e
 export HOME=/nowhere LC_ALL=C; ip link set lo up 2>/dev/null || true
-mkdir -p /volume/mnt; cd /volume
+volume=$(mktemp -d); cd $volume; mkdir mnt
 scoutfs mkfs -Q 0,127.0.0.1,${PORT} --size 256M meta data >/dev/null 2>&1
 for i in 1 2; do
-  $1 -o metadev_path=/volume/meta,quorum_slot_nr=0 /volume/data /volume/mnt
+  SCOUTFS_LOOP=$((i - 1)) $1 -o metadev_path=$volume/meta,quorum_slot_nr=0 $volume/data $volume/mnt
   echo "line $i" >>mnt/file; umount mnt
 done
-$1 -o metadev_path=/volume/meta,quorum_slot_nr=0,ro /volume/data /volume/mnt
+$1 -o metadev_path=$volume/meta,quorum_slot_nr=0,ro $volume/data $volume/mnt
 test "$(cat mnt/file)" = "line 1
 line 2"; umount mnt
 until scoutfs fsck -n meta data >out 2>&1; do grep -q "in use" out || { cat out; exit 1; }; sleep 1; done
-cd /; rm -rf /volume; echo "mounted, written, unmounted, checked"
+cd /; rm -rf $volume; echo "mounted, written, unmounted, checked"
 `;
 
 async function sh(what: string, script: string): Promise<void> {
@@ -49,17 +49,19 @@ END
     mount --rbind /dev ${root}/dev; mount -t proc proc ${root}/proc; mount --rbind /sys ${root}/sys
     exec chroot ${root} sh /use.sh "mount -t scoutfs"'`;
 
-const MANUAL = `for page in scoutfs mount.scoutfs fsck.scoutfs mkfs.scoutfs; do
+const MANUAL = `for page in scoutfs mount.scoutfs umount.fuse.scoutfs fsck.scoutfs mkfs.scoutfs; do
   man $page | grep -q "^NAME" || { echo "no page $page"; exit 1; }
 done
 bash -ec '. /usr/share/bash-completion/completions/scoutfs
   COMP_WORDS=(scoutfs moun); COMP_CWORD=1; _scoutfs; test "\${COMPREPLY[*]}" = mount'
+printf "manual pages and completion work; "
 `;
 
 const work = Deno.makeTempDirSync({ prefix: "scoutfs-install-" });
 try {
   let [system] = Deno.args;
   await sh("packages", `cd ${ROOT}; deno run -A packaging/package.ts ${work}/packages`);
+  await sh("lintian", "lintian --fail-on error packages/*.deb; echo no error");
   if (system === undefined) {
     system = `${work}/debian`;
     await sh(
