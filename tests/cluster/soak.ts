@@ -1,5 +1,6 @@
 /**
- * Three real mounts under mixed load (load.ts) whose leader is killed again and again:
+ * Three real members under mixed load (load.ts) whose leader is killed again and again, and a client
+ * that works with them and lives through it all, so that a leak has the time to show:
  *
  *     deno run -A tests/cluster/soak.ts [KILLS [SECONDS]]    # 30 kills, 120 s apart: an hour
  *
@@ -13,6 +14,7 @@ import { setTimeout as pause } from "node:timers/promises";
 import { leaderOf, leaveClean, type TestHost, withHosts } from "../helpers/hosts.ts";
 import { Load } from "./load.ts";
 
+export const SOAK_HOSTS = { count: 4, members: 3 };
 /** Between two pieces of work of a host. */
 const THINK_MS = 150;
 /** Of what is to stay flat, the last third's most may be so many times that of the time before. */
@@ -83,7 +85,10 @@ export async function soak(
   const dir = `${hosts[0].dir}/..`;
   const fence = `[ -e ${dir}/dead.$SCOUTFS_FENCED_REQ_RID ] || { : > ${dir}/alive; exit 1; }`;
   Deno.writeTextFileSync(`${dir}/fence`, `#!/bin/sh\n${fence}\n`, { mode: 0o755 });
-  const mount = (host: TestHost) => host.mount(`quorum_slot_nr=${host.nr},fence_run=${dir}/fence`);
+  const mount = (host: TestHost) =>
+    host.mount(
+      host.nr < SOAK_HOSTS.members ? `quorum_slot_nr=${host.nr},fence_run=${dir}/fence` : "rw",
+    );
   await Promise.all(hosts.map(mount));
   const load = new Load(), samples: Sample[] = [], begun = Date.now();
   await load.prepare(hosts[0]);
@@ -115,7 +120,7 @@ function assertFlat(samples: readonly Sample[]): void {
 
 if (import.meta.main) {
   const [kills = 30, seconds = 120] = Deno.args.map(Number);
-  const ran = await withHosts({ count: 3, bytes: 2 ** 31 }, async (hosts) => {
+  const ran = await withHosts({ ...SOAK_HOSTS, bytes: 2 ** 31 }, async (hosts) => {
     const samples = await soak(hosts, kills, seconds * 1000, console.log);
     console.log("fsck: clean");
     assertFlat(samples);

@@ -1,11 +1,11 @@
 /** The short form of soak.ts. */
 
 import { hostsTest } from "../helpers/hosts.ts";
-import { soak } from "./soak.ts";
+import { soak, SOAK_HOSTS } from "./soak.ts";
 
 hostsTest(
   "leaders are killed under load: nothing acknowledged is lost",
-  { count: 3 },
+  SOAK_HOSTS,
   async (hosts) => {
     await soak(hosts, 2, 4_000, () => {});
   },

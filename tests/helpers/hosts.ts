@@ -121,7 +121,9 @@ export class TestHost {
 
 export interface HostsOptions {
   count: number;
-  /** Arguments of mkfs, instead of a quorum slot for every host. */
+  /** So many of the first hosts have a quorum slot; by default all. */
+  members?: number;
+  /** Arguments of mkfs, instead of these slots. */
   mkfs?: readonly string[];
   /** Of each device. */
   bytes?: number;
@@ -131,7 +133,7 @@ export interface HostsOptions {
 
 /** Runs `body` with hosts on one new volume; false where there are no loop devices to be had. */
 export async function withHosts(
-  { count, mkfs, bytes = 256 << 20, store = tmpdir() }: HostsOptions,
+  { count, members = count, mkfs, bytes = 256 << 20, store = tmpdir() }: HostsOptions,
   body: (hosts: TestHost[]) => Promise<void>,
 ): Promise<boolean> {
   const dir = await Deno.realPath(await Deno.makeTempDir({ dir: store, prefix: "scoutfs-hosts-" }));
@@ -139,7 +141,7 @@ export async function withHosts(
   try {
     if (!await attach(dir, count, bytes, hosts)) return false;
     const port = freePort();
-    const slots = hosts.flatMap((h) => ["-Q", `${h.nr},${h.addr},${port}`]);
+    const slots = hosts.slice(0, members).flatMap((h) => ["-Q", `${h.nr},${h.addr},${port}`]);
     const [first] = hosts;
     const made = await first.scoutfs("mkfs", "-A", ...mkfs ?? slots, first.meta, first.data);
     assert.equal(made.code, 0, made.err);
