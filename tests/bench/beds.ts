@@ -128,7 +128,11 @@ function passthroughSource(store: string): string {
 }
 
 /** The named systems (none: all of them), mounted, ours first. */
-export async function beds(store: string, names: readonly string[] = []): Promise<Bed[]> {
+export async function beds(
+  store: string,
+  names: readonly string[] = [],
+  metaBytes = 2 ** 30,
+): Promise<Bed[]> {
   const made: Bed[] = [];
   const wanted = (name: string) => names.length === 0 || names.includes(name);
   const mountpoint = (name: string) => {
@@ -147,7 +151,7 @@ export async function beds(store: string, names: readonly string[] = []): Promis
     });
   try {
     if (wanted("scoutfs")) {
-      const meta = loopDevice(store, "meta", 2 ** 30);
+      const meta = loopDevice(store, "meta", metaBytes);
       const data = loopDevice(store, "data", 2 ** 31);
       const dir = mountpoint("scoutfs");
       const scoutfs = ["run", "-A", `${ROOT}/scoutfs.ts`];
