@@ -95,7 +95,7 @@ function clamp(n: number, least: number, most: number): number {
 export function metaPolicy(totalBlocks: number, clients: number): MetaPolicy {
   const shares = Math.max(1, clients);
   const full = totalBlocks >= FULL_META_BLOCKS;
-  const serverTarget = clamp(totalBlocks / 8, 512, ALLOC_LIST_MAX_BLOCKS);
+  const serverTarget = clamp(totalBlocks / 32, 512, ALLOC_LIST_MAX_BLOCKS);
   const clientTarget = full ? ALLOC_LIST_MAX_BLOCKS : clamp(
     Math.min(totalBlocks / Math.max(20, 8 * shares), (totalBlocks - SERVERS) / (4 * shares)),
     64,
