@@ -16,6 +16,7 @@ import { BENCH_PACKAGES, ensurePackages } from "../setup.ts";
 import { benchAging } from "./aging.ts";
 import { benchArchive } from "./archive.ts";
 import { type Bed, beds, folder, must, ROOT, tmpfs } from "./beds.ts";
+import { benchCluster } from "./cluster.ts";
 
 /** `count` scales the work; rates are per second, or bytes per second for `unit: "B/s"`. */
 interface Row {
@@ -46,7 +47,10 @@ interface Options {
 }
 
 /** Benchmarks with tables and arguments of their own. */
-const OTHERS = new Map([["aging", benchAging], ["archive", benchArchive]]);
+const OTHERS = new Map([["aging", benchAging], ["archive", benchArchive], [
+  "cluster",
+  benchCluster,
+]]);
 
 const WRITE_ROW = "sequential write 1 MiB";
 
