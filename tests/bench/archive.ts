@@ -19,7 +19,7 @@ import {
 import { OpenPath } from "../../cli/terminal/ioctl.ts";
 import { closeFd, cString, libc, O_CLOEXEC, O_EXCL, O_RDWR, sysError } from "../../fs/sys/libc.ts";
 import { type Bed, beds, must, ROOT, tmpfs } from "./beds.ts";
-import { finding, printFindings, shareProcessor } from "./finding.ts";
+import { finding, META_BYTES, printFindings, shareProcessor } from "./finding.ts";
 
 const O_CREAT = 0o100;
 /** Files that are made before it is the other kind's turn. */
@@ -185,7 +185,7 @@ export async function benchArchive(args: readonly string[]): Promise<void> {
   const o = options(args);
   shareProcessor();
   const store = tmpfs();
-  const [bed] = await beds(store.path, ["scoutfs"]);
+  const [bed] = await beds(store.path, ["scoutfs"], META_BYTES);
   try {
     const rounds = Array.from({ length: o.rounds }, () => [
       ...large(bed!, store.path, o),

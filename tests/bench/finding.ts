@@ -19,6 +19,8 @@ import {
 import { OpenPath, pointerTo } from "../../cli/terminal/ioctl.ts";
 import { type Bed, beds, must, ROOT, tmpfs } from "./beds.ts";
 
+/** Room for a million tagged files, and for merging them. */
+export const META_BYTES = 4 * 2 ** 30;
 /** Files that have one tag, once all are there. */
 const HITS = 10;
 const TOTALS = 1000;
@@ -147,7 +149,7 @@ if (import.meta.main) {
   const tagged = Deno.args[0] === "--tagged" ? Number(Deno.args[1]) : 1_000_000;
   shareProcessor();
   const store = tmpfs();
-  const [bed] = await beds(store.path, ["scoutfs"]);
+  const [bed] = await beds(store.path, ["scoutfs"], META_BYTES);
   try {
     printFindings(finding(bed!, tagged));
   } finally {
