@@ -330,6 +330,14 @@ export function encodeSrchEntry(
   return at - off;
 }
 
+/** The number in `n` ≤ 4 bytes at `at`: by one load where a whole word lies before `end`. */
+function lowBytes(v: DataView, at: number, n: number, end: number): number {
+  if (n > 0 && at + 4 <= end) return v.getInt32(at, true) & -1 >>> 32 - 8 * n;
+  let value = 0;
+  for (let b = 0; b < n; b++) value |= v.getUint8(at + b) << 8 * b;
+  return value;
+}
+
 /**
  * Decodes the entry at byte `off` of `v`, the successor of `prev`, into `out` (which may be
  * `prev`); returns the bytes it takes. Throws FormatError when it passes byte `end`.
@@ -347,12 +355,11 @@ export function decodeSrchEntry(
   for (let i = 0; i < 3; i++) {
     const field = 8 * i;
     const n = Math.min(lengths >>> 4 * i & 15, 8);
+    if (n === 0 && out === prev) continue;
     if (at + n > end) throw new FormatError(`search entry at ${off} passes the end of its block`);
-    let lo = 0, hi = 0;
-    for (let b = 0; b < n; b++) {
-      if (b < 4) lo |= v.getUint8(at++) << 8 * b;
-      else hi |= v.getUint8(at++) << 8 * (b - 4);
-    }
+    const lo = lowBytes(v, at, Math.min(n, 4), end),
+      hi = n > 4 ? lowBytes(v, at + 4, n - 4, end) : 0;
+    at += n;
     // un-zig-zag: (z >> 1) ^ -(z & 1)
     const sign = -(lo & 1);
     const dLo = ((lo >>> 1 | hi << 31) ^ sign) >>> 0;
