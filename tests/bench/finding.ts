@@ -29,6 +29,8 @@ const U64_MAX = 0xffff_ffff_ffff_ffffn;
 const REPEATS = 7;
 /** Tags that are looked for, each once. */
 const SEARCHES = 101;
+/** For the mount to merge and compact what was just made. */
+const REST_SECONDS = 20;
 
 export interface Finding {
   readonly row: string;
@@ -44,13 +46,13 @@ const median = (xs: number[]): number => xs.toSorted((a, b) => a - b)[xs.length 
 function repeated(
   row: string,
   files: number,
-  body: (nr: number) => number,
+  body: () => number,
   repeats = REPEATS,
 ): Finding {
   let found = 0;
-  const times = Array.from({ length: repeats }, (_, nr) => {
+  const times = Array.from({ length: repeats }, () => {
     const start = performance.now();
-    found = body(nr);
+    found = body();
     return performance.now() - start;
   });
   return { row, files, ms: median(times), found };
@@ -96,7 +98,8 @@ function walk(volume: OpenPath, room: number): number {
 function measure(bed: Bed, files: number): Finding[] {
   must("sync", ["-f", bed.dir]);
   using volume = new OpenPath(bed.dir);
-  const searchTag = (nr: number) => search(volume, `scoutfs.srch.tag.${nr}`);
+  let tag = 0;
+  const searchTag = () => search(volume, `scoutfs.srch.tag.${tag++}`);
   const command = () => {
     const args = ["run", "-A", "--no-check", `${ROOT}/scoutfs.ts`, "walk-inodes", "meta_seq"];
     const walked = must("sh", [
@@ -111,9 +114,14 @@ function measure(bed: Bed, files: number): Finding[] {
     // Every 26th line is a heading.
     return Number(walked) - Math.ceil(Number(walked) / 26);
   };
+  const atOnce = [
+    repeated("first search after tagging", files, searchTag, 1),
+    repeated("search, while logs are merged", files, searchTag, SEARCHES),
+  ];
+  must("sleep", [`${REST_SECONDS}`]);
   return [
-    repeated("first search after tagging", files, () => searchTag(SEARCHES), 1),
-    repeated("search of one tag", files, searchTag, SEARCHES),
+    ...atOnce,
+    repeated("search, at rest", files, searchTag, SEARCHES),
     repeated("totals", files, () => totals(volume)),
     repeated("walk, ioctl, 1024 a call", files, () => walk(volume, 1024)),
     repeated("walk, ioctl, 65536 a call", files, () => walk(volume, 65536)),
