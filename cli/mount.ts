@@ -79,14 +79,17 @@ function collect(value: string, before: string[]): string[] {
 /** After this a waiting mount says that it waits. */
 const PATIENCE_MS = 10_000;
 
-/** The parent: starts this same command line again, detached, and waits for its word. */
+/**
+ * The parent: starts this same command line again and waits for its word. The child stays in our
+ * process group until it has mounted: at an automount point the kernel lets only the automounter's
+ * group pass, and makes all others wait for this very mount.
+ */
 async function startChild(): Promise<void> {
   const child = exactCommand(Deno.execPath(), [...selfArgs(), ...exactArguments(Deno.args)], {
     env: { [CHILD]: "1" },
     stdin: "null",
     stdout: "piped",
     stderr: "inherit",
-    detached: true,
   }).spawn();
   // Whoever gives up waiting for us gives up the mount.
   let givenUp = false;
@@ -111,6 +114,7 @@ async function startChild(): Promise<void> {
   }
   clearTimeout(waiting);
   const [line = ""] = said.split("\n");
+  child.unref();
   if (line === "ready") Deno.exit(0);
   const [, errno, message] = /^error (\d+) (.*)$/.exec(line) ?? [];
   if (message === undefined) {
@@ -140,6 +144,7 @@ async function serveInBackground(params: MountParams): Promise<never> {
       onReady: () => {
         told = true;
         clearInterval(watch);
+        libc.setsid();
         printLine("ready");
         leaveTerminal(inherited);
       },

@@ -26,6 +26,7 @@ const library = Deno.dlopen("libc.so.6", {
   pwrite: { parameters: ["i32", "buffer", "u32", "i64"], result: "i32" },
   pwritev: { parameters: ["i32", "buffer", "i32", "i64"], result: "i32" },
   _exit: { parameters: ["i32"], result: "void" },
+  setsid: { parameters: [], result: "i32" },
   dup2: { parameters: ["i32", "i32"], result: "i32" },
   readlink: { parameters: ["buffer", "buffer", "u32"], result: "i32" },
   capget: { parameters: ["buffer", "buffer"], result: "i32" },

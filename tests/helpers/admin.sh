@@ -31,6 +31,7 @@ server() { cat "$SCOUTFS_RUNTIME_DIR"/mounts/*.json 2>/dev/null | sed 's/.*"pid"
 logged() { grep -aq "$1" "$SCOUTFS_RUNTIME_DIR/mount.log"; }
 # No thread of a process is left but a zombie.
 ended() { ! grep -qs '^State:.[^ZX]' /proc/"$1"/task/*/status; }
+child_of() { grep -ls "^PPid:.$1$" /proc/[0-9]*/status | cut -d/ -f3; }
 released() { eventually '[ -z "$(server)" ]'; }
 down() { umount "${1-$MNT}"; released; }
 # Makes a file whose data is offline.

@@ -55,3 +55,14 @@ adminTest(
   nsenter -t $reader -m scoutfs stage -V $version $PWD/archived $MNT/a
   wait $reader; released`,
 );
+
+adminTest(
+  "a mount is in its starter's process group, as automounters need, only until it is usable",
+  `group() { cut -d' ' -f5 /proc/$1/stat; }
+  # Without a slot it waits for a server.
+  scoutfs mount -o metadev_path=$META $DATA mnt & starter=$!
+  eventually 'logged "no server yet"'
+  is $(group $(child_of $starter)) $(group $$)
+  kill $starter; eventually "flock -n $META true && flock -n $DATA true"
+  up; is $(group $(server)) $(server); down`,
+);

@@ -8,7 +8,7 @@ const SAFETY = `
   connection=control/$((\${device%:*} << 20 | \${device#*:}))
   exec 8>$connection/abort 9<$connection/waiting
   trap 'echo 1 >&8' EXIT
-  pid=$(server); watchdog=$(grep -ls "^PPid:.$pid$" /proc/[0-9]*/status | cut -d/ -f3)
+  pid=$(server); watchdog=$(child_of $pid)
 `;
 
 /** INO_PATH, whose answer is to go into a mapping of the file. */
