@@ -15,6 +15,7 @@ import {
   type Phase,
   removeControlTree,
   removeRecord,
+  safeguardsOf,
   writeRecord,
 } from "./record.ts";
 import type { Scrape } from "./state.ts";
@@ -53,6 +54,7 @@ export class Publication {
       device,
       source,
       phase: "serving",
+      safeguards: safeguardsOf(this.#words),
       ...this.#ids,
     };
     writeRecord(runtimeDir(), this.#record);

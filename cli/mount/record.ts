@@ -29,6 +29,8 @@ export interface MountRecord {
   readonly device?: string;
   readonly source?: string;
   readonly phase?: Phase;
+  /** Its options that protect the volume, as they were written. */
+  readonly safeguards?: readonly string[];
   readonly fsid: string;
   readonly rid: string;
 }
@@ -146,3 +148,7 @@ function askToEnd(pid: number): void {
     if (!(e instanceof Deno.errors.NotFound)) throw e; // It has ended meanwhile.
   }
 }
+
+/** Of mount options, those that nobody may believe in force when they are not. */
+export const safeguardsOf = (words: readonly string[]): string[] =>
+  words.filter((word) => /^(allow_from|fence_run)=/.test(word));

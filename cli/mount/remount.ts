@@ -4,7 +4,7 @@
  * checked and otherwise left as they are.
  */
 
-import { EINVAL } from "../../format/errno.ts";
+import { EINVAL, EROFS } from "../../format/errno.ts";
 import { isKernelFlag, isReadOnly } from "../../fs/engine/generic_options.ts";
 import { liveOption, liveOptionNames, parseMountOptions } from "../../fs/engine/options.ts";
 import { HIDDEN_NAME } from "../../fs/fuse/hidden_tree.ts";
@@ -13,15 +13,23 @@ import { libc, sysError } from "../../fs/sys/libc.ts";
 import { runTool } from "../../fs/sys/programs.ts";
 import { OpenPath } from "../terminal/ioctl.ts";
 import { errnoOfFailure } from "../terminal/output.ts";
-import { scoutfsAt } from "./record.ts";
+import { runtimeDir } from "./paths.ts";
+import { recordAt, safeguardsOf, scoutfsAt } from "./record.ts";
 
 export async function remount(mountpoint: string, words: readonly string[]): Promise<void> {
   const { source, target, type, options } = scoutfsAt(mountpoint);
-  const values = liveValues(words.filter((word) => word !== "remount"));
   using root = new OpenPath(target);
+  const values = [...liveValues(words.filter((word) => word !== "remount"))]
+    .filter(([name, value]) => Number(onOption(root, name, Deno.readTextFileSync)) !== value);
+  const inForce = recordAt(runtimeDir(), target)?.safeguards ?? [];
+  const added = safeguardsOf(words).find((word) => !inForce.includes(word));
+  if (added !== undefined) throw new FsError(EINVAL, `mount option ${added} takes a new mount`);
   // Their files can be written only while the mount can.
   const wasWritable = !isReadOnly(options);
   if (wasWritable) setLive(root, values);
+  else if (isReadOnly(words) && values.length > 0) {
+    throw sysError(`mount option ${values[0][0]}`, EROFS);
+  }
   const flags = ["remount", ...words.filter(isKernelFlag)].join(",");
   // Both names keep mount(8) from reading fstab again.
   const why = await runTool("mount", ["-i", "-t", type, "-o", flags, source, target]);
@@ -41,13 +49,16 @@ function liveValues(words: readonly string[]): Map<string, number> {
   return values;
 }
 
-function setLive(root: OpenPath, values: ReadonlyMap<string, number>): void {
+function setLive(root: OpenPath, values: readonly [string, number][]): void {
   for (const [name, value] of values) {
-    const file = `/proc/self/fd/${root.fd}/${HIDDEN_NAME}/mount_options/${name}`;
-    try {
-      if (Number(Deno.readTextFileSync(file)) !== value) Deno.writeTextFileSync(file, `${value}`);
-    } catch (e) {
-      throw sysError(`mount option ${name}`, errnoOfFailure(e) ?? EINVAL);
-    }
+    onOption(root, name, (file) => Deno.writeTextFileSync(file, `${value}`));
+  }
+}
+
+function onOption<T>(root: OpenPath, name: string, act: (file: string) => T): T {
+  try {
+    return act(`/proc/self/fd/${root.fd}/${HIDDEN_NAME}/mount_options/${name}`);
+  } catch (e) {
+    throw sysError(`mount option ${name}`, errnoOfFailure(e) ?? EINVAL);
   }
 }

@@ -62,7 +62,7 @@ for (
   adminTest(
     `the line of /proc/mounts works in fstab, and so does a remount: ${what}`,
     `install_helpers; export SCOUTFS_LOOP=${loop}
-    up nodev,lock_idle_count=77,assume_fenced; echo text >mnt/file; mount -o remount,ro mnt
+    up nodev,allow_from=127.0.0.0/8,lock_idle_count=77,assume_fenced; echo text >mnt/file; mount -o remount,ro mnt
     fails 1 'Read-only file system' scoutfs set-attr-x -p 7 mnt/file
     line=$(grep " $MNT " /proc/mounts); echo "$line" >fstab; down
     fails 1 '' grep assume_fenced state/last/*
@@ -70,7 +70,10 @@ for (
     is "$(grep " $MNT " /proc/mounts | cut -d' ' -f2-)" "\${line#* }"
     is "$(cat mnt/file mnt/.scoutfs/mount_options/lock_idle_count | xargs)" "text 77"
     fails 32 'unknown mount option "nonsense"' mount -o remount,rw,nonsense mnt
-    mount -o remount,rw,noatime,lock_idle_count=88 mnt
+    fails 32 'Read-only file system' mount -o remount,noexec,lock_idle_count=99 mnt
+    fails 32 'takes a new mount' mount -o remount,noexec,allow_from=127.0.0.9 mnt
+    fails 1 '' grep " $MNT .*noexec" /proc/mounts
+    mount -o remount,rw,allow_from=127.0.0.0/8,noatime,lock_idle_count=88 mnt
     is "$(cat mnt/.scoutfs/mount_options/lock_idle_count)" 88
     scoutfs set-attr-x -p 7 mnt/file
     touch -d @1000 mnt/file; cat mnt/file; is $(stat -c %X mnt/file) 1000
