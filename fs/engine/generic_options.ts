@@ -66,6 +66,10 @@ export function mountFlags(options: readonly string[]): number {
 /** The last of `ro` and `rw` counts. */
 export const isReadOnly = (options: readonly string[]): boolean => (mountFlags(options) & 1) !== 0;
 
+/** Whether changes of directories are to be durable when they return. */
+export const isDirSync = (options: readonly string[]): boolean =>
+  (mountFlags(options) & mountFlags(["sync", "dirsync"])) !== 0;
+
 /** What is left to the kernel's security module. */
 export const securityOptions = (options: readonly string[]): string[] =>
   options.filter((option) => CONTEXT.test(option));

@@ -144,6 +144,8 @@ export const FATTR_KILL_SUIDGID = 1 << 11;
 /** Set where a READ is direct I/O; the others fill pages, which are locked until the answer. */
 export const READ_LOCKOWNER = 1 << 1;
 export const WRITE_CACHE = 1 << 0;
+/** Only direct writes have it. */
+export const WRITE_LOCKOWNER = 1 << 1;
 export const WRITE_KILL_SUIDGID = 1 << 2;
 export const OPEN_KILL_SUIDGID = 1 << 0;
 export const SETXATTR_ACL_KILL_SGID = 1 << 0;
@@ -319,4 +321,9 @@ export function putStatfs(v: DataView, o: number, s: StatfsValues): number {
   v.setUint32(o + 44, s.namelen, true);
   v.setUint32(o + 48, s.bsize, true);
   return STATFS_OUT;
+}
+
+/** The attributes of the entry at the beginning of an answer are not to be cached. */
+export function expireEntryAttributes(v: DataView): void {
+  setU64(v, 24, 0);
 }

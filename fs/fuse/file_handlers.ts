@@ -4,7 +4,7 @@
  */
 
 import { getattr } from "../ops/attr.ts";
-import { read, write } from "../ops/data.ts";
+import { read } from "../ops/data.ts";
 import { fallocate } from "../ops/fallocate.ts";
 import { lseek } from "../ops/seek.ts";
 import { setattrJob } from "../ops/setattr.ts";
@@ -13,14 +13,11 @@ import * as abi from "./abi.ts";
 import type { FuseRequest } from "./request.ts";
 import { type HandlerTable, run, type ServeContext } from "./handler.ts";
 import type { Answer } from "./session.ts";
-import { O_DIRECT } from "../../format/linux.ts";
-
-const O_TRUNC = 0o1000;
-const O_APPEND = 0o2000;
-const O_DSYNC = 0o10000;
+import { writeHandler } from "./write_handler.ts";
+import { O_TRUNC } from "../../format/linux.ts";
 
 export function fileHandlers(context: ServeContext, table: HandlerTable): void {
-  const { fs, cache, times, kernel } = context;
+  const { fs, cache, times } = context;
 
   const open = (req: FuseRequest, flags: number): Answer => {
     const ino = req.ino;
@@ -90,53 +87,7 @@ export function fileHandlers(context: ServeContext, table: HandlerTable): void {
     const filled = done.finally(answering);
     return context.fills.watch(req.unique, { thread: req.pid, ino, offset }, filled).then(() => 0);
   };
-  /**
-   * A kernel that keeps what it writes believes that it appended at the size it knew. Where another
-   * mount had made the file longer, its pages are wrong.
-   */
-  const checkAppended = async (ino: number, end: number): Promise<void> => {
-    const { size } = await fs.runner.run((op) => ({ size: getattr(op, fs, ino).size }));
-    if (size !== end) await cache.changed(ino);
-  };
-  table[abi.WRITE] = (req) => {
-    const writeFlags = req.u32(20), openFlags = req.u32(32), ino = req.ino, offset = req.u64(8);
-    const length = req.u32(16), pageWrite = (writeFlags & abi.WRITE_CACHE) !== 0;
-    const append = !pageWrite && (openFlags & O_APPEND) !== 0;
-    const written = write(fs, {
-      ino,
-      offset,
-      data: req.window(abi.WRITE_IN, length),
-      aligned: true,
-      append,
-      direct: (openFlags & O_DIRECT) !== 0,
-      sync: !pageWrite && (openFlags & O_DSYNC) !== 0,
-      killSuidgid: (writeFlags & abi.WRITE_KILL_SUIDGID) !== 0,
-      pageWrite,
-      caller: req,
-      id: req.unique,
-      cancel: req.cancel,
-    });
-    const put = (n: number): Answer => {
-      req.out.view.setUint32(0, n, true);
-      req.out.view.setUint32(4, 0, true);
-      if (pageWrite) {
-        // The kernel counts its own times for stores to mappings.
-        context.notifier.invalidateAttributes(ino);
-        return abi.WRITE_OUT;
-      }
-      if (!kernel.mapsDirectIo) {
-        // Its pages have what was written, and are locked until the answer.
-        cache.filled(ino);
-        if (append) checkAppended(ino, offset + n).catch(() => {});
-        return abi.WRITE_OUT;
-      }
-      const dropped = append ? cache.changed(ino) : cache.changed(ino, offset, offset + n);
-      return dropped === null ? abi.WRITE_OUT : dropped.then(() => abi.WRITE_OUT);
-    };
-    if (!(written instanceof Promise)) return put(written);
-    if (kernel.mapsDirectIo || pageWrite) return written.then(put);
-    return written.finally(cache.fillWaits(ino, offset, length)).then(put);
-  };
+  table[abi.WRITE] = writeHandler(context);
 
   table[abi.FALLOCATE] = (req) => {
     const done = fallocate(fs, {

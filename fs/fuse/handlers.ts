@@ -4,6 +4,7 @@
  */
 
 import { ENOSYS, EOPNOTSUPP } from "../../format/errno.ts";
+import { isDirSync } from "../engine/generic_options.ts";
 import { assert, errnoError } from "../io/errors.ts";
 import { statfs } from "../ops/statfs.ts";
 import * as abi from "./abi.ts";
@@ -13,7 +14,7 @@ import { isHiddenNode } from "./hidden_tree.ts";
 import type { HandlerTable, ServeContext } from "./handler.ts";
 import { orphanEvictor } from "./kept_orphans.ts";
 import { KnownNames } from "./known_names.ts";
-import { nameHandlers } from "./name_handlers.ts";
+import { listingHandlers, nameHandlers } from "./name_handlers.ts";
 import { type Handler, NO_ANSWER } from "./session.ts";
 
 /** Everything but INIT and DESTROY; from now on losing a lock takes back what the kernel caches. */
@@ -24,6 +25,8 @@ export function requestHandlers(context: ServeContext): HandlerTable {
   const names = new KnownNames();
   fs.onOrphanInUse = orphanEvictor(context, names);
   nameHandlers(context, names, handlers);
+  if (isDirSync(fs.options.vfs)) commitNameChanges(context, handlers);
+  listingHandlers(context, handlers);
   attrHandlers(context, handlers);
   fileHandlers(context, handlers);
 
@@ -52,6 +55,21 @@ export function requestHandlers(context: ServeContext): HandlerTable {
   handlers[abi.FLUSH] = missing;
   handlers[abi.ACCESS] = missing;
   return handlers;
+}
+
+/** `-o sync` and `-o dirsync`: the kernel asks for the commit only after writes. */
+function commitNameChanges({ fs }: ServeContext, handlers: HandlerTable): void {
+  const making = [abi.CREATE, abi.MKNOD, abi.MKDIR, abi.SYMLINK, abi.LINK];
+  for (const opcode of [...making, abi.UNLINK, abi.RMDIR, abi.RENAME, abi.RENAME2]) {
+    const change = handlers[opcode]!;
+    handlers[opcode] = async (req) => {
+      const length = await change(req);
+      await fs.trans.sync();
+      // The inode's lock may have gone meanwhile.
+      if (making.includes(opcode)) abi.expireEntryAttributes(req.out.view);
+      return length;
+    };
+  }
 }
 
 const unsupported: Handler = () => {

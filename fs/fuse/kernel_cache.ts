@@ -5,7 +5,8 @@
  *   writing, and for mappings. Everything else is direct I/O (with shared mappings allowed):
  *   position, size and waiting are then ours.
  *   Kernels before Linux 6.6 cannot map what is open for direct I/O, which databases and linkers
- *   need: there every online file uses the page cache, writes included, which still arrive at once.
+ *   need: there an online file that is open for reading and writing uses the page cache, through
+ *   which writes still arrive at once.
  * - Attributes, until we take them back. Names for no time at all: each use asks us.
  *
  * Invariants:
@@ -29,14 +30,13 @@ import { FOPEN_DIRECT_IO, FOPEN_KEEP_CACHE, ROOT_NODE } from "./abi.ts";
 import type { KernelFeatures } from "./init.ts";
 import type { KernelNotifier } from "./notify.ts";
 import { PageLocks } from "./page_locks.ts";
-import { O_DIRECT } from "../../format/linux.ts";
-
-const O_ACCMODE = 3;
-const O_APPEND = 0o2000;
+import { O_ACCMODE, O_APPEND, O_DIRECT, O_WRONLY } from "../../format/linux.ts";
 
 const PAGE_BYTES = 4096;
+const pageStart = (byte: number): number => byte - byte % PAGE_BYTES;
+const pageEnd = (byte: number): number => Math.ceil(byte / PAGE_BYTES) * PAGE_BYTES;
 /** The drop of a page that takes longer waits for its lock. */
-const LOCKED_PAGE_MS = 10;
+const LOCKED_PAGE_MS = 250;
 
 /** How often losing a lock begins again for READs that came meanwhile. */
 const MAX_YIELDS = 8;
@@ -93,7 +93,8 @@ export class KernelCache {
     const direct = FOPEN_DIRECT_IO | (inode.offlineBlocks > 0 ? FOPEN_KEEP_CACHE : 0);
     if (opensForWriting(flags)) {
       this.#writers.set(ino, (this.#writers.get(ino) ?? 0) + 1);
-      return this.#kernel.mapsDirectIo || inode.offlineBlocks > 0 ? direct : 0;
+      const needsPages = !this.#kernel.mapsDirectIo && (flags & O_ACCMODE) !== O_WRONLY;
+      return needsPages && inode.offlineBlocks === 0 ? 0 : direct;
     }
     if (!this.#kernel.mapsDirectIo && this.#writers.has(ino) && inode.offlineBlocks === 0) {
       // The writers' pages are what it reads.
@@ -137,23 +138,41 @@ export class KernelCache {
     this.#filled.add(ino);
   }
 
-  /**
-   * A READ that fills pages, or a WRITE through them, has to wait; returns what to call and await
-   * when it is about to be answered.
-   *
-   * A WRITE may cover a part of a page. The kernel then keeps the page locked if the rest of it is
-   * unknown, and else keeps the rest, which a lost lock outdates. We cannot tell which: such a page
-   * is left out by drops while the WRITE waits, and dropped at its end, or behind it if it is locked.
-   */
-  fillWaits(ino: number, offset: number, length: number): () => void | Promise<void> {
-    const from = offset - offset % PAGE_BYTES;
-    const to = Math.ceil((offset + length) / PAGE_BYTES) * PAGE_BYTES;
-    const end = this.#pages.wait(ino, from, to - from);
+  /** A READ that fills pages has to wait; returns what to call when it is about to be answered. */
+  fillWaits(ino: number, offset: number, length: number): () => void {
+    const end = this.#pages.wait(ino, offset, length);
     return () => {
-      const spared = end();
+      end();
       this.#filled.add(ino);
-      if (!spared || to - from === length) return;
-      return waitAtMost(this.#clock, LOCKED_PAGE_MS, this.#pages.drop(ino, from, to));
+    };
+  }
+
+  /** A WRITE through the page cache is about to be answered: it fills the pages that it covers. */
+  wroteThrough(ino: number, offset: number, length: number): void {
+    if (pageEnd(offset) < pageStart(offset + length)) this.#filled.add(ino);
+  }
+
+  /**
+   * Such a WRITE has to wait; returns what to call and await when it is about to be answered.
+   *
+   * The kernel keeps a page of it locked if the rest of that page is unknown. Other pages are not
+   * locked, and may be outdated or dirty. We cannot tell which is which: so a drop tries them, but
+   * not for long, and again at the end, because they may have been filled anew without the write.
+   */
+  writeWaits(ino: number, offset: number, length: number): (misplaced: boolean) => Promise<void> {
+    const from = pageStart(offset), to = pageEnd(offset + length);
+    const tryDrop = () =>
+      waitAtMost(this.#clock, LOCKED_PAGE_MS, this.#notifier.dropPages(ino, from, to));
+    let dropped = false;
+    const end = this.#pages.wait(ino, from, to - from, () => {
+      dropped = true;
+      return tryDrop();
+    });
+    return async (misplaced) => {
+      end();
+      const refilled = dropped && this.#filled.has(ino);
+      this.wroteThrough(ino, offset, length);
+      if (refilled || (misplaced && this.#filled.has(ino))) await tryDrop();
     };
   }
 

@@ -1,28 +1,29 @@
 /** Requests on names and directories: decoded, run as operations, answered with entries. */
 
 import { DIRENT_FIRST_POS } from "../../format/constants.ts";
-import { EEXIST, ENOENT, ESTALE } from "../../format/errno.ts";
+import { EEXIST, ENOENT } from "../../format/errno.ts";
 import type { Inode } from "../../format/items.ts";
-import { assert, errnoError, FsError } from "../io/errors.ts";
+import { assert, FsError } from "../io/errors.ts";
 import type { Op } from "../engine/op.ts";
 import { dtOf } from "../ops/entries.ts";
 import { readInode } from "../ops/inode.ts";
 import { create, link, lookup, readlink, rmdir, symlink, tmpfile, unlink } from "../ops/names.ts";
 import { readdir } from "../ops/readdir.ts";
 import { rename } from "../ops/rename.ts";
+import { setattrJob } from "../ops/setattr.ts";
 import * as abi from "./abi.ts";
 import type { KnownNames } from "./known_names.ts";
 import { Listings } from "./listings.ts";
+import { lookupToOpen } from "./open_existing.ts";
 import { type FuseRequest, OUT_BYTES } from "./request.ts";
 import { type HandlerTable, run, type ServeContext } from "./handler.ts";
 import type { Answer } from "./session.ts";
-import { S_IFDIR, S_IFREG } from "../../format/linux.ts";
+import { O_TRUNC, S_IFDIR, S_IFREG } from "../../format/linux.ts";
 
 const O_EXCL = 0o200;
 
 export function nameHandlers(context: ServeContext, known: KnownNames, table: HandlerTable): void {
   const { fs, times, kernel } = context;
-  const listings = new Listings();
 
   /** The answer will say that the name leads to `ino`, which is handed on. */
   const named = (dir: number, name: Uint8Array, ino: number): number => {
@@ -98,17 +99,18 @@ export function nameHandlers(context: ServeContext, known: KnownNames, table: Ha
     const dir = req.ino, flags = req.u32(0), mode = S_IFREG | (req.u32(4) & 0o7777);
     req.umask = req.u32(8);
     const name = req.name(16);
-    return opened(req, flags, (op) => {
+    let existing = 0;
+    const answer = opened(req, flags, (op) => {
       try {
         return named(dir, name, create(op, fs, dir, name, mode));
       } catch (e) {
-        // Somebody was faster: the kernel looks again and opens what is there.
-        if (e instanceof FsError && e.errno === EEXIST && (flags & O_EXCL) === 0) {
-          throw errnoError(ESTALE);
-        }
-        throw e;
+        if (!(e instanceof FsError) || e.errno !== EEXIST || (flags & O_EXCL) !== 0) throw e;
+        return existing = named(dir, name, lookupToOpen(op, fs, dir, name, flags, req));
       }
     });
+    const ready = (length: number): Answer =>
+      existing === 0 ? length : finishOpen(context, req, existing, flags).then(() => length);
+    return answer instanceof Promise ? answer.then(ready) : ready(answer);
   };
   table[abi.TMPFILE] = (req) => {
     const dir = req.ino, flags = req.u32(0), mode = S_IFREG | (req.u32(4) & 0o7777);
@@ -145,7 +147,10 @@ export function nameHandlers(context: ServeContext, known: KnownNames, table: Ha
       return target.length;
     });
   };
+}
 
+export function listingHandlers({ fs, times }: ServeContext, table: HandlerTable): void {
+  const listings = new Listings();
   table[abi.OPENDIR] = (req) => {
     const ino = req.ino, handle = listings.open();
     fs.refs.open(ino);
@@ -178,6 +183,27 @@ export function nameHandlers(context: ServeContext, known: KnownNames, table: Ha
       return at;
     });
   };
+}
+
+/** What OPEN would have done for a file that CREATE found there; renews the answer's entry. */
+async function finishOpen(
+  { fs, cache }: ServeContext,
+  req: FuseRequest,
+  ino: number,
+  flags: number,
+): Promise<void> {
+  try {
+    await cache.writing(ino, flags);
+    if ((flags & O_TRUNC) !== 0) {
+      await setattrJob(fs, ino, { size: 0 }, req, req.unique);
+      await cache.changed(ino);
+    }
+    await run(fs, req, (op) => abi.putEntry(req.out.view, 0, ino, readInode(op, fs, ino).inode));
+  } catch (e) {
+    req.undo?.();
+    req.undo = null;
+    throw e;
+  }
 }
 
 /** The inode that an operation has just found, made or changed, good until it ends. */

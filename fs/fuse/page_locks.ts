@@ -22,8 +22,8 @@ export interface ByteRange {
 }
 
 interface Read extends ByteRange {
-  /** A drop went around it. */
-  spared: boolean;
+  /** Awaited by each drop that goes around it. */
+  readonly onSpared: (() => Promise<void>) | undefined;
 }
 
 interface Drop extends ByteRange {
@@ -53,20 +53,14 @@ export class PageLocks {
     return this.#drops.has(ino);
   }
 
-  /**
-   * A READ of these whole pages has to wait. Returns what to call right before its answer is sent,
-   * which says whether a drop has left them out.
-   */
-  wait(ino: number, offset: number, length: number): () => boolean {
-    const read: Read = { from: offset, to: offset + length, spared: false };
+  /** A READ of these whole pages has to wait; returns what to call right before its answer. */
+  wait(ino: number, offset: number, length: number, onSpared?: () => Promise<void>): () => void {
+    const read: Read = { from: offset, to: offset + length, onSpared };
     add(this.#reads, ino, read);
     const stuck = [...this.#drops.get(ino) ?? []].filter((drop) => overlap(drop, read));
     for (const drop of stuck) drop.obstructed();
     if (stuck.length > 0) this.onStuck(ino);
-    return () => {
-      remove(this.#reads, ino, read);
-      return read.spared;
-    };
+    return () => remove(this.#reads, ino, read);
   }
 
   /** Drops the pages of `ino` from byte `from` up to `to` that were filled before this call. */
@@ -75,8 +69,7 @@ export class PageLocks {
       const range: ByteRange = { from, to };
       for (const read of this.#reads.get(ino) ?? []) {
         if (!overlap(range, read)) continue;
-        read.spared = true;
-        const around: Promise<void>[] = [];
+        const around = [read.onSpared?.()];
         if (from < read.from) around.push(this.drop(ino, from, read.from));
         if (read.to < to) around.push(this.drop(ino, read.to, to));
         await Promise.all(around);

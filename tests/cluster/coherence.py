@@ -70,10 +70,10 @@ def appends_of_both_are_kept():
     def append(where, who):
         with open(where / "f", "ab", buffering=0) as log:
             for i in range(100):
-                log.write(b"%s%d\n" % (who, i))
+                log.write(b"%s%d\n" % (who * 999, i))
 
     together(lambda: append(a, b"a"), lambda: append(b, b"b"))
-    wanted = sorted(f"{who}{i}" for who in "ab" for i in range(100))
+    wanted = sorted(f"{who * 999}{i}" for who in "ab" for i in range(100))
     for where in a, b:
         assert sorted((where / "f").read_text().split()) == wanted
 
@@ -89,6 +89,41 @@ def both_write_into_one_page():
             assert seen[me] == i and seen[1 - me] >= other, (seen, i, other)
 
     together(lambda: count(0), lambda: count(1))
+
+
+def appends_are_read_back():
+    (a / "f").touch()
+    fds, whole = [os.open(where / "f", os.O_RDWR | os.O_APPEND) for where in (a, b)], b""
+    for i in range(12):
+        record = bytes([65 + i]) * (PAGE if i % 4 < 2 else 100)
+        os.write(fds[i % 2], record)
+        whole += record
+        assert os.pread(fds[i % 2], 1 << 20, 0) == whole, i
+
+
+def a_dirty_page_does_not_undo_writes_of_another():
+    here, there = both(bytes(PAGE), os.O_RDWR)
+    mapping = mmap.mmap(here, PAGE)
+
+    def count(fd, at):
+        for i in range(1, 201):
+            assert os.pread(fd, 1, at)[0] == i - 1
+            if fd == here:
+                mapping[0] = i
+            time.sleep(0.001)
+            os.pwrite(fd, bytes([i]), at)
+
+    together(lambda: count(here, 1), lambda: count(there, 2))
+    assert os.pread(there, 3, 0) == bytes([200] * 3)
+
+
+def both_create_and_remove_one_name():
+    def fight(where):
+        for _ in range(150):
+            (where / "f").write_bytes(b"x")
+            (where / "f").unlink(missing_ok=True)
+
+    together(lambda: fight(a), lambda: fight(b))
 
 
 def shared_mappings():

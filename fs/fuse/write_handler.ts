@@ -1,0 +1,95 @@
+/**
+ * WRITE, and what it means for the kernel's pages. A write comes in one of three ways: directly from
+ * its caller's memory; through the page cache (before Linux 6.6, see kernel_cache.ts); or as a page
+ * that stores to a mapping made dirty.
+ */
+
+import { O_APPEND, O_DIRECT } from "../../format/linux.ts";
+import { getattr } from "../ops/attr.ts";
+import { write } from "../ops/data.ts";
+import * as abi from "./abi.ts";
+import type { ServeContext } from "./handler.ts";
+import type { FuseRequest } from "./request.ts";
+import type { Answer, Handler } from "./session.ts";
+
+const O_DSYNC = 0o10000;
+
+type Write = Parameters<typeof write>[1];
+
+export function writeHandler(context: ServeContext): Handler {
+  const { cache, kernel } = context;
+  return (req) => {
+    const w = decode(req);
+    if (w.pageWrite) return writePage(context, req, w);
+    if (kernel.mapsDirectIo) return writeDirectly(context, req, w);
+    if ((req.u32(20) & abi.WRITE_LOCKOWNER) === 0) return writeThrough(context, req, w);
+    // Newer kernels see to it themselves that no dirty page is written out over this write.
+    const cleaned = dropWritten(cache, w);
+    if (cleaned === null) return writeDirectly(context, req, w);
+    return cleaned.then(() => writeDirectly(context, req, w));
+  };
+}
+
+function decode(req: FuseRequest): Write {
+  const writeFlags = req.u32(20), openFlags = req.u32(32);
+  const pageWrite = (writeFlags & abi.WRITE_CACHE) !== 0;
+  return {
+    ino: req.ino,
+    offset: req.u64(8),
+    data: req.window(abi.WRITE_IN, req.u32(16)),
+    aligned: true,
+    append: !pageWrite && (openFlags & O_APPEND) !== 0,
+    direct: (openFlags & O_DIRECT) !== 0,
+    sync: !pageWrite && (openFlags & O_DSYNC) !== 0,
+    killSuidgid: (writeFlags & abi.WRITE_KILL_SUIDGID) !== 0,
+    pageWrite,
+    caller: req,
+    id: req.unique,
+    cancel: req.cancel,
+  };
+}
+
+function putWritten(req: FuseRequest, bytes: number): number {
+  req.out.view.setUint32(0, bytes, true);
+  req.out.view.setUint32(4, 0, true);
+  return abi.WRITE_OUT;
+}
+
+/** The kernel's offset of an append is the size that it knew last. */
+const dropWritten = (cache: ServeContext["cache"], w: Write): Promise<void> | null =>
+  w.append ? cache.changed(w.ino) : cache.changed(w.ino, w.offset, w.offset + w.data.length);
+
+function writeDirectly({ fs, cache }: ServeContext, req: FuseRequest, w: Write): Answer {
+  const put = (bytes: number): Answer =>
+    dropWritten(cache, w)?.then(() => putWritten(req, bytes)) ?? putWritten(req, bytes);
+  const written = write(fs, w);
+  return written instanceof Promise ? written.then(put) : put(written);
+}
+
+function writePage({ fs, notifier }: ServeContext, req: FuseRequest, w: Write): Answer {
+  const put = (bytes: number): number => {
+    // The kernel counts its own times for stores to mappings.
+    notifier.invalidateAttributes(w.ino);
+    return putWritten(req, bytes);
+  };
+  const written = write(fs, w);
+  return written instanceof Promise ? written.then(put) : put(written);
+}
+
+function writeThrough({ fs, cache }: ServeContext, req: FuseRequest, w: Write): Answer {
+  const { ino, offset } = w, { length } = w.data;
+  const written = write(fs, w);
+  if (!(written instanceof Promise) && !w.append) {
+    cache.wroteThrough(ino, offset, length);
+    return putWritten(req, written);
+  }
+  const answering = cache.writeWaits(ino, offset, length);
+  let misplaced = false;
+  return Promise.resolve(written).then(async (bytes) => {
+    // Where another mount had made the file longer, the kernel's pages are at the wrong place.
+    if (w.append) {
+      misplaced = await fs.runner.run((op) => getattr(op, fs, ino).size !== offset + bytes);
+    }
+    return putWritten(req, bytes);
+  }).finally(() => answering(misplaced));
+}
