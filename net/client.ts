@@ -95,8 +95,7 @@ export class ClientConnection implements ServerLink {
   #reader: FrameReader | null = null;
   #timer: TimerId | null = null;
   #watchTimer: TimerId | null = null;
-  /** The server said something since the last look. */
-  #heard = false;
+  #framesReceived = 0;
   /** A greeting was sent: a server may know this mount, whether or not we heard its answer. */
   #known = false;
   #farewell: { resolve: () => void } | null = null;
@@ -125,6 +124,19 @@ export class ClientConnection implements ServerLink {
   }
   get serverTerm(): number {
     return this.#serverTerm;
+  }
+
+  /** Grows as long as a server answers. */
+  get framesReceived(): number {
+    return this.#framesReceived;
+  }
+
+  /** Whether requests are unanswered, and not because our own server is busy with the device. */
+  get waitsForOtherHosts(): boolean {
+    const pending = this.#connection.pendingCommands();
+    const isAtWorkHere = this.#state === "active" && this.#ownServer &&
+      pending.some((cmd) => requestRule(cmd)?.servedBy === "store");
+    return pending.length > 0 && !isAtWorkHere;
   }
 
   /** Begins to look for a server, and gives up only when one rejects a new mount. */
@@ -242,10 +254,7 @@ export class ClientConnection implements ServerLink {
     this.#stream = stream;
     const reader = new FrameReader("client", (h, payload) => this.#frame(leader, h, payload));
     this.#reader = reader;
-    stream.onData = (bytes) => {
-      this.#heard = true;
-      this.#guard(stream, () => reader.feed(bytes));
-    };
+    stream.onData = (bytes) => this.#guard(stream, () => reader.feed(bytes));
     stream.onClose = (why) => this.#lost(stream, why);
     const { fsid, fmtVers, rid, slot } = this.#env;
     const greeting = Greeting.alloc();
@@ -259,7 +268,6 @@ export class ClientConnection implements ServerLink {
     const { seq, id } = this.#connection.takeGreetingNumbers();
     stream.send(encodeFrame(seq, id, CMD_GREETING, false, 0, greeting.bytes));
     this.#sayOnce(`connected to the server at ${addrText(leader)}`);
-    this.#heard = true;
     if (leader.slot !== slot) this.#watch(stream, leader);
   }
 
@@ -268,11 +276,11 @@ export class ClientConnection implements ServerLink {
    * when the server is silent the device is asked who leads, and a newer leader is gone to at once.
    */
   #watch(stream: Stream, leader: Leader): void {
+    const heard = this.#framesReceived;
     this.#watchTimer = this.#env.reactor.setTimer(WATCH_MS, () => {
       this.#watchTimer = null;
       if (this.#stream !== stream || !this.#env.gate.open) return;
-      const newer = this.#heard ? null : this.#lookup();
-      this.#heard = false;
+      const newer = this.#framesReceived > heard ? null : this.#lookup();
       if (newer === null || newer.term <= leader.term) return this.#watch(stream, leader);
       this.#delay = 0;
       this.#lost(stream, `there is a new one at ${addrText(newer)}`);
@@ -302,6 +310,7 @@ export class ClientConnection implements ServerLink {
   // Frames
 
   #frame(leader: Leader, h: FrameHeader, payload: Uint8Array): void {
+    this.#framesReceived++;
     this.#env.counters?.add("net_recv_messages");
     if (h.cmd === CMD_GREETING) return this.#greeted(leader, h, payload);
     if (this.#state === "active") return this.#connection.receive(h, payload);

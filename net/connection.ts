@@ -115,6 +115,11 @@ export class Connection {
     return this.#pending.size;
   }
 
+  /** Their commands. */
+  pendingCommands(): number[] {
+    return Array.from(this.#pending.values(), (message) => message.cmd);
+  }
+
   /** A new request; `payload` is copied. Throws ENOLINK once `abort`ed. */
   request(cmd: number, payload: Uint8Array | null, complete: Completion): void {
     this.#assertAlive();

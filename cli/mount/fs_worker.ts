@@ -40,6 +40,8 @@ import { failure, runWorker, type WorkerContext } from "./worker.ts";
  * of the mount is left. The kernel holds up every sync(2) of the host meanwhile.
  */
 const RELEASE_MS = 300;
+/** A cluster that owes an answer and is silent for so long is not waited for in the kernel. */
+const SILENCE_MS = 2_000;
 
 /** Puts the filesystem together; `device` tells its MAJOR:MINOR once it is mounted. */
 function assemble(context: WorkerContext, device: () => string): Parts {
@@ -194,12 +196,30 @@ class FsWorker {
     const { init, reactor, log, tell } = this.#context;
     tell({ is: "unmounting", why: "unmounted" });
     void this.#leave();
-    await this.#committed.promise;
+    if (!await this.#commitsNow()) {
+      return log(
+        this.#parts.fs.trans.nothingToCommit
+          ? "the cluster does not answer; everything is committed, it is left in the background"
+          : "warning: the cluster does not answer; the last changes are NOT committed yet: " +
+            'keep this host running until the log says "unmounted"',
+      );
+    }
     if (await Promise.race([this.#released.promise, sleep(reactor, RELEASE_MS)])) return;
     const when = init.options.quorumSlotNr < 0
       ? "its server answers"
       : "the other members of the quorum can do without this one";
     log(`everything is committed; leaves the cluster in the background, when ${when}`);
+  }
+
+  /** Waits for the last commit; false where that waits for other hosts. */
+  async #commitsNow(): Promise<boolean> {
+    const { link } = this.#parts, committed = this.#committed.promise.then(() => true);
+    for (;;) {
+      const heard = link.framesReceived, waited = link.waitsForOtherHosts;
+      const look = sleep(this.#context.reactor, waited ? SILENCE_MS : RELEASE_MS);
+      if (await Promise.race([committed, look])) return true;
+      if (waited && link.waitsForOtherHosts && link.framesReceived === heard) return false;
+    }
   }
 
   #sessionEnded(why: string): void {

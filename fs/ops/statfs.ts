@@ -44,6 +44,8 @@ const BYTES_PER_INODE = 2048;
 
 /** How long statfs waits for deletions of this mount, and for their commit, in milliseconds. */
 const FREED_WAIT_MS = 300;
+/** How long it waits for the server before it reads the same figures from the device. */
+const SERVER_WAIT_MS = 1_000;
 
 /**
  * From the server's last stable super, so that every mount says the same. What this one has deleted
@@ -53,7 +55,7 @@ const FREED_WAIT_MS = 300;
 export async function statfs(fs: Fs): Promise<StatFs> {
   fs.counters.add("statfs");
   await commitDeletions(fs);
-  const st = NetStatfs.at(await fs.link.request(CMD_STATFS, new Uint8Array(0)));
+  const st = await askServer(fs) ?? fromSuper(fs, (sb) => countFree(fs, sb));
   const { uuid } = st;
   const words = new DataView(uuid.buffer, uuid.byteOffset, uuid.length);
   const word = (i: number) => words.getUint32(i * 4, true);
@@ -70,6 +72,30 @@ export async function statfs(fs: Fs): Promise<StatFs> {
     namelen: 255,
     fsid: [(word(0) ^ word(1)) >>> 0, (word(2) ^ word(3)) >>> 0],
   };
+}
+
+/** Null where it does not answer: umount(8) begins with statfs, and must work without a server. */
+async function askServer({ link, clock }: Fs): Promise<NetStatfs | null> {
+  let answer: NetStatfs | null = null;
+  const asked = link.request(CMD_STATFS, new Uint8Array(0)).then((bytes) => {
+    answer = NetStatfs.at(bytes);
+  });
+  await waitAtMost(clock, SERVER_WAIT_MS, asked);
+  return answer;
+}
+
+function countFree(fs: Fs, sb: SuperBlock): NetStatfs {
+  const st = NetStatfs.alloc();
+  st.uuid.set(sb.uuid);
+  st.totalMetaBlocks = sb.totalMetaBlocks;
+  st.totalDataBlocks = sb.totalDataBlocks;
+  for (const { meta, blocks } of readPools(fs, sb)) {
+    st[meta ? "freeMetaBlocks" : "freeDataBlocks"] += blocks;
+  }
+  let inodes = sb.inodeCount;
+  forEachLogTree({ cache: fs.cache }, sb.logsRoot, (lt) => void (inodes += lt.inodeCountDelta));
+  st.inodeCount = Math.max(0, inodes);
+  return st;
 }
 
 /** Makes the space free for all that this mount has freed; in vain where that takes long. */
@@ -100,10 +126,12 @@ export interface AllocPool {
 const STALE_RETRIES = 10;
 
 /** Every pool of free or freed blocks, as committed. */
-export function allocPools(fs: Fs): AllocPool[] {
+export const allocPools = (fs: Fs): AllocPool[] => fromSuper(fs, (sb) => readPools(fs, sb));
+
+function fromSuper<T>(fs: Fs, read: (sb: SuperBlock) => T): T {
   for (let tries = 1;; tries++) {
     try {
-      return readPools(fs, readSuper(fs));
+      return read(readSuper(fs));
     } catch (e) {
       if (!(e instanceof StaleError)) throw asCorrupt(e, "the pools of free blocks");
       if (tries === STALE_RETRIES) throw e.asDamage;

@@ -1,7 +1,7 @@
 /** Unmounting a member of a cluster, on real mounts: what umount(8) waits for and what it does not. */
 
 import assert from "node:assert/strict";
-import { hostsTest } from "../helpers/hosts.ts";
+import { hostsTest, leaveClean } from "../helpers/hosts.ts";
 import { processOf, run, signal, until } from "../helpers/volume.ts";
 
 hostsTest(
@@ -112,3 +112,37 @@ hostsTest(
     assert.equal(checked.code, 0, checked.out + checked.err);
   },
 );
+
+hostsTest("df and umount do not wait for a server that is silent", { count: 2 }, async (hosts) => {
+  const [a, b] = hosts;
+  await a.mount();
+  await b.mount("rw");
+  const df = () => b.sh("stat -f -c '%b %c %i %d' .");
+  await b.sh("touch one two; sync .");
+  const before = await df();
+  await b.sh("echo kept > one; ls");
+  const server = processOf(a.servers()[0]);
+  signal(server, "SIGSTOP");
+  assert.equal(await df(), before);
+  await b.umount();
+  await until(() => b.logged("the cluster does not answer"), "the log to say so");
+  signal(server, "SIGCONT");
+  await b.ended();
+  assert.equal(await a.sh("cat one"), "kept\n");
+  await leaveClean(hosts);
+});
+
+hostsTest("with sync and dirsync, names are durable at once", { count: 1 }, async ([a]) => {
+  const changes = [["dirsync", "mkdir d", "d\n"], ["sync", "mv d e", "e\n"], [
+    "dirsync",
+    "rmdir e",
+    "",
+  ]];
+  let expected = "";
+  for (const [option, change, names] of [...changes, ["rw", ":", ""]]) {
+    await a.mount(`quorum_slot_nr=0,${option}`);
+    assert.equal(await a.sh(`ls; ${change}`), expected);
+    await a.crash();
+    expected = names;
+  }
+});
