@@ -26,6 +26,8 @@ import type { StoreCore } from "./transaction.ts";
 const TALL = 3;
 /** On small devices a log tree with this part of all blocks is merged, too. */
 const LARGE_PART = 64;
+/** Fewer deletions hide no more than four blocks of items. */
+const WORTH_MERGING = 256;
 /** How often the size of a log tree is looked at, which reads a block: once in so many commits. */
 const SIZE_EVERY = 16;
 
@@ -128,22 +130,26 @@ export class MergeStart {
   #isWanted(newest: readonly Newest[], own: Newest | undefined): boolean {
     if (this.core.options.mergeNow?.() === true) return true;
     if (newest.some(({ lt }) => lt.itemRoot.height >= TALL)) return true;
-    if (own === undefined || own.lt.itemRoot.height < 2) return false;
+    if (own === undefined || own.lt.itemRoot.height === 0) return false;
+    const { rid, lt } = own;
     // The tree of a mount at rest will not grow, and its deletions give space only when merged.
-    const isAtRest = this.#roots.get(own.rid) === own.lt.itemRoot.ref.blkno;
-    return isAtRest || own.lt.metaAvail.isLow || this.#isLarge(own.lt);
+    const isAtRest = this.#roots.get(rid) === lt.itemRoot.ref.blkno;
+    if (lt.itemRoot.height === 1) return isAtRest && this.#rootItems(lt) >= WORTH_MERGING;
+    return isAtRest || lt.metaAvail.isLow || this.#isLarge(lt);
   }
 
-  #isLarge({ itemRoot }: LogTrees): boolean {
+  #isLarge(lt: LogTrees): boolean {
     if (++this.#arrivals % SIZE_EVERY !== 0) return false;
-    const { core } = this;
+    return this.#rootItems(lt) * LARGE_PART >= this.core.dirty.totalMetaBlocks;
+  }
+
+  #rootItems({ itemRoot }: LogTrees): number {
     try {
-      const root = core.cache.read(itemRoot.ref, MAGIC_BTREE);
-      return nrItems(root) * LARGE_PART >= core.dirty.totalMetaBlocks;
+      return nrItems(this.core.cache.read(itemRoot.ref, MAGIC_BTREE));
     } catch (e) {
       // Its owner will find the damage.
       if (!isDamage(e)) throw e;
-      return false;
+      return 0;
     }
   }
 

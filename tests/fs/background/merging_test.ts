@@ -70,18 +70,21 @@ Deno.test("merging: begins while mounts are busy, with one more log tree for eac
   for (const m of mounts) await m.unmount();
 });
 
-Deno.test("merging: a mount at rest gets back what its deleted files took", async () => {
-  const cluster = await LocalCluster.make({ metaBytes: 4 * 2 ** 30 });
-  const m = await LocalFs.mount(cluster);
-  for (let n = 0; n < 3000; n++) {
-    m.fs.refs.forget(await m.run((op, fs) => create(op, fs, 1, utf8(`f${n}`), 0o100644)), 1);
-  }
-  await cluster.timers.advance(40_000);
-  assert.equal(cluster.superBlock().fsRoot.height, 2);
-  for (let n = 0; n < 3000; n++) await m.run((op, fs) => unlink(op, fs, 1, utf8(`f${n}`)));
-  await cluster.timers.advance(60_000);
-  const { logTrees, superBlock } = checkOwnership(cluster.meta);
-  assert.deepEqual(logTrees.map((lt) => lt.itemRoot.height), [0]);
-  assert.equal(superBlock.fsRoot.height, 1);
-  await m.unmount();
-});
+// The deletions of the smaller number fit into one leaf.
+for (const files of [150, 3000]) {
+  Deno.test(`merging: a mount at rest gets back what ${files} deleted files took`, async () => {
+    const cluster = await LocalCluster.make({ metaBytes: 4 * 2 ** 30 });
+    const m = await LocalFs.mount(cluster);
+    for (let n = 0; n < files; n++) {
+      m.fs.refs.forget(await m.run((op, fs) => create(op, fs, 1, utf8(`f${n}`), 0o100644)), 1);
+    }
+    await cluster.timers.advance(40_000);
+    assert.equal(cluster.superBlock().fsRoot.height, 2);
+    for (let n = 0; n < files; n++) await m.run((op, fs) => unlink(op, fs, 1, utf8(`f${n}`)));
+    await cluster.timers.advance(60_000);
+    const { logTrees, superBlock } = checkOwnership(cluster.meta);
+    assert.deepEqual(logTrees.map((lt) => lt.itemRoot.height), [0]);
+    assert.equal(superBlock.fsRoot.height, 1);
+    await m.unmount();
+  });
+}
