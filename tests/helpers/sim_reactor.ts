@@ -115,7 +115,7 @@ export class SimWorld {
     this.#cuts.clear();
   }
   isCut(a: number, b: number): boolean {
-    return this.#cuts.has(`${a}|${b}`);
+    return this.#cuts.size > 0 && this.#cuts.has(`${a}|${b}`);
   }
 
   /** Resets established connections, each with probability 1/n; in-flight bytes are lost. */
@@ -345,7 +345,12 @@ export class SimStream implements Stream {
     }
   }
 
-  #deliver(run: () => void): void {
+  /** What is on the way. Times that should be equal differ by rounding, so they cannot order it. */
+  readonly #sent: (() => void)[] = [];
+
+  #deliver(arrive: () => void): void {
+    this.#sent.push(arrive);
+    const run = () => this.#sent.shift()!();
     const { world } = this.host;
     const other = this.#other!;
     const at = Math.max(world.now + world.delay(), this.#lastArrival);

@@ -20,6 +20,8 @@ export interface Write {
   /** Certainly in effect since `end`. */
   certain: boolean;
   durable: boolean;
+  /** Of a store to a mapping: its file, whose fsync alone makes the kernel write it out. */
+  mapped?: number;
 }
 
 interface Read {
@@ -88,9 +90,11 @@ export class History {
     this.reads++;
   }
 
-  /** What a node had done before `since` is durable. */
-  synced(node: number, since: number): void {
-    for (const w of this.#byNode.get(node) ?? []) if (w.end < since) w.durable = true;
+  /** What a node had done before `since` is durable, by an fsync of `ino`. */
+  synced(node: number, since: number, ino: number): void {
+    for (const w of this.#byNode.get(node) ?? []) {
+      if (w.end < since && (w.mapped ?? ino) === ino) w.durable = true;
+    }
   }
 
   crashed(node: number): void {

@@ -231,7 +231,9 @@ export class Process {
     const register = `${file.node.ino}:${page}`, value = history.fresh();
     this.doing = `store ${register}`;
     await this.#kernel.store(file, page, value, () => {
-      history.done(history.write(id, register, value));
+      const write = history.write(id, register, value);
+      write.mapped = file.node.ino;
+      history.done(write);
       note(`store ${register} = ${value}`);
     });
   }
@@ -265,7 +267,7 @@ export class Process {
     const start = host.cluster.world.now;
     this.doing = `fsync ${file.node.ino}`;
     await this.#kernel.fsync(file);
-    history.synced(id, start);
+    history.synced(id, start, file.node.ino);
     note(this.doing);
   }
 }
