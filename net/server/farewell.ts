@@ -1,6 +1,6 @@
 /**
  * Farewells at the server (cluster §17.2): plain clients may always leave; quorum members only
- * while more than a majority of mounted members would remain, or all together once everyone else is
+ * while a majority of members that are there would remain, or all together once everyone else is
  * gone or going. A farewell is answered after the client's resources were reclaimed and its
  * mounted-client item is durably deleted (§28, 29, 30).
  */
@@ -9,6 +9,8 @@
 export interface MountedMember {
   readonly rid: bigint;
   readonly quorum: boolean;
+  /** Without a socket, or about to be fenced: its vote cannot be counted on. */
+  readonly missing?: boolean;
 }
 
 export interface FarewellRequest {
@@ -24,7 +26,7 @@ export function decideFarewells(
   votesNeeded: number,
 ): FarewellRequest[] {
   const isQuorum = new Map(mounted.map((m) => [m.rid, m.quorum]));
-  let members = mounted.filter((m) => m.quorum).length;
+  const members = mounted.filter((m) => m.quorum).length;
   let others = mounted.length - members;
   const ready: FarewellRequest[] = [];
   const kept: FarewellRequest[] = [];
@@ -34,13 +36,12 @@ export function decideFarewells(
     else ready.push(r); // a plain client, or one that was reclaimed before
     if (quorum === false) others--;
   }
-  let leaving = kept.length;
+  if (kept.length === members && others === 0) return [...ready, ...kept];
+  const voters = new Set(mounted.filter((m) => m.quorum && m.missing !== true).map((m) => m.rid));
   for (const r of kept) {
-    if (members > votesNeeded || (leaving === members && others === 0)) {
-      ready.push(r);
-      members--;
-      leaving--;
-    }
+    if (voters.size - Number(voters.has(r.rid)) < votesNeeded) continue;
+    voters.delete(r.rid);
+    ready.push(r);
   }
   return ready;
 }

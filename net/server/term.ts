@@ -107,7 +107,12 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     });
     this.openMaps = new OpenMaps(() => this.recovery.greetingsPending);
     this.#farewells = new FarewellWorker({
-      mounted: () => store.mountedClients(),
+      mounted: () =>
+        store.mountedClients().map(({ rid, quorum }) => ({
+          rid,
+          quorum,
+          missing: this.#isMissing(rid),
+        })),
       get votesNeeded() {
         return env.votesNeeded;
       },
@@ -192,7 +197,6 @@ export class ServerTerm implements ClientEvents, SocketEvents {
       } catch (e) {
         return this.#refuse(socket, id, errnoOf(e), e instanceof Error ? e.message : String(e));
       }
-      this.#farewells.kick();
     } else if (!g.farewell && !store.isMountedClient(g.rid)) {
       return this.#refuse(socket, id, EINVAL, "its mount was reclaimed"); // cluster H10
     }
@@ -258,6 +262,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     log(`client ${ridText(g.rid)} connected from ${addrText(socket.stream.peer)}`);
     if (socket.closed) this.#awaitReconnect(client);
     else socket.bind(client);
+    this.#farewells.kick();
   }
 
   /** Takes the connection to a new socket: greeting response first, then what was kept. */
@@ -421,6 +426,11 @@ export class ServerTerm implements ClientEvents, SocketEvents {
 
   // Farewell, fencing, reclaim (cluster §16–18)
 
+  #isMissing(rid: bigint): boolean {
+    return (this.#clients.get(rid)?.socket ?? null) === null ||
+      this.#env.fences.stateOf(rid) !== null;
+  }
+
   #answerFarewell(rid: bigint, id: number): void {
     const client = this.#clients.get(rid);
     if (client === undefined) return;
@@ -461,6 +471,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
         // A mount that only said farewell may still take part in elections.
         if (request.harmless !== true) this.#env.onReclaimed(request.rid);
         this.recovery.clear(request.rid, PENDING_GREETING | PENDING_LOCKS);
+        this.#farewells.kick();
         this.openMaps.serveQueued();
       }
     } finally {

@@ -379,6 +379,19 @@ Deno.test("members leave while a majority stays; the last ones leave together", 
   assert.deepEqual([...c.fenced], []);
 });
 
+Deno.test("a member that has died does not count for the majority that stays", async () => {
+  const c = new SimCluster(1, { slots: 3 });
+  const nodes = [0, 1, 2].map((slot) => c.node(slot));
+  for (const n of nodes) await mounted(c, n);
+  const leader = c.leader!, [dead, last] = nodes.filter((n) => n !== leader);
+  dead.crash();
+  await c.world.run(100);
+  const leaving = leader.unmount();
+  await c.world.run(5_000);
+  await complete(c, last.client.request(CMD_GET_ROOTS, EMPTY), "served");
+  await complete(c, Promise.all([leaving, last.unmount()]), "both leave after its reclaim");
+});
+
 Deno.test("a leader leaves cleanly: the next takes over without fencing anybody", async () => {
   const c = new SimCluster(11, { slots: 3 });
   const nodes = [c.node(0), c.node(1), c.node(2)];
