@@ -64,20 +64,23 @@ export function fileHandlers(context: ServeContext, table: HandlerTable): void {
     const ino = req.ino, offset = req.position(8), length = Math.min(req.u32(16), abi.MAX_IO);
     const fillsPages = (req.u32(20) & abi.READ_LOCKOWNER) === 0;
     if (times.takeDue(ino)) accessed(ino);
-    const done = read(
-      fs,
-      {
-        ino,
-        offset,
-        length,
-        caller: req,
-        id: req.unique,
-        cancel: req.cancel,
-        ...(fillsPages ? { fillMode: () => cache.fillMode(ino) } : {}),
-      },
-      req.parts,
-      () => context.takeData(req, length),
-    );
+    const begin = () =>
+      read(
+        fs,
+        {
+          ino,
+          offset,
+          length,
+          caller: req,
+          id: req.unique,
+          cancel: req.cancel,
+          ...(fillsPages ? { fillMode: () => cache.fillMode(ino) } : {}),
+        },
+        req.parts,
+        () => context.takeData(req, length),
+      );
+    const write = fillsPages ? cache.writeBefore(ino, offset, length) : null;
+    const done = write === null ? begin() : write.then(begin);
     if (!(done instanceof Promise)) {
       if (fillsPages) cache.filled(ino);
       return 0;

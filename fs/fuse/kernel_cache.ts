@@ -29,7 +29,7 @@ import { isReg } from "../ops/inode.ts";
 import { FOPEN_DIRECT_IO, FOPEN_KEEP_CACHE, ROOT_NODE } from "./abi.ts";
 import type { KernelFeatures } from "./init.ts";
 import type { KernelNotifier } from "./notify.ts";
-import { PageLocks } from "./page_locks.ts";
+import { type ByteRange, PageLocks } from "./page_locks.ts";
 import { O_ACCMODE, O_APPEND, O_DIRECT, O_WRONLY } from "../../format/linux.ts";
 
 const PAGE_BYTES = 4096;
@@ -65,6 +65,8 @@ export class KernelCache {
   readonly #yields = new Map<number, number>();
   /** Changes of a file's size that the kernel waits for. */
   readonly #sizing = new Map<number, number>();
+  /** WRITEs through the page cache that wait; the kernel sends one at a time for an inode. */
+  readonly #writes = new Map<number, ByteRange & { done: Promise<void> }>();
   readonly #pages: PageLocks;
   readonly #notifier: KernelNotifier;
   readonly #kernel: Pick<KernelFeatures, "mapsDirectIo" | "prunes">;
@@ -157,23 +159,30 @@ export class KernelCache {
    *
    * The kernel keeps a page of it locked if the rest of that page is unknown. Other pages are not
    * locked, and may be outdated or dirty. We cannot tell which is which: so a drop tries them, but
-   * not for long, and again at the end, because they may have been filled anew without the write.
+   * not for long.
    */
   writeWaits(ino: number, offset: number, length: number): (misplaced: boolean) => Promise<void> {
     const from = pageStart(offset), to = pageEnd(offset + length);
     const tryDrop = () =>
       waitAtMost(this.#clock, LOCKED_PAGE_MS, this.#notifier.dropPages(ino, from, to));
-    let dropped = false;
-    const end = this.#pages.wait(ino, from, to - from, () => {
-      dropped = true;
-      return tryDrop();
-    });
+    const end = this.#pages.wait(ino, from, to - from, tryDrop);
+    const { promise: done, resolve } = Promise.withResolvers<void>();
+    this.#writes.set(ino, { from, to, done });
     return async (misplaced) => {
       end();
-      const refilled = dropped && this.#filled.has(ino);
+      this.#writes.delete(ino);
+      resolve();
       this.wroteThrough(ino, offset, length);
-      if (refilled || (misplaced && this.#filled.has(ino))) await tryDrop();
+      if (misplaced && this.#filled.has(ino)) await tryDrop();
     };
+  }
+
+  /** The WRITE that a READ must follow, or it would fill a dropped page without it; mostly null. */
+  writeBefore(ino: number, offset: number, length: number): Promise<void> | null {
+    const write = this.#writes.get(ino);
+    return write !== undefined && write.from < offset + length && offset < write.to
+      ? write.done
+      : null;
   }
 
   /**
