@@ -69,6 +69,10 @@ const U64_MAX = 0xffff_ffff_ffff_ffffn;
 
 /** The greatest sequence number at which no mount has an open transaction. */
 export async function stableSeq(fs: Fs): Promise<number> {
+  // A sync returns before the next transaction is open, and until then the server's answer may be one
+  // short of what was just committed: its inodes would be in no place of an index.
+  const { state } = fs.trans;
+  if (state === "writing" || state === "reopening") await fs.trans.commit();
   return NetU64.at(await fs.link.request(CMD_GET_LAST_SEQ, new Uint8Array(0))).value;
 }
 

@@ -47,6 +47,7 @@ import { statfs } from "../../../fs/ops/statfs.ts";
 import { write } from "../../../fs/ops/data.ts";
 import { setXattr } from "../../../fs/ops/xattr.ts";
 import {
+  anotherBench,
   type Bench,
   bench,
   fails,
@@ -56,6 +57,7 @@ import {
   text,
   user,
 } from "../../helpers/ioctl_bench.ts";
+import { LocalCluster } from "../../helpers/local_cluster.ts";
 import type { LocalFs } from "../../helpers/local_fs.ts";
 
 const S_IFDIR = 0o040000;
@@ -130,6 +132,18 @@ Deno.test("WALK_INODES ends for walkers that write into the mount; their next wa
   await put(b.m, list, 0, 10);
   assert.equal(await call(), 0);
   assert.equal(await call(), 1);
+  await b.m.unmount();
+});
+
+Deno.test("WALK_INODES lists a commit also before the next transaction is open", async () => {
+  const cluster = await LocalCluster.make();
+  cluster.ownServer = false;
+  const b = await anotherBench(cluster);
+  const one = await make(b.m, 1, "one", S_IFREG | 0o644);
+  await b.m.fs.trans.commit();
+  // This transaction needs no new lock, so the server gives out no number after its own.
+  const two = await make(b.m, 1, "two", S_IFREG | 0o644);
+  assert.deepEqual((await walk(b, 1, 0n, MAX)).map((e) => e.ino), [one, two]);
   await b.m.unmount();
 });
 
