@@ -13,6 +13,7 @@ import { runtimePath } from "../fs/sys/paths.ts";
 import { type CommandSpec, errnoText, UsageError } from "./terminal/command.ts";
 import { CountLine } from "./terminal/count_line.ts";
 import { IoctlError, OpenPath, pointerTo } from "./terminal/ioctl.ts";
+import { printError } from "./terminal/output.ts";
 import { parseSize, parseU64 } from "./terminal/parse.ts";
 
 /** Bytes of one ioctl. */
@@ -83,6 +84,13 @@ function checkEnd(file: string, end: bigint): void {
   );
 }
 
+/** No failure: scripts for the reference may bring a file's first piece so. */
+function warnIfShort(file: string, staged: bigint): void {
+  const { size } = Deno.statSync(runtimePath(file));
+  if (staged >= size) return;
+  printError(`warning: the copy has only ${staged} of the ${size} bytes of '${printable(file)}'`);
+}
+
 export const command: CommandSpec = {
   setup(c) {
     c.argument("[archive-file]", "where the data is, from its beginning: a file, pipe or device")
@@ -107,6 +115,7 @@ export const command: CommandSpec = {
         } finally {
           line.clear();
         }
+        if (options.offset === undefined && length === 0n) warnIfShort(file, all);
       });
   },
 };

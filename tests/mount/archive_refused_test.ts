@@ -45,6 +45,9 @@ mountTest("wrong use of the archive's commands changes nothing", {}, async (v) =
     assert.match(lines[0]!, says);
   });
   assert.deepEqual(await succeed(v, ...looks), before);
+  assert.deepEqual(await commands(v, "stage empty offline -V 5"), [
+    { code: 0, out: "", err: "warning: the copy has only 0 of the 2097152 bytes of 'offline'\n" },
+  ]);
 
   await succeed(
     v,
