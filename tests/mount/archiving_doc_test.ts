@@ -1,7 +1,7 @@
 /** The examples of docs/archiving.md, run as they stand there, on two volumes. */
 
 import assert from "node:assert/strict";
-import { mountTest, run, TestVolume } from "../helpers/volume.ts";
+import { mountTest, type Ran, run, TestVolume } from "../helpers/volume.ts";
 
 const root = new URL("../../", import.meta.url);
 const page = Deno.readTextFileSync(new URL("docs/archiving.md", root));
@@ -36,21 +36,25 @@ done`;
 
 const inMount = (script: string): string => `(cd "$mnt"; ${script})`;
 
-/** Runs scripts as one, in `dir`, which has the archive; what they print. */
-async function bash(
-  dir: string,
-  v: TestVolume,
-  ...scripts: (string | undefined)[]
-): Promise<string> {
+type Scripts = (string | undefined)[];
+
+/** Runs scripts as one, after the manual's functions, in `dir`, which has the archive. */
+function tryBash(dir: string, v: TestVolume, ...scripts: Scripts): Promise<Ran> {
   const script = [
-    `scoutfs() { "${Deno.execPath()}" run -A --no-check "${root.pathname}scoutfs.ts" "$@"; }`,
+    `scoutfs() { [ $1 != "\${broken-}" ] && "${Deno.execPath()}" run -A --no-check "${root.pathname}scoutfs.ts" "$@"; }`,
+    functions,
     ...scripts,
   ].join("\n");
-  const r = await run("timeout", ["-k", "5", "300", "bash", "-euo", "pipefail", "-c", script], {
+  return run("timeout", ["-k", "5", "300", "bash", "-c", script], {
     env: { ...v.env, mnt: v.mnt, archive: `${dir}/the archive` },
     cwd: dir,
   });
-  assert.deepEqual([r.code, r.err], [0, ""], script);
+}
+
+/** What scripts print that must succeed. */
+async function bash(dir: string, v: TestVolume, ...scripts: Scripts): Promise<string> {
+  const r = await tryBash(dir, v, ...scripts);
+  assert.deepEqual([r.code, r.err], [0, ""], scripts.join("\n"));
   return r.out;
 }
 
@@ -58,15 +62,15 @@ mountTest("the archive cycle of the manual, with nothing but commands", {}, asyn
   assert.deepEqual(more, []);
   const { dir } = v;
   await v.mount();
-  await bash(dir, v, inMount(TREE), functions, copyAway, inMount(CHANGES), copyAway);
+  await bash(dir, v, inMount(TREE), copyAway, inMount(CHANGES), copyAway);
   const contents = await bash(dir, v, inMount(CONTENTS));
   const looks = await bash(dir, v, inMount(LOOKS));
   const report = await Deno.readFile(`${v.mnt}/project/report`);
 
   // A dump must not wait for what is offline.
-  const dumped = await bash(dir, v, functions, release, dump, "declare -p dump");
+  const dumped = await bash(dir, v, release, dump, "declare -p dump");
   assert.equal(await bash(dir, v, inMount(ONLINE)), "0\n".repeat(4));
-  await bash(dir, v, functions, read);
+  await bash(dir, v, read);
   assert.deepEqual(await Deno.readFile(`${dir}/report`), report);
   assert.equal(await bash(dir, v, inMount(LOOKS)), looks);
   await v.umountAndWait();
@@ -79,11 +83,34 @@ mountTest("the archive cycle of the manual, with nothing but commands", {}, asyn
     assert.equal(await bash(dir, fresh, inMount(ONLINE)), "0\n".repeat(4));
     // The agent knows the restored files: it would wait for ever if it copied one again.
     assert.equal(
-      await bash(dir, fresh, functions, copyAway, STAGE_ALL, inMount(CONTENTS)),
+      await bash(dir, fresh, copyAway, STAGE_ALL, inMount(CONTENTS)),
       contents,
     );
     await fresh.umountAndWait();
   } finally {
     await fresh.remove();
   }
+});
+
+mountTest("the archive cycle of the manual takes no failure for success", {}, async (v) => {
+  const ok = (...scripts: Scripts) => bash(v.dir, v, ...scripts);
+  const fails = async (...scripts: Scripts): Promise<string> => {
+    const r = await tryBash(v.dir, v, ...scripts, "true");
+    assert.equal(r.code, 1, scripts.join("\n") + r.err);
+    return r.err;
+  };
+  const shorten = 'truncate -s 4K "$archive/$fsid".*', lose = 'rm "$archive/$fsid".*';
+  const offline = 'scoutfs get-attr-x -f "$mnt/project/report"';
+  await v.mount();
+  await v.sh("mkdir project; head -c 8K /dev/urandom > project/report");
+  for (const name of ["walk-inodes", "get-attr-x"]) await fails(`broken=${name}`, copyAway);
+  await fails("broken=get-attr-x", dump);
+  assert.equal(await ok('find "$archive" -name catalog'), "");
+
+  assert.equal(await ok(copyAway, shorten, release, offline), "0\n");
+  const dumped = await ok(lose, copyAway, release, dump, "declare -p dump");
+  assert.match(await fails(shorten, read), /Input\/output error/);
+  assert.match(await fails(lose, 'rm -r "$mnt/project"', dumped, restore), /No such file/);
+  assert.equal(await ok(offline), "2\n");
+  await v.umountAndWait();
 });

@@ -155,6 +155,10 @@ async function awkwardNames(v: TestVolume): Promise<void> {
   const ino = (await v.sh(`stat -c %i "${name}"`)).trim();
   const hex = await v.sh(`${scoutfs} ino-path ${ino} | od -An -tx1 | tr -d ' \\n'`);
   assert.equal(hex, "61ff5c7831625b324a620a", "the byte as it is, the escape as \\x1b");
+  assert.equal(
+    await v.sh(`${scoutfs} ino-path -z ${ino} | od -An -tx1`),
+    " 61 ff 1b 5b 32 4a 62 00\n",
+  );
   const json = JSON.parse(await v.sh(`${scoutfs} ino-path --json ${ino}`));
   assert.deepEqual(json, { path: "a\ufffd\x1b[2Jb", path_hex: "61ff1b5b324a62" });
   assert.equal(
