@@ -122,7 +122,7 @@ export class NodeAliases implements KernelNotifier {
     await Promise.all(nodes.map((node) => this.#notifier.dropPages(node, from, to)));
   }
 
-  prune(inos: readonly number[]): Promise<boolean> {
+  prune(inos: readonly number[]): Promise<void> {
     if (this.#aliases.size === 0) return this.#notifier.prune(inos);
     return this.#notifier.prune(inos.flatMap((ino) => [ino, ...this.#nodesOf(ino)]));
   }

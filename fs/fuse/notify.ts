@@ -32,9 +32,9 @@ export interface KernelNotifier {
   dropPages(ino: number, from: number, to: number): Promise<void>;
   /**
    * Names and inodes that nobody uses are forgotten: their FORGETs were received when it resolves.
-   * From Linux 6.18 on; false where it failed.
+   * From Linux 6.18 on.
    */
-  prune(inos: readonly number[]): Promise<boolean>;
+  prune(inos: readonly number[]): Promise<void>;
   /** Resolves when the answers of all operations that have ended were sent. */
   answered(): Promise<void>;
 }
@@ -90,15 +90,13 @@ export class Notifier implements KernelNotifier, NameNotifier {
     this.#check(await this.#write(bytes), dir);
   }
 
-  async prune(inos: readonly number[]): Promise<boolean> {
+  async prune(inos: readonly number[]): Promise<void> {
     const { view, bytes } = notification(NOTIFY_PRUNE, PRUNE + inos.length * 8);
     view.setUint32(OUT_HEADER, inos.length, true);
     inos.forEach((ino, i) => setU64(view, PRUNE + i * 8, ino));
-    const code = await this.#write(bytes);
-    this.#check(code, inos[0]);
+    this.#check(await this.#write(bytes), inos[0]);
     await this.answered();
     this.#receive();
-    return code === 0;
   }
 
   answered(): Promise<void> {

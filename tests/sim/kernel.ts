@@ -423,7 +423,7 @@ export class Kernel implements KernelNotifier {
     await this.#anotherThread();
   }
 
-  async prune(inos: readonly number[]): Promise<boolean> {
+  async prune(inos: readonly number[]): Promise<void> {
     await this.#anotherThread();
     for (const ino of inos) {
       const node = this.#nodes.get(ino);
@@ -431,7 +431,6 @@ export class Kernel implements KernelNotifier {
     }
     await this.#anotherThread();
     this.channel.receive();
-    return true;
   }
 
   dropName(): Promise<void> {
