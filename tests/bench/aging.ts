@@ -19,6 +19,8 @@ const INODE = itemBytes(Inode.SIZE), EMPTY = itemBytes(0);
 /** Items that are logged for a file, with index items and deletions: made, renamed, half deleted. */
 const ITEM_BYTES = (INODE + ENTRY + 2 * EMPTY) + (INODE + ENTRY + 5 * EMPTY) + 6 * EMPTY / 2;
 const PROBE_PAUSE_MS = 10;
+/** Without merging 5,000,000 files need more than 8 GiB; all of it must fit into the tmpfs. */
+const META_BYTES = 11 * 2 ** 30;
 
 interface Volume {
   readonly store: string;
@@ -45,7 +47,7 @@ export async function benchAging([count = "5000000", ...modes]: string[]): Promi
 
 async function withVolume(use: (v: Volume) => Promise<void>): Promise<void> {
   const { path: store, close } = tmpfs();
-  const meta = loopDevice(store, "meta", 2 ** 33), data = loopDevice(store, "data", 2 ** 30);
+  const meta = loopDevice(store, "meta", META_BYTES), data = loopDevice(store, "data", 2 ** 30);
   try {
     must("cc", ["-O2", "-o", `${store}/workload`, `${ROOT}/tests/bench/workload.c`, "-lpthread"]);
     const slot = `0,127.0.0.1,${freePort()}`;
