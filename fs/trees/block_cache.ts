@@ -31,7 +31,7 @@ import { asCorrupt, assert, CorruptError, StaleError } from "../io/errors.ts";
 const KEPT_BLOCKS = 64;
 /** Buffers are allocated this many blocks at a time. */
 const SLAB_BLOCKS = 16;
-/** Blocks that are sealed, then written, at a time. */
+/** Neighbouring blocks that no slice parts. */
 const MAX_RUN = 64;
 const DEFAULT_LIMIT = 64 * 1024 * 1024;
 
@@ -445,7 +445,7 @@ export class BlockWriter {
   }
 
   /**
-   * Does a part of `write`, `maxBlocks` blocks of it; true when all are written and clean.
+   * Does a part of `write`, at least `maxBlocks` blocks of it; true when all are written and clean.
    * Nothing may be dirtied between the slices of a write.
    */
   writeSlice(maxBlocks: number): boolean {
@@ -455,9 +455,10 @@ export class BlockWriter {
       this.#written = 0;
     }
     try {
-      const some = blocks.slice(this.#written, this.#written + maxBlocks);
-      this.#writeBlocks(some);
-      this.#written += some.length;
+      let end = this.#written;
+      while (end < Math.min(blocks.length, this.#written + maxBlocks)) end += this.#runAt(end);
+      this.#writeBlocks(blocks.slice(this.#written, end));
+      this.#written = end;
     } catch (e) {
       this.#written = -1;
       throw e;
@@ -508,6 +509,14 @@ export class BlockWriter {
     this.#blocks.push(b);
     ref.set(b.blkno, b.seqHi, b.seqLo);
     return b;
+  }
+
+  /** The length of the run of neighbouring blocks that begins at index `first`. */
+  #runAt(first: number): number {
+    const start = this.#blocks[first]!.blkno;
+    let length = 1;
+    while (length < MAX_RUN && this.#blocks[first + length]?.blkno === start + length) length++;
+    return length;
   }
 
   #writeBlocks(blocks: readonly Block[]): void {
