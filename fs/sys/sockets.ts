@@ -17,9 +17,14 @@ const IPPROTO_TCP = 6;
 const TCP_NODELAY = 1;
 const TCP_KEEPIDLE = 4;
 const TCP_KEEPINTVL = 5;
-const TCP_KEEPCNT = 6;
 const TCP_USER_TIMEOUT = 18;
 const BACKLOG = 255;
+/**
+ * Silence after which the peer is probed; the user timeout alone says when it is given up. Soon,
+ * because only a probe tells a client that its server gave the socket up during a partition, and it
+ * has 20 s from then to come back before it is fenced.
+ */
+const PROBE_AFTER_SECONDS = 2;
 
 /** Stores a `sockaddr_in` in 16 bytes. */
 export function writeAddr(to: Uint8Array, a: Ipv4Addr): void {
@@ -126,9 +131,8 @@ export function localAddr(fd: number): Ipv4Addr {
  */
 export function tuneTcp(fd: number, keepaliveMs: number): void {
   setOption(fd, SOL_SOCKET, SO_KEEPALIVE, 1);
-  setOption(fd, IPPROTO_TCP, TCP_KEEPIDLE, Math.max(1, Math.floor(keepaliveMs / 1000) - 3));
+  setOption(fd, IPPROTO_TCP, TCP_KEEPIDLE, PROBE_AFTER_SECONDS);
   setOption(fd, IPPROTO_TCP, TCP_KEEPINTVL, 1);
-  setOption(fd, IPPROTO_TCP, TCP_KEEPCNT, 3);
   setOption(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, keepaliveMs);
   setOption(fd, IPPROTO_TCP, TCP_NODELAY, 1);
 }
