@@ -489,6 +489,7 @@ export class Trans implements Transactions {
     // Whatever was read before may lack what is evicted from now on.
     env.roots.forget();
     cycle.durable.pass();
+    this.#commits++;
     while (!items.markClean(CLEAN_CHUNK_PAGES)) await this.#slice();
     this.#state = "reopening";
     cycle.itemsClean.pass();
@@ -503,7 +504,6 @@ export class Trans implements Transactions {
     });
     this.#install(next);
     this.#cycle = null;
-    this.#commits++;
     cycle.opened.pass();
   }
 
