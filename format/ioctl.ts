@@ -78,3 +78,9 @@ export const IOC_REFERRING_ENTRY_LAST = 1;
 /** Bytes of an entry with a name of `nameLen` bytes: NUL and alignment included. */
 export const referringEntryBytes = (nameLen: number): number =>
   IOC_REFERRING_ENTRY_NAME_OFF + nameLen + 1 + 15 & ~15;
+
+/**
+ * Ours, for callers outside the mount's pid namespace: replacing the attribute of this name and a
+ * command's number makes that ioctl, with the value as its argument (fs/fuse/outside_ioctl.ts).
+ */
+export const IOCTL_XATTR_PREFIX = "trusted.scoutfs.ioctl.";

@@ -13,6 +13,7 @@ export const S_IFSOCK = 0o140000;
 /** Flags of open(2). */
 export const O_ACCMODE = 3;
 export const O_WRONLY = 1;
+export const O_RDWR = 2;
 export const O_TRUNC = 0o1000;
 export const O_APPEND = 0o2000;
 

@@ -50,6 +50,8 @@ function equals(a: Uint8Array, b: Uint8Array): boolean {
 
 export const isUserXattr = (name: Uint8Array): boolean => startsWith(name, USER);
 
+export const isTrustedXattr = (name: Uint8Array): boolean => startsWith(name, TRUSTED);
+
 export const isAclXattr = (name: Uint8Array): boolean =>
   equals(name, XATTR_NAME_ACL_ACCESS) || equals(name, XATTR_NAME_ACL_DEFAULT);
 

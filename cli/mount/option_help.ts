@@ -13,6 +13,7 @@ export const OPTION_HELP: readonly (readonly [option: string, meaning: string])[
     "allow_from=NET[+NET...]",
     "IPv4 networks or hosts that may be clients of this member's server (default all)",
   ],
+  ["archive_root_only", "releasing, staging and punching file data take CAP_SYS_ADMIN"],
   ["assume_fenced", "you vouch that every mount the volume remembers is dead"],
   ["data_prealloc_blocks=N", "blocks of 4 KiB that are allocated ahead of writes (default 2048)"],
   ["data_prealloc_contig_only=0|1", "allocate ahead only in files written from their beginning"],

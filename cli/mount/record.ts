@@ -151,4 +151,4 @@ function askToEnd(pid: number): void {
 
 /** Of mount options, those that nobody may believe in force when they are not. */
 export const safeguardsOf = (words: readonly string[]): string[] =>
-  words.filter((word) => /^(allow_from|fence_run)=/.test(word));
+  words.filter((word) => /^(allow_from=|fence_run=|archive_root_only$)/.test(word));

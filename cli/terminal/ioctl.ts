@@ -3,7 +3,17 @@
  * pointers are addresses of buffers of this process; whoever passes one keeps the buffer referenced.
  */
 
-import { strerror } from "../../format/errno.ts";
+import {
+  EBADF,
+  EFAULT,
+  ENODATA,
+  EOPNOTSUPP,
+  EPERM,
+  EROFS,
+  ESRCH,
+  strerror,
+} from "../../format/errno.ts";
+import { IOCTL_XATTR_PREFIX } from "../../format/ioctl.ts";
 import { printable } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import {
@@ -16,6 +26,11 @@ import {
   O_RDONLY,
 } from "../../fs/sys/libc.ts";
 import { errnoText } from "./command.ts";
+
+const { symbols: { fsetxattr } } = Deno.dlopen("libc.so.6", {
+  fsetxattr: { parameters: ["i32", "buffer", "buffer", "u32", "i32"], result: "i32" },
+});
+const XATTR_REPLACE = 2;
 
 /** The address of `buf`'s first byte, for a pointer field. */
 export const pointerTo = addressOf;
@@ -46,16 +61,37 @@ export class OpenPath implements Disposable {
    * commands that give results.
    */
   ioctl(command: number, argument: Uint8Array, what?: string): number {
-    const result = libc.ioctl(this.fd, command, argument as Uint8Array<ArrayBuffer>);
-    if (result < 0) throw new IoctlError(errno(), what);
-    return result;
+    return this.#call(command, argument, what);
   }
 
   /** As `ioctl`, for failures in which the reference names the file. */
   namedIoctl(command: number, argument: Uint8Array, what = "ioctl"): number {
-    const result = libc.ioctl(this.fd, command, argument as Uint8Array<ArrayBuffer>);
-    if (result < 0) throw new IoctlError(errno(), what, this.path);
-    return result;
+    return this.#call(command, argument, what, this.path);
+  }
+
+  #call(command: number, argument: Uint8Array, what?: string, path?: string): number {
+    const bytes = argument as Uint8Array<ArrayBuffer>;
+    const result = libc.ioctl(this.fd, command, bytes);
+    if (result >= 0) return result;
+    let code = errno();
+    // What a mount says that cannot see our capabilities, memory or descriptors.
+    if ([EPERM, EFAULT, EBADF].includes(code)) code = this.#fromOutside(command, bytes) ?? code;
+    if (code !== 0) throw new IoctlError(code, what, path);
+    return 0;
+  }
+
+  /** The errno of the same call by fs/fuse/outside_ioctl.ts, or 0; null where it does not apply. */
+  #fromOutside(command: number, bytes: Uint8Array<ArrayBuffer>): number | null {
+    const name = cString(`${IOCTL_XATTR_PREFIX}${command}`);
+    if (fsetxattr(this.fd, name, bytes, bytes.length, XATTR_REPLACE) === 0) return 0;
+    const code = errno();
+    if (code !== ESRCH) return [ENODATA, EOPNOTSUPP, EPERM, EROFS].includes(code) ? null : code;
+    throw new FsError(
+      EPERM,
+      `${
+        printable(this.path)
+      }: served from another pid namespace; run this command there (nsenter -p)`,
+    );
   }
 
   [Symbol.dispose](): void {

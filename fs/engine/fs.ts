@@ -132,6 +132,8 @@ export abstract class Fs {
   onInvalidateInodes: LockHooks["onInvalidateInodes"] = () => {};
   /** The scan found an orphan that this mount still refers to; set by the front. */
   onOrphanInUse: (ino: number) => void = () => {};
+  /** A change of contents took set-id bits that the kernel still believes in; set by the front. */
+  onSetIdLost: (ino: number) => void = () => {};
   /** Messages of I/O errors that the log has. */
   readonly #ioErrors = new Set<string>();
   /** Reports of corruption by source. */

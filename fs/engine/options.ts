@@ -14,6 +14,8 @@ export interface MountOptions {
   acl: boolean;
   /** Where the clients of this member's server may be; none: anywhere. */
   allowFrom: readonly Network[];
+  /** Release, stage and punch take CAP_SYS_ADMIN. */
+  archiveRootOnly: boolean;
   /** Data preallocation in 4 KiB blocks. */
   dataPreallocBlocks: number;
   /** Preallocate only for streaming appends; else aligned regions. */
@@ -50,6 +52,7 @@ export interface MountOptions {
 export const DEFAULT_MOUNT_OPTIONS: Readonly<MountOptions> = {
   acl: true,
   allowFrom: [],
+  archiveRootOnly: false,
   dataPreallocBlocks: 2048,
   dataPreallocContigOnly: true,
   inoAllocPerLock: 1024,
@@ -157,25 +160,40 @@ export function parseMountOptions(text: string): MountOptions {
     } else if (isGenericOption(part)) {
       options.vfs.push(part);
     } else if (value !== null) {
-      throw new FsError(EINVAL, unknown(name, true));
+      throw unknown(name, true);
     } else if (name === "acl" || name === "noacl") {
       options.acl = name === "acl";
+    } else if (name === "archive_root_only") {
+      options.archiveRootOnly = true;
     } else if (name === "assume_fenced") {
       options.assumeFenced = true;
     } else {
-      throw new FsError(EINVAL, unknown(name, false));
+      throw unknown(name, false);
     }
     seen.add(name);
   }
   return options;
 }
 
-function unknown(name: string, valued: boolean): string {
-  const flag = name === "acl" || name === "noacl" || name === "assume_fenced" ||
+class UnknownOption extends FsError {}
+
+function unknown(name: string, valued: boolean): FsError {
+  const flag = ["acl", "noacl", "archive_root_only", "assume_fenced"].includes(name) ||
     isGenericFlag(name);
   return valued && flag
-    ? `mount option ${name} takes no value`
-    : `unknown mount option ${JSON.stringify(name)}`;
+    ? new FsError(EINVAL, `mount option ${name} takes no value`)
+    : new UnknownOption(EINVAL, `unknown mount option ${JSON.stringify(name)}`);
+}
+
+/** Is there an option of this word's name? A wrong value throws, as in `parseMountOptions`. */
+export function isKnownOption(word: string): boolean {
+  try {
+    parseMountOptions(word);
+    return true;
+  } catch (e) {
+    if (e instanceof UnknownOption) return false;
+    throw e;
+  }
 }
 
 /** Joined by `+`, since a comma ends the option. */

@@ -11,9 +11,11 @@ import * as abi from "./abi.ts";
 import { type FuseRequest, OUT_BYTES } from "./request.ts";
 import { type HandlerTable, run, type ServeContext } from "./handler.ts";
 import type { Answer } from "./session.ts";
+import { isOutsideIoctl, outsideIoctl } from "./outside_ioctl.ts";
 
 export function attrHandlers(context: ServeContext, table: HandlerTable): void {
   const { fs } = context;
+  fs.onSetIdLost = (ino) => context.notifier.invalidateAttributes(ino);
 
   const attributes = (req: FuseRequest): Answer => {
     const ino = req.ino;
@@ -50,6 +52,9 @@ export function attrHandlers(context: ServeContext, table: HandlerTable): void {
     const at = extended ? abi.SETXATTR_IN : abi.OLD_SETXATTR_IN;
     const name = req.name(at);
     const value = req.window(at + name.length + 1, size).slice();
+    if (isOutsideIoctl(req, name, flags)) {
+      return outsideIoctl(context, req, name, { input: value, dropCached });
+    }
     return run(fs, req, (op) => {
       setXattr(op, fs, ino, name, value, flags, killSgid);
       return 0;

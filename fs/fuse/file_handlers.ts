@@ -6,6 +6,7 @@
 import { getattr } from "../ops/attr.ts";
 import { read } from "../ops/data.ts";
 import { fallocate } from "../ops/fallocate.ts";
+import { checkOpen } from "../ops/retention.ts";
 import { lseek } from "../ops/seek.ts";
 import { setattrJob } from "../ops/setattr.ts";
 import { setU64 } from "../../format/bytes.ts";
@@ -23,6 +24,7 @@ export function fileHandlers(context: ServeContext, table: HandlerTable): void {
     const ino = req.ino;
     const opened = run(fs, req, (op) => {
       const inode = getattr(op, fs, ino);
+      checkOpen(fs, req, inode, flags);
       op.apply();
       fs.refs.open(ino);
       req.undo = () => {
@@ -98,6 +100,7 @@ export function fileHandlers(context: ServeContext, table: HandlerTable): void {
       offset: req.u64(8),
       length: req.u64(16),
       mode: req.u32(24),
+      id: req.unique,
       caller: req,
     });
     const ino = req.ino;

@@ -16,6 +16,7 @@ import { findEntry } from "../ops/entries.ts";
 import { isReg } from "../ops/inode.ts";
 import { linkedInode, lockDirectory, lookup } from "../ops/names.ts";
 import { MAY_READ, MAY_WRITE, requirePermission } from "../ops/permission.ts";
+import { checkOpen } from "../ops/retention.ts";
 
 const STICKY = 0o1000;
 const SET_ID = 0o6000;
@@ -38,5 +39,6 @@ export function lookupToOpen(
   if (isSpecial || (isSticky && uid !== caller.uid)) throw errnoError(ESTALE);
   if ((flags & O_ACCMODE) !== O_WRONLY) requirePermission(op, fs, h, caller, MAY_READ);
   if ((flags & (O_ACCMODE | O_TRUNC)) !== 0) requirePermission(op, fs, h, caller, MAY_WRITE);
+  checkOpen(fs, caller, h.inode, flags);
   return lookup(op, fs, dir, name);
 }

@@ -102,7 +102,7 @@ export async function stageIoctl(fs: Fs, rq: IoctlRequest): Promise<IoctlReply> 
   const { ino, caller } = rq;
   const offset = clampBytes(arg.offset);
   await fs.runner.run(
-    (op) => void checkStage(op, fs, { ino, offset, dataVersion }, length),
+    (op) => void checkStage(op, fs, { ino, offset, dataVersion, caller }, length),
     caller,
   );
   const buffer = rq.takeBuffer(Math.min(length, STAGE_BYTES));

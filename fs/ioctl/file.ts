@@ -214,12 +214,18 @@ function changeAttrX(
   changes: AttrXChanges,
 ): IoctlReply | Promise<IoctlReply> {
   const { ino } = rq;
+  const drop = () => rq.dropCached([{ ino, from: 0, to: Number.MAX_SAFE_INTEGER }]);
   const finish = (): IoctlReply | Promise<IoctlReply> => {
-    const dropped = rq.dropCached([{ ino, from: 0, to: Number.MAX_SAFE_INTEGER }]);
+    const dropped = drop();
     return dropped instanceof Promise ? dropped.then(() => returns(0)) : returns(0);
   };
-  const done = fs.runner.run((op) => setAttrX(op, fs, ino, changes), rq.caller);
-  return done instanceof Promise ? done.then(finish) : finish();
+  const change = (): IoctlReply | Promise<IoctlReply> => {
+    const done = fs.runner.run((op) => setAttrX(op, fs, ino, changes), rq.caller);
+    return done instanceof Promise ? done.then(finish) : finish();
+  };
+  // What was stored to mappings before is part of what is retained: later it would be refused.
+  const written = changes.retention === true ? drop() : undefined;
+  return written instanceof Promise ? written.then(change) : change();
 }
 
 /** Extents of a file, offline ones included, as FIEMAP would list them (interfaces §10). */

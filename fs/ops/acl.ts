@@ -7,7 +7,13 @@ import { EINVAL, EOPNOTSUPP, EPERM } from "../../format/errno.ts";
 import { xattrNameHash } from "../../format/hash.ts";
 import { xattrKey } from "../../format/item_keys.ts";
 import { XATTR_PART_SIZE } from "../../format/constants.ts";
-import { type Caller, CAP_FOWNER, CAP_FSETID, ROOT_CALLER } from "../engine/caller.ts";
+import {
+  type Caller,
+  CAP_FOWNER,
+  CAP_FSETID,
+  type Ownership,
+  ROOT_CALLER,
+} from "../engine/caller.ts";
 import { CorruptError, errnoError } from "../io/errors.ts";
 import type { Fs } from "../engine/fs.ts";
 import {
@@ -17,6 +23,7 @@ import {
   isLnk,
   lockInode,
   S_ISGID,
+  S_IXGRP,
   writeInode,
 } from "./inode.ts";
 import type { Op } from "../engine/op.ts";
@@ -36,16 +43,18 @@ import {
   XATTR_NAME_ACL_DEFAULT,
 } from "../../format/xattr_tags.ts";
 import { encodeXattr, findXattr, getRawXattr, readValue, XattrItems } from "./xattr_items.ts";
+import { requireAdminIfRetained } from "./retention.ts";
 
 const PERMISSION_BITS = 0o777;
 /** The inode's own and its index items. */
 const ACL_ITEMS = 5;
 
 /** `mode` with S_ISGID only if the caller may keep it: in the file's group, or CAP_FSETID. */
-export function keepSetgid(fs: Fs, caller: Caller, mode: number, gid: number): number {
+export function keepSetgid(fs: Fs, caller: Caller, mode: number, file: Ownership): number {
   if ((mode & S_ISGID) === 0) return mode;
   const { credentials } = fs;
-  const may = credentials.inGroup(caller, gid) || credentials.capable(caller, CAP_FSETID);
+  const may = credentials.inGroup(caller, file.gid) ||
+    credentials.capable(caller, CAP_FSETID, file);
   return may ? mode : mode & ~S_ISGID;
 }
 
@@ -96,15 +105,15 @@ export function setAcl(
   const mode = h.inode.mode;
   if (isLnk(mode)) throw errnoError(EOPNOTSUPP);
   const caller = op.caller ?? ROOT_CALLER;
-  if (caller.uid !== h.inode.uid && !fs.credentials.capable(caller, CAP_FOWNER)) {
-    throw errnoError(EPERM);
-  }
+  const isStranger = caller.uid !== h.inode.uid && fs.credentials.sees(caller);
+  if (isStranger && !fs.credentials.capable(caller, CAP_FOWNER, h.inode)) throw errnoError(EPERM);
+  requireAdminIfRetained(fs, caller, h.inode);
   let store = acl;
   let newMode = mode;
   if (startsWith(name, XATTR_NAME_ACL_ACCESS)) {
     if (acl !== null) {
       newMode = (mode & ~PERMISSION_BITS) | equivalentMode(acl);
-      if (killSgid === undefined) newMode = keepSetgid(fs, caller, newMode, h.inode.gid);
+      if (killSgid === undefined) newMode = keepSetgid(fs, caller, newMode, h.inode);
       else if (killSgid) newMode &= ~S_ISGID;
       if (isMinimal(acl)) store = null;
     }
@@ -181,6 +190,11 @@ export function inheritAcl(
   gid: number,
   caller: Caller,
 ): InheritedAcl {
+  // Before Linux 6.0 the kernel lets a stranger to the directory's group ask for a set-group-id
+  // program of that group.
+  if (gid !== caller.gid && !isDir(mode) && (mode & S_IXGRP) !== 0) {
+    mode = keepSetgid(fs, caller, mode, parent.inode);
+  }
   const acl = fs.options.acl ? storedAcl(op, fs, parent, XATTR_NAME_ACL_DEFAULT) : null;
   if (acl === null) return noAcl(mode & ~(caller.umask & PERMISSION_BITS));
   const xattrs: { hash: number; whole: Uint8Array }[] = [];
@@ -193,7 +207,7 @@ export function inheritAcl(
   if (!isMinimal(access)) {
     add(XATTR_NAME_ACL_ACCESS, access);
     // Directories hand their group on below them, whoever makes one.
-    if (!isDir(mode)) mode = keepSetgid(fs, caller, mode, gid);
+    if (!isDir(mode)) mode = keepSetgid(fs, caller, mode, { uid: caller.uid, gid });
   }
   const items = xattrs.reduce((n, x) => n + Math.ceil(x.whole.length / XATTR_PART_SIZE), 0);
   return { mode, xattrs, items };

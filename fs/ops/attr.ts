@@ -3,7 +3,7 @@
 import { INODE_FLAG_RETENTION } from "../../format/constants.ts";
 import { EPERM } from "../../format/errno.ts";
 import type { Inode } from "../../format/items.ts";
-import { type Caller, ROOT_CALLER } from "../engine/caller.ts";
+import { type Caller, type Ownership, ROOT_CALLER } from "../engine/caller.ts";
 import { errnoError } from "../io/errors.ts";
 import type { Fs } from "../engine/fs.ts";
 import {
@@ -52,10 +52,10 @@ export interface AttrChanges {
  * The mode after something that ends set-id rights. S_ISGID without S_IXGRP is not such a right,
  * but it stays only for callers who could set it, as in the kernel.
  */
-export function killSuidgidMode(fs: Fs, caller: Caller, mode: number, gid: number): number {
+export function killSuidgidMode(fs: Fs, caller: Caller, mode: number, file: Ownership): number {
   if (isDir(mode)) return mode;
   if ((mode & S_IXGRP) !== 0) return mode & ~(S_ISUID | S_ISGID);
-  return keepSetgid(fs, caller, mode & ~S_ISUID, gid);
+  return keepSetgid(fs, caller, mode & ~S_ISUID, file);
 }
 
 /**
@@ -71,9 +71,10 @@ export function setattr(op: Op, fs: Fs, ino: number, changes: AttrChanges): void
   let mode = h.inode.mode;
   if (changes.mode !== undefined) {
     mode = (mode & S_IFMT) | (changes.mode & ALL_PERMISSIONS);
-    mode = keepSetgid(fs, caller, mode, gid ?? h.inode.gid);
+    const file = { uid: h.inode.uid, gid: gid ?? h.inode.gid };
+    if (fs.credentials.sees(caller)) mode = keepSetgid(fs, caller, mode, file);
   }
-  if (kill) mode = killSuidgidMode(fs, caller, mode, h.inode.gid);
+  if (kill) mode = killSuidgidMode(fs, caller, mode, h.inode);
   const acl = changes.mode === undefined ? null : gatherChmod(op, fs, h, mode);
   const capability = kill ? dropCapability(op, fs, h) : null;
   const t = gatherUpdate(op, fs, [{ h, dataSeq: false }], {

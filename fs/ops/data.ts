@@ -20,7 +20,6 @@ import type { Fs } from "../engine/fs.ts";
 import { gatherUpdate, type InodeHandle, writeInode } from "./inode.ts";
 import type { Cancel, Op } from "../engine/op.ts";
 import type { ReadParts } from "../engine/read_parts.ts";
-import { killSuidgidMode } from "./attr.ts";
 import { FileExtents, nextExtent } from "./extent_items.ts";
 import {
   continuation,
@@ -45,7 +44,7 @@ import {
 import { readEdges, relieve, storeRuns } from "./payload.ts";
 import { finishTruncate } from "./truncate.ts";
 import { type RequestId, WAIT_READ, WAIT_WRITE } from "../engine/data_waiters.ts";
-import { dropCapability } from "./xattr.ts";
+import { lossByChange } from "./privileges.ts";
 
 /**
  * Changes of extents in one hold: a write that meets more goes on in another (transactions-and-logs
@@ -351,8 +350,7 @@ function writePiece(op: Op, fs: Fs, rq: WriteRequest, progress: Progress): Piece
   if (wanted <= 0) throw errnoError(EFBIG);
   const wait = offlineIn(op, fs, h, 0, Math.ceil(inode.size / SM_SIZE));
   if (wait !== null) return wait;
-  const mode = rq.killSuidgid ? killSuidgidMode(fs, rq.caller, inode.mode, inode.gid) : inode.mode;
-  const capability = rq.pageWrite ? null : dropCapability(op, fs, h);
+  const loss = rq.pageWrite ? null : lossByChange(op, fs, h, rq.killSuidgid);
 
   const first = Math.floor(pos / SM_SIZE);
   const end = Math.ceil((pos + wanted) / SM_SIZE);
@@ -372,7 +370,7 @@ function writePiece(op: Op, fs: Fs, rq: WriteRequest, progress: Progress): Piece
     dataBlocks: unmappedBlocks(extents, first, end),
     dataAfter: after,
     fewerDataBlocks: true,
-    items: PIECE_STEPS * STEP_ITEMS + 4 + (capability?.items ?? 0),
+    items: PIECE_STEPS * STEP_ITEMS + 4 + (loss?.items ?? 0),
   });
 
   op.apply();
@@ -395,9 +393,8 @@ function writePiece(op: Op, fs: Fs, rq: WriteRequest, progress: Progress): Piece
   extents.account();
   const changed = h.edit();
   if (pos + bytes > changed.size) changed.size = pos + bytes;
-  changed.mode = mode;
+  loss?.apply();
   touch(fs, changed);
-  capability?.apply(op, fs, changed.mtime);
   changed.dataSeq = seq;
   changed.bumpDataVersion();
   changed.bumpVersion();

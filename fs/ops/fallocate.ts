@@ -1,7 +1,8 @@
 /**
  * Preallocation of file space (items-and-operations §16.3): holes become unwritten extents, offline
- * parts stay offline and get space. Times and data_seq do not change; the size follows unless it is
- * to be kept.
+ * parts stay offline and get space. The size follows unless it is to be kept. Growth is a change of
+ * size as by truncate, unlike in the reference: it waits for offline data, which could not be staged
+ * under the new data_version, and moves data_seq and the times.
  */
 
 import { QUOTA_OP_DATA, SM_SIZE } from "../../format/constants.ts";
@@ -14,8 +15,21 @@ import { gatherUpdate, writeInode } from "./inode.ts";
 import type { Op } from "../engine/op.ts";
 import { FileExtents } from "./extent_items.ts";
 import { continuation, preallocateExtents, reachableWith } from "./extents.ts";
-import { blocksOf, dataAllocator, getFile, MAX_FILE_SIZE, readEnd, zeroBeyond } from "./file.ts";
+import {
+  blocksOf,
+  dataAllocator,
+  getFile,
+  MAX_FILE_SIZE,
+  offlineIn,
+  OfflineWait,
+  readEnd,
+  retryAfterWait,
+  touch,
+  zeroBeyond,
+} from "./file.ts";
 import { finishTruncate } from "./truncate.ts";
+import { type RequestId, WAIT_CHANGE_SIZE } from "../engine/data_waiters.ts";
+import { lossByChange } from "./privileges.ts";
 
 /** fallocate(2): the size of the file does not change. */
 export const FALLOC_FL_KEEP_SIZE = 1;
@@ -32,6 +46,8 @@ export interface FallocateRequest {
   offset: number;
   length: number;
   caller: Caller;
+  /** By which a wait for offline data can be interrupted. */
+  id?: RequestId;
 }
 
 /**
@@ -44,18 +60,23 @@ export function fallocate(fs: Fs, rq: FallocateRequest): void | Promise<void> {
   if (rq.offset < 0 || rq.length < 0) throw errnoError(EINVAL);
   if (rq.length === 0) return;
   if (rq.offset + rq.length > MAX_FILE_SIZE) throw errnoError(EFBIG);
-  return fs.claims.withExclusive(rq.ino, () => fallocateClaimed(fs, rq));
+  const { ino, id = 0 } = rq;
+  const attempt = () => fs.claims.withExclusive(ino, () => fallocateClaimed(fs, rq));
+  return Promise.resolve(attempt()).then((wait) =>
+    wait && retryAfterWait(fs, { ino, id }, WAIT_CHANGE_SIZE, wait, attempt)
+  );
 }
 
 /** Block to continue at. */
 type Progress = { block: number };
-type Step = "done" | "more" | "finish truncate";
+type Step = "done" | "more" | "finish truncate" | OfflineWait;
 
-async function fallocateClaimed(fs: Fs, rq: FallocateRequest): Promise<void> {
+async function fallocateClaimed(fs: Fs, rq: FallocateRequest): Promise<OfflineWait | undefined> {
   const progress: Progress = { block: Math.floor(rq.offset / SM_SIZE) };
   for (;;) {
     const step = await fs.runner.run((op) => fallocateStep(op, fs, rq, progress), rq.caller);
-    if (step === "done") return;
+    if (step === "done") return undefined;
+    if (step instanceof OfflineWait) return step;
     if (step === "finish truncate") await finishTruncate(fs, rq.ino);
   }
 }
@@ -69,20 +90,23 @@ function fallocateStep(op: Op, fs: Fs, rq: FallocateRequest, progress: Progress)
     fs.quota.check({ op: QUOTA_OP_DATA, proj: inode.proj, uid: inode.uid, gid: inode.gid });
   }
   const stop = rq.offset + rq.length;
+  const oldSize = inode.size;
+  const growing = (rq.mode & FALLOC_FL_KEEP_SIZE) === 0 && stop > oldSize;
+  const wait = growing ? offlineIn(op, fs, h, 0, blocksOf(oldSize)) : null;
+  if (wait !== null) return wait;
   const end = blocksOf(stop);
   const extents = new FileExtents(op, fs, h, progress.block, end, STEP_PIECES * 2 + 3);
   const reachable = Math.min(end, extents.horizon);
   const want = firstPieces(extents, progress.block, reachable);
   const after = continuation(extents, progress.block, want.end);
-  const growing = (rq.mode & FALLOC_FL_KEEP_SIZE) === 0 && stop > inode.size;
-  const oldSize = inode.size;
+  const loss = lossByChange(op, fs, h);
   const endBlkno = growing ? readEnd(op, fs, h, oldSize) : 0;
-  const seq = gatherUpdate(op, fs, [{ h, dataSeq: false }], {
+  const seq = gatherUpdate(op, fs, [{ h, dataSeq: growing }], {
     allocating: true,
     dataBlocks: want.blocks,
     dataAfter: after,
     fewerDataBlocks: true,
-    items: STEP_ITEMS,
+    items: STEP_ITEMS + loss.items,
   });
 
   op.apply();
@@ -94,11 +118,14 @@ function fallocateStep(op: Op, fs: Fs, rq: FallocateRequest, progress: Progress)
     STEP_PIECES,
   );
   extents.account();
+  loss.apply();
   const size = Math.min(stop, reached * SM_SIZE);
   if (growing && size > oldSize) {
     zeroBeyond(fs, endBlkno, oldSize);
     const changed = h.edit();
     changed.size = size;
+    changed.dataSeq = seq;
+    touch(fs, changed);
     changed.bumpVersion();
     changed.bumpDataVersion();
   }

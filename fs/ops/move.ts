@@ -17,8 +17,10 @@ import { FileExtents } from "./extent_items.ts";
 import { type ExtentLookup, isOffline } from "./extents.ts";
 import { blocksOf, MAX_FILE_SIZE, readEnd, touch, zeroBeyond } from "./file.ts";
 import { gatherUpdate, getInode, type InodeHandle, isDir, writeInode } from "./inode.ts";
-import { MAY_WRITE, requirePermission } from "./permission.ts";
+import { MAY_READ, MAY_WRITE, requirePermission } from "./permission.ts";
 import { finishTruncate, freeBlocks } from "./truncate.ts";
+import { lossByChange, lossByRestore } from "./privileges.ts";
+import { requireArchiver } from "./retention.ts";
 
 /** Extents moved in one hold. */
 const STEP_EXTENTS = 16;
@@ -82,7 +84,9 @@ function check(op: Op, fs: Fs, rq: MoveRequest, from: InodeHandle, to: InodeHand
   if (isDir(from.inode.mode) || isDir(to.inode.mode)) throw errnoError(EISDIR);
   if (!from.isReg || !to.isReg) throw errnoError(EINVAL);
   for (const h of [from, to]) requirePermission(op, fs, h, rq.caller, MAY_WRITE);
-  // The reference forgets this one (items-and-operations §11.5).
+  // The reference lacks these three (items-and-operations §11.5).
+  requirePermission(op, fs, from, rq.caller, MAY_READ);
+  if (rq.stage) requireArchiver(fs, rq.caller, to.inode);
   if (from.inode.hasRetention) throw errnoError(EPERM);
   if (from.inode.offlineBlocks > 0 || (!rq.stage && to.inode.offlineBlocks > 0)) {
     throw errnoError(ENODATA);
@@ -119,9 +123,11 @@ function moveStep(op: Op, fs: Fs, rq: MoveRequest, block: number): Step {
   const target = new FileExtents(op, fs, to, block + shift, reachable + shift);
   const { pieces, next } = plan(source, target, block, reachable, shift, rq.stage);
   if (pieces.length === 0) return next >= end ? "done" : next;
+  const fromLoss = lossByChange(op, fs, from);
+  const toLoss = rq.stage ? lossByRestore(op, fs, to, rq.caller) : lossByChange(op, fs, to);
   const seq = gatherUpdate(op, fs, [{ h: from, dataSeq: true }, { h: to, dataSeq: !rq.stage }], {
     allocating: false,
-    items: STEP_ITEMS,
+    items: STEP_ITEMS + fromLoss.items + toLoss.items,
   });
 
   op.apply();
@@ -130,6 +136,8 @@ function moveStep(op: Op, fs: Fs, rq: MoveRequest, block: number): Step {
     source.set(p.start, p.len, 0, 0);
     target.set(p.to, p.len, p.blkno, p.flags);
   }
+  fromLoss.apply();
+  toLoss.apply();
   source.account();
   target.account();
   const last = pieces.at(-1)!;

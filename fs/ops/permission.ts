@@ -33,8 +33,8 @@ export function requirePermission(
 ): void {
   if ((permissions(op, fs, h, caller) & want) !== 0) return;
   const { credentials } = fs;
-  if (credentials.capable(caller, CAP_DAC_OVERRIDE)) return;
-  if (want === MAY_READ && credentials.capable(caller, CAP_DAC_READ_SEARCH)) return;
+  if (credentials.capable(caller, CAP_DAC_OVERRIDE, h.inode)) return;
+  if (want === MAY_READ && credentials.capable(caller, CAP_DAC_READ_SEARCH, h.inode)) return;
   throw errnoError(EACCES);
 }
 

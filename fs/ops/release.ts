@@ -17,6 +17,8 @@ import { blocksOf } from "./file.ts";
 import { gatherUpdate, getInode, type InodeHandle, writeInode } from "./inode.ts";
 import { MAY_WRITE, requirePermission } from "./permission.ts";
 import { finishTruncate, freeBlocks } from "./truncate.ts";
+import { lossByRestore } from "./privileges.ts";
+import { requireArchiver } from "./retention.ts";
 
 /** Extents changed in one hold when releasing and when punching. */
 const RELEASE_EXTENTS = 8;
@@ -41,7 +43,7 @@ type Step = number | "done" | "finish truncate";
 /**
  * Frees the blocks of a range and makes them offline; holes stay holes. When no online block is
  * left, what was preallocated behind the end of the file is freed too. EINVAL for anything but a
- * regular file, ESTALE when its contents have another version.
+ * regular file, ESTALE when its contents have another version, EPERM (retention.ts).
  */
 export async function release(fs: Fs, range: BlockRange): Promise<void> {
   await fs.claims.withExclusive(range.ino, async () => {
@@ -76,6 +78,7 @@ function getVersion(op: Op, fs: Fs, range: BlockRange): InodeHandle {
   const h = getInode(op, fs, range.ino, LOCK_WRITE);
   if (!h.isReg) throw errnoError(EINVAL);
   if (h.inode.dataVersionBig !== range.dataVersion) throw errnoError(ESTALE);
+  requireArchiver(fs, range.caller, h.inode);
   return h;
 }
 
@@ -126,6 +129,7 @@ function punchStep(op: Op, fs: Fs, range: BlockRange, from: number): Step {
   requirePermission(op, fs, h, range.caller, MAY_WRITE);
   if (h.inode.dataVersionBig !== range.dataVersion) throw errnoError(ESTALE);
   if (h.inode.hasRetention) throw errnoError(EPERM);
+  requireArchiver(fs, range.caller, h.inode);
   const extents = new FileExtents(op, fs, h, from, range.last + 1, PUNCH_EXTENTS + 3);
   const end = Math.min(range.last + 1, extents.horizon);
   const mapped = firstWithSpace(extents, from, end);
@@ -135,13 +139,15 @@ function punchStep(op: Op, fs: Fs, range: BlockRange, from: number): Step {
   const stop = mapped < 0 ? end : mapped;
   const rest = (): Step => stop === range.last + 1 ? "done" : stop;
   if ((extents.next(from)?.start ?? Infinity) >= stop) return rest();
+  const loss = lossByRestore(op, fs, h, range.caller);
   const seq = gatherUpdate(op, fs, [{ h, dataSeq: false }], {
     allocating: false,
-    items: PUNCH_EXTENTS * EXTENT_ITEMS + INODE_ITEMS,
+    items: PUNCH_EXTENTS * EXTENT_ITEMS + INODE_ITEMS + loss.items,
   });
 
   op.apply();
   const next = removeExtents(extents, from, stop - 1, false, () => {}, PUNCH_EXTENTS);
+  loss.apply();
   extents.account();
   writeInode(op, fs, h, seq);
   return next >= 0 ? next : rest();

@@ -1,7 +1,7 @@
 /**
  * Staging: putting archived contents back into offline blocks (items-and-operations §17.2). As a
  * write, but size, times, data_seq and data_version stay, nobody's quota is asked, and retention
- * does not matter. Whoever waits for the blocks goes on. The caller is trusted to bring the right
+ * stops no admin. Whoever waits for the blocks goes on. The caller is trusted to bring the right
  * bytes: blocks that are online are overwritten, holes filled.
  */
 
@@ -18,6 +18,8 @@ import { dataAllocator, MAX_FILE_SIZE } from "./file.ts";
 import { gatherUpdate, getInode, type InodeHandle, writeInode } from "./inode.ts";
 import { type Payload, readEdges, relieve, storeRuns } from "./payload.ts";
 import { finishTruncate } from "./truncate.ts";
+import { lossByRestore } from "./privileges.ts";
+import { requireArchiver } from "./retention.ts";
 
 /** Changes of extents in one hold, and the item changes that each causes at most. */
 const PIECE_STEPS = 16;
@@ -39,7 +41,7 @@ export interface StageRequest extends Payload {
 export function checkStage(
   op: Op,
   fs: Fs,
-  range: { ino: number; offset: number; dataVersion: bigint },
+  range: { ino: number; offset: number; dataVersion: bigint; caller: Caller },
   length: number,
 ): InodeHandle {
   const h = getInode(op, fs, range.ino, LOCK_WRITE);
@@ -48,6 +50,7 @@ export function checkStage(
   if (!h.isReg || end > size || (end % SM_SIZE !== 0 && end !== size)) throw errnoError(EINVAL);
   if (h.inode.dataVersionBig !== range.dataVersion) throw errnoError(ESTALE);
   if (end > MAX_FILE_SIZE) throw errnoError(EFBIG);
+  requireArchiver(fs, range.caller, h.inode);
   return h;
 }
 
@@ -91,10 +94,11 @@ function stagePiece(op: Op, fs: Fs, rq: StageRequest, progress: { done: number }
   const from = contigOnly ? first : first - first % blocks;
   const extents = new FileExtents(op, fs, h, from, end);
   const edges = readEdges(fs, extents, pos, wanted);
+  const loss = lossByRestore(op, fs, h, rq.caller);
   const seq = gatherUpdate(op, fs, [{ h, dataSeq: false }], {
     allocating: true,
     dataBlocks: unmappedBlocks(extents, first, end),
-    items: PIECE_STEPS * STEP_ITEMS + 4,
+    items: PIECE_STEPS * STEP_ITEMS + 4 + loss.items,
   });
 
   op.apply();
@@ -114,6 +118,7 @@ function stagePiece(op: Op, fs: Fs, rq: StageRequest, progress: { done: number }
   const data = rq.data.subarray(progress.done, progress.done + bytes);
   storeRuns(fs, runs, pos, data, edges, inode.size, rq);
   extents.account();
+  loss.apply();
   h.edit().bumpVersion();
   writeInode(op, fs, h, seq);
   progress.done += bytes;

@@ -28,7 +28,7 @@ import {
   zeroBeyond,
 } from "./file.ts";
 import { type RequestId, WAIT_CHANGE_SIZE } from "../engine/data_waiters.ts";
-import { dropCapability } from "./xattr.ts";
+import { lossByChange } from "./privileges.ts";
 
 /** Extents changed in one hold (transactions-and-logs §11.4). */
 const STEP_EXTENTS = 8;
@@ -112,10 +112,10 @@ function setSize(op: Op, fs: Fs, ino: number, size: number): Step | OfflineWait 
   const extents = new FileExtents(op, fs, h, end, MAX_BLOCK, STEP_EXTENTS + 3);
   const ending = Math.min(size, oldSize);
   const endBlkno = size === oldSize ? 0 : readEnd(op, fs, h, ending);
-  const capability = dropCapability(op, fs, h);
+  const loss = lossByChange(op, fs, h);
   const seq = gatherUpdate(op, fs, [{ h, dataSeq: true }], {
     allocating: false,
-    items: STEP_ITEMS + (capability?.items ?? 0),
+    items: STEP_ITEMS + loss.items,
   });
 
   op.apply();
@@ -129,8 +129,8 @@ function setSize(op: Op, fs: Fs, ino: number, size: number): Step | OfflineWait 
   extents.account();
   if (size !== oldSize) changed.bumpDataVersion();
   changed.size = size;
+  loss.apply();
   touch(fs, changed);
-  capability?.apply(op, fs, changed.mtime);
   changed.dataSeq = seq;
   changed.bumpVersion();
   writeInode(op, fs, h, seq);

@@ -28,6 +28,7 @@ import { getAcl, setAcl } from "./acl.ts";
 import {
   isAclXattr,
   isSupportedXattr,
+  isTrustedXattr,
   isUserXattr,
   parseIndxName,
   parseNumber,
@@ -49,6 +50,7 @@ import {
   readValue,
   XattrItems,
 } from "./xattr_items.ts";
+import { requireAdminIfRetained } from "./retention.ts";
 
 /** setxattr's flags. */
 export const XATTR_CREATE = 1;
@@ -92,12 +94,20 @@ export function visitXattrs(
   }
 }
 
-/** All names without the hide tag, each with a NUL (items-and-operations §12.3). */
+/**
+ * All names without the hide tag, each with a NUL (items-and-operations §12.3); `trusted.` ones for
+ * administrators only, as on ext4.
+ */
 export function listXattr(op: Op, fs: Fs, ino: number): Uint8Array {
   const names: Uint8Array[] = [];
   let bytes = 0;
+  const caller = op.caller ?? ROOT_CALLER;
+  // A backup by root from outside our pid namespace must not silently lack attributes. The kernel
+  // guards their values.
+  const seesTrusted = () =>
+    fs.credentials.sees(caller) ? fs.credentials.capable(caller, CAP_SYS_ADMIN) : caller.uid === 0;
   visitXattrs(op, fs, ino, 0, 0, (found, hidden) => {
-    if (!hidden) {
+    if (!hidden && (!isTrustedXattr(found.name) || seesTrusted())) {
       names.push(found.name);
       bytes += found.name.length + 1;
     }
@@ -180,6 +190,7 @@ function changeXattr(
   const position = indx ? parseIndxName(name) : null;
   if (indx && position === null) throw errnoError(EINVAL);
   if ((h.inode.flags & INODE_FLAG_RETENTION) !== 0 && isUserXattr(name)) throw errnoError(EPERM);
+  requireAdminIfRetained(fs, op.caller ?? ROOT_CALLER, h.inode);
   if (flags === XATTR_REPLACE && found === null) throw errnoError(ENODATA);
   if (flags === XATTR_CREATE && found !== null) throw errnoError(EEXIST);
   let nothing = value === null && found === null;

@@ -59,6 +59,9 @@ export const PROCESSES = {
     if (code === EACCES || code === EPERM) return "";
     throw sysError("cannot ask about a process", code);
   },
+  /** The ids of its user namespace, and what they are in ours. */
+  idMap: (pid: number, kind: "uid" | "gid"): string | null =>
+    ask(() => Deno.readTextFileSync(`/proc/${pid}/${kind}_map`)),
   /** Its effective capabilities. */
   capabilities: (pid: number): bigint | null => {
     capHeader[0] = CAP_VERSION;

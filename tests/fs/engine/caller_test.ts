@@ -6,6 +6,7 @@ import {
   CAP_SYS_ADMIN,
   procCredentials,
   type ProcessTable,
+  ROOT_CALLER,
 } from "../../../fs/engine/caller.ts";
 
 import { PROCESSES as LINUX } from "../../../fs/sys/processes.ts";
@@ -28,6 +29,7 @@ const TABLE: ProcessTable = {
     return set === undefined ? null : BigInt(`0x${set}`);
   },
   userNamespace: (pid) => PROCESSES[pid]?.namespace ?? null,
+  idMap: (_pid, kind) => kind === "uid" ? "  0  1001  1\n  1  5000  10\n" : "  0  70  1\n",
 };
 const caller = (pid: number, uid: number, gid = uid) => ({ uid, gid, pid, umask: 0 });
 
@@ -39,8 +41,17 @@ Deno.test("capabilities count only in our own user namespace, and only of living
   assert.ok(!c.capable(caller(13, 0), CAP_SYS_ADMIN), "ended meanwhile");
   assert.ok(!c.capable(caller(99, 0), CAP_SYS_ADMIN), "not there");
   assert.ok(c.capable(caller(14, 1001), CAP_FSETID) && !c.capable(caller(14, 0), CAP_SYS_ADMIN));
-  // Of a process that we cannot see nothing is known but its user.
-  assert.ok(c.capable(caller(0, 0), CAP_SYS_ADMIN) && !c.capable(caller(0, 5), CAP_SYS_ADMIN));
+  assert.ok(!c.capable(caller(0, 0), CAP_SYS_ADMIN), "outside our pid namespace");
+  assert.ok(!c.capable(caller(10, 7), CAP_FSETID), "a privileged thread that acts for a user");
+  assert.ok(c.capable(ROOT_CALLER, CAP_SYS_ADMIN));
+});
+
+Deno.test("root of a user namespace is capable over files whose owner and group it maps", () => {
+  const over = (uid: number, gid: number) =>
+    procCredentials(TABLE).capable(caller(12, 1001), CAP_FSETID, { uid, gid });
+  const mapped = [0, 1, 1001, 4999, 5000, 5009, 5010].filter((uid) => over(uid, 70));
+  assert.deepEqual(mapped, [1001, 5000, 5009]);
+  assert.ok(!over(1001, 71) && !over(1001, 0));
 });
 
 Deno.test("groups are the own one and the supplementary ones", () => {

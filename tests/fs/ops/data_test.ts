@@ -474,7 +474,7 @@ Deno.test("fallocate: modes, sizes, counters", async () => {
   await fallocate(m.fs, { ino, mode: 0, offset: 0, length: 50_000, caller });
   inode = await inodeOf(m, ino);
   assert.deepEqual([inode.size, inode.onlineBlocks, inode.dataVersion], [50_000, 0, 1]);
-  assert.deepEqual([inode.mtime.sec, inode.mtime.nsec], [mtime.sec, mtime.nsec]);
+  assert.ok(inode.mtime.nsec > mtime.nsec, "growth is a change of size");
   assert.ok((await get(m, ino, 0, 50_000)).every((b) => b === 0));
   await put(m, ino, 10, bytesOf("abc"));
   const got = await get(m, ino, 0, 4096);

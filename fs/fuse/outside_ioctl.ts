@@ -1,0 +1,62 @@
+/**
+ * Administration from outside the mount's pid namespace, as from the host of its container. Such a
+ * caller arrives with pid 0, so its capabilities cannot be looked up, and uid 0 proves none. But the
+ * kernel demands CAP_SYS_ADMIN of whoever sets a `trusted.` attribute: the commands send ioctls that
+ * way, where the argument holds everything and nothing is returned.
+ */
+
+import { EINVAL, ESRCH } from "../../format/errno.ts";
+import {
+  IOC_ADD_QUOTA_RULE,
+  IOC_DEL_QUOTA_RULE,
+  IOC_RESIZE_DEVICES,
+  IOC_SET_ATTR_X,
+  IOC_SETATTR_MORE,
+  IOCTL_XATTR_PREFIX,
+} from "../../format/ioctl.ts";
+import { O_RDWR } from "../../format/linux.ts";
+import { textOfBytes } from "../../format/text.ts";
+import { CAP_SYS_ADMIN } from "../engine/caller.ts";
+import { errnoError } from "../io/errors.ts";
+import { ioctl, type IoctlRequest } from "../ioctl/table.ts";
+import { XATTR_REPLACE } from "../ops/xattr.ts";
+import type { ServeContext } from "./handler.ts";
+import type { FuseRequest } from "./request.ts";
+
+const COMMANDS = [
+  IOC_SET_ATTR_X,
+  IOC_SETATTR_MORE,
+  IOC_ADD_QUOTA_RULE,
+  IOC_DEL_QUOTA_RULE,
+  IOC_RESIZE_DEVICES,
+];
+
+/** Is this SETXATTR an ioctl? Programs that copy attributes never ask to replace one. */
+export const isOutsideIoctl = (req: FuseRequest, name: Uint8Array, flags: number): boolean =>
+  req.pid === 0 && flags === XATTR_REPLACE && textOfBytes(name).startsWith(IOCTL_XATTR_PREFIX);
+
+/** Answers such a SETXATTR. ESRCH for an ioctl that needs the calling process. */
+export async function outsideIoctl(
+  context: ServeContext,
+  req: FuseRequest,
+  name: Uint8Array,
+  given: Pick<IoctlRequest, "input" | "dropCached">,
+): Promise<number> {
+  const cmd = Number(textOfBytes(name).slice(IOCTL_XATTR_PREFIX.length));
+  if (!COMMANDS.includes(cmd)) throw errnoError(ESRCH);
+  // The size that the number of a command encodes.
+  if (given.input.length !== (cmd >>> 16 & 0x3fff)) throw errnoError(EINVAL);
+  await ioctl(context.fs, {
+    ...given,
+    ino: req.ino,
+    cmd,
+    arg: 0n,
+    openFlags: O_RDWR,
+    readOnly: context.readOnly,
+    syncArrives: context.syncArrives,
+    caller: { uid: req.uid, gid: req.gid, pid: 0, umask: 0, granted: [CAP_SYS_ADMIN] },
+    id: req.unique,
+    takeBuffer: (bytes) => context.takeData(req, bytes),
+  });
+  return 0;
+}
