@@ -5,6 +5,7 @@ import type { LockRange } from "../../format/lock_ranges.ts";
 import { LOCK_NULL, LOCK_READ, LOCK_WRITE, LOCK_WRITE_ONLY } from "../../format/wire.ts";
 import { assert, type FsError } from "../io/errors.ts";
 import type { Page, PageOwner } from "./item_page.ts";
+import { Tenure } from "./lock_tenure.ts";
 
 /** Does a granted mode satisfy a wanted one (cluster §20.1)? */
 export function satisfies(granted: number, wanted: number): boolean {
@@ -70,6 +71,10 @@ export class ClusterLock implements PageOwner {
   readonly waiters: Waiter[] = [];
   /** @internal */
   readonly invalidations: Invalidation[] = [];
+  /** @internal */
+  readonly tenure = new Tenure();
+  /** @internal The first invalidation is put off: the lock stays open. */
+  deferring = false;
   /** @internal An invalidation is being worked on. */
   working = false;
   /** @internal That work begins again: the lock was given out once more meanwhile. */
@@ -103,11 +108,19 @@ export class ClusterLock implements PageOwner {
     return this.start.compare(key) <= 0 && key.compare(this.end) <= 0;
   }
 
+  get pinned(): boolean {
+    const { users } = this;
+    return users[LOCK_READ] > 0 || users[LOCK_WRITE] > 0 || users[LOCK_WRITE_ONLY] > 0;
+  }
+
+  /** Something here wants another mode than it has. */
+  get insufficient(): boolean {
+    return this.requestPending || this.waiters.length > 0;
+  }
+
   get idle(): boolean {
-    return !this.requestPending && this.awaited === 0 && this.waiters.length === 0 &&
-      this.invalidations.length === 0 &&
-      this.users[LOCK_READ] === 0 && this.users[LOCK_WRITE] === 0 &&
-      this.users[LOCK_WRITE_ONLY] === 0;
+    return !this.insufficient && this.awaited === 0 && this.invalidations.length === 0 &&
+      !this.pinned;
   }
 
   toString(): string {

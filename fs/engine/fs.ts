@@ -130,6 +130,7 @@ export abstract class Fs {
   readonly #onDefect: (e: AssertionError | FsError) => void;
   /** Takes back what the kernel caches (see LockHooks); the FUSE session sets it when it begins. */
   onInvalidateInodes: LockHooks["onInvalidateInodes"] = () => {};
+  recallNames: LockHooks["recallNames"] = () => null;
   /** The scan found an orphan that this mount still refers to; set by the front. */
   onOrphanInUse: (ino: number) => void = () => {};
   /** A change of contents took set-id bits that the kernel still believes in; set by the front. */
@@ -165,16 +166,22 @@ export abstract class Fs {
       limitBytes: this.limits.blockCacheBytes,
       random: parts.random,
     });
-    this.locks = new LockClient(link, {
-      openSeq: () => this.trans.seq,
-      makeDurable: () => this.trans.makeClean(),
-      dropItems: (lock) => this.items.dropItems(lock),
-      onInvalidateQuota: () => this.quota.drop(),
-      onInvalidateInodes: (first, last, mode) => {
-        if (mode !== LOCK_READ) this.waiters.wakeRange(first, last);
-        return this.onInvalidateInodes(first, last, mode);
+    this.locks = new LockClient(
+      link,
+      {
+        openSeq: () => this.trans.seq,
+        makeDurable: () => this.trans.makeClean(),
+        dropItems: (lock) => this.items.dropItems(lock),
+        onInvalidateQuota: () => this.quota.drop(),
+        onInvalidateInodes: (first, last, mode) => {
+          if (mode !== LOCK_READ) this.waiters.wakeRange(first, last);
+          return this.onInvalidateInodes(first, last, mode);
+        },
+        recallNames: (first) => this.recallNames(first),
       },
-    }, this.options);
+      this.options,
+      this.clock,
+    );
     this.roots = new Roots(link, this.locks);
     this.items = new ItemCache(this.cache, this.roots, this.limits);
     this.trans = new Trans({

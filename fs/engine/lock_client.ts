@@ -6,8 +6,9 @@
  *   order.
  * - Operations pin locks (`users`); a pinned lock's mode never becomes weaker than its pins. The
  *   one thread makes "hold" and "pin" the same: there is no other way to use a lock.
- * - While an invalidation waits, the lock is closed (`openMode`): only operations that hold it
- *   already, and kernel page write-out, may pin it in what it loses.
+ * - An invalidation is put off for a busy holder's tenure (lock_tenure.ts) and while the kernel keeps
+ *   names under the lock; neither waits for a lock. Then the lock is closed (`openMode`): only
+ *   operations that hold it already, and kernel page write-out, may pin it in what it loses.
  * - A lock without mode, users, waiters and messages does not exist (is not in the maps).
  * - Items are cached only under locks that are not NULL (item_cache.ts).
  */
@@ -48,6 +49,7 @@ import {
   NetLock,
 } from "../../format/wire.ts";
 import { assert, AssertionError, errnoError, FsError } from "../io/errors.ts";
+import type { Timers } from "../io/env.ts";
 import type { ServerLink } from "../io/link.ts";
 import {
   ClusterLock,
@@ -73,6 +75,7 @@ function reduced(mode: number, next: number): number {
 
 function use(lock: ClusterLock, mode: number): void {
   lock.users[mode]!++;
+  lock.tenure.uses++;
   if (mode === LOCK_WRITE) lock.wrote = true;
 }
 
@@ -88,10 +91,15 @@ export interface LockHooks {
   onInvalidateQuota(): void;
   /**
    * The inode group [firstIno, lastIno] is about to be reduced to `mode`: the kernel's pages (for
-   * LOCK_READ only those that a mapping may dirty), attributes and names must go. Write-out that
+   * LOCK_READ only those that a mapping may dirty), attributes and inodes must go. Write-out that
    * this causes may still use the lock (`Op.writeOut`).
    */
   onInvalidateInodes(firstIno: number, lastIno: number, mode: number): void | Promise<void>;
+  /**
+   * The inode group is about to be lost: resolves when the kernel keeps no name of its inodes;
+   * null if it keeps none.
+   */
+  recallNames(firstIno: number): Promise<void> | null;
 }
 
 const MAX_RECOVER_LOCKS = 22;
@@ -127,6 +135,7 @@ export class LockClient {
     private readonly hooks: LockHooks,
     /** Read at each use: it may be changed while mounted. */
     private readonly limits: { readonly lockIdleCount: number },
+    private readonly clock: Timers,
   ) {
     link.setHandler(CMD_LOCK, (payload, respond) => this.#invalidate(payload, respond));
     link.setHandler(CMD_LOCK_RECOVER, (payload, respond) => this.#recover(payload, respond));
@@ -141,6 +150,12 @@ export class LockClient {
     }
     const group = Math.floor(ino / INODE_GROUP_SIZE);
     return this.#lastInode = this.#inodes.get(group) ?? this.#addInode(group);
+  }
+
+  /** As `inode`, if reading under the lock needs no wait; else null. */
+  readableInode(ino: number): ClusterLock | null {
+    const lock = this.#inodes.get(Math.floor(ino / INODE_GROUP_SIZE));
+    return lock !== undefined && readable(lock.openMode) ? lock : null;
   }
 
   #addInode(group: number): ClusterLock {
@@ -321,6 +336,7 @@ export class LockClient {
   #ask(lock: ClusterLock, mode: number): void {
     if (lock.requestPending || lock.invalidations.length > 0 || this.#failure !== null) return;
     lock.requestPending = true;
+    lock.tenure.asked(this.clock.now());
     const msg = NetLock.alloc();
     msg.key = lock.start;
     msg.oldMode = lock.mode;
@@ -361,7 +377,8 @@ export class LockClient {
     lock.mode = newMode;
     lock.writeSeq = msg.writeSeq;
     lock.wrote = false;
-    lock.openMode = lock.invalidations.length > 0
+    lock.tenure.granted(this.clock.now());
+    lock.openMode = lock.invalidations.length > 0 && !lock.deferring
       ? reduced(newMode, lock.invalidations[0]!.next)
       : newMode;
     this.#serve(lock);
@@ -433,11 +450,27 @@ export class LockClient {
       return;
     }
     lock.invalidations.push({ prev, next, payload: payload.slice(), respond });
-    this.#advance(lock);
+    if (lock.invalidations.length === 1) this.#defer(lock);
+  }
+
+  /** An invalidation has become the first: the lock stays open for what is to be waited out. */
+  #defer(lock: ClusterLock): void {
+    if (this.#stopped) return this.#advance(lock);
+    const tenure = lock.tenure.keep(this.clock, lock);
+    const losesInodes = lock.firstIno >= 0 && lock.invalidations[0]!.next === LOCK_NULL;
+    const names = losesInodes ? this.hooks.recallNames(lock.firstIno) : null;
+    if (tenure === null && names === null) return this.#advance(lock);
+    lock.deferring = true;
+    void Promise.all([tenure, names]).then(() => {
+      lock.deferring = false;
+      this.#advance(lock);
+    });
+    this.#serve(lock);
   }
 
   /** Begins the first invalidation once nobody uses what it takes away. */
   #advance(lock: ClusterLock): void {
+    if (lock.deferring) return;
     const inv = lock.invalidations[0]!;
     if (lock.working) {
       lock.onUnpinned?.();
@@ -489,6 +522,7 @@ export class LockClient {
 
   async #work(lock: ClusterLock, inv: Invalidation): Promise<void> {
     const { prev, next } = inv;
+    const closedAt = this.clock.now();
     if (!this.#stopped && lock.firstIno >= 0 && lock.mode !== LOCK_NULL) {
       await this.#takeBack(lock, next);
     }
@@ -505,8 +539,9 @@ export class LockClient {
     lock.invalidatingMode = LOCK_NULL;
     lock.working = false;
     lock.invalidations.shift();
+    lock.tenure.lost(closedAt, lock.waiters.length > 0);
     inv.respond(inv.payload);
-    if (lock.invalidations.length > 0) this.#advance(lock);
+    if (lock.invalidations.length > 0) this.#defer(lock);
     else this.#serve(lock);
   }
 

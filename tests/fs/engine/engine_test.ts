@@ -115,6 +115,7 @@ function list(m: TestMount, ino: number, model: Map<string, string>) {
 async function torture(seed: number, mounts: number, steps: number): Promise<void> {
   const random = new SeededRandom(seed);
   const cluster = await LocalCluster.make({ seed, metaBytes: 128 << 20, dataBytes: 256 << 20 });
+  cluster.runClock();
   const model = new Map<string, string>();
   const all: TestMount[] = [];
   for (let i = 0; i < mounts; i++) {

@@ -22,7 +22,8 @@ import type { ServerLink } from "../../../fs/io/link.ts";
 import { type ClusterLock } from "../../../fs/engine/cluster_lock.ts";
 import { LockClient, type LockHooks } from "../../../fs/engine/lock_client.ts";
 import { LockSet } from "../../../fs/engine/cluster_lock.ts";
-import { settle } from "../../helpers/local_cluster.ts";
+import { IDLE_MS, MAX_TENURE_MS } from "../../../fs/engine/lock_tenure.ts";
+import { ManualTimers, settle } from "../../helpers/local_cluster.ts";
 
 type Handler = (payload: Uint8Array, respond: (payload: Uint8Array) => void) => void;
 
@@ -77,6 +78,7 @@ interface World {
   readonly locks: LockClient;
   readonly did: string[];
   readonly hooks: LockHooks;
+  readonly clock: ManualTimers;
 }
 
 function world(lockIdleCount = 1000): World {
@@ -91,8 +93,10 @@ function world(lockIdleCount = 1000): World {
     dropItems: (lock) => did.push(`drop ${lock.start.first}`),
     onInvalidateQuota: () => did.push("quota"),
     onInvalidateInodes: (first, last, mode) => void did.push(`inodes ${first} ${last} ${mode}`),
+    recallNames: () => null,
   };
-  return { wire, did, hooks, locks: new LockClient(wire, hooks, { lockIdleCount }) };
+  const clock = new ManualTimers();
+  return { wire, did, hooks, clock, locks: new LockClient(wire, hooks, { lockIdleCount }, clock) };
 }
 
 const pin = (w: World, wanted: [ClusterLock, number][], writeOut = false): Promise<LockSet> => {
@@ -294,4 +298,70 @@ Deno.test("after a stop lock calls fail, and invalidations are answered without 
   await settle();
   assert.ok(result.answer !== null);
   assert.deepEqual(w.did, ["drop 4096"]);
+});
+
+/** A lock that was granted after `waitMs`, with the pin of the operation that waited. */
+async function awaited(waitMs: number, mode = LOCK_WRITE) {
+  const w = world(), lock = w.locks.inode(5000);
+  w.wire.auto = false;
+  const first = pin(w, [[lock, mode]]);
+  await w.clock.advance(waitMs);
+  w.wire.grant();
+  return { w, lock, first: await first };
+}
+
+/** Uses the lock every millisecond while it is open; gives for how long that was. */
+async function keepBusy(w: World, lock: ClusterLock): Promise<number> {
+  let ms = 0;
+  for (; lock.openMode !== LOCK_NULL && ms < 10 * MAX_TENURE_MS; ms++) {
+    w.locks.unpin(await pin(w, [[lock, LOCK_READ]]));
+    await w.clock.advance(1);
+  }
+  return ms;
+}
+
+Deno.test("a busy holder keeps a contested lock in proportion to its wait, up to a limit", async () => {
+  for (const [waitMs, keptMs] of [[0, 0], [5, 20], [60_000, MAX_TENURE_MS]]) {
+    const { w, lock, first } = await awaited(waitMs);
+    const { result } = w.wire.invalidate(lock, LOCK_WRITE, LOCK_NULL);
+    w.locks.unpin(first);
+    assert.equal(await keepBusy(w, lock), keptMs);
+    await settle();
+    assert.notEqual(result.answer, null);
+  }
+});
+
+Deno.test("a holder that was interrupted keeps the lock next time, also between calls", async () => {
+  const { w, lock, first } = await awaited(0);
+  w.wire.invalidate(lock, LOCK_WRITE, LOCK_NULL);
+  const next = pin(w, [[lock, LOCK_WRITE]]);
+  w.locks.unpin(first);
+  await settle();
+  await w.clock.advance(10);
+  w.wire.grant();
+  w.locks.unpin(await next);
+  w.wire.invalidate(lock, LOCK_WRITE, LOCK_NULL);
+  assert.equal(await keepBusy(w, lock), 40);
+});
+
+Deno.test("a tenure ends when the lock lies idle, or another mode is needed", async () => {
+  const idle = await awaited(1000);
+  const { result } = idle.w.wire.invalidate(idle.lock, LOCK_WRITE, LOCK_NULL);
+  idle.w.locks.unpin(idle.first);
+  await idle.w.clock.advance(IDLE_MS);
+  assert.notEqual(result.answer, null);
+
+  const { w, lock, first } = await awaited(1000, LOCK_READ);
+  w.wire.invalidate(lock, LOCK_READ, LOCK_NULL);
+  w.locks.unpin(first);
+  void pin(w, [[lock, LOCK_WRITE]]);
+  assert.equal(await keepBusy(w, lock), IDLE_MS);
+});
+
+Deno.test("mounts that take turns give the lock up at once", async () => {
+  const { w, lock, first } = await awaited(1000);
+  w.locks.unpin(first);
+  const { result } = w.wire.invalidate(lock, LOCK_WRITE, LOCK_NULL);
+  await settle();
+  assert.notEqual(result.answer, null);
 });
