@@ -149,6 +149,11 @@ export class ItemCache {
     }
   }
 
+  /** Can `key` be looked up without reading the trees? */
+  isCached(lock: ClusterLock, key: Key): boolean {
+    return this.#find(lock, key) !== null;
+  }
+
   #checkRead(op: Op, lock: ClusterLock, key: Key): void {
     assert(op.holdsLock(lock, LOCK_READ), "an item is read without its lock");
     assert(lock.covers(key), "an item is read under a lock that does not cover it");

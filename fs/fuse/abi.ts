@@ -56,6 +56,7 @@ export const DESTROY = 38;
 export const IOCTL = 39;
 export const BATCH_FORGET = 42;
 export const FALLOCATE = 43;
+export const READDIRPLUS = 44;
 export const RENAME2 = 45;
 export const LSEEK = 46;
 export const COPY_FILE_RANGE = 47;
@@ -72,6 +73,8 @@ const EXPORT_SUPPORT = 1 << 4;
 const BIG_WRITES = 1 << 5;
 const DONT_MASK = 1 << 6;
 const HAS_IOCTL_DIR = 1 << 11;
+const DO_READDIRPLUS = 1 << 13;
+const READDIRPLUS_AUTO = 1 << 14;
 const ASYNC_DIO = 1 << 15;
 const PARALLEL_DIROPS = 1 << 18;
 const POSIX_ACL = 1 << 20;
@@ -85,11 +88,10 @@ export const DIRECT_IO_ALLOW_MMAP = 1 << (36 - 32);
 /**
  * What we take of what the kernel offers. Never WRITEBACK_CACHE (the kernel would trust its own
  * size and times while another node changes them), nor the lock flags: the kernel's local locks are
- * what items-and-operations §22.4 wants. Nor READDIRPLUS: names are valid for no time, so the
- * kernel asks for each again and what came with the listing was made in vain.
+ * what items-and-operations §22.4 wants.
  */
 export const WANTED_FLAGS = ASYNC_READ | ATOMIC_O_TRUNC | EXPORT_SUPPORT | BIG_WRITES | DONT_MASK |
-  HAS_IOCTL_DIR | ASYNC_DIO | PARALLEL_DIROPS | MAX_PAGES |
+  HAS_IOCTL_DIR | DO_READDIRPLUS | READDIRPLUS_AUTO | ASYNC_DIO | PARALLEL_DIROPS | MAX_PAGES |
   EXPLICIT_INVAL_DATA | HANDLE_KILLPRIV_V2 | SETXATTR_EXT | INIT_EXT;
 /** Only with the `acl` mount option. */
 export const ACL_FLAG = POSIX_ACL;
@@ -214,13 +216,14 @@ export function putAttr(v: DataView, o: number, ino: number, inode: Inode): void
   v.setUint32(o + 84, 0, true);
 }
 
-/** struct fuse_entry_out: the name may not be kept, the attributes may. Returns its size. */
-export function putEntry(v: DataView, o: number, ino: number, inode: Inode): number {
+/** struct fuse_entry_out: the name may be kept for `nameMs`, below a second. Returns its size. */
+export function putEntry(v: DataView, o: number, ino: number, inode: Inode, nameMs = 0): number {
   setU64(v, o, ino);
   setU64(v, o + 8, 0);
   setU64(v, o + 16, 0);
   setU64(v, o + 24, ATTR_VALID_SEC);
-  setU64(v, o + 32, 0);
+  v.setUint32(o + 32, nameMs * 1_000_000, true);
+  v.setUint32(o + 36, 0, true);
   putAttr(v, o + 40, ino, inode);
   return ENTRY_OUT;
 }
@@ -293,6 +296,9 @@ export function putDirent(
   while (at < padded) bytes[at++] = 0;
   return padded - o;
 }
+
+/** Bytes before each fuse_dirent of a listing: a fuse_entry_out, all zeros where none is given. */
+export const direntLead = (opcode: number): number => opcode === READDIRPLUS ? ENTRY_OUT : 0;
 
 /** Where to continue after the entry at `o`. */
 export function setDirentNext(v: DataView, o: number, next: number): void {

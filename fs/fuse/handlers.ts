@@ -14,7 +14,8 @@ import { isHiddenNode } from "./hidden_tree.ts";
 import type { HandlerTable, ServeContext } from "./handler.ts";
 import { orphanEvictor } from "./kept_orphans.ts";
 import { KnownNames } from "./known_names.ts";
-import { listingHandlers, nameHandlers } from "./name_handlers.ts";
+import { listingHandlers } from "./listing_handlers.ts";
+import { nameHandlers } from "./name_handlers.ts";
 import { type Handler, NO_ANSWER } from "./session.ts";
 
 /** Everything but INIT and DESTROY; from now on losing a lock takes back what the kernel caches. */
@@ -22,11 +23,12 @@ export function requestHandlers(context: ServeContext): HandlerTable {
   const { fs, cache } = context;
   const handlers: HandlerTable = [];
   fs.onInvalidateInodes = (first, last, mode) => cache.revoked(first, last, mode);
+  fs.recallNames = (first) => context.leases.recall(first);
   const names = new KnownNames();
   fs.onOrphanInUse = orphanEvictor(context, names);
   nameHandlers(context, names, handlers);
   if (isDirSync(fs.options.vfs)) commitNameChanges(context, handlers);
-  listingHandlers(context, handlers);
+  listingHandlers(context, names, handlers);
   attrHandlers(context, handlers);
   fileHandlers(context, handlers);
 

@@ -156,6 +156,7 @@ class HiddenTree {
       }],
       [abi.OPENDIR, (req) => abi.putOpen(req.out.view, 0, 0, 0)],
       [abi.READDIR, (req) => this.#readdir(req)],
+      [abi.READDIRPLUS, (req) => this.#readdir(req)],
       [abi.RELEASEDIR, nothing],
       [abi.FSYNC, nothing],
       [abi.FSYNCDIR, nothing],
@@ -272,10 +273,13 @@ class HiddenTree {
       if (node.parent !== id || node.id === id) continue;
       entries.push({ ...node, type: node.content instanceof Map ? DT_DIR : DT_REG });
     }
+    const lead = abi.direntLead(req.opcode);
     let at = 0;
     for (let i = req.position(8); i < entries.length; i++) {
       const entry = entries[i]!, name = bytesOfText(entry.name);
-      if (at + abi.align8(abi.DIRENT + name.length) > room) break;
+      if (at + lead + abi.align8(abi.DIRENT + name.length) > room) break;
+      bytes.fill(0, at, at + lead);
+      at += lead;
       at += abi.putDirent(view, bytes, at, entry.id, i + 1, entry.type, name, 0, name.length);
     }
     return at;

@@ -7,7 +7,7 @@
  *   Kernels before Linux 6.6 cannot map what is open for direct I/O, which databases and linkers
  *   need: there an online file that is open for reading and writing uses the page cache, through
  *   which writes still arrive at once.
- * - Attributes, until we take them back. Names for no time at all: each use asks us.
+ * - Attributes, until we take them back. Names for a moment: name_leases.ts.
  *
  * Invariants:
  * - Pages exist only of inodes in `#filled`.

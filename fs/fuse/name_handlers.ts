@@ -1,21 +1,18 @@
-/** Requests on names and directories: decoded, run as operations, answered with entries. */
+/** Requests on names: decoded, run as operations, answered with entries. */
 
-import { DIRENT_FIRST_POS } from "../../format/constants.ts";
 import { EEXIST, ENOENT } from "../../format/errno.ts";
 import type { Inode } from "../../format/items.ts";
 import { assert, FsError } from "../io/errors.ts";
 import type { Op } from "../engine/op.ts";
-import { dtOf } from "../ops/entries.ts";
 import { readInode } from "../ops/inode.ts";
 import { create, link, lookup, readlink, rmdir, symlink, tmpfile, unlink } from "../ops/names.ts";
-import { readdir } from "../ops/readdir.ts";
 import { rename } from "../ops/rename.ts";
 import { setattrJob } from "../ops/setattr.ts";
 import * as abi from "./abi.ts";
 import type { KnownNames } from "./known_names.ts";
-import { Listings } from "./listings.ts";
+import { LEASE_MS } from "./name_leases.ts";
 import { lookupToOpen } from "./open_existing.ts";
-import { type FuseRequest, OUT_BYTES } from "./request.ts";
+import type { FuseRequest } from "./request.ts";
 import { type HandlerTable, run, type ServeContext } from "./handler.ts";
 import type { Answer } from "./session.ts";
 import { O_TRUNC, S_IFDIR, S_IFREG } from "../../format/linux.ts";
@@ -23,7 +20,7 @@ import { O_TRUNC, S_IFDIR, S_IFREG } from "../../format/linux.ts";
 const O_EXCL = 0o200;
 
 export function nameHandlers(context: ServeContext, known: KnownNames, table: HandlerTable): void {
-  const { fs, times, kernel } = context;
+  const { fs, times, kernel, leases } = context;
 
   /** The answer will say that the name leads to `ino`, which is handed on. */
   const named = (dir: number, name: Uint8Array, ino: number): number => {
@@ -40,7 +37,6 @@ export function nameHandlers(context: ServeContext, known: KnownNames, table: Ha
   ): Answer =>
     run(fs, req, (op) => {
       const ino = named(dir, name, make(op));
-      if (ino === 0) return -ENOENT;
       req.undo = () => fs.refs.forget(ino, 1);
       return abi.putEntry(req.out.view, 0, ino, resultOf(op));
     });
@@ -70,7 +66,16 @@ export function nameHandlers(context: ServeContext, known: KnownNames, table: Ha
 
   table[abi.LOOKUP] = (req) => {
     const dir = req.ino, name = req.name(0);
-    return entry(req, dir, name, (op) => lookup(op, fs, dir, name));
+    leases.returned(req.pid);
+    return run(fs, req, (op) => {
+      const ino = named(dir, name, lookup(op, fs, dir, name));
+      if (ino === 0) return -ENOENT;
+      req.undo = () => fs.refs.forget(ino, 1);
+      const inode = resultOf(op), lock = fs.locks.inode(ino);
+      const leased = leases.available(req.pid, lock) && leases.suits(ino, inode);
+      if (leased) leases.grant(req.pid, lock);
+      return abi.putEntry(req.out.view, 0, ino, inode, leased ? LEASE_MS : 0);
+    });
   };
   table[abi.MKNOD] = (req) => {
     const dir = req.ino, mode = req.u32(0), rdev = abi.decodeRdev(req.u32(4));
@@ -145,42 +150,6 @@ export function nameHandlers(context: ServeContext, known: KnownNames, table: Ha
       times.visited(readInode(op, fs, ino).inode, false);
       req.out.bytes.set(target);
       return target.length;
-    });
-  };
-}
-
-export function listingHandlers({ fs, times }: ServeContext, table: HandlerTable): void {
-  const listings = new Listings();
-  table[abi.OPENDIR] = (req) => {
-    const ino = req.ino, handle = listings.open();
-    fs.refs.open(ino);
-    req.undo = () => fs.refs.release(ino);
-    return abi.putOpen(req.out.view, 0, handle, 0);
-  };
-  table[abi.RELEASEDIR] = (req) => {
-    listings.close(req.u64(0));
-    fs.refs.release(req.ino);
-    return 0;
-  };
-  table[abi.READDIR] = (req) => {
-    const dir = req.ino, handle = req.u64(0), from = req.position(8);
-    const room = Math.min(req.u32(16), OUT_BYTES);
-    const { view, bytes } = req.out;
-    return run(fs, req, (op) => {
-      const { inode } = readInode(op, fs, dir);
-      const end = listings.end(handle, from, inode.nextReaddirPos);
-      let at = 0, previous = -1;
-      readdir(op, fs, dir, from, (ino, pos, type, names, off, length) => {
-        // An entry's cookie is the position of the next one that there is (behaviours NS-4).
-        if (previous >= 0) abi.setDirentNext(view, previous, pos);
-        if (pos >= end && pos >= DIRENT_FIRST_POS) return false;
-        if (at + abi.align8(abi.DIRENT + length) > room) return false;
-        previous = at;
-        at += abi.putDirent(view, bytes, at, ino, pos + 1, dtOf(type), names, off, length);
-        return true;
-      });
-      if (from === 0) times.visited(inode, true);
-      return at;
     });
   };
 }

@@ -3,6 +3,7 @@
 import type { Fs } from "../engine/fs.ts";
 import { awaitsFuse, isBeingKilled, PROCESSES } from "../sys/processes.ts";
 import type { SystemReactor } from "../sys/reactor.ts";
+import { leaseHost } from "../sys/reply_watch.ts";
 import * as abi from "./abi.ts";
 import { NodeAliases } from "./aliases.ts";
 import { AccessTimes } from "./access_times.ts";
@@ -13,6 +14,7 @@ import { answerInit, newestKernel } from "./init.ts";
 import { addHiddenTree, type HiddenDirectory } from "./hidden_tree.ts";
 import { KernelCache } from "./kernel_cache.ts";
 import type { KernelOffer } from "./kernels.ts";
+import { NameLeases } from "./name_leases.ts";
 import { Notifier } from "./notify.ts";
 import { PageFills } from "./page_fills.ts";
 import type { FuseRequest } from "./request.ts";
@@ -58,10 +60,13 @@ export function serve(options: ServeOptions): FuseSession {
     refs: fs.refs,
     reopenLock: (ino) => fs.locks.reopen(ino),
   });
+  const watch = leaseHost(reactor);
+  if (watch === null) options.log("names are not cached: /proc hides threads or their stacks");
   const context: ServeContext = {
     fs,
     kernel,
     cache,
+    leases: new NameLeases(reactor, fs.refs, watch),
     times: new AccessTimes(fs.clock, remounts.options(), () => remounts.options()),
     notifier,
     fills: new PageFills(fs.waiters, reactor, { awaitsFuse, isBeingKilled }),

@@ -7,11 +7,13 @@
 import { getU64Bytes } from "../../format/bytes.ts";
 import { DIRENT_FIRST_POS, DT_DIR, NAME_MAX, TYPE_READDIR } from "../../format/constants.ts";
 import { ENOTDIR } from "../../format/errno.ts";
-import { lastInodeKey, readdirKey } from "../../format/item_keys.ts";
-import { Dirent } from "../../format/items.ts";
+import { inodeKey, lastInodeKey, readdirKey } from "../../format/item_keys.ts";
+import { Dirent, type Inode } from "../../format/items.ts";
+import { LOCK_READ } from "../../format/wire.ts";
+import type { ClusterLock } from "../engine/cluster_lock.ts";
 import { CorruptError, errnoError } from "../io/errors.ts";
 import type { Fs } from "../engine/fs.ts";
-import { readInode } from "./inode.ts";
+import { findInode, readInode } from "./inode.ts";
 import type { Op } from "../engine/op.ts";
 import { corruption } from "./entries.ts";
 import { lookupParent } from "./names.ts";
@@ -61,4 +63,16 @@ export function readdir(op: Op, fs: Fs, dir: number, pos: number, visit: VisitEn
     const ino = getU64Bytes(vals, off);
     return visit(ino, page.second(i), vals[off + TYPE_OFF]!, vals, off + Dirent.SIZE, nameLen);
   });
+}
+
+/** A listed inode, if it is cached under `lock` and sound. Damage is left to who looks it up. */
+export function inodeAtHand(op: Op, fs: Fs, lock: ClusterLock, ino: number): Inode | null {
+  if (!fs.items.isCached(lock, inodeKey(ino))) return null;
+  try {
+    const h = findInode(op, fs, ino, LOCK_READ);
+    return h === null || h.inode.nlink === 0 ? null : h.inode;
+  } catch (e) {
+    if (e instanceof CorruptError) return null;
+    throw e;
+  }
 }

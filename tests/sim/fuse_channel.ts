@@ -26,6 +26,7 @@ interface Queued {
   readonly opcode: number;
   readonly ino: number;
   readonly args: Uint8Array;
+  readonly thread?: number;
   readonly answered: (answer: Answer) => void;
 }
 
@@ -52,7 +53,13 @@ export class FuseChannel {
    * Makes a request; `now` runs in the moment of the answer, before anything else does, as what the
    * kernel does in the mount's write(2).
    */
-  call<T>(opcode: number, ino: number, args: Uint8Array, now: (a: Answer) => T): Promise<T> {
+  call<T>(
+    opcode: number,
+    ino: number,
+    args: Uint8Array,
+    now: (a: Answer) => T,
+    thread = 0,
+  ): Promise<T> {
     return new Promise((resolve, reject) => {
       if (this.aborted) return reject(new Aborted());
       this.#pending.add(reject);
@@ -60,6 +67,7 @@ export class FuseChannel {
         opcode,
         ino,
         args,
+        thread,
         answered: (answer) => {
           this.#pending.delete(reject);
           try {
@@ -100,7 +108,7 @@ export class FuseChannel {
     });
   }
 
-  #handle({ opcode, ino, args, answered }: Queued): void {
+  #handle({ opcode, ino, args, thread = 0, answered }: Queued): void {
     const req = this.#idle.pop() ??
       new FuseRequest(
         bufferOf(new Uint8Array(IN_HEADER + MAX_ARGS)),
@@ -112,6 +120,7 @@ export class FuseChannel {
     setU64(view, 8, ++this.#unique);
     setU64(view, 16, ino);
     bytes.fill(0, 24, IN_HEADER);
+    view.setUint32(32, thread, true);
     bytes.set(args, IN_HEADER);
     req.decode(IN_HEADER + args.length);
     const done = (length: number): void => {

@@ -7,6 +7,7 @@ import type { Key } from "../../format/key.ts";
 import { CMD_LOCK, CMD_NAMES, NetLock } from "../../format/wire.ts";
 import { DEFAULT_ENGINE_LIMITS, DEFAULT_MOUNT_OPTIONS } from "../../fs/engine/options.ts";
 import { requestHandlers } from "../../fs/fuse/handlers.ts";
+import { NameLeases } from "../../fs/fuse/name_leases.ts";
 import { PageFills } from "../../fs/fuse/page_fills.ts";
 import { AccessTimes } from "../../fs/fuse/access_times.ts";
 import { newestKernel } from "../../fs/fuse/init.ts";
@@ -128,6 +129,8 @@ export class SimHost {
       fs,
       cache,
       kernel: newestKernel(),
+      // Short pauses, or nodes that share everything would never keep a name.
+      leases: new NameLeases(fs.clock, fs.refs, kernel.names, { sharedMs: 20, recalledMs: 100 }),
       times: new AccessTimes(fs.clock, []),
       notifier: kernel,
       fills: new PageFills(fs.waiters, node.reactor, {

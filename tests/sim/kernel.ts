@@ -16,6 +16,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import * as abi from "../../fs/fuse/abi.ts";
 import type { KernelNotifier } from "../../fs/fuse/notify.ts";
 import type { SimReactor } from "../helpers/sim_reactor.ts";
+import { Dentries } from "./dentries.ts";
 import { type Answer, FuseChannel } from "./fuse_channel.ts";
 
 export const PAGE = 4096;
@@ -94,11 +95,13 @@ function check(a: Answer): Answer {
 
 export class Kernel implements KernelNotifier {
   readonly channel: FuseChannel;
+  readonly names: Dentries<Node>;
   readonly #nodes = new Map<number, Node>();
   #version = 1;
 
   constructor(private readonly host: SimReactor) {
     this.channel = new FuseChannel(host);
+    this.names = new Dentries(host);
     this.#nodes.set(abi.ROOT_NODE, new Node(abi.ROOT_NODE)).get(abi.ROOT_NODE)!.users = 1;
   }
 
@@ -112,11 +115,46 @@ export class Kernel implements KernelNotifier {
 
   /** Looks a name up; the inode is in use until `put`. Null when there is no such name. */
   async lookup(dir: number, name: string): Promise<Node | null> {
+    const kept = this.names.kept(dir, name);
+    if (kept !== null) {
+      kept.users++;
+      return kept;
+    }
     const asked = this.#version;
-    return await this.channel.call(abi.LOOKUP, dir, names(0, name).args, (a) => {
-      if (a.errno === ENOENT) return null;
-      return this.#entry(check(a), asked);
-    });
+    return await this.names.ask(
+      dir,
+      (thread, enter) =>
+        this.channel.call(abi.LOOKUP, dir, names(0, name).args, (a) => {
+          if (a.errno === ENOENT) return null;
+          const node = this.#entry(check(a), asked);
+          enter(name, node, a.view);
+          return node;
+        }, thread),
+    );
+  }
+
+  /** Reads the beginning of a directory, and keeps the inodes that come with it. */
+  async list(dir: number): Promise<void> {
+    const asked = this.#version;
+    const { args, view } = fields(40);
+    view.setUint32(16, PAGE, true);
+    await this.names.ask(
+      dir,
+      (thread, enter) =>
+        this.channel.call(abi.READDIRPLUS, dir, args, (a) => {
+          const { buffer, byteLength } = check(a).view;
+          for (let at = 0; at < byteLength;) {
+            const view = new DataView(buffer, at),
+              length = view.getUint32(abi.ENTRY_OUT + 16, true);
+            const name = new Uint8Array(buffer, at + abi.ENTRY_OUT + abi.DIRENT, length);
+            at = abi.align8(name.byteOffset + length);
+            if (view.getBigUint64(0) === 0n) continue;
+            const node = this.#entry({ ...a, view }, asked);
+            enter(String.fromCharCode(...name), node, view);
+            this.put(node);
+          }
+        }, thread),
+    );
   }
 
   put(node: Node): void {
@@ -137,7 +175,10 @@ export class Kernel implements KernelNotifier {
 
   async unlink(dir: number, name: string): Promise<void> {
     await this.node(dir).exclusive(() =>
-      this.channel.call(abi.UNLINK, dir, names(0, name).args, check)
+      this.channel.call(abi.UNLINK, dir, names(0, name).args, (a) => {
+        check(a);
+        this.names.remove(dir, name);
+      })
     );
   }
 
@@ -145,7 +186,11 @@ export class Kernel implements KernelNotifier {
     const { args, view } = names(8, name, newName);
     setU64(view, 0, newDir);
     const [first, second] = dir < newDir ? [dir, newDir] : [newDir, dir];
-    const move = () => this.channel.call(abi.RENAME, dir, args, check);
+    const move = () =>
+      this.channel.call(abi.RENAME, dir, args, (a) => {
+        check(a);
+        this.names.move(dir, name, newDir, newName);
+      });
     await this.node(first).exclusive(() =>
       first === second ? move() : this.node(second).exclusive(move)
     );
@@ -397,6 +442,7 @@ export class Kernel implements KernelNotifier {
 
   async #evict(node: Node): Promise<void> {
     this.#nodes.delete(node.ino);
+    this.names.evict(node);
     for (const page of node.pages.values()) await node.until(() => !page.locked);
     if (node.lookups > 0) this.channel.forget(node.ino, node.lookups);
   }

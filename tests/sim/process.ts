@@ -109,6 +109,8 @@ export class Process {
     const { random } = this.#env;
     await this.#close();
     const dir = this.#dir(), name = `f${random.below(NAMES)}`;
+    this.doing = `list ${dir}`;
+    if (random.oneIn(4)) await this.#kernel.list(dir);
     const node = await this.#lookup(dir, name) ?? await this.#create(dir, name);
     this.#writable = random.oneIn(2);
     this.doing = `open ${node.ino}`;

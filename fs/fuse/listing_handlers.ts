@@ -1,0 +1,101 @@
+/**
+ * Requests on open directories. READDIRPLUS saves the LOOKUPs that follow a listing. It gives only
+ * inodes that are at hand: a listing takes no lock from another mount and reads no block for them.
+ */
+
+import { DIRENT_FIRST_POS } from "../../format/constants.ts";
+import type { Op } from "../engine/op.ts";
+import { dtOf } from "../ops/entries.ts";
+import { readInode } from "../ops/inode.ts";
+import { inodeAtHand, readdir } from "../ops/readdir.ts";
+import * as abi from "./abi.ts";
+import { type HandlerTable, run, type ServeContext } from "./handler.ts";
+import type { KnownNames } from "./known_names.ts";
+import { Listings } from "./listings.ts";
+import { LEASE_MS } from "./name_leases.ts";
+import { type FuseRequest, OUT_BYTES } from "./request.ts";
+import type { Handler } from "./session.ts";
+
+/** An entry in a reply to READDIRPLUS. */
+interface Listed {
+  readonly ino: number;
+  /** Where its fuse_entry_out is. */
+  readonly at: number;
+  readonly nameLength: number;
+}
+
+export function listingHandlers(context: ServeContext, known: KnownNames, table: HandlerTable) {
+  const { refs } = context.fs;
+  const listings = new Listings();
+  table[abi.OPENDIR] = (req) => {
+    const ino = req.ino, handle = listings.open();
+    refs.open(ino);
+    req.undo = () => refs.release(ino);
+    return abi.putOpen(req.out.view, 0, handle, 0);
+  };
+  table[abi.RELEASEDIR] = (req) => {
+    listings.close(req.u64(0));
+    refs.release(req.ino);
+    return 0;
+  };
+  table[abi.READDIR] = table[abi.READDIRPLUS] = readdirHandler(context, known, listings);
+}
+
+function readdirHandler(context: ServeContext, known: KnownNames, listings: Listings): Handler {
+  const { fs, times, leases } = context;
+  return (req) => {
+    const dir = req.ino, handle = req.u64(0), from = req.position(8);
+    const room = Math.min(req.u32(16), OUT_BYTES), lead = abi.direntLead(req.opcode);
+    const { view, bytes } = req.out;
+    leases.returned(req.pid);
+    return run(fs, req, (op) => {
+      const { inode, lock } = readInode(op, fs, dir);
+      const end = listings.end(handle, from, inode.nextReaddirPos);
+      const leasing = lead > 0 && leases.available(req.pid, lock), listed: Listed[] = [];
+      let at = 0, previous = -1;
+      readdir(op, fs, dir, from, (ino, pos, type, names, off, nameLength) => {
+        // An entry's cookie is the position of the next one that there is (behaviours NS-4).
+        if (previous >= 0) abi.setDirentNext(view, previous, pos);
+        if (pos >= end && pos >= DIRENT_FIRST_POS) return false;
+        if (at + lead + abi.align8(abi.DIRENT + nameLength) > room) return false;
+        if (lead > 0) bytes.fill(0, at, at + lead);
+        if (leasing && pos >= DIRENT_FIRST_POS) listed.push({ ino, at, nameLength });
+        previous = at += lead;
+        at += abi.putDirent(view, bytes, at, ino, pos + 1, dtOf(type), names, off, nameLength);
+        return true;
+      });
+      if (from === 0) times.visited(inode, true);
+      if (listed.length > 0) addInodes(context, known, op, req, listed);
+      return at;
+    });
+  };
+}
+
+/** Fills in the entries whose names can be leased; the kernel counts a lookup for each. */
+function addInodes(
+  { fs, leases, kernel }: ServeContext,
+  known: KnownNames,
+  op: Op,
+  req: FuseRequest,
+  listed: readonly Listed[],
+): void {
+  const given = listed.filter(({ ino, at }) => {
+    const lock = fs.locks.readableInode(ino);
+    if (lock === null || !leases.available(req.pid, lock)) return false;
+    const inode = inodeAtHand(op, fs, lock, ino);
+    if (inode === null || !leases.suits(ino, inode)) return false;
+    abi.putEntry(req.out.view, at, ino, inode, LEASE_MS);
+    return true;
+  });
+  if (given.length === 0) return;
+  op.apply();
+  // The thread may wait for another one's LOOKUP of such a name, which needs the directory.
+  leases.grant(req.pid, fs.locks.inode(req.ino));
+  for (const { ino, at, nameLength } of given) {
+    fs.refs.addLookup(ino);
+    leases.grant(req.pid, fs.locks.inode(ino));
+    const name = at + abi.ENTRY_OUT + abi.DIRENT;
+    if (!kernel.prunes) known.set(req.ino, req.out.bytes.subarray(name, name + nameLength), ino);
+  }
+  req.undo = () => given.forEach(({ ino }) => fs.refs.forget(ino, 1));
+}
