@@ -7,10 +7,17 @@ import { EINVAL, ENOENT } from "../format/errno.ts";
 import { FsError } from "../fs/io/errors.ts";
 import { exactCommand } from "../fs/sys/programs.ts";
 import { scanRequests } from "./fenced/scan.ts";
-import { runtimeDir } from "./mount/paths.ts";
+import { runtimeDir, stateDir } from "./mount/paths.ts";
 import { liveRecords } from "./mount/record.ts";
 import type { CommandSpec } from "./terminal/command.ts";
 import { printLine } from "./terminal/output.ts";
+import { bytesOfText, printable } from "../format/text.ts";
+import { runtimePath } from "../fs/sys/paths.ts";
+import { FenceRunner } from "../net/fencing/command.ts";
+import { HostRecords } from "../net/fencing/host_record.ts";
+import { killMount } from "./fenced/kill.ts";
+import { pause } from "./mount/pause.ts";
+import { editedText } from "./terminal/edited.ts";
 
 const CONFIG = "/etc/scoutfs/scoutfs-fenced.conf";
 const PREFIX = "SCOUTFS_FENCED_";
@@ -19,6 +26,7 @@ export const command: CommandSpec = {
   setup(c) {
     c.option("-1, --once", "look for requests once, serve them, and end")
       .option("-c, --config <FILE>", `configuration (default $${PREFIX}CONFIG_FILE or ${CONFIG})`)
+      .option("-k, --kill <RID>", "kill that mount of this host; succeed only if it is proven dead")
       .addHelpText(
         "after",
         `\nThe configuration is a shell fragment: ${PREFIX}RUN=COMMAND, ${PREFIX}RUN_ARGS="ARGS", ` +
@@ -26,25 +34,48 @@ export const command: CommandSpec = {
           "only when that mount cannot write to the devices any more.",
       )
       .action(async (options) => {
+        if (options.kill !== undefined) return await killMount(options.kill);
         const path = options.config ?? Deno.env.get(`${PREFIX}CONFIG_FILE`) ?? CONFIG;
-        const config = await readConfig(path);
-        const env = {
-          roots: [`${runtimeDir()}/fs/scoutfs`, "/sys/fs/scoutfs"],
-          command: { run: config.run, args: config.args },
-          runsHere: (rid: string) => liveRecords(runtimeDir()).some((r) => r.rid === rid),
-          log,
-        };
-        for (;;) {
-          await scanRequests(env);
-          if (options.once === true) return;
-          await new Promise((resolve) => setTimeout(resolve, config.delayMs));
-        }
+        await serveRequests(path, options.once === true);
       });
   },
 };
 
+async function serveRequests(path: string, once: boolean): Promise<void> {
+  let reload = false;
+  Deno.addSignalListener("SIGHUP", () => reload = true);
+  let config = await readConfig(path);
+  const env = {
+    roots: [`${runtimeDir()}/fs/scoutfs`, "/sys/fs/scoutfs"],
+    runner: new FenceRunner(log, "inherit"),
+    serving: new Set<string>(),
+    runsHere,
+    log,
+  };
+  for (;;) {
+    const scan = scanRequests({ ...env, command: config });
+    if (once) return void await scan;
+    scan.catch((e: Error) => log(`a request was not served: ${e.message}`));
+    await pause(config.delayMs);
+    if (!reload) continue;
+    reload = false;
+    log("caught SIGHUP, reading the configuration again");
+    config = await readConfig(path).catch((e: Error) => {
+      log(`${e.message.replace(/, exiting$/, "")}; the previous configuration stays`);
+      return config;
+    });
+  }
+}
+
+/** A mount that is still joining has a record in the state directory only. */
+function runsHere(text: string): boolean {
+  const rid = BigInt(`0x${text}`);
+  return liveRecords(runtimeDir()).some((r) => r.rid === text) ||
+    HostRecords.all(stateDir()).some((r) => r.runningAs(rid) !== null && !r.provablyDead(rid));
+}
+
 function log(line: string): void {
-  printLine(`[${new Date().toISOString().replace("T", " ").replace("Z", "")}] ${line}`);
+  printLine(`[${new Date().toISOString().replace("T", " ").replace("Z", "")}] ${printable(line)}`);
 }
 
 interface Config {
@@ -54,15 +85,22 @@ interface Config {
 }
 
 /** The file is a shell's, so a shell reads it. */
+async function variablesOf(path: string): Promise<string[]> {
+  const unreadable = new FsError(ENOENT, `${path}: cannot be read as configuration, exiting`);
+  const saved = await Deno.readFile(runtimePath(path)).catch(() => Promise.reject(unreadable));
+  const shell = exactCommand("bash", ["-c", "set -a; . <(cat) >&2 && env -0", path], {
+    stdin: "piped",
+    stdout: "piped",
+  }).spawn();
+  await ReadableStream.from([bytesOfText(editedText(saved))]).pipeTo(shell.stdin);
+  const { success, stdout } = await shell.output();
+  if (!success) throw unreadable;
+  return new TextDecoder().decode(stdout).split("\0");
+}
+
 async function readConfig(path: string): Promise<Config> {
-  const script = 'set -a; [ -r "$0" ] && . "$0" >&2 && env -0';
-  const { success, stdout } = await exactCommand("bash", ["-c", script, path], {
-    stdin: "null",
-    stderr: "inherit",
-  }).output();
-  if (!success) throw new FsError(ENOENT, `${path}: cannot be read as configuration, exiting`);
   const values = new Map<string, string>();
-  for (const pair of new TextDecoder().decode(stdout).split("\0")) {
+  for (const pair of await variablesOf(path)) {
     const [name = "", value = ""] = [pair.split("=", 1)[0], pair.slice(pair.indexOf("=") + 1)];
     if (!name.startsWith(PREFIX)) continue;
     values.set(name.slice(PREFIX.length), value);

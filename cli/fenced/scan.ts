@@ -1,21 +1,20 @@
 /**
  * Fence requests as every mount publishes them (interfaces §4.5): one scan finds those that are open,
- * runs the administrator's command for each, one after the other, and writes down how it ended.
+ * runs the administrator's command for each, and writes down how it ended.
  *
  * A request is only called fenced when the command says so and no process of this host carries the
  * mount any more.
  */
 
-export interface FenceCommand {
-  /** An executable and its arguments. */
-  readonly run: string;
-  readonly args: readonly string[];
-}
+import type { FenceCommand, FenceRunner } from "../../net/fencing/command.ts";
 
 export interface ScanEnv {
   /** Directories with one directory per mount, such as /run/scoutfs/fs/scoutfs. */
   readonly roots: readonly string[];
   readonly command: FenceCommand;
+  readonly runner: FenceRunner;
+  /** Directories of the requests that are being served: scans overlap. */
+  readonly serving: Set<string>;
   /** Whether a process of this host still carries the mount with this rid. */
   readonly runsHere: (rid: string) => boolean;
   readonly log: (line: string) => void;
@@ -23,16 +22,19 @@ export interface ScanEnv {
 
 /** Looks at every request once; gives how many commands it ran. */
 export async function scanRequests(env: ScanEnv): Promise<number> {
-  let served = 0;
+  const served: Promise<boolean>[] = [];
   for (const root of env.roots) {
     for (const mount of namesIn(root)) {
       for (const rid of namesIn(`${root}/${mount}/fence`)) {
         if (rid.startsWith(".")) continue; // being made
-        if (await serve(env, mount, `${root}/${mount}/fence/${rid}`)) served++;
+        const dir = `${root}/${mount}/fence/${rid}`;
+        if (env.serving.has(dir)) continue;
+        env.serving.add(dir);
+        served.push(serve(env, mount, dir).finally(() => env.serving.delete(dir)));
       }
     }
   }
-  return served;
+  return (await Promise.all(served)).filter(Boolean).length;
 }
 
 async function serve(env: ScanEnv, mount: string, dir: string): Promise<boolean> {
@@ -44,9 +46,11 @@ async function serve(env: ScanEnv, mount: string, dir: string): Promise<boolean>
     }
   };
   const rid = read("rid"), ip = read("ipv4_addr");
-  if (rid === null || ip === null || read("fenced") !== "0" || read("error") !== "0") return false;
+  const isOpen = () => read("fenced") === "0" && read("error") === "0";
+  if (rid === null || ip === null || !isOpen()) return false;
   env.log(`server ${mount} fencing rid ${rid} at IP ${ip} for ${read("reason") ?? "unknown"}`);
-  const status = await run(env, rid, ip);
+  const status = await env.runner.run(env.command, rid, ip, isOpen);
+  if (status === null) return false;
   let answer = "fenced";
   if (status !== 0) {
     env.log(
@@ -65,22 +69,6 @@ async function serve(env: ScanEnv, mount: string, dir: string): Promise<boolean>
     env.log(`server ${mount} withdrew its request for rid ${rid}`);
   }
   return true;
-}
-
-async function run({ command, log }: ScanEnv, rid: string, ip: string): Promise<number> {
-  try {
-    const { code } = await new Deno.Command(command.run, {
-      args: [...command.args],
-      env: { SCOUTFS_FENCED_REQ_RID: rid, SCOUTFS_FENCED_REQ_IP: ip },
-      stdin: "null",
-      stdout: "inherit",
-      stderr: "inherit",
-    }).output();
-    return code;
-  } catch (e) {
-    log(`${command.run} could not run: ${e instanceof Error ? e.message : e}`);
-    return 127;
-  }
 }
 
 function namesIn(dir: string): string[] {

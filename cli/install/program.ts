@@ -34,7 +34,7 @@ export function copyProgram(dir: string): string {
   }
   Deno.writeTextFileSync(`${made}/${MARK}`, "");
   copy(PROGRAM.map((name) => `${root}${name}`), `${made}/dist/`);
-  copy([`${root}${LAUNCHER}`], `${made}/packaging/`);
+  copy([`${root}${LAUNCHER}`, `${root}packaging/fence`], `${made}/packaging/`);
   copy([Deno.execPath()], `${made}/bin/deno`);
   copyPackages(root, `${made}/node_modules`);
   removeTree(dir);

@@ -9,6 +9,7 @@ import { ipv4Text } from "../../format/block.ts";
 import type { TimerId, Timers } from "../../fs/io/env.ts";
 import { type FenceAgent, type FenceRequest, mountName, ridText } from "./requests.ts";
 import type { Log } from "../log.ts";
+import { FenceRunner } from "./command.ts";
 
 /** How often the files are looked at while a request is published. */
 const POLL_MS = 200;
@@ -131,9 +132,9 @@ function written(path: string): boolean {
   return mtime !== null && mtime.getTime() !== 0;
 }
 
-/** Runs a command per request, one after the other, as scoutfs-fenced does (cluster §18.2). */
+/** Runs a command per request, as scoutfs-fenced does (cluster §18.2). */
 export class FenceHook implements FenceAgent {
-  #queue: Promise<void> = Promise.resolve();
+  readonly #runner: FenceRunner;
   readonly #live = new Set<bigint>();
 
   /** `command` and `args` as the daemon's SCOUTFS_FENCED_RUN and SCOUTFS_FENCED_RUN_ARGS. */
@@ -143,38 +144,22 @@ export class FenceHook implements FenceAgent {
     private readonly log: Log,
     /** Waits for what the runtime's own loop settles, where another loop runs (Reactor). */
     private readonly outside: <T>(p: Promise<T>) => Promise<T> = (p) => p,
-  ) {}
+  ) {
+    this.#runner = new FenceRunner(log, "null");
+  }
 
   publish(request: FenceRequest, answer: (ok: boolean) => void): void {
-    this.#live.add(request.rid);
-    this.#queue = this.#queue.then(async () => {
-      if (!this.#live.has(request.rid)) return;
-      answer(await this.#run(request));
+    const { rid, ip } = request, command = { run: this.command, args: this.args };
+    this.#live.add(rid);
+    const ran = this.#runner.run(command, ridText(rid), ipv4Text(ip), () => this.#live.has(rid));
+    void this.outside(ran).then((status) => {
+      if (status === null) return;
+      if (status !== 0) this.log(`fence command ${this.command} failed with status ${status}`);
+      answer(status === 0);
     });
   }
 
   withdraw(rid: bigint): void {
     this.#live.delete(rid);
-  }
-
-  async #run(request: FenceRequest): Promise<boolean> {
-    try {
-      const run = new Deno.Command(this.command, {
-        args: [...this.args],
-        env: {
-          SCOUTFS_FENCED_REQ_RID: ridText(request.rid),
-          SCOUTFS_FENCED_REQ_IP: ipv4Text(request.ip),
-        },
-        stdin: "null",
-        stdout: "null",
-        stderr: "null",
-      }).output();
-      const { success, code } = await this.outside(run);
-      if (!success) this.log(`fence command ${this.command} failed with status ${code}`);
-      return success;
-    } catch (e) {
-      this.log(`fence command ${this.command} could not run: ${String(e)}`);
-      return false;
-    }
   }
 }

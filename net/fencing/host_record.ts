@@ -70,7 +70,7 @@ export class HostRecords {
       startTime: process.startTime,
       ...identity,
     };
-    Deno.mkdirSync(this.#dir, { recursive: true });
+    Deno.mkdirSync(this.#dir, { recursive: true, mode: 0o700 });
     const making = `${this.#path(rid)}.new`;
     const file = Deno.openSync(making, { write: true, create: true, truncate: true, mode: 0o600 });
     try {
@@ -104,6 +104,21 @@ export class HostRecords {
     if (now === "unknown") return false;
     if (now === null || now.startTime !== record.startTime) return true;
     return hasEnded(now);
+  }
+
+  /** The pid of mount `rid` if it is certain that this process still carries it. */
+  runningAs(rid: bigint): number | null {
+    const record = this.#read(rid), here = this.table.identity();
+    if (record === null || record.bootId !== here?.bootId) return null;
+    if (record.pidNamespace !== here.pidNamespace) return null;
+    const now = this.table.process(record.pid);
+    return now !== "unknown" && now?.startTime === record.startTime ? record.pid : null;
+  }
+
+  /** The records of each volume that was mounted on this host. */
+  static all(stateDir: string): HostRecords[] {
+    return listDir(stateDir).filter((name) => /^[0-9a-f]{16}$/.test(name))
+      .map((fsid) => new HostRecords(stateDir, BigInt(`0x${fsid}`)));
   }
 
   /** All mounts of this volume on this host that are provably dead. */

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { scanRequests } from "../../cli/fenced/scan.ts";
 import { run } from "../helpers/volume.ts";
+import { FenceRunner } from "../../net/fencing/command.ts";
 
 const RID = "00c0ffee00c0ffee";
 
@@ -64,6 +65,8 @@ Deno.test("a command that fails, and a mount that runs on, are errors", async ()
     const served = await scanRequests({
       roots: [`${dir}/fs/scoutfs`, `${dir}/nowhere`],
       command: { run: command, args: [] },
+      runner: new FenceRunner(() => {}, "null"),
+      serving: new Set(),
       runsHere: () => alive,
       log: (line) => said.push(line),
     });

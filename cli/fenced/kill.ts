@@ -1,0 +1,36 @@
+/**
+ * `scoutfs fenced --kill RID`: fences a mount of this host. It goes by the record that a mount makes
+ * before its first write, and succeeds only with proof of death: a missing record proves nothing.
+ */
+
+import { EBUSY, ESRCH } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { HostRecords } from "../../net/fencing/host_record.ts";
+import { stateDir } from "../mount/paths.ts";
+import { pauseUntil } from "../mount/pause.ts";
+import { UsageError } from "../terminal/command.ts";
+
+/** A killed process ends when its last write has. */
+const DYING_MS = 20_000;
+
+export async function killMount(text: string): Promise<void> {
+  if (!/^[0-9a-f]{16}$/i.test(text)) throw new UsageError(`'${text}' is no rid of 16 hex digits`);
+  const rid = BigInt(`0x${text}`);
+  for (const records of HostRecords.all(stateDir())) {
+    const pid = records.runningAs(rid);
+    if (records.provablyDead(rid)) return;
+    if (pid === null) continue;
+    try {
+      Deno.kill(pid, "SIGKILL");
+    } catch (e) {
+      if (!(e instanceof Deno.errors.NotFound)) throw e;
+    }
+    await pauseUntil(() => records.provablyDead(rid), DYING_MS);
+    if (records.provablyDead(rid)) return;
+    throw new FsError(EBUSY, `mount ${text} is not fenced: process ${pid} has not ended`);
+  }
+  throw new FsError(
+    ESRCH,
+    `mount ${text} is not fenced: ${stateDir()} has no proof that it ran here`,
+  );
+}

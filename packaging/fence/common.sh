@@ -1,0 +1,33 @@
+# What the fence commands beside this file share (docs/fencing.md).
+
+conf=${SCOUTFS_FENCE_DIR:-/etc/scoutfs}
+# The server waits 30 seconds for an answer.
+deadline=$(($(date +%s) + ${SCOUTFS_FENCE_SECONDS:-25}))
+
+fail() {
+  echo "${0##*/}: $SCOUTFS_FENCED_REQ_IP is not fenced: $*" >&2
+  exit 1
+}
+
+# Prints the lines of a configuration file, however an editor saved it.
+lines() {
+  tr -d '\000' <"$conf/$1" | tr '\r' '\n' |
+    LC_ALL=C sed -E '1s/^(\xef\xbb\xbf|\xff\xfe|\xfe\xff)//; /^$/d'
+}
+
+# Prints what stands beside the host's address in a table; fails unless exactly one line has it.
+lookup() {
+  lines "$1" | awk -v ip="$SCOUTFS_FENCED_REQ_IP" '
+    $1 == ip && NF > 1 { found++; print $2 }
+    END { exit found != 1 }' || fail "$conf/$1 must have exactly one line for it"
+}
+
+# Repeats a command until it succeeds, or the deadline has passed.
+await() {
+  until "$@"; do
+    [ "$(date +%s)" -lt "$deadline" ] || fail "it is not known to be off yet"
+    sleep 1
+  done
+}
+
+[ -n "$SCOUTFS_FENCED_REQ_IP" ] || fail "SCOUTFS_FENCED_REQ_IP is not set"
