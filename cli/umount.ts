@@ -1,18 +1,19 @@
 /**
- * `scoutfs umount`: umount(8), but it returns only when the last commit is durable, and `-f` writes
+ * `scoutfs umount`: umount(8), but it succeeds only when the last commit is durable, and `-f` writes
  * nothing more, also for mounts without a block device, where the kernel sees to neither.
  */
 
-import { EBUSY, EIO } from "../format/errno.ts";
+import { EBUSY, EIO, strerror } from "../format/errno.ts";
 import { unmountPath } from "../fs/fuse/mount.ts";
 import { FsError } from "../fs/io/errors.ts";
-import { closeFd, cString, libc, O_CLOEXEC, O_RDONLY } from "../fs/sys/libc.ts";
+import { closeFd, cString, errno, libc, O_CLOEXEC, O_RDONLY } from "../fs/sys/libc.ts";
 import { controlDir } from "./mount/control_tree.ts";
 import { runtimeDir } from "./mount/paths.ts";
 import { pause, pauseUntil } from "./mount/pause.ts";
 import { liveRecords, type MountRecord, recordAt, scoutfsAt, stillInUse } from "./mount/record.ts";
 import { whileForced } from "./mount/umount_helper.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
+import { openReceipt, saysCommitted } from "./mount/receipt.ts";
 
 /** How long a mount that has committed gets to give its devices up; it may wait for its cluster. */
 const RELEASE_MS = 1000;
@@ -48,29 +49,41 @@ async function unmount(
     });
   }
   if (how.force || how.lazy) return await unmountPath(path, how);
-  commit(path);
-  const why = await unmountPath(path, how);
-  if (why === null && record !== undefined) await untilCommitted(record);
+  return await unmountDurably(path, record);
+}
+
+/** Throws when it has unmounted, but has no proof that everything is on the devices. */
+async function unmountDurably(path: string, record?: MountRecord): Promise<string | null> {
+  using receipt = record === undefined ? null : openReceipt(controlDir(runtimeDir(), record.name));
+  let doubt = commit(path);
+  const why = await unmountPath(path, { force: false, lazy: false });
+  if (why !== null) return why;
+  if (record !== undefined && await untilEnded(record) && receipt !== null) {
+    doubt = saysCommitted(receipt) ? null : `process ${record.pid} did not confirm its last commit`;
+  }
+  if (doubt === null) return null;
+  throw new FsError(EIO, `${path}: unmounted, but the last changes may be lost: ${doubt}`);
+}
+
+/** The proof for a mount that lives on elsewhere, or whose record we cannot see: null, or why not. */
+function commit(path: string): string | null {
+  const fd = libc.open(cString(path), O_RDONLY | O_CLOEXEC, 0);
+  if (fd < 0) return strerror(errno());
+  const why = libc.fdatasync(fd) === 0 ? null : strerror(errno());
+  closeFd(fd);
   return why;
 }
 
-/** For a mount that lives on elsewhere, or whose record we cannot see. A dead one has nothing left. */
-function commit(path: string): void {
-  const fd = libc.open(cString(path), O_RDONLY | O_CLOEXEC, 0);
-  if (fd < 0) return;
-  libc.fdatasync(fd);
-  closeFd(fd);
-}
-
-/** As long as the last commit takes; not at all for a filesystem that somebody keeps alive. */
-async function untilCommitted(record: MountRecord): Promise<void> {
+/** As long as the last commit takes; false for a filesystem that somebody keeps alive. */
+async function untilEnded(record: MountRecord): Promise<boolean> {
   const end = performance.now() + NOTICE_MS;
   while (current(record)?.phase === "serving") {
-    if (performance.now() > end || await stillInUse(record) !== null) return;
+    if (performance.now() > end || await stillInUse(record) !== null) return false;
     await pause(100);
   }
   await pauseUntil(() => current(record)?.phase !== "unmounted", Infinity);
   await pauseUntil(() => current(record) === undefined, RELEASE_MS);
+  return true;
 }
 
 const current = ({ name }: MountRecord): MountRecord | undefined =>

@@ -13,12 +13,14 @@ import { runtimeDir, stateDir } from "./paths.ts";
 import {
   type MountRecord,
   type Phase,
+  pidNamespace,
   removeControlTree,
   removeRecord,
   safeguardsOf,
   writeRecord,
 } from "./record.ts";
 import type { Scrape } from "./state.ts";
+import { writeReceipt } from "./receipt.ts";
 
 export class Publication {
   readonly #guarded: Guarded;
@@ -48,6 +50,7 @@ export class Publication {
     this.#record = {
       name: this.#name,
       pid: Deno.pid,
+      pidNamespace: pidNamespace(),
       meta: metaPath,
       data: dataPath,
       mountpoint,
@@ -64,6 +67,7 @@ export class Publication {
       dataDevice: deviceNumber(data),
       mountpoint,
     });
+    writeReceipt(controlDir(runtimeDir(), this.#name), false);
   }
 
   async serveMetrics(
@@ -96,6 +100,7 @@ export class Publication {
   }
 
   enter(phase: Phase): void {
+    this.#renew(({ name }) => writeReceipt(controlDir(runtimeDir(), name), phase === "committed"));
     this.#renew((record) => writeRecord(runtimeDir(), this.#record = { ...record, phase }));
   }
 

@@ -21,6 +21,8 @@ export interface MountRecord {
   /** f.FFFFFF.r.RRRRRR */
   readonly name: string;
   readonly pid: number;
+  /** In which `pid` counts; older versions do not say. */
+  readonly pidNamespace?: string;
   /** Absolute paths. */
   readonly meta: string;
   readonly data: string;
@@ -69,7 +71,15 @@ export function sweepDead(runtimeDir: string): void {
   }
 }
 
-const allRecords = (runtimeDir: string): MountRecord[] => readJsonFiles(dirOf(runtimeDir));
+export const pidNamespace = (): string => Deno.readLinkSync("/proc/self/ns/pid");
+
+/** Of our pid namespace: the pid in any other record would name the wrong process. */
+function allRecords(runtimeDir: string): MountRecord[] {
+  const ours = pidNamespace();
+  return readJsonFiles<MountRecord>(dirOf(runtimeDir)).filter((r) =>
+    (r.pidNamespace ?? ours) === ours
+  );
+}
 
 /** Is this entry of the table of mounts served by that mount? */
 function serves({ device, source, phase, mountpoint }: MountRecord, entry: MountEntry): boolean {

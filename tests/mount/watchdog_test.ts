@@ -31,7 +31,7 @@ for (const loop of [1, 0]) {
     kill -9 $pid
     eventually "ended $pid && ended $asker && ended $watchdog"
     fails 2 'not connected' ls mnt/file
-    scoutfs umount mnt/; up; down`,
+    fails 1 'last changes may be lost' scoutfs umount mnt/; up; down`,
   );
 }
 
