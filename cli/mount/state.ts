@@ -8,6 +8,7 @@ import { LG_SIZE, SM_SIZE } from "../../format/constants.ts";
 import { waitAtMost } from "../../fs/io/env.ts";
 import { type Latencies, LATENCY_BOUNDS } from "../../fs/fuse/latencies.ts";
 import type { MountedFs } from "../../fs/mounted.ts";
+import { reservedMetaBlocks } from "../../fs/ops/statfs.ts";
 
 /** Numbers of the filesystem's own thread, and what each says. */
 export const STATE_HELP = {
@@ -75,7 +76,11 @@ export async function scrape(
       free: free * unit,
     });
     space = {
-      meta: size(st.totalMetaBlocks, st.freeMetaBlocks, LG_SIZE),
+      meta: size(
+        st.totalMetaBlocks,
+        Math.max(0, st.freeMetaBlocks - reservedMetaBlocks(fs)),
+        LG_SIZE,
+      ),
       data: size(st.totalDataBlocks, st.freeDataBlocks, SM_SIZE),
     };
   }).catch(() => {}); // No server: the next scrape may find one.

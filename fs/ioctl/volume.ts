@@ -40,7 +40,7 @@ import {
   returnsStruct,
 } from "./request.ts";
 import { inoPath, nextBackref } from "../ops/paths.ts";
-import { allocPools, commitDeletions, readSuper } from "../ops/statfs.ts";
+import { allocPools, commitDeletions, readSuper, reservedMetaBlocks } from "../ops/statfs.ts";
 import { stableSeq, walkInodes } from "../ops/walk.ts";
 import { commitOwnChanges } from "./finding.ts";
 import { Walks } from "./walks.ts";
@@ -187,7 +187,7 @@ export async function statfsMore(fs: Fs, _rq: IoctlRequest): Promise<IoctlReply>
   out.committedSeq = committed;
   out.totalMetaBlocks = sb.totalMetaBlocks;
   out.totalDataBlocks = sb.totalDataBlocks;
-  out.reservedMetaBlocks = fs.reservedMetaBlocks(sb.totalMetaBlocks);
+  out.reservedMetaBlocks = reservedMetaBlocks(fs);
   return returnsStruct(out.bytes);
 }
 

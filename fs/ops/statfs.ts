@@ -128,6 +128,20 @@ const STALE_RETRIES = 10;
 /** Every pool of free or freed blocks, as committed. */
 export const allocPools = (fs: Fs): AllocPool[] => fromSuper(fs, (sb) => readPools(fs, sb));
 
+/**
+ * Free metadata blocks that new items cannot have. ENOSPC comes when both trees of free extents are
+ * down to the server's reserve, whatever is left in the lists of server, mounts and merges, which are
+ * always refilled. Freed blocks go back to the trees. Half a reserve more stands for what the next
+ * merge borrows: writers can get ENOSPC before it is returned.
+ */
+export const reservedMetaBlocks = (fs: Fs): number =>
+  fromSuper(fs, (sb) => {
+    const reserve = fs.reservedMetaBlocks(sb.totalMetaBlocks);
+    const spare = (tree: number) => Math.max(0, sb.metaAlloc(tree).totalLen - reserve);
+    const pools = readPools(fs, sb).filter((pool) => pool.meta && pool.avail);
+    return pools.reduce((sum, pool) => sum + pool.blocks, 0) - spare(0) - spare(1) + (reserve >> 1);
+  });
+
 function fromSuper<T>(fs: Fs, read: (sb: SuperBlock) => T): T {
   for (let tries = 1;; tries++) {
     try {
