@@ -1,7 +1,11 @@
 /** The program: `scoutfs COMMAND …`. */
 
-import { main } from "./cli/main.ts";
 import { exactArguments } from "./cli/terminal/arguments.ts";
+import { ensurePermissions } from "./cli/terminal/permissions.ts";
+
+// Loading the rest already takes permissions.
+ensurePermissions();
+const { main } = await import("./cli/main.ts");
 
 // Output is written when main returns. A worker of a mount that was given up may still sit in a wait:
 // the program must not sit there with it.

@@ -1,13 +1,13 @@
 /** `scoutfs change-format-version -F META DATA`: of an unmounted volume (interfaces §12.1). */
 
 import { FMT_VERS_MAX } from "../format/constants.ts";
-import { openDevice } from "../fs/sys/device.ts";
 import { changeFormatVersion } from "../fs/volume/offline.ts";
 import { readSuperBlock } from "../fs/volume/open.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { printLine } from "./terminal/output.ts";
 import { parseNumber } from "./terminal/parse.ts";
 import { identityLines, summary } from "./terminal/summary.ts";
+import { openToChange } from "./terminal/devices.ts";
 
 const VALUES_AT = 24;
 
@@ -24,8 +24,8 @@ export const command: CommandSpec = {
         if (!options.offline) throw new UsageError("must specify --offline");
         if (metaPath === undefined) throw new UsageError("no metadata device argument given");
         if (dataPath === undefined) throw new UsageError("no data device argument given");
-        const meta = openDevice(metaPath, { write: true, exclusive: true });
-        const data = openDevice(dataPath, { write: true, exclusive: true });
+        const meta = openToChange(metaPath);
+        const data = openToChange(dataPath);
         if (!changeFormatVersion(meta, data, version)) {
           return printLine(
             `both metadata and data device format version are already ${version}, nothing to do.`,

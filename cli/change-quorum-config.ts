@@ -1,11 +1,11 @@
 /** `scoutfs change-quorum-config -F -Q … META`: of an unmounted volume (interfaces §12.1). */
 
-import { openDevice } from "../fs/sys/device.ts";
 import { changeQuorumConfig } from "../fs/volume/offline.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { printLine } from "./terminal/output.ts";
 import { collect, parseSlots, requireNoConflict, slotLines } from "./terminal/quorum_slots.ts";
 import { identityLines, summary } from "./terminal/summary.ts";
+import { openToChange } from "./terminal/devices.ts";
 
 const VALUES_AT = 26;
 
@@ -26,7 +26,7 @@ export const command: CommandSpec = {
           throw new UsageError("must specify at least one quorum slot with --quorum-slot|-Q");
         }
         requireNoConflict(slots);
-        const meta = openDevice(metaPath, { write: true, exclusive: true });
+        const meta = openToChange(metaPath);
         const sb = changeQuorumConfig(meta, slots);
         printLine(
           summary("Successfully changed quorum config for scoutfs filesystem:", VALUES_AT, [

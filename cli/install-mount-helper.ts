@@ -10,6 +10,7 @@ import { HELPERS, MARK } from "./install/helpers.ts";
 import { copyProgram, installedCommand, removeProgram } from "./install/program.ts";
 import type { CommandSpec } from "./terminal/command.ts";
 import { printLine } from "./terminal/output.ts";
+import { printable } from "../format/text.ts";
 
 const DEFAULT_DIR = "/sbin";
 /** Where a program that is not installed for good is copied, for helpers in the default place. */
@@ -27,11 +28,13 @@ export const command: CommandSpec = {
             `${directory}: the runtime cannot start from a path that is no UTF-8`,
           );
         }
+        // Everybody may run what is installed, and root does: nobody else may change it.
+        Deno.umask(0o022);
         // Somebody else's files are found before any is written.
         for (const [name] of HELPERS) refuseForeign(`${directory}/${name}`);
         const dir = programDir(directory);
         const program = remove ? "" : quote(installedCommand() ?? copyProgram(dir));
-        if (remove && removeProgram(dir)) printLine(`removed ${dir}`);
+        if (remove && removeProgram(dir)) printLine(`removed ${printable(dir)}`);
         for (const [name, script] of HELPERS) {
           const path = `${directory}/${name}`;
           try {
@@ -42,7 +45,7 @@ export const command: CommandSpec = {
             const errno = errnoNumber((e as { code?: string }).code ?? "") ?? EIO;
             throw new FsError(errno, `${path}: ${strerror(errno)}`);
           }
-          printLine(`${remove ? "removed" : "installed"} ${path}`);
+          printLine(`${remove ? "removed" : "installed"} ${printable(path)}`);
         }
       });
   },

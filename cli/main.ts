@@ -11,6 +11,7 @@ import { printable } from "../format/text.ts";
 import { COMMANDS } from "./commands.ts";
 import { COMMAND_GROUPS, type CommandEntry, UsageError } from "./terminal/command.ts";
 import { errnoOfFailure, printError, printLine, tryPrintError } from "./terminal/output.ts";
+import { Refusal } from "../fs/volume/refusal.ts";
 
 /** Exit status of usage errors, EX_USAGE of sysexits, and of failures. */
 const STATUSES = { usage: 64, failure: 1 };
@@ -138,14 +139,16 @@ function report(name: string, e: unknown, statuses: typeof STATUSES): number {
     tryPrintError(e.stack ?? e.message);
   }
   if (e instanceof CommanderError || e instanceof UsageError) {
-    const message = e.message.replace(/^error: /, "");
-    tryPrintError(`${name}: ${message}`);
+    const lines = e.message.replace(/^error: /, "").split(/\n(?=\(Did you mean)/);
+    tryPrintError(`${name}: ${lines.map(printable).join("\n")}`);
     tryPrintError(`Try \`${name} --help' or \`${name} --usage' for more information.`);
     return statuses.usage;
   }
   const known = errnoOfFailure(e);
   const errno = known ?? EIO;
-  const message = e instanceof Error ? e.message : String(e);
+  // Paths and other text of users may stand anywhere in a message.
+  const lines = e instanceof Refusal ? e.reasons : [e instanceof Error ? e.message : String(e)];
+  const message = lines.map(printable).join("\n");
   if (known === undefined) tryPrintError(`internal error: ${message}`);
   else if (message !== errnoName(errno)) tryPrintError(message);
   tryPrintError(`scoutfs: ${name} failed: ${strerror(errno)} (${errno})`);

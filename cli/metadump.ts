@@ -12,6 +12,7 @@ import { type CommandSpec, failedTo, UsageError } from "./terminal/command.ts";
 import { CountLine } from "./terminal/count_line.ts";
 import { errnoOfFailure, tryPrintError } from "./terminal/output.ts";
 import { formatSize } from "./terminal/sizes.ts";
+import { printable } from "../format/text.ts";
 
 export const command: CommandSpec = {
   setup(c) {
@@ -51,7 +52,7 @@ export const command: CommandSpec = {
             time: Math.floor(Date.now() / 1000),
             warn: (text) => {
               line.clear();
-              tryPrintError(text);
+              tryPrintError(printable(text));
             },
             onBlock: (blocks) => line.show(blocks),
           });
@@ -156,7 +157,9 @@ function writeAll(
 function warnIfMounted(meta: Device): void {
   if (evidenceOfUse(meta).length > 0) {
     tryPrintError(
-      `${meta.name}: warning: the volume may be mounted; the dump of a changing volume can ` +
+      `${
+        printable(meta.name)
+      }: warning: the volume may be mounted; the dump of a changing volume can ` +
         `be inconsistent`,
     );
   }

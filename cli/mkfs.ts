@@ -25,6 +25,8 @@ import { errnoOfFailure, printError, printLine } from "./terminal/output.ts";
 import { parseSize, parseU64 } from "./terminal/parse.ts";
 import { collect, parseSlots, requireNoConflict } from "./terminal/quorum_slots.ts";
 import { formatSize } from "./terminal/sizes.ts";
+import { openToChange } from "./terminal/devices.ts";
+import { printable } from "../format/text.ts";
 
 const GIB = 1024 ** 3;
 const MIB = 1024 ** 2;
@@ -168,7 +170,7 @@ function readSlotCount(given: readonly string[]): number | undefined {
 
 function asBytes(n: bigint): number {
   if (n > BigInt(Number.MAX_SAFE_INTEGER)) {
-    throw new FsError(EINVAL, `${n} is larger than any device`);
+    throw new FsError(EINVAL, `${n} is larger than any device: the limit is just under 8 PiB`);
   }
   return Number(n);
 }
@@ -250,7 +252,7 @@ async function claimTarget(
 ): Promise<BlockDevice> {
   if (newBytes !== undefined) makeImage(path, force, made);
   const minBytes = newBytes === undefined ? SM_SIZE : 0;
-  const dev = openDevice(path, { write: true, exclusive: true, minBytes });
+  const dev = openToChange(path, { minBytes });
   if (!force && newBytes === undefined) {
     try {
       await refuseSignatures(dev);
@@ -438,8 +440,8 @@ function printSummary(
   };
   const sorted = [...slots].sort((a, b) => a.nr - b.nr);
   printLine(`Created scoutfs filesystem:
-  meta device path:       ${request.metaPath}
-  data device path:       ${request.dataPath}
+  meta device path:       ${printable(request.metaPath)}
+  data device path:       ${printable(request.dataPath)}
   fsid:                   ${fsid.toString(16)}
   uuid:                   ${formatUuid(uuid)}
   format version:         ${request.fmtVers}

@@ -3,17 +3,17 @@
  * this command returns when the mount is usable, or prints the child's one-line error.
  */
 
-import { EINTR, EIO, strerror } from "../format/errno.ts";
-import { textOfBytes } from "../format/text.ts";
+import { EINTR, EIO } from "../format/errno.ts";
+import { printable, textOfBytes } from "../format/text.ts";
 import { splitOptions } from "../fs/engine/generic_options.ts";
-import { parseMountOptions } from "../fs/engine/options.ts";
+import { isKnownOption, parseMountOptions } from "../fs/engine/options.ts";
 import { FsError } from "../fs/io/errors.ts";
 import { cString, libc, O_RDWR } from "../fs/sys/libc.ts";
 import { exists } from "../fs/sys/paths.ts";
 import { exactCommand, inheritedDescriptors, openDescriptors } from "../fs/sys/programs.ts";
 import { findDevices } from "./mount/by_uuid.ts";
 import { completeLine, type MountLine } from "./mount/last_mounts.ts";
-import { MountLog } from "./mount/log.ts";
+import { logText, MountLog } from "./mount/log.ts";
 import { runMount } from "./mount/main.ts";
 import { optionHelp } from "./mount/option_help.ts";
 import { runtimeDir, stateDir } from "./mount/paths.ts";
@@ -23,6 +23,7 @@ import { exactArguments } from "./terminal/arguments.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { errnoOfFailure, printError, printLine, tryPrintError } from "./terminal/output.ts";
 import { selfArgs } from "./terminal/self.ts";
+import { protectFromMemoryPressure } from "./mount/host.ts";
 
 /** Set in the child's environment: it reports on standard output. */
 const CHILD = "SCOUTFS_MOUNT_CHILD";
@@ -33,19 +34,23 @@ export const command: CommandSpec = {
       .argument("[mountpoint]", "the directory to mount on")
       .option("-f, --foreground", "stay in front and log to standard error")
       .option("-o, --options <options>", "mount options, metadev_path=PATH among them", collect, [])
+      .option("-s, --sloppy", "ignore unknown mount options")
       .addHelpText("after", `\n${optionHelp()}`)
       .action(async (dataPath, mountpoint, opts) => {
         if (dataPath === undefined || mountpoint === undefined) {
           throw new UsageError("must provide a data device and a mount point");
         }
-        const words = (opts.options as string[]).flatMap(splitOptions);
+        const words = (opts.options as string[]).flatMap(splitOptions)
+          .filter((word) => !opts.sloppy || word === "remount" || isKnownOption(word));
+        // Whoever can write our files can answer fence requests.
+        Deno.umask(Deno.umask() | 0o022);
         if (isHelper() && words.includes("remount")) return await remount(mountpoint, words);
         const params = paramsOf({ dataPath, words }, mountpoint);
         if (mayBeLeftOut(params)) return;
         if (opts.foreground === true) {
           await runMount(params, {
             // A terminal or pipe that is gone must not end a mount.
-            log: tryPrintError,
+            log: (line) => tryPrintError(logText(line)),
             onReady: () => {},
           });
           Deno.exit(0);
@@ -85,6 +90,8 @@ const PATIENCE_MS = 10_000;
  * group pass, and makes all others wait for this very mount.
  */
 async function startChild(): Promise<void> {
+  // Here already, so that the threads of the child's runtime have it too. The child reports refusals.
+  protectFromMemoryPressure();
   const child = exactCommand(Deno.execPath(), [...selfArgs(), ...exactArguments(Deno.args)], {
     env: { [CHILD]: "1" },
     stdin: "null",
@@ -152,7 +159,7 @@ async function serveInBackground(params: MountParams): Promise<never> {
   } catch (e) {
     const message = e instanceof Error ? e.message : String(e);
     const errno = errnoOfFailure(e) ?? EIO;
-    if (!told) printLine(`error ${errno} ${message.split("\n")[0] ?? strerror(errno)}`);
+    if (!told) printLine(`error ${errno} ${printable(message)}`);
     if (errnoOfFailure(e) === undefined) {
       log?.write(`scoutfs error: ${(e as Error).stack ?? message}`);
     }

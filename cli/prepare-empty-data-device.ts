@@ -5,7 +5,7 @@
 
 import { SM_SIZE } from "../format/constants.ts";
 import { EINVAL } from "../format/errno.ts";
-import { errnoError, FsError } from "../fs/io/errors.ts";
+import { errnoError } from "../fs/io/errors.ts";
 import { SystemRandom } from "../fs/sys/clock.ts";
 import { type BlockDevice, openDevice } from "../fs/sys/device.ts";
 import { checkEmptyData, writeEmptyData } from "../fs/volume/offline.ts";
@@ -13,6 +13,9 @@ import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { printLine } from "./terminal/output.ts";
 import { formatSize } from "./terminal/sizes.ts";
 import { blocksText, identityLines, sizeLines, summary } from "./terminal/summary.ts";
+import { openToChange } from "./terminal/devices.ts";
+import { Refusal } from "../fs/volume/refusal.ts";
+import { printable } from "../format/text.ts";
 
 const VALUES_AT = 26;
 
@@ -50,19 +53,19 @@ export const command: CommandSpec = {
           throw new UsageError("no data device argument given");
         }
         const meta = openDevice(metaPath, { write: true, exclusive: true });
-        const data = dataPath === undefined
-          ? null
-          : openDevice(dataPath, { write: true, exclusive: true });
+        const data = dataPath === undefined ? null : openToChange(dataPath);
         const { superBlock, usedBlocks } = checkEmptyData(meta, new SystemRandom());
         const found = obstacles(usedBlocks, superBlock.totalDataBlocks, data);
         if (found.length > 0 && check) {
           printLine(
-            `${found.join("\n")}\nErrors were found that must be addressed before a new empty\n` +
+            `${
+              found.map(printable).join("\n")
+            }\nErrors were found that must be addressed before a new empty\n` +
               "data device could be prepared and used.",
           );
           throw errnoError(EINVAL);
         }
-        if (found.length > 0) throw new FsError(EINVAL, found.join("\n"));
+        if (found.length > 0) throw new Refusal(EINVAL, found);
         if (check) return printLine("All checks passed.");
         writeEmptyData(data!, superBlock);
         printLine(

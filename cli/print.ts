@@ -5,6 +5,7 @@ import { openDevice } from "../fs/sys/device.ts";
 import { useFastCrc32c } from "../fs/sys/crc.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { Output, printError } from "./terminal/output.ts";
+import { printable } from "../format/text.ts";
 
 export const command: CommandSpec = {
   setup(c) {
@@ -22,7 +23,7 @@ export const command: CommandSpec = {
           printVolume(dev, {
             skipLikelyHuge: options.skipLikelyHuge === true,
             out: (text) => output.write(text),
-            warn: printError,
+            warn: (line) => printError(printable(line)),
           });
         } finally {
           output.flush();

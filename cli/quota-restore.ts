@@ -1,11 +1,24 @@
 /** `scoutfs quota-restore -p PATH`: adds the rules that quota-list printed (interfaces §12.1). */
 
-import { textOfBytes } from "../format/text.ts";
+import type { QuotaRuleVal } from "../format/items.ts";
 import { compareRules } from "../format/quota_rules.ts";
 import { PATH_ARGUMENT } from "./terminal/arguments.ts";
 import type { CommandSpec } from "./terminal/command.ts";
 import { OpenPath } from "./terminal/ioctl.ts";
 import { changeListed, parseRule, PATH_NEEDED, quotaPath } from "./terminal/quota.ts";
+import { editedText } from "./terminal/edited.ts";
+import { printError } from "./terminal/output.ts";
+
+/** None for an empty line or a comment. */
+function ruleOfLine(line: string, index: number): QuotaRuleVal[] {
+  const text = line.replace(/#.*/, "");
+  try {
+    return text.trim() === "" ? [] : [parseRule(text)];
+  } catch (e) {
+    printError(`line ${index + 1} of standard input is no rule; nothing was added`);
+    throw e;
+  }
+}
 
 export const command: CommandSpec = {
   setup(c) {
@@ -14,9 +27,9 @@ export const command: CommandSpec = {
       .option("-U, --unsorted", "add in the order given, not the first to go before others first")
       .action(async (argument, options) => {
         const path = quotaPath(options.path, argument);
-        const input = textOfBytes(await new Response(Deno.stdin.readable).bytes());
+        const input = editedText(await new Response(Deno.stdin.readable).bytes());
         // All of it is read before anything is changed.
-        const rules = input.split("\n").filter((line) => line.trim() !== "").map(parseRule);
+        const rules = input.split("\n").flatMap(ruleOfLine);
         if (!options.unsorted) rules.sort((a, b) => compareRules(b, a));
         using volume = new OpenPath(path);
         for (const rule of rules) changeListed(volume, "add", rule);

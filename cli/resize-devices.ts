@@ -8,12 +8,14 @@ import { type CommandSpec, invalidValue } from "./terminal/command.ts";
 import { IoctlError, OpenPath } from "./terminal/ioctl.ts";
 import { printLine } from "./terminal/output.ts";
 import { parseSize } from "./terminal/parse.ts";
+import { checkDeviceLimit } from "../fs/volume/device_limit.ts";
 
 /** Whole blocks of a size; 0, which leaves a device alone, of none. */
 function blocks(text: string | undefined, device: "metadata" | "data", blockSize: number): bigint {
   if (text === undefined) return 0n;
   const bytes = parseSize(text), whole = bytes / BigInt(blockSize);
   const size = whole * BigInt(blockSize);
+  checkDeviceLimit(`${device} device`, Number(size));
   if (size !== bytes) {
     printLine(
       `${device} device size ${bytes} is not a multiple of ${blockSize} ${device} block size, ` +

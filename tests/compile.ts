@@ -47,10 +47,19 @@ function stub(hash: string): string {
   return `#!/bin/sh
 # scoutfs, with its runtime: unpacks once, then runs from the cache.
 set -e
-base="\${SCOUTFS_CACHE:-\${XDG_CACHE_HOME:-\${HOME:-/var/tmp}/.cache}/scoutfs}"
+cache="\${XDG_CACHE_HOME:-\${HOME:+$HOME/.cache}}"
+base="\${SCOUTFS_CACHE:-\${cache:+$cache/scoutfs}}"
+usable() { [ -n "$base" ] && (umask 077; mkdir -p "$base" 2>/dev/null) && [ -w "$base" ]; }
+if [ ! -e "$base/${hash}/ready" ] && ! usable; then
+  # No home directory. Anybody may have made this name, and we run what is in it.
+  base="\${SCOUTFS_CACHE:-\${TMPDIR:-/var/tmp}/scoutfs-$(id -u)}"
+  if ! usable || [ -L "$base" ] || [ ! -O "$base" ]; then
+    echo "scoutfs: cannot unpack into $base: set SCOUTFS_CACHE to a directory of your own" >&2
+    exit 1
+  fi
+fi
 dir="$base/${hash}"
 if [ ! -e "$dir/ready" ]; then
-  mkdir -p "$base"
   part=$(mktemp -d "$base/part.XXXXXX")
   tail -n +__LINES__ "$0" | gzip -dc | tar -x -C "$part"
   : > "$part/ready"

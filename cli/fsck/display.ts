@@ -16,6 +16,7 @@ import { ProgressLine } from "./progress.ts";
 import { type CodeTally, Shown, Tally } from "./tally.ts";
 import { tryPrintError } from "../terminal/output.ts";
 import { formatSize } from "../terminal/sizes.ts";
+import { printable } from "../../format/text.ts";
 
 /** What may be changed: nothing, what loses nothing, everything, or what the user says. */
 export type Mode = "report" | "safe" | "all" | "ask";
@@ -285,7 +286,8 @@ export class Display {
   #say(line: string): void {
     this.#line?.clear();
     if (this.#outputGone) return;
-    for (let rest = encoder.encode(line + "\n"); rest.length > 0;) {
+    const text = this.#o.json ? line : printable(line);
+    for (let rest = encoder.encode(text + "\n"); rest.length > 0;) {
       try {
         rest = rest.subarray(Deno.stdout.writeSync(rest));
       } catch (e) {
@@ -301,7 +303,7 @@ export class Display {
   /** A line on standard error, as on standard output. */
   #error(line: string): void {
     this.#line?.clear();
-    tryPrintError(line);
+    tryPrintError(printable(line));
   }
 }
 

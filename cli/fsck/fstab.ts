@@ -5,11 +5,11 @@
  */
 
 import { EINVAL } from "../../format/errno.ts";
-import { textOfBytes } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { unescapeField } from "../../fs/sys/mount_table.ts";
 import { realPath } from "../../fs/sys/paths.ts";
 import { devicePath } from "../terminal/device_tags.ts";
+import { editedText } from "../terminal/edited.ts";
 
 export interface DevicePair {
   readonly meta: string;
@@ -21,7 +21,7 @@ export function devicesOf(device: string): DevicePair {
   const path = Deno.env.get("LIBMOUNT_FSTAB") ?? "/etc/fstab";
   let text: string;
   try {
-    text = textOfBytes(Deno.readFileSync(path));
+    text = editedText(Deno.readFileSync(path));
   } catch (e) {
     throw new FsError(EINVAL, `${path}: ${e instanceof Error ? e.message : e}`);
   }

@@ -30,15 +30,17 @@ source=$1
 dir=$2
 shift 2
 options=
+sloppy=
 while getopts sfnvN:o:t: letter; do
   case $letter in
   f) exit 0 ;; # a mount that is only pretended
+  s) sloppy=-s ;;
   o) options=$OPTARG ;;
   N) echo "mount.scoutfs: -N is not supported: use nsenter -m" >&2; exit 1 ;;
   '?') exit 1 ;;
   esac
 done
-SCOUTFS_AS_HELPER=1 ${program} mount -o "$options" -- "$source" "$dir"
+SCOUTFS_AS_HELPER=1 ${program} mount $sloppy -o "$options" -- "$source" "$dir"
 ${EXIT}
 `;
 }

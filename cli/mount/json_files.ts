@@ -1,10 +1,10 @@
 /** Directories of small JSON files, which other processes read while they come and go. */
 
-/** Replaces `DIR/NAME.json` as a whole. */
-export function writeJsonFile(dir: string, name: string, value: unknown): void {
-  Deno.mkdirSync(dir, { recursive: true });
+/** Replaces `DIR/NAME.json` as a whole. `mode` is that of a new directory; files have it without x. */
+export function writeJsonFile(dir: string, name: string, value: unknown, mode = 0o755): void {
+  Deno.mkdirSync(dir, { recursive: true, mode });
   const making = `${dir}/${name}.${Deno.pid}.new`;
-  Deno.writeTextFileSync(making, JSON.stringify(value) + "\n", { mode: 0o644 });
+  Deno.writeTextFileSync(making, JSON.stringify(value) + "\n", { mode: mode & 0o666 });
   Deno.renameSync(making, `${dir}/${name}.json`);
 }
 

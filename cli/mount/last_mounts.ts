@@ -47,7 +47,7 @@ export function rememberMount(
   const words = given.filter((word) => !isGenericOption(word) && word !== "assume_fenced")
     .map((word) => /^metadev_path=[^/]/.test(word) ? `metadev_path=${record.meta}` : word);
   const last: LastMount = { fsid, source, mountpoint, data, words, at: Date.now() };
-  writeJsonFile(dirOf(stateDir), fsid, last);
+  writeJsonFile(dirOf(stateDir), fsid, last, 0o700);
   for (const old of newestFirst(stateDir).slice(KEPT)) {
     removeIfThere(`${dirOf(stateDir)}/${old.fsid}.json`);
   }

@@ -14,16 +14,24 @@ import { checkNotLed, findOwnSlot, hasOneSlot, openGuarded, ownSlot } from "./gu
 import { checkNotCovered, runtimeDir, stateDir } from "./paths.ts";
 import { sweepDead } from "./record.ts";
 import { type MountEvents, type MountParams, RunningMount } from "./running.ts";
+import { isReadOnly } from "../../fs/engine/generic_options.ts";
+import { refuseReadOnly } from "../terminal/devices.ts";
+import { checkOwnProc, protectFromMemoryPressure } from "./host.ts";
 
 /** Mounts and serves until unmounted. Throws FsError when it could not be mounted, or failed. */
 export async function runMount(params: MountParams, events: MountEvents): Promise<void> {
   const { options } = params;
   requireMetadev(options);
+  checkOwnProc();
+  const exposed = protectFromMemoryPressure();
   checkMountable(params.mountpoint);
   checkNotCovered(params.mountpoint);
   await useFastCrc32c();
   const guarded = await openGuarded(options.metadevPath, params.dataPath);
   try {
+    // Even a read-only mount commits, and a member writes its quorum block.
+    refuseReadOnly(guarded.meta);
+    if (!isReadOnly(options.vfs)) refuseReadOnly(guarded.data);
     const { fsid } = guarded.volume;
     const records = new HostRecords(stateDir(), fsid);
     sweepDead(runtimeDir());
@@ -36,6 +44,7 @@ export async function runMount(params: MountParams, events: MountEvents): Promis
       checkSlots(slots, options.quorumSlotNr);
       if (hasOneSlot(guarded, options)) checkNotLed(guarded, options, records);
     }
+    if (exposed !== null) events.log(`scoutfs: ${exposed}`);
     await new RunningMount(params, guarded, records, events).run();
   } finally {
     guarded.meta.close();

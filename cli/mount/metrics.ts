@@ -65,13 +65,16 @@ export async function metricsText(parts: MetricsParts): Promise<string> {
   return await registry.metrics() + histogram(latencies, parts.labels);
 }
 
+/** The text format knows these three escapes; one of JSON's others would spoil the whole scrape. */
+const escaped = (value: string): string => value.replace(/[\\"]/g, "\\$&").replaceAll("\n", "\\n");
+
 /** A histogram that was gathered elsewhere: the library only takes samples. */
 function histogram(
   { bounds, classes, count, sum }: Scrape["latencies"],
   labels: MetricsParts["labels"],
 ): string {
   const name = "scoutfs_request_seconds";
-  const own = Object.entries(labels).map(([label, value]) => `${label}=${JSON.stringify(value)}`);
+  const own = Object.entries(labels).map(([label, value]) => `${label}="${escaped(value)}"`);
   const line = (suffix: string, more: string[], value: number): string =>
     `${name}${suffix}{${[...more, ...own].join(",")}} ${value}`;
   let below = 0;

@@ -46,6 +46,9 @@ function wrong(line: string): FsError {
   return new FsError(EINVAL);
 }
 
+/** A leading zero does not make a number octal here: project 0100 is project 100. */
+const decimal = (text: string): string => text.replace(/^([+-]?)0+(?=\d)/, "$1");
+
 export function parseRule(text: string): QuotaRuleVal {
   const fields = text.trim().split(/\s+/);
   const shown = printable(text);
@@ -55,11 +58,11 @@ export function parseRule(text: string): QuotaRuleVal {
   }
   const rule = QuotaRuleVal.alloc();
   const [prio, op, limit, flags] = [fields[0]!, fields[4]!, fields[5]!, fields[6]!];
-  rule.prio = parseNumber(prio, 0, 255);
+  rule.prio = parseNumber(decimal(prio), 0, 255);
   for (let i = 0; i < NAMES; i++) parseName(rule, i, fields[i + 1]!, shown);
   if (op !== "I" && op !== "D") throw wrong(`invalid op '${printable(op)}' in rule: ${shown}`);
   rule.op = op === "I" ? QUOTA_OP_INODE : QUOTA_OP_DATA;
-  rule.limit = parseU64(limit);
+  rule.limit = parseU64(decimal(limit));
   if (flags !== "-" && flags !== "C") {
     throw wrong(`invalid rule flags '${printable(flags)}' in rule: ${shown}`);
   }
@@ -79,7 +82,7 @@ function parseName(rule: QuotaRuleVal, i: number, text: string, shown: string): 
   if (flags !== "-" && flags !== "S") {
     throw wrong(`invalid name flags '${printable(flags)}' in name #${i + 1} in rule: ${shown}`);
   }
-  rule.setNameVal(i, parseU64(value));
+  rule.setNameVal(i, parseU64(decimal(value)));
   rule.setNameSource(i, number);
   rule.setNameFlags(i, flags === "S" ? QUOTA_NAME_SELECT : 0);
 }

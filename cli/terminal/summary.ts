@@ -4,6 +4,7 @@ import { LG_SIZE, SM_SIZE } from "../../format/constants.ts";
 import type { SuperBlock } from "../../format/super.ts";
 import { formatUuid } from "../../fs/volume/open.ts";
 import { formatSize } from "./sizes.ts";
+import { printable } from "../../format/text.ts";
 
 /** `width`: where the values begin. A value of several lines keeps its column. */
 export function summary(
@@ -13,7 +14,9 @@ export function summary(
 ): string {
   const text = lines.map(([label, value]) => {
     const values = typeof value === "string" ? [value] : value;
-    return `  ${`${label}:`.padEnd(width - 2)}${values.join("\n" + " ".repeat(width))}`;
+    return `  ${`${label}:`.padEnd(width - 2)}${
+      values.map(printable).join("\n" + " ".repeat(width))
+    }`;
   });
   return [heading, ...text].join("\n");
 }

@@ -1,10 +1,13 @@
 /** RESIZE_DEVICES and INJECT_TOTL_DELTA (interfaces §9.14, §9.25). */
 
+import { LG_SIZE, SM_SIZE } from "../../format/constants.ts";
+import { EINVAL } from "../../format/errno.ts";
 import { xattrTotlKey } from "../../format/item_keys.ts";
 import { IocInjectTotlDelta, IocResizeDevices } from "../../format/ioctl.ts";
 import { CMD_RESIZE_DEVICES, LOCK_WRITE_ONLY, NetResizeDevices } from "../../format/wire.ts";
 import { CAP_SYS_ADMIN } from "../engine/caller.ts";
 import type { Fs } from "../engine/fs.ts";
+import { errnoError } from "../io/errors.ts";
 import {
   argument,
   clampU64,
@@ -23,6 +26,9 @@ export async function resizeDevices(fs: Fs, rq: IoctlRequest): Promise<IoctlRepl
   const wanted = NetResizeDevices.alloc();
   wanted.newTotalMetaBlocks = clampU64(arg.newTotalMetaBlocks);
   wanted.newTotalDataBlocks = clampU64(arg.newTotalDataBlocks);
+  // A server may accept what no mount of ours can address.
+  const bytes = Math.max(wanted.newTotalMetaBlocks * LG_SIZE, wanted.newTotalDataBlocks * SM_SIZE);
+  if (bytes > Number.MAX_SAFE_INTEGER) throw errnoError(EINVAL);
   await fs.link.request(CMD_RESIZE_DEVICES, wanted.bytes);
   return returns(0);
 }

@@ -80,7 +80,7 @@ export interface UndoFiles {
 }
 
 const RUNTIME_FILES: UndoFiles = {
-  create: (path) => Deno.openSync(path, { createNew: true, write: true }).close(),
+  create: (path) => Deno.openSync(path, { createNew: true, write: true, mode: 0o600 }).close(),
   reach: (path) => path,
 };
 

@@ -48,10 +48,13 @@ export function realPath(path: string): string {
 
 export const exists = (path: string): boolean => calls.access(cString(path), 0) === 0;
 
-/** Makes an empty file where there is none; with `mustBeNew` one that is there is EEXIST. */
+/**
+ * Makes an empty file where there is none; with `mustBeNew` one that is there is EEXIST. It is private:
+ * images, dumps and undo files hold what belongs to all users.
+ */
 export function createFile(path: string, { mustBeNew = false } = {}): void {
   const flags = O_WRONLY | O_CREAT | O_CLOEXEC | (mustBeNew ? O_EXCL : 0);
-  const fd = libc.open(cString(path), flags, 0o666);
+  const fd = libc.open(cString(path), flags, 0o600);
   if (fd < 0) throw sysError(path);
   closeFd(fd);
 }

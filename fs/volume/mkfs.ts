@@ -52,6 +52,7 @@ import { SuperBlock } from "../../format/super.ts";
 import type { Device } from "../io/device.ts";
 import { assert, FsError } from "../io/errors.ts";
 import { wipeSignatures } from "./wipe.ts";
+import { checkDeviceLimit } from "./device_limit.ts";
 
 /** Blocks handed to the first server transaction: 64 MiB. */
 const SERVER_AVAIL_BLOCKS = 1024;
@@ -110,6 +111,8 @@ export function makeFilesystem(meta: Device, data: Device, params: MkfsParams): 
   const totalMeta = Math.floor(params.metaBytes / LG_SIZE);
   const totalData = Math.floor(params.dataBytes / SM_SIZE);
   assert(params.uuid.length === UUID_BYTES, "a uuid has 16 bytes");
+  checkDeviceLimit(meta.name, params.metaBytes, "; limit it with -m 8191T");
+  checkDeviceLimit(data.name, params.dataBytes, "; limit it with -d 8191T");
   checkParams(params, totalMeta, totalData);
   assert(params.metaBytes <= meta.size && params.dataBytes <= data.size, "sizes exceed devices");
 

@@ -28,6 +28,7 @@ import { BlockCache } from "../trees/block_cache.ts";
 import { forEachLogTree } from "../trees/forest.ts";
 import type { QuorumSlotSetting } from "./mkfs.ts";
 import { readSuperBlock } from "./open.ts";
+import { Refusal } from "./refusal.ts";
 
 /** The seq of a super block that a tool wrote; the server's counter is another field. */
 const TOOL_SEQ = 1n;
@@ -63,7 +64,7 @@ export function requireUnused(meta: Device, sb: SuperBlock, purpose: string): vo
   reasons.push(
     `The filesystem must be fully recovered and cleanly unmounted to ${purpose}.`,
   );
-  throw new FsError(EBUSY, reasons.join("\n"));
+  throw new Refusal(EBUSY, reasons);
 }
 
 const eventText = ({ writeNr, ts }: QuorumBlockEvent): string =>

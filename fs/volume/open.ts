@@ -21,6 +21,7 @@ import { SuperBlock } from "../../format/super.ts";
 import type { Device } from "../io/device.ts";
 import { FsError } from "../io/errors.ts";
 import { hex16 } from "../../format/raw.ts";
+import { checkDeviceLimit } from "./device_limit.ts";
 
 /** A filesystem whose two super blocks have been read and found to belong together. */
 export interface Volume {
@@ -152,6 +153,7 @@ function checkFits(dev: Device, what: string, blocks: number, blockSize: number)
       } bytes of its ${what} device`,
     );
   }
+  checkDeviceLimit(dev.name, blocks * blockSize);
 }
 
 /** `xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx` */

@@ -18,7 +18,7 @@ const PAGE_BYTES = 4096;
  * device's own end is wiped only when it is used up to there.
  */
 export function wipeSignatures(dev: Device, used: number): void {
-  const end = Math.floor(dev.size / PAGE_BYTES) * PAGE_BYTES;
+  const end = Math.floor(Math.min(dev.size, Number.MAX_SAFE_INTEGER) / PAGE_BYTES) * PAGE_BYTES;
   const beginning = Math.min(WIPED_BYTES, Math.floor(used / PAGE_BYTES) * PAGE_BYTES);
   wipe(dev, 0, beginning);
   // Less than a block of the volume may be left over.

@@ -1,0 +1,53 @@
+/**
+ * A start without `-A`. The program reads /proc and /dev, which Deno opens to no smaller set of
+ * permissions. Nothing here, or imported here, may need one to load.
+ */
+
+import { fileURLToPath } from "node:url";
+import { printable } from "../../format/text.ts";
+import { printError } from "./output.ts";
+
+const PERMISSIONS = ["ffi", "read", "write", "env", "run", "sys", "net"] as const;
+/** To fsck(8), 1 would say that the volume was repaired. */
+const FSCK_FAILURE = 8;
+
+/** Returns if the process has them all. Otherwise it asks once and starts again, or exits. */
+export function ensurePermissions(): void {
+  const states = PERMISSIONS.map((name) => Deno.permissions.querySync({ name }).state);
+  if (states.every((state) => state === "granted") && mayReadProc()) return;
+  const { mainModule: url, args } = Deno;
+  const words = ["run", "-A", url.startsWith("file:") ? fileURLToPath(url) : url, ...args];
+  const mayAsk = states[0] === "prompt" && !states.includes("denied") &&
+    Deno.stdin.isTerminal() && Deno.stderr.isTerminal();
+  // The runtime has replaced bytes that are no UTF-8: such a path would name another file.
+  if (mayAsk && !args.some((arg) => arg.includes("\ufffd"))) {
+    printError("scoutfs needs full access to this host. If you allow ffi, it goes on as with -A.");
+    if (Deno.permissions.requestSync({ name: "ffi" }).state === "granted") execDeno(words);
+  }
+  printError(`scoutfs needs all permissions: deno ${printable(words.map(quoted).join(" "))}`);
+  Deno.exit(args[0] === "fsck" ? FSCK_FAILURE : 1);
+}
+
+function mayReadProc(): boolean {
+  try {
+    Deno.openSync("/proc/self/status").close();
+    return true;
+  } catch (e) {
+    return !(e instanceof Deno.errors.NotCapable);
+  }
+}
+
+const quoted = (word: string): string =>
+  /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
+
+/** Replaces this process, so that signals and the exit status need no passing on. */
+function execDeno(words: readonly string[]): void {
+  const { symbols: { execv } } = Deno.dlopen("libc.so.6", {
+    execv: { parameters: ["buffer", "buffer"], result: "i32" },
+  });
+  // The words lie in the buffer of the path, so that they live as long as the call.
+  const bytes = new TextEncoder().encode([Deno.execPath(), ...words, ""].join("\0"));
+  const first = Deno.UnsafePointer.value(Deno.UnsafePointer.of(bytes));
+  const starts = [...bytes.keys()].filter((at) => at === 0 || bytes[at - 1] === 0);
+  execv(bytes, BigUint64Array.of(...starts.map((at) => first + BigInt(at)), 0n));
+}

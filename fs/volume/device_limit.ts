@@ -1,0 +1,14 @@
+/** The most that a volume can use of a device: offsets in bytes are exact numbers, below 2^53. */
+
+import { EFBIG } from "../../format/errno.ts";
+import { FsError } from "../io/errors.ts";
+
+/** Throws EFBIG with one line, which ends in `advice`. */
+export function checkDeviceLimit(device: string, bytes: number, advice = ""): void {
+  if (bytes <= Number.MAX_SAFE_INTEGER) return;
+  const size = `${(bytes / 2 ** 50).toFixed(2)} PiB`;
+  throw new FsError(
+    EFBIG,
+    `${device}: ${size} is too large: this program uses less than 8 PiB of a device${advice}`,
+  );
+}
