@@ -27,7 +27,7 @@ import { type QuorumSlotSetting, slotConflict } from "../fs/volume/mkfs.ts";
 import { SystemClock, SystemRandom } from "../fs/sys/clock.ts";
 import { useFastCrc32c } from "../fs/sys/crc.ts";
 import type { BlockDevice } from "../fs/sys/device.ts";
-import { RingReader } from "../fs/sys/uring.ts";
+import { QueuedReader } from "../fs/sys/queue/reader.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { Constancy, NotedWrites, reasonAgainstPair, useOf, withDevices } from "./fsck/devices.ts";
 import { Display, type Mode, takeBack } from "./fsck/display.ts";
@@ -250,14 +250,14 @@ async function withHelp(
   run: (help: Help) => number,
 ): Promise<number> {
   const crew = o.workers > 1 ? new ThreadCrew(o.workers - 1, meta, CREW_WORKER) : null;
-  const ring = RingReader.open(meta.fd);
+  const reader = QueuedReader.open(meta.fd);
   try {
     return run({
       ...(crew === null ? {} : { crew }),
-      ...(ring === null ? {} : { readAhead: ring }),
+      ...(reader === null ? {} : { readAhead: reader }),
     });
   } finally {
-    ring?.close();
+    reader?.close();
     await crew?.close();
   }
 }

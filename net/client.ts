@@ -33,11 +33,12 @@ import type { ServerLink } from "../fs/io/link.ts";
 import { type Completion, Connection } from "./connection.ts";
 import { encodeFrame, type FrameHeader, FrameReader, ProtocolError } from "./frame.ts";
 import { copyError } from "./quorum/introduction.ts";
-import { findLeader, type Leader } from "./quorum/leader.ts";
+import { type Leader, LeaderFinder } from "./quorum/leader.ts";
 import type { Log } from "./log.ts";
 import { MountedClientsReader } from "./store/mounted_clients.ts";
 import { type OwnSlot, SmallBlocks } from "./quorum/blocks.ts";
 import { requestRule } from "./requests.ts";
+import { type DeviceQueue, DirectQueue } from "../fs/io/device_queue.ts";
 
 export const CONNECT_TIMEOUT_MS = 1_000;
 export const RETRY_DELAY_MS = 100;
@@ -53,6 +54,8 @@ export interface ClientEnv {
   readonly reactor: Reactor;
   /** Metadata device. */
   readonly device: Device;
+  /** Its queue; without it, looking for the server stops the thread. */
+  readonly queue?: DeviceQueue | undefined;
   /** Where file data is, if its flushes may be left until the own server has the commit. */
   readonly dataDevice?: Device;
   readonly random: Random;
@@ -83,6 +86,7 @@ export type ClientState = "idle" | "connecting" | "greeting" | "active" | "retre
 export class ClientConnection implements ServerLink {
   readonly #env: ClientEnv;
   readonly #blocks: SmallBlocks;
+  readonly #finder: LeaderFinder;
   readonly #mounted: MountedClientsReader;
   readonly #connection: Connection;
   readonly #handlers = new Map<number, Handler>();
@@ -106,6 +110,7 @@ export class ClientConnection implements ServerLink {
   constructor(env: ClientEnv) {
     this.#env = env;
     this.#blocks = new SmallBlocks(env.device, env.fsid);
+    this.#finder = new LeaderFinder(env.queue ?? new DirectQueue(env.device), env.fsid);
     this.#mounted = new MountedClientsReader(env.device, env.fsid, env.random);
     this.#connection = new Connection({
       gate: env.gate,
@@ -206,16 +211,17 @@ export class ClientConnection implements ServerLink {
   #attemptAfter(ms: number): void {
     this.#timer = this.#env.reactor.setTimer(ms, () => {
       this.#timer = null;
-      this.#attempt();
+      void this.#attempt();
     });
   }
 
-  #attempt(): void {
+  async #attempt(): Promise<void> {
     const { reactor, gate, keepaliveMs } = this.#env;
     if (!gate.open) return this.close();
     if (this.#farewell !== null && this.#ownItemGone()) return this.#farewell.resolve();
     this.#delay = RETRY_DELAY_MS;
-    const leader = this.#lookup();
+    const leader = await this.#lookup();
+    if (this.#state === "closed") return;
     if (leader === null) return this.#attemptAfter(this.#delay);
     this.#state = "connecting";
     reactor.connectTcp(leader.addr, CONNECT_TIMEOUT_MS, { keepaliveMs }).then(
@@ -230,9 +236,9 @@ export class ClientConnection implements ServerLink {
     );
   }
 
-  #lookup(): Leader | null {
+  async #lookup(): Promise<Leader | null> {
     try {
-      const leader = findLeader(this.#blocks, this.#env.fmtVers, this.#env.ownSlot);
+      const leader = await this.#finder.find(this.#env.fmtVers, this.#env.ownSlot);
       if (leader === null) this.#sayOnce("no server yet");
       return leader;
     } catch (e) {
@@ -277,10 +283,11 @@ export class ClientConnection implements ServerLink {
    */
   #watch(stream: Stream, leader: Leader): void {
     const heard = this.#framesReceived;
-    this.#watchTimer = this.#env.reactor.setTimer(WATCH_MS, () => {
+    this.#watchTimer = this.#env.reactor.setTimer(WATCH_MS, async () => {
       this.#watchTimer = null;
       if (this.#stream !== stream || !this.#env.gate.open) return;
-      const newer = this.#framesReceived > heard ? null : this.#lookup();
+      const newer = this.#framesReceived > heard ? null : await this.#lookup();
+      if (this.#stream !== stream) return;
       if (newer === null || newer.term <= leader.term) return this.#watch(stream, leader);
       this.#delay = 0;
       this.#lost(stream, `there is a new one at ${addrText(newer)}`);

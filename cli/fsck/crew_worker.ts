@@ -5,7 +5,7 @@
 
 import { BlockDevice } from "../../fs/sys/device.ts";
 import { useFastCrc32c } from "../../fs/sys/crc.ts";
-import { RingReader } from "../../fs/sys/uring.ts";
+import { QueuedReader } from "../../fs/sys/queue/reader.ts";
 import {
   EVENTS,
   type HelperJob,
@@ -28,8 +28,8 @@ function work(j: HelperJob, post: (m: HelperMessage, transfer: ArrayBuffer[]) =>
   // The descriptor belongs to the thread that checks, which closes it.
   const meta = new BlockDevice(name, fd, size, isBlockDevice, direct, { write: false });
   const { fsidLo, fsidHi } = SuperBlock.at(new Uint8Array(job.superBlock)).hdr;
-  const ring = RingReader.open(fd);
-  const source = new MetaSource(meta, fsidLo, fsidHi, ring);
+  const reader = QueuedReader.open(fd);
+  const source = new MetaSource(meta, fsidLo, fsidHi, reader);
   const runner = new UnitRunner(source, job, (overflow) => {
     post({ is: "overflow", job: j.nr, overflow }, [overflow.records]);
     tellOverflow(shared);
@@ -45,7 +45,7 @@ function work(j: HelperJob, post: (m: HelperMessage, transfer: ArrayBuffer[]) =>
     } else if (Atomics.load(shared, NEXT) >= units) break;
     else Atomics.wait(shared, EVENTS, seen);
   }
-  ring?.close();
+  reader?.close();
 }
 
 /** The isolate's own side of a Worker. */

@@ -22,7 +22,6 @@ import { openDevice } from "../../fs/sys/device.ts";
 import { post } from "../../fs/sys/mailbox.ts";
 import { MountWatch } from "../../fs/sys/mount_table.ts";
 import { PROCESSES } from "../../fs/sys/processes.ts";
-import { RingReader } from "../../fs/sys/uring.ts";
 import { openVolume } from "../../fs/volume/open.ts";
 import { ClientConnection } from "../../net/client.ts";
 import { mountName } from "../../net/fencing/requests.ts";
@@ -30,10 +29,11 @@ import { metaPolicy } from "../../net/store/reserve.ts";
 import { controlDir } from "./control_tree.ts";
 import { ownSlot } from "./guard.ts";
 import { counterValues, liveFiles } from "./live_files.ts";
-import type { SetOptions, ToFs, ToQuorum } from "./messages.ts";
+import type { SetOptions, ToFs, ToQuorum, ToServer } from "./messages.ts";
 import { scrape } from "./state.ts";
 import { isForced } from "./umount_helper.ts";
 import { failure, runWorker, type WorkerContext } from "./worker.ts";
+import { openQueue } from "./queues.ts";
 
 /**
  * How long DESTROY is answered later than it could be, so that umount(8) usually returns when nothing
@@ -50,9 +50,11 @@ function assemble(context: WorkerContext, device: () => string): Parts {
   const data = openDevice(init.dataPath, { write: true, gate });
   const volume = openVolume(meta, data);
   const random = new SystemRandom();
+  const metaQueue = openQueue(context, meta, "meta");
   const link = new ClientConnection({
     reactor,
     device: meta,
+    queue: metaQueue,
     dataDevice: data,
     random,
     fsid: init.fsid,
@@ -71,12 +73,15 @@ function assemble(context: WorkerContext, device: () => string): Parts {
       post(init.quorumBox, message);
     },
   });
-  const readAhead = RingReader.open(data.fd);
   const fs = new MountedFs({
     meta,
     data,
-    flushPact: new FlushPact(gate),
-    ...(readAhead === null ? {} : { readAhead }),
+    metaQueue,
+    dataQueue: openQueue(context, data, "data"),
+    flushPact: new FlushPact(
+      gate,
+      () => post(init.serverBox, { do: "flushed" } satisfies ToServer),
+    ),
     superBlock: volume.superBlock,
     rid: init.rid,
     link,

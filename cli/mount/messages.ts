@@ -68,6 +68,8 @@ export type ToQuorum =
 export type ToServer =
   /** rids in hexadecimal, see ServerControl.start. */
   | { do: "start"; term: number; inherited: string[] }
+  /** The flush that a commit waits for has ended (fs/io/flush_pact.ts). */
+  | { do: "flushed" }
   | { do: "stop" };
 
 /** Any worker to main. */

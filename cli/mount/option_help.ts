@@ -20,6 +20,7 @@ export const OPTION_HELP: readonly (readonly [option: string, meaning: string])[
   ["fence_run=COMMAND", "absolute path of what is run to fence a dead mount"],
   ["fence_run_args=ARGS", "its arguments, separated by blanks"],
   ["ino_alloc_per_lock=N", "inode numbers used of each group of 1024"],
+  ["io_method=auto|io_uring|aio|threads", "how requests reach the devices (default auto)"],
   ["lock_idle_count=N", "cluster locks that are kept although idle (default 10000)"],
   ["log_merge_wait_timeout_ms=N", "accepted for the reference; has no effect here"],
   ["metrics=ADDR:PORT", "serve Prometheus metrics there"],

@@ -50,6 +50,9 @@ export interface MountEvents {
  * gives up a connection after 20 s: whoever takes this one's place has greeted it by then.
  */
 const LAST_WAIT_MS = 10_000;
+/** How long a mount that was cut off waits for its writes in flight, and how often it looks. */
+const LAST_WRITES_MS = 2_000;
+const LOOK_MS = 10;
 
 const ABORTED = "unmounted by force: what was not committed is lost, nothing more is written";
 
@@ -110,8 +113,10 @@ export class RunningMount {
     } finally {
       this.#attachment.abort();
       stopListening();
+      const isQuiet = await this.#lastWritesEnded();
       this.#workers.terminate();
-      this.#publication.close();
+      // Otherwise its record stays, as after kill -9, and the end of the process is the proof.
+      if (isQuiet) this.#publication.close();
     }
     this.#log("unmounted");
   }
@@ -230,6 +235,18 @@ export class RunningMount {
     this.#attachment.abort();
     await this.#attachment.release({ forced });
     if (!this.#leftUnfinished) this.#records.forget(this.#rid);
+  }
+
+  /** Until they have, nobody may take this mount for stopped. */
+  async #lastWritesEnded(): Promise<boolean> {
+    for (let ms = 0; this.#gate.hasWritesInFlight; ms += LOOK_MS) {
+      if (ms >= LAST_WRITES_MS) {
+        this.#log("warning: a device still has writes of this mount; the process ends after them");
+        return false;
+      }
+      await pause(LOOK_MS);
+    }
+    return true;
   }
 
   async #askedToEnd(): Promise<void> {

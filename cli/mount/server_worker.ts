@@ -16,12 +16,20 @@ import type { ToQuorum, ToServer } from "./messages.ts";
 import { takeSlots } from "../../net/quorum/claims.ts";
 import { ownSlot } from "./guard.ts";
 import { failure, runWorker } from "./worker.ts";
+import { openQueue } from "./queues.ts";
+import { waitAtMost } from "../../fs/io/env.ts";
+
+/** A commit that waits for the mount's flush looks so often whether the gate has closed. */
+const LOOK_MS = 100;
 
 runWorker<ToServer>((context) => {
   const { init, reactor, gate, counters, log, tell, knownDead } = context;
   const device = openDevice(init.metaPath, { write: true, gate });
   const data: BlockDevice = openDevice(init.dataPath, { write: false });
+  const queue = openQueue(context, device, "server");
   const pact = new FlushPact(gate);
+  let wake = () => {};
+  const doze = () => waitAtMost(reactor, LOOK_MS, new Promise((resolve) => wake = resolve));
   const random = new SystemRandom();
   const name = mountName(init.fsid, init.rid);
   const { fenceRun, fenceRunArgs } = init.options;
@@ -44,6 +52,7 @@ runWorker<ToServer>((context) => {
     keepaliveMs: init.options.tcpKeepaliveTimeoutMs,
     openStore: (superBuf, hooks) =>
       openServerStore(device, superBuf, {
+        queue,
         random,
         ...hooks,
         log,
@@ -51,7 +60,7 @@ runWorker<ToServer>((context) => {
         // Whoever leads next finds the same: no commit would ever be answered.
         onDamage: (e) => tell(failure(new FsError(e.errno, `${e.message}; run fsck`))),
         schedule: (turn) => reactor.defer(turn),
-        awaitData: () => pact.wait(),
+        awaitData: () => pact.wait(doze),
         dataDeviceSize: () => data.sizeNow(),
       }),
     fenceAgents,
@@ -77,6 +86,8 @@ runWorker<ToServer>((context) => {
       takeSlots(slots, slotsOf(readSuperBlock(device).qconf)); // some may have been claimed
       counters.add("quorum_elected");
       server.start(message.term, message.inherited.map((rid) => BigInt(`0x${rid}`)));
+    } else if (message.do === "flushed") {
+      wake();
     } else {
       server.stop();
     }

@@ -69,7 +69,7 @@ export async function scrape(
 ): Promise<Scrape> {
   const { classes, count, sum } = session.latencies;
   let space: Scrape["space"] = null;
-  const asked = fs.link.request(CMD_STATFS, new Uint8Array(0)).then((answer) => {
+  const asked = fs.link.request(CMD_STATFS, new Uint8Array(0)).then(async (answer) => {
     const st = NetStatfs.at(answer);
     const size = (total: number, free: number, unit: number) => ({
       total: total * unit,
@@ -78,7 +78,7 @@ export async function scrape(
     space = {
       meta: size(
         st.totalMetaBlocks,
-        Math.max(0, st.freeMetaBlocks - reservedMetaBlocks(fs)),
+        Math.max(0, st.freeMetaBlocks - await reservedMetaBlocks(fs)),
         LG_SIZE,
       ),
       data: size(st.totalDataBlocks, st.freeDataBlocks, SM_SIZE),

@@ -19,6 +19,7 @@ import type { Block } from "../trees/block_cache.ts";
 import { forEachLogTree } from "../trees/forest.ts";
 import { mergeTrees } from "../trees/merge.ts";
 import { type WorkBench, Worker } from "./server_work.ts";
+import { whenLoaded } from "../trees/block_miss.ts";
 
 const IDLE_MS = 5000;
 /** Blocks that must be left when a leaf is changed: the way to it, a division, the lists. */
@@ -75,13 +76,7 @@ export class Merging extends Worker {
     request: LogMergeRequest,
     done: LogMergeComplete,
   ): Promise<void> {
-    const inputs: BtreeRoot[] = [];
-    forEachLogTree({ cache: bench.cache }, request.logsRoot, (lt) => {
-      if (!lt.isFinalized || lt.finalizeSeq >= request.inputSeq || lt.itemRoot.height === 0) return;
-      const root = BtreeRoot.alloc();
-      root.copyFrom(lt.itemRoot);
-      inputs.push(root);
-    });
+    const inputs = await whenLoaded(bench.cache, () => inputsOf(bench, request));
     const isPart = (request.flags & LOG_MERGE_REQUEST_SUBTREE) !== 0;
     const rest = await bench.run(
       done.metaAvail,
@@ -97,4 +92,15 @@ export class Merging extends Worker {
     done.remain = rest;
     done.flags = LOG_MERGE_COMP_REMAIN;
   }
+}
+
+function inputsOf(bench: WorkBench, request: LogMergeRequest): BtreeRoot[] {
+  const inputs: BtreeRoot[] = [];
+  forEachLogTree({ cache: bench.cache }, request.logsRoot, (lt) => {
+    if (!lt.isFinalized || lt.finalizeSeq >= request.inputSeq || lt.itemRoot.height === 0) return;
+    const root = BtreeRoot.alloc();
+    root.copyFrom(lt.itemRoot);
+    inputs.push(root);
+  });
+  return inputs;
 }

@@ -17,6 +17,7 @@ import type { Fs } from "../engine/fs.ts";
 import type { TimerId } from "../io/env.ts";
 import { asCorrupt, assert, FsError, StaleError } from "../io/errors.ts";
 import { type ForestRead, readForest } from "../trees/forest.ts";
+import { whenLoaded } from "../trees/block_miss.ts";
 
 /** Users' inodes begin here: the root is never deleted. */
 const FIRST_INO = 2;
@@ -107,7 +108,9 @@ export class OrphanScan {
     for (let tries = 1;; tries++) {
       const roots = await fs.roots.fresh();
       try {
-        return readForest(fs.cache, roots, key, ORPHAN_LOCK_RANGE, ORPHAN_LOCK_RANGE.start);
+        const read = () =>
+          readForest(fs.cache, roots, key, ORPHAN_LOCK_RANGE, ORPHAN_LOCK_RANGE.start);
+        return await whenLoaded(fs.cache, read);
       } catch (e) {
         if (!(e instanceof StaleError)) throw e;
         if (tries === STALE_RETRIES) throw e.asDamage;

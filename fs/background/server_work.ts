@@ -18,6 +18,7 @@ import { asCorrupt, errnoError, errnoOf, FsError, StaleError } from "../io/error
 import type { Fs } from "../engine/fs.ts";
 import { type Block, BlockCache, BlockWriter } from "../trees/block_cache.ts";
 import { type AllocTree, ListAllocator } from "../trees/meta_alloc.ts";
+import { type Steps, whenLoaded } from "../trees/block_miss.ts";
 
 /** A slice, and the pause behind it, in milliseconds: others get at least as much of the thread. */
 const SLICE_MS = 1;
@@ -35,7 +36,11 @@ export class WorkBench {
   #until = 0;
 
   constructor(readonly fs: Fs) {
-    this.cache = new BlockCache(fs.meta, fs.fsid, { random: fs.random, limitBytes: CACHE_BYTES });
+    this.cache = new BlockCache(fs.meta, fs.fsid, {
+      queue: fs.cache.queue,
+      random: fs.random,
+      limitBytes: CACHE_BYTES,
+    });
   }
 
   /** Whatever is being done is given up at its next slice. */
@@ -55,7 +60,7 @@ export class WorkBench {
     avail: AllocListHead,
     freed: AllocListHead,
     isOpen: (b: Block) => boolean,
-    work: (t: AllocTree) => Generator<void, T>,
+    work: (t: AllocTree) => Steps<T>,
   ): Promise<T> {
     const { fs, cache } = this;
     const writer = new BlockWriter(cache);
@@ -64,10 +69,11 @@ export class WorkBench {
     const deviceBlocks = Math.floor(fs.meta.size / LG_SIZE);
     const alloc = new ListAllocator({ cache, writer }, avail, freed, { deviceBlocks });
     try {
+      await whenLoaded(cache, () => alloc.load());
       const result = await this.#steps(work({ cache, writer, alloc }), writer, isOpen);
       alloc.finish();
-      while (!writer.writeSlice(WRITE_AT)) await this.#pace();
-      if (!fs.link.ownServer) fs.meta.flush();
+      await writer.send(() => this.#pace());
+      if (!fs.link.ownServer) await cache.queue.flush();
       return result;
     } finally {
       writer.forgetAll();
@@ -75,14 +81,15 @@ export class WorkBench {
   }
 
   async #steps<T>(
-    steps: Generator<void, T>,
+    steps: Steps<T>,
     writer: BlockWriter,
     isOpen: (b: Block) => boolean,
   ): Promise<T> {
     for (;;) {
       const step = steps.next();
       if (step.done === true) return step.value;
-      if (writer.dirtyCount >= WRITE_AT) writer.writeUnless(isOpen);
+      if (step.value !== undefined) await step.value;
+      else if (writer.dirtyCount >= WRITE_AT) await writer.send(() => this.#pace(), isOpen);
       await this.#pace();
     }
   }

@@ -1,183 +1,317 @@
 /**
- * File data that was written by applications and not yet by us: pages of the data device in memory,
- * by block number (items-and-operations §15.5). Reads look here first. A page leaves by a flush: of
- * the oldest ones when a stream fills the map, of everything before a commit tells the server of
- * new extents.
+ * Write-behind: file data that applications have written and the data device does not have yet, by
+ * block number (items-and-operations §15.5). Reads look here first. It goes out in the background,
+ * neighbours together, when enough has gathered, and all of it before a commit.
  *
- * Invariants: a page belongs to a block that is mapped by a file, or was when it was written (a
- * freed block's page is dropped, so a flush never writes to what a later transaction reallocates);
- * a page that could not be written stays dirty. Memory is bounded: pages live in slabs that are
- * reused, and writers wait for a commit at `limitPages`.
+ * Invariants:
+ * - A block stays here until its newest contents are written, or it is freed. One whose write failed
+ *   is dirty again, and the next commit repeats it.
+ * - Memory that the device is reading does not change: a chunk that is written again meanwhile gets
+ *   a copy, and waits for the first write to end.
+ * - `write` also waits for the writes of blocks that were freed since. Only a commit makes blocks
+ *   reusable or lets a lock go, so no write is in flight then.
+ * - Memory is bounded: writers wait while it is `full`.
  */
 
-import { type Device, type Piece, writePieces } from "../io/device.ts";
 import { SM_SIZE } from "../../format/constants.ts";
-import { assert } from "../io/errors.ts";
+import type { Piece } from "../io/device.ts";
+import { addPiece, allEnded, type DeviceQueue } from "../io/device_queue.ts";
+import { DeviceError, FsError } from "../io/errors.ts";
 
-const SLAB_PAGES = 256;
-/** Pages of one flush step: 1 MiB. */
-const STEP_PAGES = 256;
+/** Blocks of a chunk, the unit of memory. */
+const CHUNK_BLOCKS = 16;
+const CHUNK_BYTES = CHUNK_BLOCKS * SM_SIZE;
+const SLAB_CHUNKS = 32;
+/** Chunks that go out together, so that several streams still make large requests: 4 MiB. */
+const BATCH_CHUNKS = 64;
+/** The same where writing stops the thread: 1 MiB, and only from 16 MiB on. */
+const DIRECT_BATCH_CHUNKS = 16;
+const DIRECT_KEPT_CHUNKS = 256;
 
-export interface DirtyDataOptions {
-  /** From so many pages on, each write that adds some also writes the oldest ones (16 MiB). */
-  streamPages?: number;
-  /** At so many pages writers wait: only reached while the device fails (64 MiB). */
-  limitPages?: number;
-  /** Blocks whose content on the device changed, or that are no file's any more. */
-  onChange?: (blkno: number, len: number) => void;
+/** The cache of clean data. */
+export interface CleanData {
+  forget(blkno: number, len: number): void;
+  put(blkno: number, grant: number, page: Uint8Array): void;
+}
+
+/** Sixteen neighbouring blocks; masks have a bit for each. */
+class Chunk {
+  /** Blocks whose contents are here. */
+  held = 0;
+  /** Those of them that no write has taken yet. */
+  dirty = 0;
+  /** The memory of the write in flight. */
+  writing: Uint8Array | null = null;
+  /** The block that goes to the cache when it is written, or −1, and for which grant. */
+  kept = -1;
+  keptGrant = 0;
+
+  constructor(readonly first: number, public memory: Uint8Array) {}
+
+  pages(from: number, count: number): Uint8Array {
+    return this.memory.subarray(from * SM_SIZE, (from + count) * SM_SIZE);
+  }
 }
 
 export class DirtyData {
-  readonly #dev: Device;
-  readonly #changed: (blkno: number, len: number) => void;
-  readonly #streamPages: number;
-  readonly #limitPages: number;
-  /** Block number → slot, oldest first. */
-  readonly #slots = new Map<number, number>();
-  readonly #slabs: Uint8Array[] = [];
-  /** Free slots; the lowest of a slab are taken first so that a stream's pages are neighbours. */
-  readonly #free: number[] = [];
-  readonly #step = new Float64Array(STEP_PAGES);
-  #bounce: Uint8Array | null = null;
-  /** Old contents of the first and last block of the write that is being gathered. */
-  readonly headPage: Uint8Array;
-  readonly tailPage: Uint8Array;
-  /** Old contents of the block in which a file ends whose end is being moved. */
-  readonly endPage: Uint8Array;
+  readonly #queue: DeviceQueue;
+  readonly #clean: CleanData;
+  readonly #limitChunks: number;
+  /** By block number / 16. */
+  readonly #chunks = new Map<number, Chunk>();
+  /** Dirty and not being written, oldest first. */
+  readonly #ready = new Set<Chunk>();
+  readonly #inFlight = new Set<Promise<void>>();
+  readonly #free: Uint8Array[] = [];
+  #chunksInUse = 0;
+  /** A write failed: only commits try again, which report it. */
+  #failing = false;
+  /** Writes that have ended, and how many of them a flush has covered. */
+  #written = 0;
+  #flushed = 0;
 
-  constructor(dev: Device, options: DirtyDataOptions = {}) {
-    this.#dev = dev;
-    this.#changed = options.onChange ?? (() => {});
-    this.#streamPages = options.streamPages ?? 4096;
-    this.#limitPages = options.limitPages ?? 16384;
-    this.headPage = dev.allocBuffer(SM_SIZE);
-    this.tailPage = dev.allocBuffer(SM_SIZE);
-    this.endPage = dev.allocBuffer(SM_SIZE);
-    assert(this.#streamPages < this.#limitPages, "streams are flushed before writers wait");
+  constructor(queue: DeviceQueue, clean: CleanData, limitBytes: number) {
+    this.#queue = queue;
+    this.#clean = clean;
+    this.#limitChunks = Math.max(2 * BATCH_CHUNKS, Math.floor(limitBytes / CHUNK_BYTES));
   }
 
+  /** Blocks that are here. */
   get pages(): number {
-    return this.#slots.size;
+    let n = 0;
+    for (const { held } of this.#chunks.values()) forEachRun(held, (_, count) => n += count);
+    return n;
   }
 
-  /**
-   * At least `bytes` of device memory for whoever needs some until its next call, within one run:
-   * transfers that are not aligned.
-   */
-  scratch(bytes: number): Uint8Array {
-    if (this.#bounce === null || this.#bounce.length < bytes) {
-      const size = Math.max(2 * SM_SIZE, 2 ** Math.ceil(Math.log2(bytes)));
-      this.#bounce = this.#dev.allocBuffer(size);
-    }
-    return this.#bounce;
+  /** Something is unwritten, or being written. */
+  get isDirty(): boolean {
+    return this.#chunks.size > 0;
   }
 
-  /** A stream's worth is waiting: `flushStep` is due. */
-  get streaming(): boolean {
-    return this.#slots.size >= this.#streamPages;
+  get isUnflushed(): boolean {
+    return this.#flushed < this.#written;
   }
 
-  /** No more pages may be added until a commit has written some. */
+  get writesDirectly(): boolean {
+    return this.#queue.writesDirectly;
+  }
+
+  /** Writers have to wait: for `nextEnd`, or for a commit. */
   get full(): boolean {
-    return this.#slots.size >= this.#limitPages;
+    return this.#chunksInUse >= this.#limitChunks;
   }
+
+  /** Resolves when the oldest write in flight has ended, however; null when there is none. */
+  nextEnd(): Promise<unknown> | null {
+    const [oldest] = this.#inFlight;
+    return oldest === undefined ? null : Promise.allSettled([oldest]);
+  }
+
+  // ---- contents ----
 
   has(blkno: number): boolean {
-    return this.#slots.size > 0 && this.#slots.has(blkno);
+    const chunk = this.#chunks.get(Math.floor(blkno / CHUNK_BLOCKS));
+    return chunk !== undefined && (chunk.held >> blkno - chunk.first & 1) !== 0;
   }
 
-  /** The dirty page of a block, live; null when the device has the truth. */
+  /** The contents of a block, to be read; null when the device has them. */
   page(blkno: number): Uint8Array | null {
-    const slot = this.#slots.get(blkno);
-    return slot === undefined ? null : this.#at(slot);
+    return this.has(blkno) ? this.#chunkOf(blkno).pages(blkno % CHUNK_BLOCKS, 1) : null;
   }
 
-  /** Makes a block dirty that is not yet; the content of the page returned is arbitrary. */
-  add(blkno: number): Uint8Array {
-    assert(!this.#slots.has(blkno), "a data block that is added is dirty already");
-    let slot = this.#free.pop();
-    if (slot === undefined) {
-      const first = this.#slabs.length * SLAB_PAGES;
-      this.#slabs.push(this.#dev.allocBuffer(SLAB_PAGES * SM_SIZE));
-      for (let i = SLAB_PAGES - 1; i > 0; i--) this.#free.push(first + i);
-      slot = first;
+  /** The contents of a block, to be changed in this turn; arbitrary unless it was here. */
+  edit(blkno: number): Uint8Array {
+    return this.#edit(blkno, 1);
+  }
+
+  /** Replaces whole blocks with a copy of `data`. */
+  store(blkno: number, data: Uint8Array): void {
+    for (let at = 0, b = blkno; at < data.length;) {
+      const count = Math.min(CHUNK_BLOCKS - b % CHUNK_BLOCKS, (data.length - at) / SM_SIZE);
+      this.#edit(b, count).set(data.subarray(at, at += count * SM_SIZE));
+      b += count;
     }
-    this.#slots.set(blkno, slot);
-    return this.#at(slot);
   }
 
-  /** Forgets pages of blocks that were freed, or overwritten on the device itself. */
+  /** Writes page-aligned `data` without a copy, if the device takes it at once; else false. */
+  writeThrough(blkno: number, data: Uint8Array): boolean {
+    if (this.#inFlight.size > 0) return false;
+    try {
+      if (!this.#queue.writeNow([{ buf: data, off: blkno * SM_SIZE }])) return false;
+    } catch (e) {
+      if (e instanceof DeviceError) return false;
+      throw e;
+    }
+    this.#written++;
+    this.drop(blkno, data.length / SM_SIZE);
+    return true;
+  }
+
+  /** A block that is here will probably be changed again: it stays in the cache once written. */
+  keep(blkno: number, grant: number): void {
+    const chunk = this.#chunkOf(blkno);
+    chunk.kept = blkno - chunk.first;
+    chunk.keptGrant = grant;
+  }
+
+  /** Forgets blocks that were freed. */
   drop(blkno: number, len: number): void {
-    this.#changed(blkno, len);
-    if (this.#slots.size === 0) return;
-    if (len > this.#slots.size) {
-      for (const b of this.#slots.keys()) if (b >= blkno && b < blkno + len) this.#forget(b);
-    } else {
-      for (let b = blkno; b < blkno + len; b++) this.#forget(b);
+    this.#clean.forget(blkno, len);
+    const end = blkno + len;
+    if (len / CHUNK_BLOCKS > this.#chunks.size) {
+      for (const chunk of this.#chunks.values()) this.#dropIn(chunk, blkno, end);
+      return;
+    }
+    for (let nr = Math.floor(blkno / CHUNK_BLOCKS); nr * CHUNK_BLOCKS < end; nr++) {
+      const chunk = this.#chunks.get(nr);
+      if (chunk !== undefined) this.#dropIn(chunk, blkno, end);
     }
   }
 
-  /**
-   * Writes up to 1 MiB of the oldest pages; whether any were left. Throws DeviceError with all of
-   * them still dirty.
-   */
-  flushStep(): boolean {
-    let n = 0;
-    for (const blkno of this.#slots.keys()) {
-      this.#step[n++] = blkno;
-      if (n === STEP_PAGES) break;
-    }
-    if (n === 0) return false;
-    this.#writePages(this.#step.subarray(0, n).sort());
-    return this.#slots.size > 0;
+  #dropIn(chunk: Chunk, blkno: number, end: number): void {
+    const from = Math.max(blkno - chunk.first, 0), to = Math.min(end - chunk.first, CHUNK_BLOCKS);
+    if (from >= to) return;
+    chunk.held &= ~maskOf(from, to - from);
+    chunk.dirty &= chunk.held;
+    if (chunk.held === 0 && chunk.writing === null) this.#remove(chunk);
+  }
+
+  #edit(blkno: number, count: number): Uint8Array {
+    const chunk = this.#chunkOf(blkno), from = blkno - chunk.first;
+    if (chunk.writing === null) this.#ready.add(chunk);
+    else if (chunk.writing === chunk.memory) (chunk.memory = this.#takeMemory()).set(chunk.writing);
+    chunk.dirty |= maskOf(from, count);
+    chunk.held |= chunk.dirty;
+    return chunk.pages(from, count);
+  }
+
+  // ---- writing ----
+
+  /** After blocks were stored: sends the oldest ones if there are enough. */
+  writeBehind(): void {
+    const kept = this.writesDirectly ? DIRECT_KEPT_CHUNKS : BATCH_CHUNKS;
+    const enough = Math.min(kept, this.#limitChunks / 2);
+    while (this.#ready.size >= enough && !this.#failing) this.#sendBatch();
+  }
+
+  /** A commit is coming: sends everything now. */
+  hurry(): void {
+    while (this.#ready.size > 0 && !this.#failing) this.#sendBatch();
   }
 
   /**
-   * Writes every page; throws DeviceError with those unwritten still dirty. Does not flush the
-   * device.
+   * Sends what can be sent, and waits for all that is in flight. DeviceError leaves the rest dirty.
+   * `slice` lets others be served where writing stops the thread.
    */
-  flush(): void {
-    while (this.flushStep());
-  }
-
-  /** For commits: is anything unwritten? (Whoever writes data dirties the inode's item as well.) */
-  dirty(): boolean {
-    return this.#slots.size > 0;
-  }
-
-  /** For commits: writes everything; `slice` lets others run in between when it is time. */
   async write(slice: () => Promise<void>): Promise<void> {
-    while (this.flushStep()) await slice();
-  }
-
-  #at(slot: number, pages = 1): Uint8Array {
-    const off = (slot % SLAB_PAGES) * SM_SIZE;
-    return this.#slabs[(slot / SLAB_PAGES) | 0]!.subarray(off, off + pages * SM_SIZE);
-  }
-
-  #forget(blkno: number): void {
-    const slot = this.#slots.get(blkno);
-    if (slot === undefined) return;
-    this.#slots.delete(blkno);
-    this.#free.push(slot);
-  }
-
-  /** Writes pages, given in ascending block order, then forgets them. */
-  #writePages(blknos: Float64Array): void {
-    const pieces: Piece[] = [];
-    for (let i = 0; i < blknos.length;) {
-      const blkno = blknos[i]!, slot = this.#slots.get(blkno)!;
-      const room = SLAB_PAGES - slot % SLAB_PAGES;
-      // Neighbours both on the device and in memory are one piece.
-      let n = 1;
-      while (n < room && blknos[i + n] === blkno + n && this.#slots.get(blkno + n) === slot + n) {
-        n++;
-      }
-      pieces.push({ buf: this.#at(slot, n), off: blkno * SM_SIZE });
-      this.#changed(blkno, n);
-      i += n;
+    this.#failing = false;
+    for (
+      let left = this.#ready.size;
+      left > 0 && this.writesDirectly;
+      left -= DIRECT_BATCH_CHUNKS
+    ) {
+      await this.#sendBatch();
+      await slice();
     }
-    writePieces(this.#dev, pieces);
-    for (let i = blknos.length - 1; i >= 0; i--) this.#forget(blknos[i]!);
+    while (this.#ready.size > 0) this.#sendBatch();
+    if (this.#inFlight.size > 0) await allEnded(this.#inFlight);
+  }
+
+  /** Makes durable what has been written. */
+  async flush(): Promise<void> {
+    const written = this.#written;
+    await this.#queue.flush();
+    this.#flushed = Math.max(this.#flushed, written);
+  }
+
+  #sendBatch(): Promise<void> {
+    const most = this.writesDirectly ? DIRECT_BATCH_CHUNKS : BATCH_CHUNKS;
+    const batch = this.#ready.values().take(most).toArray().sort((a, b) => a.first - b.first);
+    const pieces: Piece[] = [];
+    for (const chunk of batch) {
+      forEachRun(chunk.dirty, (from, count) => {
+        addPiece(pieces, chunk.pages(from, count), (chunk.first + from) * SM_SIZE);
+      });
+      this.#ready.delete(chunk);
+      chunk.writing = chunk.memory;
+      chunk.dirty = 0;
+    }
+    const write = this.#queue.write(pieces);
+    this.#inFlight.add(write);
+    write.then(() => this.#ended(write, batch, true), (e: unknown) => {
+      if (!(e instanceof FsError)) throw e;
+      this.#ended(write, batch, false);
+    });
+    return write;
+  }
+
+  #ended(write: Promise<void>, batch: Chunk[], isWritten: boolean): void {
+    this.#inFlight.delete(write);
+    if (isWritten) this.#written++;
+    else this.#failing = true;
+    // Backwards, so that the next stream gets neighbouring memory in ascending order.
+    for (const chunk of batch.reverse()) {
+      if (chunk.writing !== chunk.memory) this.#giveMemory(chunk.writing!);
+      chunk.writing = null;
+      if (isWritten) this.#letGo(chunk, chunk.held & ~chunk.dirty);
+      else chunk.dirty = chunk.held;
+      if (chunk.held === 0) this.#remove(chunk);
+      else this.#ready.add(chunk);
+    }
+  }
+
+  /** The device has these blocks: what was read of them, or is being read, is older. */
+  #letGo(chunk: Chunk, mask: number): void {
+    const { first, kept } = chunk;
+    forEachRun(mask, (from, count) => this.#clean.forget(first + from, count));
+    chunk.held &= ~mask;
+    if (kept < 0 || (mask >> kept & 1) === 0) return;
+    this.#clean.put(first + kept, chunk.keptGrant, chunk.pages(kept, 1));
+    chunk.kept = -1;
+  }
+
+  // ---- memory ----
+
+  #chunkOf(blkno: number): Chunk {
+    const nr = Math.floor(blkno / CHUNK_BLOCKS);
+    let chunk = this.#chunks.get(nr);
+    if (chunk === undefined) {
+      this.#chunks.set(nr, chunk = new Chunk(nr * CHUNK_BLOCKS, this.#takeMemory()));
+    }
+    return chunk;
+  }
+
+  #remove(chunk: Chunk): void {
+    this.#chunks.delete(chunk.first / CHUNK_BLOCKS);
+    this.#ready.delete(chunk);
+    this.#giveMemory(chunk.memory);
+  }
+
+  #takeMemory(): Uint8Array {
+    if (this.#free.length === 0) {
+      const slab = this.#queue.dev.allocBuffer(SLAB_CHUNKS * CHUNK_BYTES);
+      for (let i = SLAB_CHUNKS; i > 0; i--) {
+        this.#free.push(slab.subarray((i - 1) * CHUNK_BYTES, i * CHUNK_BYTES));
+      }
+    }
+    this.#chunksInUse++;
+    return this.#free.pop()!;
+  }
+
+  #giveMemory(memory: Uint8Array): void {
+    this.#chunksInUse--;
+    this.#free.push(memory);
+  }
+}
+
+const maskOf = (from: number, count: number): number => ((1 << count) - 1) << from;
+const lowestBit = (mask: number): number => 31 - Math.clz32(mask & -mask);
+
+/** Visits the runs of set bits, lowest first. */
+function forEachRun(mask: number, visit: (from: number, count: number) => void): void {
+  while (mask !== 0) {
+    const from = lowestBit(mask), count = lowestBit(~(mask >> from));
+    visit(from, count);
+    mask &= ~maskOf(from, count);
   }
 }

@@ -19,7 +19,7 @@ import { type Credentials, plainCredentials } from "./caller.ts";
 import { Claims } from "./claims.ts";
 import { DataCache } from "./data_cache.ts";
 import { Counters } from "../io/counters.ts";
-import type { Device, ReadAhead } from "../io/device.ts";
+import type { Device } from "../io/device.ts";
 import { DirtyData } from "./dirty_data.ts";
 import type { Random, Timers } from "../io/env.ts";
 import type { FlushPromise } from "../io/flush_pact.ts";
@@ -37,6 +37,9 @@ import { InodeRefs } from "./refs.ts";
 import { Roots } from "./roots.ts";
 import { Scratch } from "./scratch.ts";
 import { Trans } from "./trans.ts";
+import { type DeviceQueue, DirectQueue } from "../io/device_queue.ts";
+import { DeferredWrites } from "./deferred_writes.ts";
+import { ReadStreams } from "./read_streams.ts";
 
 export type { ServerLink } from "../io/link.ts";
 export type { MountOptions } from "./options.ts";
@@ -52,8 +55,9 @@ export interface FsParts {
   readonly data: Device;
   /** By which file data is flushed while the own server writes, where that is possible. */
   readonly flushPact?: FlushPromise;
-  /** Reads of the data device that go ahead of the readers, where that is possible. */
-  readonly readAhead?: ReadAhead;
+  /** The queues of the two devices; without them each call stops the thread. */
+  readonly metaQueue?: DeviceQueue;
+  readonly dataQueue?: DeviceQueue;
   /** The metadata device's super as checked at mount. */
   readonly superBlock: SuperBlock;
   /** Random identity of this mount. */
@@ -113,7 +117,9 @@ export abstract class Fs {
   readonly claims = new Claims();
   readonly waiters = new DataWaiters();
   readonly dirtyData: DirtyData;
+  readonly deferred: DeferredWrites;
   readonly dataCache: DataCache;
+  readonly readStreams: ReadStreams;
   readonly readMemos = new ReadMemos();
   readonly refs = new InodeRefs();
   readonly scratch = new Scratch();
@@ -162,7 +168,15 @@ export abstract class Fs {
       ((total) => Math.min(REFERENCE_RESERVED_BLOCKS, Math.floor(total / 8)));
     this.#onDefect = parts.onDefect ?? (() => {});
 
+    const dataQueue = parts.dataQueue ?? new DirectQueue(data);
+    const { dataCacheBytes, writeBehindBytes } = this.limits;
+    this.dataCache = new DataCache(dataQueue, dataCacheBytes);
+    this.readStreams = new ReadStreams(this.dataCache.capacity / 4);
+    this.dirtyData = new DirtyData(dataQueue, this.dataCache, writeBehindBytes / 2);
+    // Deferred writes count twice: they are copied to the dirty data, full or not.
+    this.deferred = new DeferredWrites(data, writeBehindBytes / 4, this.log);
     this.cache = new BlockCache(meta, this.fsid, {
+      queue: parts.metaQueue,
       limitBytes: this.limits.blockCacheBytes,
       random: parts.random,
     });
@@ -175,7 +189,10 @@ export abstract class Fs {
         onInvalidateQuota: () => this.quota.drop(),
         onInvalidateInodes: (first, last, mode) => {
           if (mode !== LOCK_READ) this.waiters.wakeRange(first, last);
-          return this.onInvalidateInodes(first, last, mode);
+          const takeBack = () => this.onInvalidateInodes(first, last, mode);
+          return this.deferred.touches(first, last)
+            ? this.deferred.applied!.then(takeBack)
+            : takeBack();
         },
         recallNames: (first) => this.recallNames(first),
       },
@@ -189,6 +206,8 @@ export abstract class Fs {
       cache: this.cache,
       meta,
       data,
+      dirtyData: this.dirtyData,
+      deferred: this.deferred,
       ...(parts.flushPact === undefined ? {} : { flushPact: parts.flushPact }),
       clock: parts.clock,
       items: this.items,
@@ -199,16 +218,12 @@ export abstract class Fs {
     });
     this.inos = new Inos(link, this.options);
     this.runner = new OpRunner(this.locks, this.trans, () => this.items.trim(), {
+      blocks: this.cache,
       paranoid: parts.paranoid ?? null,
       onDefect: (e) => this.#defect(e),
       onIoError: (e) => this.reportIoError(e),
     });
-    this.dataCache = new DataCache(data, parts.readAhead ?? null, this.limits.dataCacheBytes);
-    this.dirtyData = new DirtyData(data, {
-      onChange: (blkno, len) => this.dataCache.forget(blkno, len),
-    });
-    this.trans.beforeCommit(this.dirtyData);
-    this.committed = new CommittedItems(meta, this.cache);
+    this.committed = new CommittedItems(this.cache);
     this.quota = new Quota(this);
   }
 
@@ -216,6 +231,12 @@ export abstract class Fs {
     this.log(`${e instanceof AssertionError ? "defect" : "the mount cannot go on"}: ${e.message}`);
     this.abort();
     this.#onDefect(e);
+  }
+
+  /** fsync(2) of an inode; null: syncfs(2). */
+  async sync(ino: number | null): Promise<void> {
+    await this.trans.sync();
+    this.deferred.report(ino);
   }
 
   /** Forced unmount: nothing is written any more; whatever waits fails with ENOLINK. */

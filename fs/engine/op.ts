@@ -36,6 +36,7 @@
  *   circle.
  * - Everything that was waited for stays (locks pinned, read pages in memory) until the operation
  *   ends, so each run gets further than the one before.
+ * - A metadata block that is not in memory suspends too (fs/trees/block_miss.ts).
  * - Never catch what you do not know: a suspension passes through `throw`. Never await inside.
  */
 
@@ -54,6 +55,7 @@ import type { Caller } from "./caller.ts";
 import { type ClusterLock, LockSet } from "./cluster_lock.ts";
 import type { FillPin } from "./item_page.ts";
 import type { LockClient } from "./lock_client.ts";
+import { BlockMiss, Misses, type Suspending } from "../trees/block_miss.ts";
 
 export interface HoldOptions {
   /** Refused with ENOSPC when metadata space is low (items-and-operations §2.1). */
@@ -122,6 +124,10 @@ export class Op {
   caller: Caller | null = null;
   /** Kernel page write-out and truncation under a lock that is being revoked. */
   writeOut = false;
+  /** It does not wait for deferred writes (deferred_writes.ts): it is one, or may become one. */
+  passesDeferred = false;
+  /** @internal Metadata blocks that it had to wait for. */
+  misses: Misses | null = null;
   /** The inode whose number is the operation's result, for whoever answers with its fields. */
   result: Inode | null = null;
   /** @internal Pages read for this operation. */
@@ -206,6 +212,14 @@ export class Op {
     throw SUSPEND;
   }
 
+  /** @internal Whether what a run threw means that it is to be run again. */
+  suspendsFor(thrown: unknown): boolean {
+    if (!(thrown instanceof BlockMiss)) return thrown === SUSPEND;
+    this.waits.push((this.misses ??= new Misses()).note(thrown));
+    this.resume = WAIT_PINNED;
+    return true;
+  }
+
   /** A value that survives re-runs: `make` runs once per operation (and may suspend). */
   once<T>(slot: string, make: () => T): T {
     this.#kept ??= new Map();
@@ -284,7 +298,8 @@ export class Op {
   beginOp(caller: Caller | null, paranoia: Paranoia | null): void {
     this.caller = caller;
     this.paranoia = paranoia;
-    this.writeOut = false;
+    this.writeOut = this.passesDeferred = false;
+    this.misses = null;
     this.beginRun(false);
   }
 
@@ -369,6 +384,8 @@ class Paranoia {
 }
 
 export interface OpRunnerOptions {
+  /** The cache that operations read metadata through. */
+  blocks?: Suspending;
   paranoid?: ParanoidOptions | null;
   /**
    * A defect, or damage that was found too late: an operation failed after its first change. Memory
@@ -385,6 +402,7 @@ export class OpRunner {
   readonly #paranoid: ParanoidOptions | null;
   readonly #onDefect: (e: AssertionError | CorruptError) => void;
   readonly #onIoError: (e: FsError) => void;
+  readonly #blocks: Suspending;
   #active = 0;
 
   constructor(
@@ -394,6 +412,7 @@ export class OpRunner {
     private readonly afterOp: () => void,
     options: OpRunnerOptions = {},
   ) {
+    this.#blocks = options.blocks ?? { suspends: false };
     this.#paranoid = options.paranoid ?? null;
     this.#onDefect = options.onDefect ?? (() => {});
     this.#onIoError = options.onIoError ?? (() => {});
@@ -413,12 +432,22 @@ export class OpRunner {
     const paranoid = this.#paranoid;
     op.beginOp(caller, paranoid === null ? null : new Paranoia(paranoid));
     this.#active++;
+    const result = this.#attempt(op, fn);
+    return result === SUSPEND ? this.#drive(op, fn, cancel) : result;
+  }
+
+  /** One run; unless it suspends the operation is over. */
+  #attempt<T>(op: Op, fn: (op: Op) => T): T | typeof SUSPEND {
+    const blocks = this.#blocks, before = blocks.suspends;
+    blocks.suspends = op.misses === null || !op.misses.isStuck;
     let result: T;
     try {
-      result = paranoid === null ? fn(op) : this.#runTwice(op, fn);
+      result = op.paranoia === null ? fn(op) : this.#runTwice(op, fn);
     } catch (e) {
-      if (e === SUSPEND) return this.#drive(op, fn, cancel);
+      if (op.suspendsFor(e)) return SUSPEND;
       throw this.#failed(op, e);
+    } finally {
+      blocks.suspends = before;
     }
     this.#end(op);
     return result;
@@ -432,16 +461,9 @@ export class OpRunner {
       } catch (e) {
         throw this.#failed(op, e);
       }
-      let result: T;
-      try {
-        op.beginRun(false);
-        result = op.paranoia === null ? fn(op) : this.#runTwice(op, fn);
-      } catch (e) {
-        if (e === SUSPEND) continue;
-        throw this.#failed(op, e);
-      }
-      this.#end(op);
-      return result;
+      op.beginRun(false);
+      const result = this.#attempt(op, fn);
+      if (result !== SUSPEND) return result;
     }
   }
 
@@ -494,7 +516,7 @@ export class OpRunner {
     try {
       fn(op);
     } catch (e) {
-      if (e === SUSPEND) throw e;
+      if (e === SUSPEND || e instanceof BlockMiss) throw e;
       if (e !== REHEARSED) failure = e;
     }
     p.rehearsed();

@@ -7,6 +7,7 @@ import { EINVAL, ERANGE } from "../../format/errno.ts";
 import { FsError } from "../io/errors.ts";
 import { type Network, parseIpv4, parseNetwork } from "../io/networks.ts";
 import { isGenericFlag, isGenericOption, splitOptions } from "./generic_options.ts";
+import { IO_METHODS, type IoMethod } from "../io/device_queue.ts";
 
 /** Options of one mount. The engine reads those that may change at run time at every use. */
 export interface MountOptions {
@@ -22,6 +23,7 @@ export interface MountOptions {
   dataPreallocContigOnly: boolean;
   /** Inode numbers used out of each lock group of 1024. */
   inoAllocPerLock: number;
+  ioMethod: IoMethod;
   /** Cluster locks beyond this number are given up when idle. */
   lockIdleCount: number;
   /** Accepted for the reference: here no mount waits for a log merge. ms */
@@ -56,6 +58,7 @@ export const DEFAULT_MOUNT_OPTIONS: Readonly<MountOptions> = {
   dataPreallocBlocks: 2048,
   dataPreallocContigOnly: true,
   inoAllocPerLock: 1024,
+  ioMethod: "auto",
   lockIdleCount: 10000,
   logMergeWaitTimeoutMs: 500,
   metadevPath: "",
@@ -81,6 +84,8 @@ export interface EngineLimits {
   blockCacheBytes: number;
   /** Clean file data. */
   dataCacheBytes: number;
+  /** File data that the device does not have yet (8 MiB at least). */
+  writeBehindBytes: number;
 }
 
 export const DEFAULT_ENGINE_LIMITS: Readonly<EngineLimits> = {
@@ -88,6 +93,7 @@ export const DEFAULT_ENGINE_LIMITS: Readonly<EngineLimits> = {
   dirtyItemBytes: 32 << 20,
   blockCacheBytes: 128 << 20,
   dataCacheBytes: 256 << 20,
+  writeBehindBytes: 128 << 20,
 };
 
 type NumberField = {
@@ -138,6 +144,8 @@ export function parseMountOptions(text: string): MountOptions {
         throw new FsError(EINVAL, "mount option metadev_path needs a path");
       }
       options.metadevPath = value;
+    } else if (name === "io_method") {
+      options.ioMethod = parseIoMethod(value);
     } else if (name === "server_addr") {
       options.serverAddr = parseServerAddr(value ?? "");
     } else if (name === "allow_from") {
@@ -194,6 +202,12 @@ export function isKnownOption(word: string): boolean {
     if (e instanceof UnknownOption) return false;
     throw e;
   }
+}
+
+function parseIoMethod(text: string | null): IoMethod {
+  const method = IO_METHODS.find((known) => known === text);
+  if (method !== undefined) return method;
+  throw new FsError(EINVAL, `mount option io_method needs one of ${IO_METHODS.join(", ")}`);
 }
 
 /** Joined by `+`, since a comma ends the option. */

@@ -98,16 +98,16 @@ export class Quota {
   }
 
   /** Throws EDQUOT when `input` must be refused, EIO for damaged totals. Only if `applies`. */
-  check(input: QuotaInput): void {
+  check(op: Op, input: QuotaInput): void {
     const rules = this.#rules;
     assert(rules !== null, "quota rules are used before they were read");
     const now = this.fs.clock.now();
     const name = `${input.op} ${input.proj} ${input.uid} ${input.gid}`;
     let result = this.#results.get(name);
     if (result === undefined || result.until <= now) {
-      if (this.#results.size >= RESULT_LIMIT) this.#results.clear();
-      result = { until: now + WEAK_MS, refused: this.#refuses(rules, input) };
-      this.#results.set(name, result);
+      const rule = rules.find((r) => matches(r, input));
+      if (rule !== undefined) op.waitPinned(this.#judge(rule, input, name));
+      result = this.#keep(name, false);
     }
     if (result.refused) throw errnoError(EDQUOT);
   }
@@ -144,11 +144,21 @@ export class Quota {
     return rules.sort((a, b) => compareRules(b, a));
   }
 
-  #refuses(rules: readonly QuotaRuleVal[], input: QuotaInput): boolean {
-    const rule = rules.find((r) => matches(r, input));
-    if (rule === undefined) return false;
+  #keep(name: string, refused: boolean): Result {
+    if (this.#results.size >= RESULT_LIMIT) this.#results.clear();
+    const result = { until: this.fs.clock.now() + WEAK_MS, refused };
+    this.#results.set(name, result);
+    return result;
+  }
+
+  async #judge(rule: QuotaRuleVal, input: QuotaInput, name: string): Promise<void> {
+    const rules = this.#rules, refused = await this.#refuses(rule, input);
+    if (rules === this.#rules) this.#keep(name, refused);
+  }
+
+  async #refuses(rule: QuotaRuleVal, input: QuotaInput): Promise<boolean> {
     const name = (i: number): bigint => attribute(rule.nameSource(i), input) ?? rule.nameVal(i);
-    const item = this.fs.committed.item(xattrTotlKey(name(0), name(1), name(2)));
+    const item = await this.fs.committed.item(xattrTotlKey(name(0), name(1), name(2)));
     if (item === null) return false;
     const total = XattrTotlVal.at(item.val);
     const use = (rule.ruleFlags & QUOTA_RULE_TOTL_COUNT) !== 0 ? total.count : total.total;

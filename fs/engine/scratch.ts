@@ -4,7 +4,7 @@
  * operation runs without interruption from filling one to handing it over.
  */
 
-import { NAME_MAX } from "../../format/constants.ts";
+import { NAME_MAX, SM_SIZE } from "../../format/constants.ts";
 import { Dirent, Inode } from "../../format/items.ts";
 
 export class Scratch {
@@ -13,4 +13,8 @@ export class Scratch {
   /** The value of a directory entry with its name. */
   readonly entry = Dirent.at(new Uint8Array(Dirent.SIZE + NAME_MAX));
   readonly entryBytes = new Uint8Array(this.entry.v.buffer);
+  /** Old contents of the first and last block of a write, and of the block in which a file ends. */
+  readonly headPage = new Uint8Array(SM_SIZE);
+  readonly tailPage = new Uint8Array(SM_SIZE);
+  readonly endPage = new Uint8Array(SM_SIZE);
 }

@@ -2,12 +2,13 @@
  * The client's transaction (transactions-and-logs §11, §12): one is open at any time after mount; a
  * commit writes it and opens the next.
  *
- *   none ── open() ──► open ── commit ──► writing ──COMMIT_LOG_TREES──► reopening ──GET──► open
+ *   none ─ open() ─► open ─ commit ─► draining ─► writing ─ COMMIT_LOG_TREES ─► reopening ─► open
  *
  * Invariants:
- * - Holds are taken only while open, and an operation applies in the same turn of the event loop,
- *   so everything a commit finds belongs together. Items do not change from "writing" to the next
- *   "open"; reading goes on.
+ * - Holds are taken only while open or draining, and an operation applies in the same turn of the
+ *   event loop, so everything a commit finds belongs together. Draining writes the file data that has
+ *   gathered, so that a slow or silent data device holds up no change. Items do not change from
+ *   "writing" to the next "open"; reading goes on, and writes are deferred (deferred_writes.ts).
  * - Order on the devices: file data, metadata blocks, a flush of both, then the super write that is
  *   the commit point (transactions-and-logs §2 R3), by the server after COMMIT_LOG_TREES. Both
  *   devices are flushed before that message, unless the server runs in this process
@@ -60,6 +61,10 @@ import type { HoldOptions, Op, Transactions } from "./op.ts";
 import type { Roots } from "./roots.ts";
 import { appendSrch } from "../trees/srch_file.ts";
 import { Room } from "./trans_room.ts";
+import { whenLoaded } from "../trees/block_miss.ts";
+import { prefetchLeaves } from "../trees/btree_preload.ts";
+import type { DeferredWrites } from "./deferred_writes.ts";
+import type { DirtyData } from "./dirty_data.ts";
 
 /**
  * A commit's deadline after the previous one, even when nothing is dirty: the cluster relies on it.
@@ -71,7 +76,6 @@ const PAUSE_MS = 2;
 /** Commit work between two looks at other events. */
 const SLICE_MS = 1;
 const INSERT_CHUNK = 512;
-const WRITE_CHUNK_BLOCKS = 16;
 const CLEAN_CHUNK_PAGES = 64;
 const DEFAULT_ITEMS = 64;
 /** Data space below which the server is asked for more (256 MiB), transactions-and-logs §11.4. */
@@ -88,6 +92,9 @@ export interface TransEnv {
   readonly cache: BlockCache;
   readonly meta: Device;
   readonly data: Device;
+  /** File data that must be durable before a commit (items-and-operations §15.5). */
+  readonly dirtyData: DirtyData;
+  readonly deferred: DeferredWrites;
   /**
    * Set when the server runs in this process (flush_pact.ts); else data is flushed before it is
    * told.
@@ -105,18 +112,7 @@ export interface TransEnv {
   readonly onDefect: (e: AssertionError | FsError) => void;
 }
 
-/** File data that must be on the data device before a commit (items-and-operations §15.5). */
-export interface CommitHook {
-  /** Is anything unwritten, or written and not yet flushed? */
-  dirty(): boolean;
-  /**
-   * Writes it all; DeviceError leaves the rest dirty and is retried. `slice` is to be awaited
-   * between pieces of work: it lets other events be served when this went on for long.
-   */
-  write(slice: () => Promise<void>): void | Promise<void>;
-}
-
-type State = "none" | "open" | "writing" | "reopening" | "dead";
+type State = "none" | "open" | "draining" | "writing" | "reopening" | "dead";
 
 /** A point that a commit reaches, or fails to reach. */
 class Milestone {
@@ -182,7 +178,6 @@ export class Trans implements Transactions {
   #syncAsked = false;
   #endPause: () => void = () => {};
   readonly #writer: BlockWriter;
-  readonly #hooks: CommitHook[] = [];
   #drain: (() => Promise<void>) | null = null;
 
   constructor(private readonly env: TransEnv) {
@@ -221,9 +216,15 @@ export class Trans implements Transactions {
     return this.#open === null ? 0 : this.#open.data.freedBlocks;
   }
 
-  /** File data to be written before each commit. */
-  beforeCommit(hook: CommitHook): void {
-    this.#hooks.push(hook);
+  /** A commit is being written: no item can change. */
+  get isFrozen(): boolean {
+    return this.#state === "writing" || this.#state === "reopening";
+  }
+
+  /** Whether the next transaction can be counted on to have so many data blocks, and metadata. */
+  expectsSpace(dataBlocks: number): boolean {
+    const { lt, data } = this.#opened();
+    return !lt.metaAvail.isLow && !lt.dataAvail.isLow && data.available >= 4 * dataBlocks;
   }
 
   /** What may free space when there is none: resolves when pending deletions are done. */
@@ -235,12 +236,14 @@ export class Trans implements Transactions {
 
   /** @internal Op.transSeq. */
   openSeq(op: Op): number {
-    if (this.#state !== "open") {
+    if (this.#state !== "open" && this.#state !== "draining") {
       if (this.#state === "dead") throw errnoError(ENOLINK);
       assert(this.#cycle !== null, "a hold before the first transaction is open");
       this.#want(this.#cycle);
       op.waitPinned(this.#cycle.opened.promise);
     }
+    const { applied } = this.env.deferred;
+    if (applied !== null && !op.passesDeferred) op.wait(applied);
     return this.#seq;
   }
 
@@ -252,7 +255,7 @@ export class Trans implements Transactions {
     const { allocating } = options;
     if (allocating && lt.metaAvail.isLow) this.#noSpace(op, allocating);
     if (!room.suffices(options.items ?? DEFAULT_ITEMS, this.#srch.length, data.finishCost)) {
-      if (this.nothingToCommit) this.#noSpace(op, allocating);
+      if (this.#isEmpty) this.#noSpace(op, allocating);
       op.waitPinned(this.commit());
     }
     if (this.env.items.dirtyBytes > this.env.limits.dirtyItemBytes) op.waitPinned(this.commit());
@@ -272,7 +275,7 @@ export class Trans implements Transactions {
       case "ok":
         return;
       case "room":
-        if (this.nothingToCommit) this.#noSpace(op, allocating);
+        if (this.#isEmpty) this.#noSpace(op, allocating);
         op.waitPinned(this.commit());
         break;
       case "empty": {
@@ -356,8 +359,12 @@ export class Trans implements Transactions {
 
   /** Nothing would be lost without a commit. */
   get nothingToCommit(): boolean {
+    return this.#isEmpty && this.env.deferred.applied === null;
+  }
+
+  get #isEmpty(): boolean {
     return this.env.items.dirtyItems === 0 && this.#srch.length === 0 && this.#inodeDelta === 0 &&
-      (this.#open === null || !this.#open.data.used) && !this.#hooks.some((h) => h.dirty());
+      (this.#open === null || !this.#open.data.used) && !this.env.dirtyData.isDirty;
   }
 
   /**
@@ -365,9 +372,14 @@ export class Trans implements Transactions {
    * ENOLINK, and only after an abort.
    */
   sync(): Promise<void> {
+    return this.env.deferred.applied?.then(() => this.#sync()) ?? this.#sync();
+  }
+
+  #sync(): Promise<void> {
     if (this.#state === "dead") return Promise.reject(errnoError(ENOLINK));
+    if (this.#state === "draining") this.env.dirtyData.hurry();
     if (this.#cycle !== null) return this.#cycle.durable.promise;
-    if (this.nothingToCommit) return Promise.resolve();
+    if (this.#isEmpty) return Promise.resolve();
     return this.#start().durable.promise;
   }
 
@@ -435,7 +447,8 @@ export class Trans implements Transactions {
       wanted: false,
     };
     this.#cycle = cycle;
-    this.#state = "writing";
+    const { isDirty, isUnflushed, writesDirectly } = this.env.dirtyData;
+    this.#state = (isDirty || isUnflushed) && !writesDirectly ? "draining" : "writing";
     this.#clearDeadline();
     this.#run(cycle).catch((e: unknown) => {
       if (this.#state === "dead" && e instanceof FsError) return;
@@ -455,37 +468,22 @@ export class Trans implements Transactions {
   /** transactions-and-logs §11.6, with the steps that may fail each repeated on its own. */
   async #run(cycle: Cycle): Promise<void> {
     const { env } = this;
-    const { lt, tree, data } = this.#opened();
+    const { lt } = this.#opened();
     const { items } = env;
     // The operation that asked may still be running.
     await null;
     this.#sliceEnd = env.clock.now() + SLICE_MS;
-    const idle = this.nothingToCommit;
-
-    for (const hook of this.#hooks) {
-      await this.#step("writing file data", () => hook.write(() => this.#slice()));
+    await this.#writeData();
+    const flushData = this.#beginDataFlush();
+    const wrote = await this.#writeMetadata();
+    const promised = env.link.ownServer && env.flushPact !== undefined ? flushData : null;
+    if (flushData !== null && promised === null) {
+      await this.#step("flushing the data device", flushData);
     }
-    await this.#insertItems(lt, tree);
-    await this.#step("writing allocators", () => {
-      for (let e = this.#srch.at(-1); e !== undefined; e = this.#srch.at(-1)) {
-        appendSrch(tree, lt.srchFile, e.hash, e.ino, e.id);
-        this.#srch.pop();
-      }
-      data.finish();
-      tree.alloc.finish();
-    });
-    lt.inodeCountDelta += this.#inodeDelta;
-    this.#inodeDelta = 0;
-    const wrote = this.#writer.dirtyCount > 0;
-    await this.#step("writing metadata", async () => {
-      while (!this.#writer.writeSlice(WRITE_CHUNK_BLOCKS)) await this.#slice();
-    });
-    const promise = !idle && env.link.ownServer && env.flushPact !== undefined;
-    if (!idle && !promise) await this.#step("flushing the data device", () => env.data.flush());
     if (wrote && !env.link.ownServer) {
-      await this.#step("flushing the metadata device", () => env.meta.flush());
+      await this.#step("flushing the metadata device", () => env.cache.queue.flush());
     }
-    let { opened } = await this.#step("COMMIT_LOG_TREES", () => this.#commitLogTrees(lt, promise));
+    let { opened } = await this.#step("COMMIT_LOG_TREES", () => this.#commitLogTrees(lt, promised));
     // Whatever was read before may lack what is evicted from now on.
     env.roots.forget();
     cycle.durable.pass();
@@ -505,6 +503,50 @@ export class Trans implements Transactions {
     this.#install(next);
     this.#cycle = null;
     cycle.opened.pass();
+  }
+
+  /** Ends in the state "writing", with all file data written and no write in flight. */
+  async #writeData(): Promise<void> {
+    const { dirtyData } = this.env;
+    const write = () => dirtyData.write(() => this.#slice());
+    if (this.#state === "draining") {
+      if (dirtyData.isDirty) await this.#step("writing file data", write);
+      else await this.#step("flushing the data device", () => dirtyData.flush());
+      this.#checkAlive();
+      this.#state = "writing";
+    }
+    while (dirtyData.isDirty) await this.#step("writing file data", write);
+  }
+
+  /**
+   * Returns what waits for the flush of the data device, and repeats it when called again; null if
+   * none is needed. A slow device flushes while the metadata is written.
+   */
+  #beginDataFlush(): (() => Promise<void>) | null {
+    const { dirtyData } = this.env;
+    if (!dirtyData.isUnflushed) return null;
+    const begun = dirtyData.writesDirectly ? [] : [dirtyData.flush()];
+    begun[0]?.catch(() => {}); // Looked at by the caller.
+    return () => begun.pop() ?? dirtyData.flush();
+  }
+
+  /** Whether there was any block to write. */
+  async #writeMetadata(): Promise<boolean> {
+    const { lt, tree, data } = this.#opened();
+    await this.#insertItems(lt, tree);
+    await this.#change("writing allocators", () => {
+      for (let e = this.#srch.at(-1); e !== undefined; e = this.#srch.at(-1)) {
+        appendSrch(tree, lt.srchFile, e.hash, e.ino, e.id);
+        this.#srch.pop();
+      }
+      data.finish();
+      tree.alloc.finish();
+    });
+    lt.inodeCountDelta += this.#inodeDelta;
+    this.#inodeDelta = 0;
+    if (this.#writer.dirtyCount === 0) return false;
+    await this.#step("writing metadata", () => this.#writer.send(() => this.#slice()));
+    return true;
   }
 
   /**
@@ -540,12 +582,15 @@ export class Trans implements Transactions {
     for (const list of items.changed.collect(INSERT_CHUNK)) {
       for (const item of list) if (item.seq > maxSeq) maxSeq = item.seq;
       const progress = { done: 0 };
-      await this.#step("writing items", () => insertList(tree, lt.itemRoot, list, progress, meets));
+      await this.#change("writing items", () => {
+        prefetchLeaves(tree, lt.itemRoot, list, progress.done);
+        insertList(tree, lt.itemRoot, list, progress, meets);
+      });
       await this.#slice();
     }
     lt.maxItemSeq = maxSeq;
     const { nr } = lt;
-    await this.#step("writing the bloom filter", () => {
+    await this.#change("writing the bloom filter", () => {
       for (const lock of items.changed.locks()) {
         if (lock.bloomNr === nr) continue;
         setBloom(tree, lt.bloomRef, lock.start);
@@ -554,13 +599,17 @@ export class Trans implements Transactions {
     });
   }
 
+  /** A step that changes trees: it goes on where it stopped, also after a block was missing. */
+  #change(what: string, run: () => void): Promise<void> {
+    return this.#step(what, () => whenLoaded(this.env.cache, run));
+  }
+
   /** Runs a step of the commit until it succeeds. */
-  async #step<T>(what: string, run: () => T | Promise<T>): Promise<T> {
+  async #step<T>(what: string, run: () => Promise<T>): Promise<T> {
     for (;;) {
       this.#checkAlive();
       try {
-        const done = run();
-        const result = done instanceof Promise ? await done : done;
+        const result = await run();
         this.#checkAlive();
         return result;
       } catch (failure) {
@@ -596,16 +645,16 @@ export class Trans implements Transactions {
    */
   async #commitLogTrees(
     lt: LogTrees,
-    promise: boolean,
+    promised: (() => Promise<void>) | null,
   ): Promise<{ opened: Promise<LogTrees> | null }> {
     const { link, flushPact } = this.env;
-    if (promise) flushPact?.promise();
+    if (promised !== null) flushPact?.promise();
     const paired = link.ownServer && !lt.metaAvail.isLow && !lt.dataAvail.isLow;
     const committed = link.request(CMD_COMMIT_LOG_TREES, lt.bytes);
     committed.catch(() => {}); // Looked at below.
     const opened = paired ? this.#getLogTrees() : null;
     opened?.catch(() => {}); // Looked at below, or in the next step.
-    if (promise) await this.#keepPromise();
+    if (promised !== null) await this.#keepPromise(promised);
     if (opened === null) {
       await committed;
       return { opened };
@@ -624,12 +673,12 @@ export class Trans implements Transactions {
   }
 
   /** Flushes the data device while the own server is at work. */
-  async #keepPromise(): Promise<void> {
+  async #keepPromise(flush: () => Promise<void>): Promise<void> {
     // The message is sent when this turn ends.
     await sleep(this.env.clock, 0);
     let flushed = false;
     try {
-      this.env.data.flush();
+      await flush();
       flushed = true;
     } finally {
       this.env.flushPact?.end(flushed);

@@ -47,7 +47,9 @@ export function requestHandlers(context: ServeContext): HandlerTable {
   // While a device fails, commits take as long as that lasts; a killed process need not wait for
   // it.
   const synced: Handler = (req) =>
-    Promise.race([fs.trans.sync(), req.cancel.promise]).then(() => 0);
+    Promise.race([fs.sync(req.opcode === abi.SYNCFS ? null : req.ino), req.cancel.promise]).then(
+      () => 0,
+    );
   handlers[abi.FSYNC] = synced;
   handlers[abi.FSYNCDIR] = synced;
   handlers[abi.SYNCFS] = synced;

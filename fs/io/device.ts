@@ -1,6 +1,6 @@
 /**
- * A block device or image file as the engine sees it. Everything is synchronous: a metadata block
- * read costs about 20 µs, less than any asynchronous detour. Offsets and lengths are bytes and
+ * A block device or image file. Its calls wait for the device: an event loop, which has others to
+ * serve, uses it through a `DeviceQueue` (device_queue.ts). Offsets and lengths are bytes and
  * multiples of 4096; buffers come from `allocBuffer` so that they suit direct I/O.
  *
  * A write is durable only after a `flush` that began after it returned. Implementations check the
@@ -47,7 +47,10 @@ export function writePieces(dev: Device, pieces: readonly Piece[]): void {
     end = off + buf.length;
   }
   if (runs.length > 1 && dev.writeAtOnce !== undefined) return dev.writeAtOnce(pieces);
-  for (const { bufs, off } of runs) dev.writev(bufs, off);
+  for (const { bufs, off } of runs) {
+    if (bufs.length === 1) dev.write(bufs[0]!, off);
+    else dev.writev(bufs, off);
+  }
 }
 
 /** Has the device so many bytes? Looks again before it says no. */

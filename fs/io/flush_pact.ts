@@ -12,10 +12,10 @@
 import { DeviceError } from "./errors.ts";
 import type { Gate } from "./gate.ts";
 
-const PROMISED = 2;
-const ENDED = 3;
-/** The server looks at the gate so often while it waits. */
-const LOOK_MS = 100;
+const PROMISED = 3;
+const ENDED = 4;
+/** 1: the server wants to be woken. */
+const WAITING = 5;
 
 /** The mount's side of it. */
 export interface FlushPromise {
@@ -28,7 +28,8 @@ export interface FlushPromise {
 export class FlushPact implements FlushPromise {
   readonly #words: Int32Array;
 
-  constructor(private readonly gate: Gate) {
+  /** `wakeServer`: ends the server's `doze`, from the mount's thread. */
+  constructor(private readonly gate: Gate, private readonly wakeServer: () => void = () => {}) {
     this.#words = new Int32Array(gate.shared);
   }
 
@@ -41,18 +42,22 @@ export class FlushPact implements FlushPromise {
   end(flushed: boolean): void {
     const promised = Atomics.load(this.#words, PROMISED);
     Atomics.store(this.#words, ENDED, flushed ? promised : -promised);
-    Atomics.notify(this.#words, ENDED);
+    if (Atomics.exchange(this.#words, WAITING, 0) === 1) this.wakeServer();
   }
 
-  /** The server's side: returns when what was promised is durable; DeviceError when it is not. */
-  wait(): void {
+  /**
+   * The server's side: resolves when what was promised is durable; DeviceError when it is not. `doze`
+   * resolves when the server is woken, and now and then, so that it sees the gate close.
+   */
+  async wait(doze: () => Promise<void>): Promise<void> {
     for (;;) {
       const ended = Atomics.load(this.#words, ENDED);
       const promised = Atomics.load(this.#words, PROMISED);
       if (ended === promised) return;
       if (ended === -promised) throw new DeviceError("the data device", "flush failed");
       this.gate.check();
-      Atomics.wait(this.#words, ENDED, ended, LOOK_MS);
+      Atomics.store(this.#words, WAITING, 1);
+      if (Atomics.load(this.#words, ENDED) === ended) await doze();
     }
   }
 }

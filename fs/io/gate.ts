@@ -22,8 +22,10 @@ export interface Lookout {
 const CLOSED = 0;
 /** Second since boot at which the lease ends; 0: there is none. */
 const LEASE = 1;
-/** These two words, and two for the flushes of file data (flush_pact.ts). */
-const SHARED_BYTES = 16;
+/** Writes that a device has and has not ended. */
+const WRITES = 2;
+/** These three words, and three for the flushes of file data (flush_pact.ts). */
+const SHARED_BYTES = 24;
 
 /** After a look that found nothing, the next one is due so much later. */
 const LOOK_SECONDS = 1;
@@ -53,6 +55,24 @@ export class Gate {
     if (!this.open) {
       throw new FsError(ENOLINK, "this mount was cut off: it writes and sends nothing");
     }
+  }
+
+  /** A write is about to go to a device; throws as `check`. `endWrite` must follow. */
+  beginWrite(): void {
+    // Counted first: whoever closes the gate and then finds no write knows that none will come.
+    Atomics.add(this.#words, WRITES, 1);
+    if (this.open) return;
+    this.endWrite();
+    this.check();
+  }
+
+  endWrite(): void {
+    Atomics.sub(this.#words, WRITES, 1);
+  }
+
+  /** Whether a write that passed the gate may still reach its device. */
+  get hasWritesInFlight(): boolean {
+    return Atomics.load(this.#words, WRITES) > 0;
   }
 
   /** This mount leads, and nobody else will for so long. */

@@ -53,6 +53,7 @@ import { visitXattrs } from "../ops/xattr.ts";
 /** interfaces §9.5. */
 export function statMore(fs: Fs, rq: IoctlRequest): IoctlReply | Promise<IoctlReply> {
   return fs.runner.run((op) => {
+    fs.deferred.settle(op, rq.ino);
     const { inode } = getInode(op, fs, rq.ino, LOCK_READ);
     const out = IocStatMore.alloc();
     out.metaSeq = inode.metaSeq;
@@ -110,6 +111,7 @@ export async function getAttrX(fs: Fs, rq: IoctlRequest): Promise<IoctlReply> {
   out.xMask = xMask;
   out.xFlags = xFlags;
   const end = await fs.runner.run((op) => {
+    fs.deferred.settle(op, rq.ino);
     const { inode } = getInode(op, fs, rq.ino, LOCK_READ);
     let filled = 0;
     for (const [bit, fieldEnd, fill] of ATTR_X_FIELDS) {

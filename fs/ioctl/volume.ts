@@ -40,7 +40,7 @@ import {
   returnsStruct,
 } from "./request.ts";
 import { inoPath, nextBackref } from "../ops/paths.ts";
-import { allocPools, commitDeletions, readSuper, reservedMetaBlocks } from "../ops/statfs.ts";
+import { allocPools, commitDeletions, reservedMetaBlocks } from "../ops/statfs.ts";
 import { stableSeq, walkInodes } from "../ops/walk.ts";
 import { commitOwnChanges } from "./finding.ts";
 import { Walks } from "./walks.ts";
@@ -180,21 +180,21 @@ function allocatedInos(op: Op, fs: Fs, start: number, room: number): number[] {
 export async function statfsMore(fs: Fs, _rq: IoctlRequest): Promise<IoctlReply> {
   await commitDeletions(fs);
   const committed = await stableSeq(fs);
-  const sb = readSuper(fs);
+  const sb = await fs.committed.superBlock();
   const out = IocStatfsMore.alloc();
   out.fsid = sb.hdr.fsid;
   out.rid = fs.rid;
   out.committedSeq = committed;
   out.totalMetaBlocks = sb.totalMetaBlocks;
   out.totalDataBlocks = sb.totalDataBlocks;
-  out.reservedMetaBlocks = reservedMetaBlocks(fs);
+  out.reservedMetaBlocks = await reservedMetaBlocks(fs);
   return returnsStruct(out.bytes);
 }
 
 /** interfaces §9.12. */
 export async function allocDetail(fs: Fs, rq: IoctlRequest): Promise<IoctlReply> {
   const arg = argument(rq, IocAllocDetail);
-  const pools = allocPools(fs);
+  const pools = await allocPools(fs);
   if (pools.length > clampU64(arg.entriesNr)) throw errnoError(EOVERFLOW);
   const out = new Uint8Array(pools.length * IocAllocDetailEntry.SIZE);
   pools.forEach((pool, i) => {

@@ -2,10 +2,9 @@
  * Reading and writing file data (items-and-operations §15).
  *
  * A write is one operation per piece: map the blocks, update items, put the payload in place, all
- * in one apply, which device errors cannot fail: whole blocks of a large payload go to the device
- * at once, and whatever could not be written there stays in memory, like small payloads, until the
- * commit writes it. So an extent that is committed never points at data that was not written. Reads
- * look into the dirty pages first.
+ * in one apply, which device errors cannot fail: the payload stays in memory until the device has
+ * it, and a commit waits for that. So an extent that is committed never points at data that was not
+ * written. A read looks into that memory first, and suspends for what it needs of the device.
  *
  * A request that has to wait for offline data starts over afterwards, holding nothing meanwhile.
  * Everything completes without a promise when nothing has to be waited for.
@@ -14,24 +13,16 @@
 import { INODE_FLAG_TRUNCATE, QUOTA_OP_DATA, SM_SIZE } from "../../format/constants.ts";
 import { LOCK_READ, LOCK_WRITE } from "../../format/wire.ts";
 import { EFBIG, EPERM } from "../../format/errno.ts";
-import type { Caller } from "../engine/caller.ts";
+import { type Caller, ROOT_CALLER } from "../engine/caller.ts";
 import { assert, CorruptError, errnoError } from "../io/errors.ts";
 import type { Fs } from "../engine/fs.ts";
 import { gatherUpdate, type InodeHandle, writeInode } from "./inode.ts";
 import type { Cancel, Op } from "../engine/op.ts";
 import type { ReadParts } from "../engine/read_parts.ts";
-import { FileExtents, nextExtent } from "./extent_items.ts";
+import { nextExtent } from "./extent_items.ts";
+import { isOnline } from "./extents.ts";
 import {
-  continuation,
-  firstOffline,
-  isOnline,
-  mapForWrite,
-  type MappedRun,
-  reachableWith,
-  unmappedBlocks,
-} from "./extents.ts";
-import {
-  dataAllocator,
+  awaitData,
   getFile,
   MAX_FILE_SIZE,
   offlineIn,
@@ -41,18 +32,13 @@ import {
   touch,
   zeroBeyond,
 } from "./file.ts";
-import { readEdges, relieve, storeRuns } from "./payload.ts";
+import { awaitRoom, Placement } from "./payload.ts";
 import { finishTruncate } from "./truncate.ts";
 import { type RequestId, WAIT_READ, WAIT_WRITE } from "../engine/data_waiters.ts";
 import { lossByChange } from "./privileges.ts";
-
-/**
- * Changes of extents in one hold: a write that meets more goes on in another (transactions-and-logs
- * §11.4).
- */
-const PIECE_STEPS = 16;
-/** Item changes that a step of mapping causes at most, and those around it. */
-const STEP_ITEMS = 4;
+import { foresee, isTimeToDefer } from "./deferring.ts";
+import { readAhead } from "./read_ahead.ts";
+import type { DeferredWrite } from "../engine/deferred_writes.ts";
 
 /** At most this much is read or written at once; the kernel's requests are smaller. */
 export const MAX_IO_BYTES = 1 << 22;
@@ -82,7 +68,7 @@ export interface WriteRequest {
   aligned?: boolean;
   /** O_APPEND: `offset` is ignored, the true size counts. */
   append: boolean;
-  /** O_DIRECT: whole blocks go to the device whatever their number. */
+  /** O_DIRECT; see `Payload`. */
   direct: boolean;
   /** O_SYNC, O_DSYNC: answered when committed. */
   sync: boolean;
@@ -93,7 +79,9 @@ export interface WriteRequest {
   caller: Caller;
   id: RequestId;
   /** As of a read; what was written until then counts. */
-  cancel?: Cancel;
+  cancel?: Cancel | undefined;
+  /** It was checked and answered already, during a commit. */
+  deferred?: DeferredWrite;
 }
 
 /** A piece that has to finish an interrupted truncate first. */
@@ -122,6 +110,7 @@ export function read(
     return retryAfterWait(fs, rq, WAIT_READ, r, attempt);
   };
   const result = attempt();
+  readAhead(fs, rq.ino, rq.offset, rq.length, result instanceof Promise);
   if (!(result instanceof Promise)) return settle(result);
   // Answered later: every further run happens after this line.
   copy = memory();
@@ -177,11 +166,12 @@ function readAgain(op: Op, fs: Fs, rq: ReadRequest, parts: ReadParts): boolean {
   const lock = fs.locks.inode(ino);
   op.lock(lock, LOCK_READ);
   if (memo.grant !== lock.refreshGen) return false;
+  fs.deferred.settle(op, ino);
   const blkno = memo.blkno + (first - memo.start);
   fs.dataCache.begin();
   parts.clear();
-  fs.dataCache.follow(ino, first, end, blkno + (end - first), memo.end, memo.grant);
   readData(fs, blkno, end - first, memo.grant, parts);
+  awaitData(op, fs);
   return true;
 }
 
@@ -205,7 +195,6 @@ function readBlocks(
     if (isOnline(e.blkno, e.flags)) {
       const blkno = e.blkno + (b - e.start);
       const grant = h.lock.refreshGen;
-      // What comes next is asked for before this is waited for.
       if (stop === end) {
         const memo = fs.readMemos.at(h.ino);
         memo.ino = h.ino;
@@ -215,12 +204,12 @@ function readBlocks(
         memo.start = e.start;
         memo.end = e.start + e.len;
         memo.blkno = e.blkno;
-        fs.dataCache.follow(h.ino, first, end, blkno + (stop - b), e.start + e.len, grant);
       }
       readData(fs, blkno, stop - b, grant, parts);
     } else addZeros(parts, stop - b);
     b = stop;
   }
+  awaitData(op, fs);
 }
 
 /** What holes and unwritten blocks read as; never changed. */
@@ -235,7 +224,7 @@ function addZeros(parts: ReadParts, blocks: number): void {
 /** Reads mapped blocks, taking dirty pages from memory. */
 function readData(fs: Fs, blkno: number, len: number, grant: number, parts: ReadParts): void {
   const { dirtyData, dataCache } = fs;
-  if (dirtyData.pages === 0) {
+  if (!dirtyData.isDirty) {
     dataCache.read(blkno, len, grant, parts);
     return;
   }
@@ -300,10 +289,7 @@ function writePieces(
   const progress: Progress = { start: rq.offset, done: 0 };
   const piece = () => fs.runner.run((op) => writePiece(op, fs, rq, progress), rq.caller, rq.cancel);
   const first = piece();
-  if (first === rq.data.length) {
-    relieve(fs);
-    return first;
-  }
+  if (first === rq.data.length) return first;
   return writeRest(fs, rq, progress, piece, first);
 }
 
@@ -323,78 +309,60 @@ async function writeRest(
       }
       if (result === TRUNCATE_FIRST) await finishTruncate(fs, rq.ino);
       else if (progress.done === rq.data.length) break;
-      relieve(fs);
       result = await piece();
     }
   } catch (e) {
-    if (progress.done === 0) throw e;
+    if (progress.done === 0 || rq.deferred !== undefined) throw e;
   }
-  relieve(fs);
   return progress.done;
 }
 
 /** One operation of a write; returns the bytes it wrote. */
 function writePiece(op: Op, fs: Fs, rq: WriteRequest, progress: Progress): PieceResult {
-  op.writeOut = rq.pageWrite;
-  if (fs.dirtyData.full) op.wait(fs.trans.sync());
+  const isAnswered = rq.pageWrite || rq.deferred !== undefined;
+  const isNew = !isAnswered && progress.done === 0;
+  const mayDefer = isNew && !rq.sync && isTimeToDefer(fs, rq.data.length);
+  op.writeOut = isAnswered;
+  op.passesDeferred = mayDefer || rq.deferred !== undefined;
+  if (!op.passesDeferred) awaitRoom(op, fs);
   const h = getFile(op, fs, rq.ino, LOCK_WRITE);
   const { inode } = h;
   if (inode.hasRetention) throw errnoError(EPERM);
   if ((inode.flags & INODE_FLAG_TRUNCATE) !== 0) return TRUNCATE_FIRST;
-  if (!rq.pageWrite && progress.done === 0 && fs.quota.applies(op)) {
-    fs.quota.check({ op: QUOTA_OP_DATA, proj: inode.proj, uid: inode.uid, gid: inode.gid });
+  if (isNew && fs.quota.applies(op)) {
+    fs.quota.check(op, { op: QUOTA_OP_DATA, proj: inode.proj, uid: inode.uid, gid: inode.gid });
   }
-  const start = rq.append && progress.done === 0 ? inode.size : progress.start;
+  const start = rq.append && progress.done === 0
+    ? (fs.deferred.lastOf(rq.ino) ?? inode).size
+    : progress.start;
   const pos = start + progress.done;
   const wanted = Math.min(rq.data.length - progress.done, MAX_FILE_SIZE - pos);
   if (wanted <= 0) throw errnoError(EFBIG);
   const wait = offlineIn(op, fs, h, 0, Math.ceil(inode.size / SM_SIZE));
   if (wait !== null) return wait;
-  const loss = rq.pageWrite ? null : lossByChange(op, fs, h, rq.killSuidgid);
+  const loss = isAnswered ? null : lossByChange(op, fs, h, rq.killSuidgid);
 
-  const first = Math.floor(pos / SM_SIZE);
-  const end = Math.ceil((pos + wanted) / SM_SIZE);
-  const { dataPreallocBlocks: blocks, dataPreallocContigOnly: contigOnly } = fs.options;
-  const from = contigOnly ? first : first - first % blocks;
-  const extents = new FileExtents(op, fs, h, from, end);
-  if (firstOffline(extents, first, end) >= 0) {
+  const placement = new Placement(op, fs, h, pos, wanted);
+  if (placement.meetsOffline) {
     throw new CorruptError(`inode ${rq.ino}: offline extents that its size or offline_blocks hide`);
   }
   const oldSize = inode.size;
-  const edges = readEdges(fs, extents, pos, wanted);
   // Where the write begins behind the block in which the file ended, that block's rest shows.
-  const endBlkno = first * SM_SIZE > oldSize ? readEnd(op, fs, h, oldSize) : 0;
-  const after = continuation(extents, first, end);
-  const seq = gatherUpdate(op, fs, [{ h, dataSeq: true }], {
-    allocating: !rq.pageWrite,
-    dataBlocks: unmappedBlocks(extents, first, end),
-    dataAfter: after,
-    fewerDataBlocks: true,
-    items: PIECE_STEPS * STEP_ITEMS + 4 + (loss?.items ?? 0),
-  });
+  const endBlkno = pos - pos % SM_SIZE > oldSize ? readEnd(op, fs, h, oldSize) : 0;
+  if (mayDefer && wanted === rq.data.length && loss?.items === 0) {
+    const deferred = foresee(fs, h, placement, pos, pos + wanted);
+    if (deferred !== null) return progress.done = defer(op, fs, rq, pos, deferred);
+  }
+  const hold = placement.hold(!isAnswered, loss?.items ?? 0);
+  const seq = gatherUpdate(op, fs, [{ h, dataSeq: true }], hold);
 
   op.apply();
-  const runs: MappedRun[] = [];
-  const reached = mapForWrite(
-    extents,
-    first,
-    reachableWith(extents, first, end, fs.trans.dataReserved),
-    inode.onlineBlocks,
-    { blocks, contigOnly },
-    false,
-    dataAllocator(op, fs, after),
-    PIECE_STEPS,
-    runs,
-  );
-  const bytes = Math.min(wanted, reached * SM_SIZE - pos);
-  const data = rq.data.subarray(progress.done, progress.done + bytes);
-  zeroBeyond(fs, endBlkno, oldSize);
-  storeRuns(fs, runs, pos, data, edges, oldSize, rq);
-  extents.account();
+  zeroBeyond(fs, h, endBlkno, oldSize);
+  const bytes = placement.store(rq, progress.done, false);
   const changed = h.edit();
   if (pos + bytes > changed.size) changed.size = pos + bytes;
   loss?.apply();
-  touch(fs, changed);
+  touch(fs, changed, rq.deferred?.time);
   changed.dataSeq = seq;
   changed.bumpDataVersion();
   changed.bumpVersion();
@@ -402,4 +370,14 @@ function writePiece(op: Op, fs: Fs, rq: WriteRequest, progress: Progress): Piece
   progress.start = start;
   progress.done += bytes;
   return bytes;
+}
+
+/** Applied later without a claim: whoever has one by then waits for this write before anything. */
+function defer(op: Op, fs: Fs, rq: WriteRequest, offset: number, deferred: DeferredWrite): number {
+  op.apply();
+  const later = { ...rq, offset, deferred, append: false, caller: ROOT_CALLER, cancel: undefined };
+  fs.deferred.add(deferred, rq.data, async (data) => {
+    assert(await writePieces(fs, { ...later, data }) === data.length, "a deferred write is short");
+  });
+  return rq.data.length;
 }

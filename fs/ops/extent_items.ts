@@ -30,6 +30,7 @@ const NEW_VALUE = DataExtentVal.alloc();
 
 /** The first extent of the inode whose last block is ≥ `block`; while gathering. */
 export function nextExtent(op: Op, fs: Fs, h: InodeHandle, block: number): Extent | null {
+  fs.deferred.settle(op, h.ino);
   const item = fs.items.next(
     op,
     h.lock,

@@ -87,7 +87,7 @@ function fallocateStep(op: Op, fs: Fs, rq: FallocateRequest, progress: Progress)
   if (inode.hasRetention) throw errnoError(EPERM);
   if (inode.isTruncating) return "finish truncate";
   if (fs.quota.applies(op)) {
-    fs.quota.check({ op: QUOTA_OP_DATA, proj: inode.proj, uid: inode.uid, gid: inode.gid });
+    fs.quota.check(op, { op: QUOTA_OP_DATA, proj: inode.proj, uid: inode.uid, gid: inode.gid });
   }
   const stop = rq.offset + rq.length;
   const oldSize = inode.size;
@@ -121,7 +121,7 @@ function fallocateStep(op: Op, fs: Fs, rq: FallocateRequest, progress: Progress)
   loss.apply();
   const size = Math.min(stop, reached * SM_SIZE);
   if (growing && size > oldSize) {
-    zeroBeyond(fs, endBlkno, oldSize);
+    zeroBeyond(fs, h, endBlkno, oldSize);
     const changed = h.edit();
     changed.size = size;
     changed.dataSeq = seq;

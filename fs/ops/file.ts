@@ -10,6 +10,7 @@ import type { Op } from "../engine/op.ts";
 import { nextExtent } from "./extent_items.ts";
 import { type AllocateData, firstOffline, isOnline } from "./extents.ts";
 import type { RequestId } from "../engine/data_waiters.ts";
+import { ReadParts } from "../engine/read_parts.ts";
 
 /** Offsets are exact JS numbers: what we write ends below 8 PiB. EFBIG beyond. */
 export const MAX_FILE_SIZE = Number.MAX_SAFE_INTEGER;
@@ -68,20 +69,36 @@ export async function retryAfterWait<T>(
 export function getFile(op: Op, fs: Fs, ino: number, mode: number): InodeHandle {
   const h = getInode(op, fs, ino, mode);
   if (!h.isReg) throw errnoError(isDir(h.inode.mode) ? EISDIR : EINVAL);
+  fs.deferred.settle(op, ino);
   return h;
 }
 
 /** mtime = ctime = now. */
-export function touch(fs: Fs, inode: Inode): void {
-  const now = fs.clock.realtime();
+export function touch(fs: Fs, inode: Inode, now = fs.clock.realtime()): void {
   const { mtime, ctime } = inode;
   mtime.sec = ctime.sec = now.sec;
   mtime.nsec = ctime.nsec = now.nsec;
 }
 
+/** Gather: copies a data block of the file to `into`, unless the dirty data has it. */
+export function readStored(op: Op, fs: Fs, h: InodeHandle, blkno: number, into: Uint8Array): void {
+  if (fs.dirtyData.has(blkno)) return;
+  const parts = new ReadParts();
+  fs.dataCache.begin();
+  fs.dataCache.read(blkno, 1, h.lock.refreshGen, parts);
+  awaitData(op, fs);
+  parts.copyTo(into, 0);
+}
+
+/** Gather: ends a request to the data cache, and suspends unless all of it is there. */
+export function awaitData(op: Op, fs: Fs): void {
+  const coming = fs.dataCache.finish();
+  if (coming !== null) op.waitPinned(coming);
+}
+
 /**
- * Gathers what `zeroBeyond` needs: the data block in which byte `size` lies, read into the end page
- * of the dirty data; 0 when nothing is stored there. A write that never was committed may have left
+ * Gathers what `zeroBeyond` needs: the data block in which byte `size` lies, read into the scratch
+ * page for it; 0 when nothing is stored there. A write that never was committed may have left
  * anything behind the end of a file, so that whatever moves the end has to zero it
  * (items-and-operations §15.3).
  */
@@ -91,18 +108,17 @@ export function readEnd(op: Op, fs: Fs, h: InodeHandle, size: number): number {
   const e = nextExtent(op, fs, h, block);
   if (e === null || e.start > block || !isOnline(e.blkno, e.flags)) return 0;
   const blkno = e.blkno + (block - e.start);
-  if (!fs.dirtyData.has(blkno)) fs.data.read(fs.dirtyData.endPage, blkno * SM_SIZE);
+  readStored(op, fs, h, blkno, fs.scratch.endPage);
   return blkno;
 }
 
 /** Zeroes the block that `readEnd` found from byte `size` of the file on. */
-export function zeroBeyond(fs: Fs, blkno: number, size: number): void {
+export function zeroBeyond(fs: Fs, h: InodeHandle, blkno: number, size: number): void {
   if (blkno === 0) return;
-  let page = fs.dirtyData.page(blkno);
-  if (page === null) {
-    page = fs.dirtyData.add(blkno);
-    page.set(fs.dirtyData.endPage);
-  }
+  const wasDirty = fs.dirtyData.has(blkno), page = fs.dirtyData.edit(blkno);
+  if (!wasDirty) page.set(fs.scratch.endPage);
+  // Also where no item changes: the lock must not go before the block is written.
+  h.lock.dirtySeq = fs.trans.seq;
   page.fill(0, size % SM_SIZE);
 }
 

@@ -118,7 +118,11 @@ export function findInode(op: Op, fs: Fs, ino: number, mode: number): InodeHandl
   if (!validLength(fs, item.length)) {
     throw new CorruptError(`inode ${ino}: item of ${item.length} bytes`);
   }
-  return InodeHandle.existing(op, fs, ino, lock, item);
+  const h = InodeHandle.existing(op, fs, ino, lock, item);
+  if (fs.deferred.applied === null) return h;
+  if (mode === LOCK_WRITE) fs.deferred.settle(op, ino);
+  else h.inode = fs.deferred.foresee(ino, h.inode);
+  return h;
 }
 
 /** As `findInode`; ENOENT when the item is gone. */

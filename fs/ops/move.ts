@@ -68,7 +68,7 @@ function zeroEnd(op: Op, fs: Fs, ino: number): void {
   if (blkno === 0) return;
   op.hold({ allocating: false, items: 1 });
   op.apply();
-  zeroBeyond(fs, blkno, size);
+  zeroBeyond(fs, h, blkno, size);
 }
 
 /** The checks of both inodes in the order of the specification; false when nothing is to be moved. */

@@ -181,7 +181,7 @@ function prepareInode(
   const setgid = (from.mode & S_ISGID) !== 0;
   const gid = setgid ? from.gid : caller.gid;
   if (fs.quota.applies(op)) {
-    fs.quota.check({ op: QUOTA_OP_INODE, proj: from.proj, uid: caller.uid, gid });
+    fs.quota.check(op, { op: QUOTA_OP_INODE, proj: from.proj, uid: caller.uid, gid });
   }
   if (setgid && directory) mode |= S_ISGID;
   const acl = isLnk(mode) ? noAcl(mode) : inheritAcl(op, fs, parent, mode, gid, caller);

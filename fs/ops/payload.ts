@@ -1,17 +1,32 @@
 /**
- * Putting a payload into the blocks that were mapped for it: many whole blocks go to the device at
- * once, all else into dirty pages, as does whatever the device did not take. Storing cannot fail;
- * what it needs of the blocks' old contents is read while gathering.
+ * Putting a payload into a file's blocks, for writes and staging alike: the blocks are mapped, and
+ * the data goes to the write-behind memory (fs/engine/dirty_data.ts). Storing cannot fail; what it
+ * needs of the blocks' old contents is read while gathering.
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
-import { assert, CorruptError, DeviceError } from "../io/errors.ts";
 import type { Fs } from "../engine/fs.ts";
-import type { FileExtents } from "./extent_items.ts";
-import { isOnline, type MappedRun } from "./extents.ts";
+import type { HoldOptions, Op } from "../engine/op.ts";
+import { assert, CorruptError } from "../io/errors.ts";
+import { FileExtents } from "./extent_items.ts";
+import {
+  continuation,
+  firstOffline,
+  isOnline,
+  mapForWrite,
+  type MappedRun,
+  reachableWith,
+  unmappedBlocks,
+} from "./extents.ts";
+import { blocksOf, dataAllocator, readStored } from "./file.ts";
+import type { InodeHandle } from "./inode.ts";
 
-/** Whole blocks of a payload from this size on are not kept in memory. */
+/** From this size on, a device that answers in microseconds gets whole blocks without a copy. */
 const DIRECT_BYTES = 64 * 1024;
+/** Changes of extents in one hold: more take another (transactions-and-logs §11.4). */
+const PIECE_STEPS = 16;
+/** Item changes that a step of mapping causes at most, and those around it. */
+const STEP_ITEMS = 4;
 
 /** What is written to a file, as far as storing it is concerned. */
 export interface Payload {
@@ -19,145 +34,141 @@ export interface Payload {
   readonly data: Uint8Array;
   /** `data` begins at a page-aligned address. */
   readonly aligned?: boolean;
-  /** Whole blocks go to the device whatever their number. */
+  /** Whole blocks are treated as many, whatever their number. */
   readonly direct: boolean;
 }
 
-/** Old contents of the first and last block of a write, where they are kept in part. */
-export interface Edges {
-  head: Uint8Array | null;
-  tail: Uint8Array | null;
+/** Gather: suspends while the write-behind memory is full. */
+export function awaitRoom(op: Op, fs: Fs): void {
+  if (fs.dirtyData.full) op.wait(fs.dirtyData.nextEnd() ?? fs.trans.sync());
 }
 
-const NO_EDGES: Edges = { head: null, tail: null };
+/** `bytes` of a payload that go to byte `pos` of a file, within one run of an operation. */
+export class Placement {
+  readonly #op: Op;
+  readonly #fs: Fs;
+  readonly #h: InodeHandle;
+  readonly #pos: number;
+  readonly #bytes: number;
+  /** Blocks [first, end) of the file, and the data block that would continue it. */
+  readonly #first: number;
+  readonly #end: number;
+  readonly #after: number;
+  readonly #extents: FileExtents;
 
-/** Reads what a write keeps of blocks that it covers in part; may fail, hence while gathering. */
-export function readEdges(fs: Fs, extents: FileExtents, pos: number, bytes: number): Edges {
-  const first = Math.floor(pos / SM_SIZE);
-  const last = Math.floor((pos + bytes - 1) / SM_SIZE);
-  const partHead = pos % SM_SIZE !== 0 || (first === last && bytes < SM_SIZE);
-  const partTail = last !== first && (pos + bytes) % SM_SIZE !== 0;
-  if (!partHead && !partTail) return NO_EDGES;
-  const { headPage, tailPage } = fs.dirtyData;
-  return {
-    head: partHead ? readEdge(fs, extents, first, headPage) : null,
-    tail: partTail ? readEdge(fs, extents, last, tailPage) : null,
-  };
-}
+  /** Gathers the extents, and the old contents of blocks that are covered in part. */
+  constructor(op: Op, fs: Fs, h: InodeHandle, pos: number, bytes: number) {
+    const first = Math.floor(pos / SM_SIZE), end = blocksOf(pos + bytes);
+    const { dataPreallocBlocks: blocks, dataPreallocContigOnly: contigOnly } = fs.options;
+    this.#op = op;
+    this.#fs = fs;
+    this.#h = h;
+    this.#pos = pos;
+    this.#bytes = bytes;
+    this.#first = first;
+    this.#end = end;
+    this.#extents = new FileExtents(op, fs, h, contigOnly ? first : first - first % blocks, end);
+    this.#after = continuation(this.#extents, first, end);
+    if (pos % SM_SIZE !== 0 || bytes < SM_SIZE) this.#readEdge(first, fs.scratch.headPage);
+    if (end - 1 > first && (pos + bytes) % SM_SIZE !== 0) {
+      this.#readEdge(end - 1, fs.scratch.tailPage);
+    }
+  }
 
-/** `into` filled with the block's data; null when it has none, or has it in memory. */
-function readEdge(
-  fs: Fs,
-  extents: FileExtents,
-  block: number,
-  into: Uint8Array,
-): Uint8Array | null {
-  const e = extents.next(block);
-  if (e === null || e.start > block || !isOnline(e.blkno, e.flags)) return null;
-  const blkno = e.blkno + (block - e.start);
-  if (fs.dirtyData.has(blkno)) return null;
-  fs.data.read(into, blkno * SM_SIZE);
-  return into;
-}
+  get meetsOffline(): boolean {
+    return firstOffline(this.#extents, this.#first, this.#end) >= 0;
+  }
 
-/** Puts the payload in place; cannot fail. */
-export function storeRuns(
-  fs: Fs,
-  runs: readonly MappedRun[],
-  pos: number,
-  data: Uint8Array,
-  edges: Edges,
-  oldSize: number,
-  payload: Payload,
-): void {
-  const firstBlock = Math.floor(pos / SM_SIZE);
-  const stop = pos + data.length;
-  for (const run of runs) {
-    let b = run.start;
-    const runEnd = run.start + run.len;
-    while (b < runEnd) {
-      const at = b * SM_SIZE;
+  /** How many of its blocks from `from` on hold no data yet. */
+  newBlocks(from: number): number {
+    let b = Math.max(from, this.#first), count = Math.max(this.#end - b, 0);
+    for (let e; b < this.#end && (e = this.#extents.next(b)) !== null && e.start < this.#end;) {
+      const stop = Math.min(e.start + e.len, this.#end);
+      if (isOnline(e.blkno, e.flags)) count -= stop - Math.max(e.start, b);
+      b = stop;
+    }
+    return count;
+  }
+
+  /** The hold that `store` needs, with room for `items` changes of the caller's own. */
+  hold(allocating: boolean, items: number): HoldOptions {
+    return {
+      allocating,
+      dataBlocks: unmappedBlocks(this.#extents, this.#first, this.#end),
+      dataAfter: this.#after,
+      fewerDataBlocks: true,
+      items: PIECE_STEPS * STEP_ITEMS + 4 + items,
+    };
+  }
+
+  /** Apply: stores the payload from its byte `done` on, as far as the hold goes; returns the bytes. */
+  store(payload: Payload, done: number, staging: boolean): number {
+    const fs = this.#fs, extents = this.#extents, runs: MappedRun[] = [];
+    const { dataPreallocBlocks: blocks, dataPreallocContigOnly: contigOnly } = fs.options;
+    const reached = mapForWrite(
+      extents,
+      this.#first,
+      reachableWith(extents, this.#first, this.#end, fs.trans.dataReserved),
+      this.#h.inode.onlineBlocks,
+      { blocks, contigOnly },
+      staging,
+      dataAllocator(this.#op, fs, this.#after),
+      PIECE_STEPS,
+      runs,
+    );
+    const bytes = Math.min(this.#bytes, reached * SM_SIZE - this.#pos);
+    const data = payload.data.subarray(done, done + bytes);
+    for (const run of runs) this.#storeRun(run, data, payload);
+    extents.account();
+    fs.dirtyData.writeBehind();
+    return bytes;
+  }
+
+  #readEdge(block: number, into: Uint8Array): void {
+    const e = this.#extents.next(block);
+    if (e === null || e.start > block || !isOnline(e.blkno, e.flags)) return;
+    readStored(this.#op, this.#fs, this.#h, e.blkno + (block - e.start), into);
+  }
+
+  #storeRun(run: MappedRun, data: Uint8Array, payload: Payload): void {
+    const pos = this.#pos, stop = pos + data.length, end = run.start + run.len;
+    for (let b = run.start; b < end;) {
+      const at = b * SM_SIZE, blkno = run.blkno + (b - run.start);
       assert(at < stop, "a write mapped blocks that it has no data for");
-      const blkno = run.blkno + (b - run.start);
       if (at < pos || at + SM_SIZE > stop) {
-        const old = b === firstBlock ? edges.head : edges.tail;
-        storePartial(fs, blkno, run.fresh, old, oldSize, pos, data, at);
-        b++;
+        const from = Math.max(at, pos), to = Math.min(at + SM_SIZE, stop);
+        this.#partialPage(b++, blkno, run.fresh).set(
+          data.subarray(from - pos, to - pos),
+          from - at,
+        );
         continue;
       }
-      const whole = Math.min(runEnd, Math.floor(stop / SM_SIZE)) - b;
-      storeWhole(fs, blkno, whole, data.subarray(at - pos, at - pos + whole * SM_SIZE), payload);
+      const whole = Math.min(end, Math.floor(stop / SM_SIZE)) - b;
+      storeWhole(this.#fs, blkno, data.subarray(at - pos, at - pos + whole * SM_SIZE), payload);
       b += whole;
     }
   }
-}
 
-/** A block of which the payload covers a part: it becomes a dirty page. */
-function storePartial(
-  fs: Fs,
-  blkno: number,
-  fresh: boolean,
-  old: Uint8Array | null,
-  oldSize: number,
-  pos: number,
-  data: Uint8Array,
-  at: number,
-): void {
-  let page = fs.dirtyData.page(blkno);
-  if (page === null) {
-    page = fs.dirtyData.add(blkno);
-    if (fresh) page.fill(0);
-    else {
-      assert(old !== null, "the old contents of a partly written block were read");
-      page.set(old);
-      // Behind the old end of the file the device may hold anything.
-      if (oldSize < at + SM_SIZE) page.fill(0, Math.max(0, oldSize - at));
+  /** The dirty page of a block of which the payload covers a part. */
+  #partialPage(block: number, blkno: number, fresh: boolean): Uint8Array {
+    const { dirtyData, scratch } = this.#fs, wasDirty = dirtyData.has(blkno);
+    if (wasDirty && fresh) {
+      throw new CorruptError(`data block ${blkno} is in use, but was said to be free; run fsck`);
     }
-  } else if (fresh) {
-    throw new CorruptError(`data block ${blkno} is in use, but was said to be free; run fsck`);
-  }
-  const from = Math.max(at, pos);
-  const to = Math.min(at + SM_SIZE, pos + data.length);
-  page.set(data.subarray(from - pos, to - pos), from - at);
-}
-
-/** Whole blocks: to the device if they are many or the writer wants that, else dirty pages. */
-function storeWhole(fs: Fs, blkno: number, len: number, data: Uint8Array, payload: Payload): void {
-  if (data.length >= DIRECT_BYTES || payload.direct) {
-    try {
-      fs.data.write(deviceBuffer(fs, data, payload), blkno * SM_SIZE);
-      fs.dirtyData.drop(blkno, len);
-      return;
-    } catch (e) {
-      // The mapping exists, so the data must reach the device before the commit, which repeats.
-      if (!(e instanceof DeviceError)) throw e;
-    }
-  }
-  for (let i = 0; i < len; i++) {
-    const page = fs.dirtyData.page(blkno + i) ?? fs.dirtyData.add(blkno + i);
-    page.set(data.subarray(i * SM_SIZE, (i + 1) * SM_SIZE));
+    const page = dirtyData.edit(blkno);
+    // A log that is appended to and synced would otherwise read its last block back each time.
+    if (this.#pos > 0) dirtyData.keep(blkno, this.#h.lock.refreshGen);
+    if (wasDirty) return page;
+    if (fresh) return page.fill(0);
+    page.set(block === this.#first ? scratch.headPage : scratch.tailPage);
+    // Behind the old end of the file the device may hold anything.
+    return page.fill(0, Math.max(0, this.#h.inode.size - block * SM_SIZE));
   }
 }
 
-/** `data` itself if the device can take it from where it is, otherwise a copy that it can. */
-function deviceBuffer(fs: Fs, data: Uint8Array, payload: Payload): Uint8Array {
-  if (payload.aligned === true && (data.byteOffset - payload.data.byteOffset) % SM_SIZE === 0) {
-    return data;
-  }
-  const copy = fs.dirtyData.scratch(data.length).subarray(0, data.length);
-  copy.set(data);
-  return copy;
-}
-
-/**
- * Writes some of the oldest dirty pages when there are many. An error is not the writer's: the
- * pages stay, the commit meets it again, reports it and repeats.
- */
-export function relieve(fs: Fs): void {
-  if (!fs.dirtyData.streaming) return;
-  try {
-    fs.dirtyData.flushStep();
-  } catch (e) {
-    if (!(e instanceof DeviceError)) throw e;
-  }
+function storeWhole({ dirtyData }: Fs, blkno: number, data: Uint8Array, payload: Payload): void {
+  const isAligned = payload.aligned === true &&
+    (data.byteOffset - payload.data.byteOffset) % SM_SIZE === 0;
+  const isWorthIt = isAligned && (data.length >= DIRECT_BYTES || payload.direct);
+  if (!isWorthIt || !dirtyData.writeThrough(blkno, data)) dirtyData.store(blkno, data);
 }

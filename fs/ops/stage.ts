@@ -12,18 +12,12 @@ import type { Caller } from "../engine/caller.ts";
 import type { Fs } from "../engine/fs.ts";
 import type { Cancel, Op } from "../engine/op.ts";
 import { errnoError } from "../io/errors.ts";
-import { FileExtents } from "./extent_items.ts";
-import { mapForWrite, type MappedRun, unmappedBlocks } from "./extents.ts";
-import { dataAllocator, MAX_FILE_SIZE } from "./file.ts";
+import { MAX_FILE_SIZE } from "./file.ts";
 import { gatherUpdate, getInode, type InodeHandle, writeInode } from "./inode.ts";
-import { type Payload, readEdges, relieve, storeRuns } from "./payload.ts";
+import { awaitRoom, type Payload, Placement } from "./payload.ts";
 import { finishTruncate } from "./truncate.ts";
 import { lossByRestore } from "./privileges.ts";
 import { requireArchiver } from "./retention.ts";
-
-/** Changes of extents in one hold, and the item changes that each causes at most. */
-const PIECE_STEPS = 16;
-const STEP_ITEMS = 4;
 
 export interface StageRequest extends Payload {
   readonly ino: number;
@@ -61,8 +55,7 @@ export function stage(fs: Fs, rq: StageRequest): void | Promise<void> {
     const piece = () =>
       fs.runner.run((op) => stagePiece(op, fs, rq, progress), rq.caller, rq.cancel);
     const first = piece();
-    if (first === "done") return relieve(fs);
-    return stageRest(fs, rq, piece, first);
+    return first === "done" ? undefined : stageRest(fs, rq, piece, first);
   });
 }
 
@@ -76,48 +69,22 @@ async function stageRest(
 ): Promise<void> {
   for (let step = await first; step !== "done"; step = await piece()) {
     if (step === "finish truncate") await finishTruncate(fs, rq.ino);
-    relieve(fs);
   }
-  relieve(fs);
 }
 
 function stagePiece(op: Op, fs: Fs, rq: StageRequest, progress: { done: number }): Step {
-  if (fs.dirtyData.full) op.wait(fs.trans.sync());
+  awaitRoom(op, fs);
   const h = checkStage(op, fs, rq, rq.data.length);
   const { inode } = h;
   if (inode.isTruncating) return "finish truncate";
   const pos = rq.offset + progress.done;
   const wanted = rq.data.length - progress.done;
-  const first = pos / SM_SIZE;
-  const end = Math.ceil((pos + wanted) / SM_SIZE);
-  const { dataPreallocBlocks: blocks, dataPreallocContigOnly: contigOnly } = fs.options;
-  const from = contigOnly ? first : first - first % blocks;
-  const extents = new FileExtents(op, fs, h, from, end);
-  const edges = readEdges(fs, extents, pos, wanted);
+  const placement = new Placement(op, fs, h, pos, wanted);
   const loss = lossByRestore(op, fs, h, rq.caller);
-  const seq = gatherUpdate(op, fs, [{ h, dataSeq: false }], {
-    allocating: true,
-    dataBlocks: unmappedBlocks(extents, first, end),
-    items: PIECE_STEPS * STEP_ITEMS + 4 + loss.items,
-  });
+  const seq = gatherUpdate(op, fs, [{ h, dataSeq: false }], placement.hold(true, loss.items));
 
   op.apply();
-  const runs: MappedRun[] = [];
-  const reached = mapForWrite(
-    extents,
-    first,
-    end,
-    inode.onlineBlocks,
-    { blocks, contigOnly },
-    true,
-    dataAllocator(op, fs),
-    PIECE_STEPS,
-    runs,
-  );
-  const bytes = Math.min(wanted, reached * SM_SIZE - pos);
-  const data = rq.data.subarray(progress.done, progress.done + bytes);
-  storeRuns(fs, runs, pos, data, edges, inode.size, rq);
-  extents.account();
+  const bytes = placement.store(rq, progress.done, true);
   loss.apply();
   h.edit().bumpVersion();
   writeInode(op, fs, h, seq);

@@ -6,7 +6,6 @@
 import {
   LG_SIZE,
   SM_SIZE,
-  SUPER_BLKNO,
   TYPE_SRCH_BUSY,
   TYPE_SRCH_PENDING,
   ZONE_LOG_MERGE_COMPLETE,
@@ -16,11 +15,11 @@ import {
 import { Key } from "../../format/key.ts";
 import { LogMergeComplete, LogMergeRequest } from "../../format/merge.ts";
 import { SrchCompact } from "../../format/srch.ts";
-import { SuperBlock } from "../../format/super.ts";
+import type { SuperBlock } from "../../format/super.ts";
 import { CMD_STATFS, NetStatfs } from "../../format/wire.ts";
 import { forEachItem } from "../trees/btree.ts";
 import { sleep, waitAtMost } from "../io/env.ts";
-import { asCorrupt, StaleError } from "../io/errors.ts";
+import { asCorrupt } from "../io/errors.ts";
 import { forEachLogTree } from "../trees/forest.ts";
 import type { Fs } from "../engine/fs.ts";
 
@@ -55,7 +54,7 @@ const SERVER_WAIT_MS = 1_000;
 export async function statfs(fs: Fs): Promise<StatFs> {
   fs.counters.add("statfs");
   await commitDeletions(fs);
-  const st = await askServer(fs) ?? fromSuper(fs, (sb) => countFree(fs, sb));
+  const st = await askServer(fs) ?? await fromSuper(fs, (sb) => countFree(fs, sb));
   const { uuid } = st;
   const words = new DataView(uuid.buffer, uuid.byteOffset, uuid.length);
   const word = (i: number) => words.getUint32(i * 4, true);
@@ -107,13 +106,6 @@ export async function commitDeletions({ clock, trans, orphans }: Fs): Promise<vo
   if (trans.dataFreed > 0) await waitAtMost(clock, FREED_WAIT_MS, trans.sync());
 }
 
-/** The super block as it is on the metadata device. */
-export function readSuper(fs: Fs): SuperBlock {
-  const buf = fs.meta.allocBuffer(SM_SIZE);
-  fs.meta.read(buf, SUPER_BLKNO * SM_SIZE);
-  return SuperBlock.at(buf);
-}
-
 /** A pool of blocks; metadata pools count 64 KiB, data pools 4 KiB blocks. */
 export interface AllocPool {
   id: bigint;
@@ -122,11 +114,9 @@ export interface AllocPool {
   avail: boolean;
 }
 
-/** Newer supers are read at most so often while others commit. */
-const STALE_RETRIES = 10;
-
 /** Every pool of free or freed blocks, as committed. */
-export const allocPools = (fs: Fs): AllocPool[] => fromSuper(fs, (sb) => readPools(fs, sb));
+export const allocPools = (fs: Fs): Promise<AllocPool[]> =>
+  fromSuper(fs, (sb) => readPools(fs, sb));
 
 /**
  * Free metadata blocks that new items cannot have. ENOSPC comes when both trees of free extents are
@@ -134,7 +124,7 @@ export const allocPools = (fs: Fs): AllocPool[] => fromSuper(fs, (sb) => readPoo
  * always refilled. Freed blocks go back to the trees. Half a reserve more stands for what the next
  * merge borrows: writers can get ENOSPC before it is returned.
  */
-export const reservedMetaBlocks = (fs: Fs): number =>
+export const reservedMetaBlocks = (fs: Fs): Promise<number> =>
   fromSuper(fs, (sb) => {
     const reserve = fs.reservedMetaBlocks(sb.totalMetaBlocks);
     const spare = (tree: number) => Math.max(0, sb.metaAlloc(tree).totalLen - reserve);
@@ -142,15 +132,10 @@ export const reservedMetaBlocks = (fs: Fs): number =>
     return pools.reduce((sum, pool) => sum + pool.blocks, 0) - spare(0) - spare(1) + (reserve >> 1);
   });
 
-function fromSuper<T>(fs: Fs, read: (sb: SuperBlock) => T): T {
-  for (let tries = 1;; tries++) {
-    try {
-      return read(readSuper(fs));
-    } catch (e) {
-      if (!(e instanceof StaleError)) throw asCorrupt(e, "the pools of free blocks");
-      if (tries === STALE_RETRIES) throw e.asDamage;
-    }
-  }
+function fromSuper<T>(fs: Fs, read: (sb: SuperBlock) => T): Promise<T> {
+  return fs.committed.read(read).catch((e: unknown) => {
+    throw asCorrupt(e, "the pools of free blocks");
+  });
 }
 
 function readPools(fs: Fs, sb: SuperBlock): AllocPool[] {

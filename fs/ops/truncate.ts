@@ -120,7 +120,7 @@ function setSize(op: Op, fs: Fs, ino: number, size: number): Step | OfflineWait 
 
   op.apply();
   const changed = h.edit();
-  zeroBeyond(fs, endBlkno, ending);
+  zeroBeyond(fs, h, endBlkno, ending);
   let step: Step = "done";
   if (shrinking && !removeStep(op, fs, extents, end)) {
     changed.flags |= INODE_FLAG_TRUNCATE;

@@ -20,6 +20,7 @@ import { TimeSlice } from "../io/time_slice.ts";
 import { nextKeyHint } from "../trees/forest.ts";
 import type { Fs } from "../engine/fs.ts";
 import type { Op } from "../engine/op.ts";
+import { whenLoaded } from "../trees/block_miss.ts";
 
 /** Index numbers of the interface (interfaces §9.1). */
 export const WALK_META_SEQ = 0;
@@ -71,8 +72,7 @@ const U64_MAX = 0xffff_ffff_ffff_ffffn;
 export async function stableSeq(fs: Fs): Promise<number> {
   // A sync returns before the next transaction is open, and until then the server's answer may be one
   // short of what was just committed: its inodes would be in no place of an index.
-  const { state } = fs.trans;
-  if (state === "writing" || state === "reopening") await fs.trans.commit();
+  if (fs.trans.isFrozen) await fs.trans.commit();
   return NetU64.at(await fs.link.request(CMD_GET_LAST_SEQ, new Uint8Array(0))).value;
 }
 
@@ -149,7 +149,7 @@ async function nextKey(fs: Fs, key: Key): Promise<Key | null> {
   for (let tries = 1;; tries++) {
     const roots = await fs.roots.fresh();
     try {
-      return nextKeyHint(fs.cache, roots, key);
+      return await whenLoaded(fs.cache, () => nextKeyHint(fs.cache, roots, key));
     } catch (e) {
       if (!(e instanceof StaleError)) throw e;
       if (tries === STALE_RETRIES) throw e.asDamage;

@@ -36,7 +36,7 @@ import {
 } from "./libc.ts";
 import { Arena, PAGE } from "./memory.ts";
 import { runtimePath } from "./paths.ts";
-import { BATCH_WRITES, WriteBatch } from "./write_batch.ts";
+import { Aio, IOCB_CMD_PWRITE } from "./aio.ts";
 import { O_DIRECT } from "../../format/linux.ts";
 
 export interface OpenDeviceOptions {
@@ -54,6 +54,8 @@ const BLKSSZGET = 0x1268;
 const BLKROGET = 0x125e;
 /** Buffers in one pwritev. */
 const MAX_IOVECS = 64;
+/** Writes that `writeAtOnce` has under way at most. */
+const BATCH_WRITES = 64;
 
 /** Opens a block device or an image file. Throws DeviceError, one line, naming path and reason. */
 export function openDevice(path: string, options: OpenDeviceOptions): BlockDevice {
@@ -110,10 +112,10 @@ export function isBlockDevice(path: string): boolean {
 export class BlockDevice implements Device {
   readonly #arena = new Arena();
   readonly #iovecs = new Iovecs(MAX_IOVECS);
-  readonly #gate: Gate | null;
+  readonly gate: Gate | null;
   readonly #writable: boolean;
   /** Made when it is first needed. */
-  #batch: WriteBatch | null | undefined;
+  #batch: Aio | null | undefined;
   #closed = false;
 
   constructor(
@@ -125,7 +127,7 @@ export class BlockDevice implements Device {
     readonly direct: boolean,
     options: OpenDeviceOptions,
   ) {
-    this.#gate = options.gate ?? null;
+    this.gate = options.gate ?? null;
     this.#writable = options.write;
   }
 
@@ -161,7 +163,7 @@ export class BlockDevice implements Device {
   }
 
   read(buf: Uint8Array, off: number): void {
-    this.#check("read", buf.length, off);
+    this.checkRange("read", buf.length, off);
     let done = 0;
     while (done < buf.length) {
       const part = done === 0 ? buf : buf.subarray(done);
@@ -222,12 +224,13 @@ export class BlockDevice implements Device {
   }
 
   writeAtOnce(pieces: readonly Piece[]): void {
-    if (this.#batch === undefined) this.#batch = this.direct ? WriteBatch.open(this.fd) : null;
+    if (this.#batch === undefined) {
+      this.#batch = this.direct ? Aio.open(this.fd, BATCH_WRITES, null) : null;
+    }
     for (let first = 0; first < pieces.length; first += BATCH_WRITES) {
       const some = pieces.slice(first, first + BATCH_WRITES);
       for (const { buf, off } of some) this.#checkWrite(buf.length, off);
-      for (const { buf, off } of some) this.#batch?.add(buf, off);
-      if (this.#batch?.write() === true) continue;
+      if (this.#batch !== null && writeBatch(this.#batch, some)) continue;
       // One by one, which also finds the reason of a failure.
       for (const { buf, off } of some) this.write(buf, off);
     }
@@ -235,7 +238,7 @@ export class BlockDevice implements Device {
 
   flush(): void {
     assert(!this.#closed, `${this.name}: flush after close`);
-    this.#gate?.check();
+    this.gate?.check();
     while (libc.fdatasync(this.fd) !== 0) {
       const code = errno();
       if (code !== EINTR) throw new DeviceError(this.name, `flush failed: ${strerror(code)}`, code);
@@ -270,11 +273,12 @@ export class BlockDevice implements Device {
 
   #checkWrite(length: number, off: number): void {
     assert(this.#writable, `${this.name}: write to a device opened for reading`);
-    this.#check("write", length, off);
-    this.#gate?.check();
+    this.checkRange("write", length, off);
+    this.gate?.check();
   }
 
-  #check(what: string, length: number, off: number): void {
+  /** Throws DeviceError for bytes beyond the end. */
+  checkRange(what: string, length: number, off: number): void {
     assert(!this.#closed, `${this.name}: ${what} after close`);
     assert(
       Number.isSafeInteger(off) && off >= 0 && off % PAGE === 0 && length > 0 &&
@@ -303,6 +307,14 @@ export class BlockDevice implements Device {
   ): DeviceError {
     return new DeviceError(this.name, `${what} of ${length} bytes at offset ${off}: ${why}`, code);
   }
+}
+
+/** False unless all was written. No write is under way when it returns. */
+function writeBatch(aio: Aio, pieces: readonly Piece[]): boolean {
+  pieces.forEach(({ buf, off }, i) => aio.add(IOCB_CMD_PWRITE, off, addressOf(buf), buf.length, i));
+  let written = 0;
+  aio.reap(aio.submit(), (i, bytes) => written += Number(bytes === pieces[i]!.buf.length));
+  return written === pieces.length;
 }
 
 /** `at` is what is looked at, `path` what messages call it. */

@@ -24,7 +24,8 @@ const { symbols: calls } = Deno.dlopen("libc.so.6", {
 
 const SYS_IO_URING_SETUP = 425n;
 const SYS_IO_URING_ENTER = 426n;
-const FEAT_SINGLE_MMAP = 1;
+/** IORING_FEAT_SINGLE_MMAP, NODROP, SUBMIT_STABLE and RW_CUR_POS: Linux 5.6, which brought OP_WRITE. */
+const NEEDED_FEATURES = 0b1111;
 const ENTER_GETEVENTS = 1;
 const OFF_SQES = 0x10000000n;
 const PROT_READ_WRITE = 3;
@@ -34,7 +35,7 @@ const PARAMS_BYTES = 120;
 const SQE_BYTES = 64;
 const CQE_BYTES = 16;
 
-export const OP_READ = 22;
+export const OP_READV = 1;
 export const OP_WRITE = 23;
 
 export class Ring {
@@ -56,7 +57,7 @@ export class Ring {
     const bytes = new Uint8Array(params.buffer);
     const ring = calls.setup(SYS_IO_URING_SETUP, entries, bytes);
     if (ring < 0) return null;
-    if ((params.getUint32(20, true) & FEAT_SINGLE_MMAP) === 0) {
+    if ((params.getUint32(20, true) & NEEDED_FEATURES) !== NEEDED_FEATURES) {
       closeFd(ring);
       return null;
     }
@@ -125,7 +126,8 @@ export class Ring {
       const at = (head & this.#cqMask) * CQE_BYTES;
       const id = this.#cqes.getUint32(at, true);
       const result = this.#cqes.getInt32(at + 8, true);
-      Atomics.store(cq, this.#cqHead, ++head);
+      head = head + 1 | 0; // It wraps, as the kernel's tail does.
+      Atomics.store(cq, this.#cqHead, head);
       done(id, result);
     }
   }

@@ -13,6 +13,7 @@
  *   read or made, and whoever needs it longer copies what it needs or pins it.
  * - Blocks that were replaced by their copies leave before all others, so that a stream of small
  *   commits neither fills the cache nor touches new memory.
+ * - A buffer that the device is reading into is neither cached nor listed.
  * - Memory: the limit, or 64 blocks more than were ever dirty at once if that is greater. Buffers
  *   are reused, never returned.
  */
@@ -23,9 +24,11 @@ import { checkBtreeShape } from "../../format/btree_verify.ts";
 import { LG_SHIFT, LG_SIZE, MAGIC_BTREE } from "../../format/constants.ts";
 import { blockCrc, sealBlock, storedCrc } from "../../format/crc32c.ts";
 import { getU64, setU64 } from "../../format/bytes.ts";
-import { type Device, reaches, writePieces } from "../io/device.ts";
+import { type Device, type Piece, reaches, writePieces } from "../io/device.ts";
 import type { Random } from "../io/env.ts";
 import { asCorrupt, assert, CorruptError, StaleError } from "../io/errors.ts";
+import { allEnded, type DeviceQueue, DirectQueue } from "../io/device_queue.ts";
+import { BlockMiss } from "./block_miss.ts";
 
 /** Clean blocks that are never evicted: more than any one operation looks at. */
 const KEPT_BLOCKS = 64;
@@ -33,6 +36,12 @@ const KEPT_BLOCKS = 64;
 const SLAB_BLOCKS = 16;
 /** Neighbouring blocks that no slice parts. */
 const MAX_RUN = 64;
+/** Blocks that are sealed and sent between two pauses. */
+const SEND_BLOCKS = 16;
+/** Nothing is read ahead while so many blocks are being read. */
+const MAX_PREFETCHING = 32;
+/** Reads that found another block, and whose readers have not come back. */
+const MAX_MISMATCHES = 256;
 const DEFAULT_LIMIT = 64 * 1024 * 1024;
 
 // Block header fields (disk-format §4).
@@ -49,6 +58,8 @@ export interface MetaAllocator {
   allocMeta(): number;
   /** The block is unreferenced once the transaction is stable. */
   freeMeta(blkno: number): void;
+  /** Reads now what the first use would. */
+  prepare?(): void;
 }
 
 /** A metadata block in memory. Its identity is fixed while it is cached. */
@@ -66,6 +77,9 @@ export class Block implements BlockBytes {
   ordered = false;
   /** It was copied to be changed, and not used since. */
   replaced = false;
+  /** For leaf_ahead.ts: when it was first used (0: not yet, −1: no matter); what that asked for. */
+  firstUse = -1;
+  ahead = 0;
   /** Neighbours in the order of last use; both null while dirty. */
   newer: Block | null = null;
   older: Block | null = null;
@@ -79,7 +93,21 @@ export class Block implements BlockBytes {
   }
 }
 
+/** What a reference expects. */
+type Identity = Pick<Block, "blkno" | "seqLo" | "seqHi" | "magic">;
+
+const nameOf = (id: Identity): string => `${id.blkno} ${id.seqLo} ${id.seqHi} ${id.magic}`;
+
+/** A read through the queue. */
+interface Fetch {
+  readonly done: Promise<void>;
+  /** Misses that wait for it. */
+  readers: number;
+}
+
 export interface BlockCacheOptions {
+  /** The queue of the device, for an event loop. */
+  queue?: DeviceQueue | undefined;
   /** Bytes of buffers; default 64 MiB, at least 64 blocks. */
   limitBytes?: number;
   /** Source of block seqs. */
@@ -92,11 +120,21 @@ export class BlockCache {
   /** References that led to another block by now. */
   stale = 0;
   hits = 0;
+  /** Reads of a slow device that stopped the thread. */
+  blockingReads = 0;
+  /** The clock of `Block.firstUse`. */
+  firstUses = 0;
+  /** A miss throws BlockMiss instead of waiting for the device (block_miss.ts). */
+  suspends = false;
+  readonly queue: DeviceQueue;
   readonly random: Random;
   readonly #fsidLo: number;
   readonly #fsidHi: number;
   readonly #limitBlocks: number;
   readonly #blocks = new Map<number, Block>();
+  /** Both by `nameOf`. Each reader of a mismatch gets its error when it asks again. */
+  readonly #fetches = new Map<string, Fetch>();
+  readonly #mismatches = new Map<string, { error: StaleError; readers: number }>();
   /** Buffers that have not been used yet. */
   #fresh: Block[] = [];
   /** The last blocks that were `replaced`, oldest first. */
@@ -108,6 +146,7 @@ export class BlockCache {
 
   constructor(readonly dev: Device, readonly fsid: bigint, options: BlockCacheOptions) {
     this.random = options.random;
+    this.queue = options.queue ?? new DirectQueue(dev);
     this.#fsidLo = Number(fsid & 0xffff_ffffn);
     this.#fsidHi = Number(fsid >> 32n);
     const blocks = Math.floor((options.limitBytes ?? DEFAULT_LIMIT) / LG_SIZE);
@@ -117,6 +156,11 @@ export class BlockCache {
   /** Bytes of buffers held. */
   get memoryBytes(): number {
     return this.#allocated * LG_SIZE;
+  }
+
+  /** Whether a read can throw BlockMiss now. */
+  get mayMiss(): boolean {
+    return this.suspends && !this.queue.readsDirectly;
   }
 
   /** Blocks of the device. */
@@ -148,7 +192,16 @@ export class BlockCache {
       if (b.writer !== null) throw new StaleError(blkno, "is being replaced in this transaction");
       this.#blocks.delete(blkno);
     }
-    return this.#load(blkno, seqLo, seqHi, magic);
+    return this.#miss({ blkno, seqLo, seqHi, magic });
+  }
+
+  /** Begins to read a block that will be needed, if the device is slow. Errors are its reader's. */
+  prefetch(ref: BlockRef, magic: number): void {
+    if (!this.mayMiss || this.#fetches.size >= MAX_PREFETCHING) return;
+    const { rawBlkno: blkno, seqLo, seqHi } = ref, cached = this.#blocks.get(blkno);
+    if (blkno < 2 || blkno >= this.deviceBlocks) return;
+    if (cached?.dirty || cached?.seqLo === seqLo) return;
+    this.#fetch({ blkno, seqLo, seqHi, magic });
   }
 
   /**
@@ -230,6 +283,7 @@ export class BlockCache {
     b.seqHi = this.random.u32() >>> 0;
     b.magic = magic;
     b.writer = writer;
+    b.firstUse = -1;
     const v = b.v;
     v.setUint32(HDR_MAGIC, magic, true);
     v.setUint32(HDR_FSID, this.#fsidLo, true);
@@ -253,48 +307,95 @@ export class BlockCache {
     this.cleaned(b);
   }
 
-  #load(blkno: number, seqLo: number, seqHi: number, magic: number): Block {
+  #miss(id: Identity): Block {
+    const { blkno } = id;
     if (blkno < 2 || !reaches(this.dev, (blkno + 1) * LG_SIZE)) {
       throw new CorruptError(`reference to metadata block ${blkno} of ${this.deviceBlocks}`);
     }
+    if (!this.mayMiss) return this.#readNow(id);
+    const mismatch = this.#mismatches.get(nameOf(id));
+    if (mismatch !== undefined) {
+      if (--mismatch.readers === 0) this.#mismatches.delete(nameOf(id));
+      throw mismatch.error;
+    }
+    const fetch = this.#fetch(id);
+    fetch.readers++;
+    throw new BlockMiss(blkno, fetch.done);
+  }
+
+  #readNow(id: Identity): Block {
     this.misses++;
-    const b = this.#take();
-    b.ordered = false;
+    const b = this.#take(), off = id.blkno * LG_SIZE;
     try {
-      const off = blkno * LG_SIZE;
-      this.dev.read(b.buf, off);
-      if (this.#mismatch(b, blkno, seqLo, seqHi, magic) !== null) {
-        // A write by another node may have been under way.
-        this.dev.read(b.buf, off);
-        const why = this.#mismatch(b, blkno, seqLo, seqHi, magic);
-        if (why !== null) {
-          this.stale++;
-          throw new StaleError(blkno, why);
+      for (let tries = 1;; tries++) {
+        if (!this.queue.readNow([{ buf: b.buf, off }])) {
+          this.blockingReads++;
+          this.dev.read(b.buf, off);
         }
+        if (this.#verify(b, id, tries)) return this.#enter(b, id, -1);
       }
-      const wrong = magic === MAGIC_BTREE ? checkBtreeShape(b) : null;
-      if (wrong !== null) throw new CorruptError(`btree block ${blkno}: ${wrong}`);
     } catch (e) {
       this.#fresh.push(b);
       throw e;
     }
-    b.blkno = blkno;
-    b.seqLo = seqLo;
-    b.seqHi = seqHi;
-    b.magic = magic;
-    this.#blocks.set(blkno, b);
+  }
+
+  #fetch(id: Identity): Fetch {
+    const name = nameOf(id), known = this.#fetches.get(name);
+    if (known !== undefined) return known;
+    const done = this.#readQueued(id).finally(() => this.#fetches.delete(name)).catch((error) => {
+      // What a mismatch means only the reader knows: newer roots, or damage.
+      if (!(error instanceof StaleError)) throw error;
+      if (this.#mismatches.size >= MAX_MISMATCHES) this.#mismatches.clear();
+      if (fetch.readers > 0) this.#mismatches.set(name, { error, readers: fetch.readers });
+    });
+    done.catch(() => {}); // It may have no reader.
+    const fetch: Fetch = { done, readers: 0 };
+    this.#fetches.set(name, fetch);
+    return fetch;
+  }
+
+  async #readQueued(id: Identity): Promise<void> {
+    this.misses++;
+    const b = this.#take();
+    try {
+      let tries = 0;
+      do await this.queue.read([{ buf: b.buf, off: id.blkno * LG_SIZE }]); while (
+        !this.#verify(b, id, ++tries)
+      );
+    } catch (e) {
+      this.#fresh.push(b);
+      throw e;
+    }
+    // Its number may have been given to a new block meanwhile.
+    if (this.#blocks.get(id.blkno)?.dirty) this.#fresh.push(b);
+    else this.#enter(b, id, 0);
+  }
+
+  /** False: read it once more, since a write by another node may have been under way. */
+  #verify(b: Block, id: Identity, tries: number): boolean {
+    const why = this.#mismatch(b, id);
+    if (why !== null) {
+      if (tries === 1) return false;
+      this.stale++;
+      throw new StaleError(id.blkno, why);
+    }
+    const wrong = id.magic === MAGIC_BTREE ? checkBtreeShape(b) : null;
+    if (wrong !== null) throw new CorruptError(`btree block ${id.blkno}: ${wrong}`);
+    return true;
+  }
+
+  #enter(b: Block, id: Identity, firstUse: number): Block {
+    Object.assign(b, id);
+    b.ordered = false;
+    b.firstUse = firstUse;
+    this.#blocks.set(id.blkno, b);
     this.#list(b);
     return b;
   }
 
   /** Why the block read is not the one wanted (disk-format §5.2); null if it is. */
-  #mismatch(
-    b: Block,
-    blkno: number,
-    seqLo: number,
-    seqHi: number,
-    magic: number,
-  ): string | null {
+  #mismatch(b: Block, { blkno, seqLo, seqHi, magic }: Identity): string | null {
     const v = b.v;
     const crc = blockCrc(b.buf);
     if (storedCrc(b.buf) !== crc) return `crc ${hex(storedCrc(b.buf))}, computed ${hex(crc)}`;
@@ -387,8 +488,7 @@ export class BlockCache {
 /** Dirty blocks that are written together. */
 export class BlockWriter {
   #blocks: Block[] = [];
-  /** Blocks of the sorted list that the write under way has written; −1 when none is. */
-  #written = -1;
+  #isWriting = false;
 
   constructor(readonly cache: BlockCache) {}
 
@@ -438,62 +538,56 @@ export class BlockWriter {
     return this.#add(ref, this.cache.move(this, blkno, magic, b));
   }
 
-  /** Writes everything: crcs, then the blocks, neighbours together. Does not flush the device.
-   * Throws DeviceError; then all blocks are still dirty and the write may be repeated. */
-  write(): void {
-    while (!this.writeSlice(MAX_RUN));
-  }
-
   /**
-   * Does a part of `write`, at least `maxBlocks` blocks of it; true when all are written and clean.
-   * Nothing may be dirtied between the slices of a write.
+   * Writes everything: crcs, then the blocks, neighbours together. Does not flush the device. Throws
+   * DeviceError; then all blocks are still dirty and the write may be repeated.
    */
-  writeSlice(maxBlocks: number): boolean {
-    const blocks = this.#blocks;
-    if (this.#written < 0) {
-      blocks.sort((a, b) => a.blkno - b.blkno);
-      this.#written = 0;
-    }
-    try {
-      let end = this.#written;
-      while (end < Math.min(blocks.length, this.#written + maxBlocks)) end += this.#runAt(end);
-      this.#writeBlocks(blocks.slice(this.#written, end));
-      this.#written = end;
-    } catch (e) {
-      this.#written = -1;
-      throw e;
-    }
-    if (this.#written < blocks.length) return false;
-    for (const b of blocks) this.cache.cleaned(b);
-    this.#blocks = [];
-    this.#written = -1;
-    return true;
+  write(): void {
+    this.writeBut(new Set());
   }
 
   /** As `write`, of all blocks but those of `kept`, which stay dirty. */
   writeBut(kept: ReadonlySet<Block>): void {
-    this.writeUnless((b) => kept.has(b));
+    const blocks = this.#sortedUnless((b) => kept.has(b));
+    for (const pieces of sealedSlices(blocks, MAX_RUN)) writePieces(this.cache.dev, pieces);
+    this.#cleaned(blocks);
   }
 
-  /** As `write`, of all blocks but those for which `isKept` says so, which stay dirty. */
-  writeUnless(isKept: (b: Block) => boolean): void {
-    this.#checkIdle();
-    const all = this.#blocks;
-    this.#blocks = all.filter((b) => !isKept(b));
-    const kept = all.filter(isKept);
+  /**
+   * As `write`, through the queue and all at once, but for the blocks that are to be kept. `pause` is
+   * awaited between slices of the work. Nothing may be dirtied until it settles, and no write is in
+   * flight then.
+   */
+  async send(pause: () => Promise<void> | void, isKept = (_: Block) => false): Promise<void> {
+    const blocks = this.#sortedUnless(isKept), writes: Promise<void>[] = [];
+    this.#isWriting = true;
     try {
-      this.write();
+      for (const pieces of sealedSlices(blocks, SEND_BLOCKS)) {
+        if (writes.length > 0) await pause();
+        const write = this.cache.queue.write(pieces);
+        write.catch(() => {}); // Looked at below.
+        writes.push(write);
+      }
     } finally {
-      // What could not be written is dirty as before.
-      this.#blocks = this.#blocks.concat(kept);
+      await allEnded(writes).finally(() => this.#isWriting = false);
     }
+    this.#cleaned(blocks);
+  }
+
+  #sortedUnless(isKept: (b: Block) => boolean): Block[] {
+    this.#checkIdle();
+    return this.#blocks.filter((b) => !isKept(b)).sort((a, b) => a.blkno - b.blkno);
+  }
+
+  #cleaned(written: readonly Block[]): void {
+    for (const b of written) this.cache.cleaned(b);
+    this.#blocks = this.#blocks.filter((b) => b.dirty);
   }
 
   /** Gives up everything dirty, as if the transaction had never been. */
   forgetAll(): void {
     for (const b of this.#blocks) this.cache.forget(b);
     this.#blocks = [];
-    this.#written = -1;
   }
 
   #place(ref: BlockRef, magic: number, blkno: number, from: Block | null): Block {
@@ -502,7 +596,7 @@ export class BlockWriter {
   }
 
   #checkIdle(): void {
-    assert(this.#written < 0, "a block was dirtied while its writer is being written");
+    assert(!this.#isWriting, "a block was dirtied while its writer is being written");
   }
 
   #add(ref: BlockRef, b: Block): Block {
@@ -510,21 +604,21 @@ export class BlockWriter {
     ref.set(b.blkno, b.seqHi, b.seqLo);
     return b;
   }
+}
 
-  /** The length of the run of neighbouring blocks that begins at index `first`. */
-  #runAt(first: number): number {
-    const start = this.#blocks[first]!.blkno;
-    let length = 1;
-    while (length < MAX_RUN && this.#blocks[first + length]?.blkno === start + length) length++;
-    return length;
-  }
-
-  #writeBlocks(blocks: readonly Block[]): void {
-    for (const b of blocks) {
-      assert(getU64(b.v, HDR_BLKNO) === b.blkno, `block ${b.blkno} lost its header`);
-      sealBlock(b.buf);
-    }
-    writePieces(this.cache.dev, blocks.map(({ buf, blkno }) => ({ buf, off: blkno * LG_SIZE })));
+/** Seals sorted blocks, `least` or a few more at a time: a slice ends where neighbours do. */
+function* sealedSlices(blocks: readonly Block[], least: number): Generator<Piece[]> {
+  let pieces: Piece[] = [];
+  for (let i = 0, run = 1; i < blocks.length; i++, run++) {
+    const { buf, blkno, v } = blocks[i]!;
+    assert(getU64(v, HDR_BLKNO) === blkno, `block ${blkno} lost its header`);
+    sealBlock(buf);
+    pieces.push({ buf, off: blkno * LG_SIZE });
+    if (run < MAX_RUN && blocks[i + 1]?.blkno === blkno + 1) continue;
+    run = 0;
+    if (pieces.length < least && i + 1 < blocks.length) continue;
+    yield pieces;
+    pieces = [];
   }
 }
 

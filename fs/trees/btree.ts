@@ -59,6 +59,7 @@ import { EEXIST } from "../../format/errno.ts";
 import { Key } from "../../format/key.ts";
 import type { Block, BlockCache, BlockWriter, MetaAllocator } from "./block_cache.ts";
 import { asCorrupt, assert, CorruptError, errnoError, FsError, noEntry } from "../io/errors.ts";
+import { noteFirstUse } from "./leaf_ahead.ts";
 
 /**
  * Where a tree's blocks are read, and changed if writer and allocator are there. Through a tree
@@ -384,7 +385,9 @@ function refOffset(parent: Block, item: number): number {
 
 /** @internal */
 export function childBlock(t: Tree, parent: Block, item: number): Block {
-  return checkLevel(readRef(t, parent.v, refOffset(parent, item)), blockLevel(parent) - 1);
+  const child = checkLevel(readRef(t, parent.v, refOffset(parent, item)), blockLevel(parent) - 1);
+  if (child.firstUse === 0) noteFirstUse(t.cache, parent, item, child);
+  return child;
 }
 
 function leafFor(t: Tree, root: BtreeRoot, key: Key): Block | null {

@@ -21,6 +21,8 @@ import { EEXIST, ENOENT } from "../../format/errno.ts";
 import { Key } from "../../format/key.ts";
 import { forEachItem, insert, next, remove, type Tree, type WriteTree } from "./btree.ts";
 import { asCorrupt, assert, CorruptError, FsError } from "../io/errors.ts";
+import { withSuspension } from "./block_miss.ts";
+import { loadPath } from "./btree_preload.ts";
 
 export type { Extent };
 
@@ -130,6 +132,15 @@ function cut(t: WriteTree, root: AllocRoot, e: Extent, start: number, len: numbe
 
 /** Does all changes, or none if one fails. */
 function apply(t: WriteTree, root: AllocRoot, changes: readonly Change[]): void {
+  if (t.cache.suspends) {
+    // A miss while changes are being undone would leave them half done: all misses come first.
+    t.alloc.prepare?.();
+    for (const { start, len } of t.cache.mayMiss ? changes : []) {
+      loadPath(t, root.root, freeExtentKey(start, len));
+      loadPath(t, root.root, freeExtentOrderKey(start, len));
+    }
+    return withSuspension(t.cache, false, () => apply(t, root, changes));
+  }
   for (let i = 0; i < changes.length; i++) {
     try {
       change(t, root, changes[i]!);

@@ -44,6 +44,8 @@ import {
   type WriteTree,
 } from "./btree.ts";
 import { addDelta, isTotal, mergeRun, runLength } from "./btree_log.ts";
+import { loading, type Steps } from "./block_miss.ts";
+import { loadPath, prefetchLeaves } from "./btree_preload.ts";
 
 export interface MergeOptions {
   /** The destination is one of several parts of fs_root: its root must not split or join. */
@@ -66,11 +68,15 @@ export function* mergeTrees(
   end: Key,
   inputs: readonly BtreeRoot[],
   options: MergeOptions,
-): Generator<void, Key | null> {
+): Steps<Key | null> {
   for (let key = start;;) {
     const { items, last } = yield* readInputs({ cache: t.cache }, inputs, key, end);
     for (let done = 0; done < items.length;) {
       const next = items[done]!.key;
+      yield* loading(t.cache, () => {
+        prefetchLeaves(t, root, items, done);
+        loadPath(t, root, next);
+      });
       if (options.isFull() || (options.isPart && !isBalanced(t, root))) return next;
       done += mergeLeaf(t, root, items, done);
       yield;
@@ -86,17 +92,19 @@ function* readInputs(
   inputs: readonly BtreeRoot[],
   key: Key,
   end: Key,
-): Generator<void, { items: TreeItem[]; last: Key }> {
+): Steps<{ items: TreeItem[]; last: Key }> {
   const range: KeyRange = { start: key, end };
   for (const root of inputs) {
-    if (root.height > 1) narrow(descend(t, root, key, range, 1), key, range);
+    if (root.height < 2) continue;
+    yield* loading(t.cache, () => narrow(descend(t, root, key, range, 1), key, range));
   }
   const lists: TreeItem[][] = [];
   for (const root of inputs) {
     const leaf: TreeItem[] = [];
-    readItems(t, root, key, range, (item) => {
+    const keep = (item: TreeItem): void => {
       leaf.push({ key: item.key, seq: item.seq, flags: item.flags, val: item.val.slice() });
-    });
+    };
+    yield* loading(t.cache, () => readItems(t, root, key, range, keep));
     if (leaf.length > 0) lists.push(leaf);
     yield;
   }

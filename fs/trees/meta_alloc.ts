@@ -116,6 +116,13 @@ export class ListAllocator implements MetaAllocator {
     else push(this.#freedBlock, this.freed, blkno);
   }
 
+  /** Reads the blocks that the first use will, and changes nothing. */
+  load(): void {
+    for (const head of [this.avail, this.freed]) {
+      if (!head.ref.isNull) readFirst(this.t.cache, head);
+    }
+  }
+
   /** Reads and changes now what the first use would: later ones need nothing of the device. */
   prepare(): void {
     if (this.#availBlock === null) this.#begin();

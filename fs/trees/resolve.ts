@@ -76,12 +76,17 @@ export class ItemTrees {
   *items(first: Key, last: Key): Generator<TreeItem, void, undefined> {
     let key = first;
     while (key.compare(last) <= 0) {
-      const range: KeyRange = { start: key, end: last };
-      const items = this.#read(key, range);
+      const { items, end } = this.firstItems(key, last);
       yield* items;
-      if (range.end.compare(last) >= 0) return;
-      key = range.end.inc();
+      if (end.compare(last) >= 0) return;
+      key = end.inc();
     }
+  }
+
+  /** The items of [first, last] as far as one leaf of each tree reaches: up to `end`. */
+  firstItems(first: Key, last: Key): { items: TreeItem[]; end: Key } {
+    const range: KeyRange = { start: first, end: last };
+    return { items: this.#read(first, range), end: range.end };
   }
 
   /** The item with exactly this key, or null. */

@@ -27,7 +27,14 @@ import {
 } from "../../format/srch.ts";
 import { asCorrupt, CorruptError, noSpace } from "../io/errors.ts";
 import type { Tree, WriteTree } from "./btree.ts";
-import { dirtySrchBlock, readSrchBlock, readSrchEntries, srchRef } from "./srch_file.ts";
+import {
+  dirtySrchBlock,
+  prefetchSrchBlocks,
+  readSrchBlock,
+  readSrchEntries,
+  srchRef,
+} from "./srch_file.ts";
+import { loading, type Steps } from "./block_miss.ts";
 
 /** Entries that are merged between two yields. */
 const STEP_ENTRIES = 2000;
@@ -41,7 +48,7 @@ export function* compactSrch(
   t: WriteTree,
   compact: SrchCompact,
   isFull: () => boolean,
-): Generator<void, void> {
+): Steps<void> {
   const { flags, nr } = compact;
   const inputs = Array.from({ length: nr }, (_, i) => compact.in(i));
   const finished = (flags & SRCH_COMPACT_DELETE) !== 0
@@ -57,6 +64,8 @@ interface Sorted {
   /** The first one that was not taken yet; null at the end. */
   readonly entry: SrchEntry | null;
   take(): void;
+  /** Reads what the next step may take, so that `take` finds it in memory. */
+  preload?(): void;
 }
 
 /** All logs at once: what is sorted is in memory. */
@@ -65,11 +74,11 @@ function* sortLogs(
   inputs: readonly SrchCompactInput[],
   out: SrchFile,
   isFull: () => boolean,
-): Generator<void, boolean> {
+): Steps<boolean> {
   const runs: Sorted[] = [];
   for (const { sfl } of inputs) {
     for (let blk = 0; blk < sfl.blocks; blk++) {
-      const run = new SortedBlock(t, sfl, blk);
+      const run = yield* loading(t.cache, () => new SortedBlock(t, sfl, blk));
       if (run.entry !== null) runs.push(run);
       yield;
     }
@@ -83,8 +92,8 @@ function* mergeSorted(
   inputs: readonly SrchCompactInput[],
   out: SrchFile,
   isFull: () => boolean,
-): Generator<void, boolean> {
-  const files = inputs.map((input) => new SortedFile(t, input));
+): Steps<boolean> {
+  const files = yield* loading(t.cache, () => inputs.map((input) => new SortedFile(t, input)));
   const finished = yield* merge(t, files.filter((f) => f.entry !== null), out, isFull);
   for (const file of files) file.save();
   return finished;
@@ -96,18 +105,21 @@ function* merge(
   sources: Sorted[],
   out: SrchFile,
   isFull: () => boolean,
-): Generator<void, boolean> {
+): Steps<boolean> {
   const heap = new Heap(sources);
   const entry = SrchEntry.alloc();
   let block: SrchBlock | null = null;
   for (let n = 1; heap.least !== null; n++) {
+    if (n % STEP_ENTRIES === 1) {
+      yield* loading(t.cache, () => sources.forEach((s) => s.preload?.()));
+    }
     if (block === null && isFull()) return false;
     entry.copyFrom(heap.least.entry!);
     let count = 0;
     for (; heap.least?.entry?.compare(entry) === 0; count++) heap.takeLeast();
     if (count % 2 === 1) {
       if (block === null) {
-        block = dirtySrchBlock(t, out, out.blocks);
+        block = yield* loading(t.cache, () => dirtySrchBlock(t, out, out.blocks));
         out.blocks++;
       }
       appendSrchEntry(block, entry);
@@ -166,6 +178,7 @@ class SortedBlock implements Sorted {
   readonly #entries: SrchEntry[] = [];
 
   constructor(t: Tree, file: SrchFile, blk: number) {
+    prefetchSrchBlocks(t, file, blk);
     const block = readSrchBlock(t, file, blk);
     const all = new Uint8Array(SrchEntry.SIZE * new SrchBlock(block.v, 0).entryNr);
     readSrchEntries(block, (entry) => {
@@ -240,6 +253,12 @@ class SortedFile implements Sorted {
     this.#load();
   }
 
+  preload(): void {
+    const next = this.#blk + 1;
+    prefetchSrchBlocks(this.t, this.#file, next);
+    if (next < this.#file.blocks) readSrchBlock(this.t, this.#file, next);
+  }
+
   /** The input says where to go on. */
   save(): void {
     this.input.blk = this.#blk;
@@ -255,7 +274,7 @@ function* freeInputs(
   t: WriteTree,
   inputs: readonly SrchCompactInput[],
   isFull: () => boolean,
-): Generator<void, boolean> {
+): Steps<boolean> {
   let freed = 0;
   for (const input of inputs) {
     const { sfl } = input;
@@ -264,7 +283,9 @@ function* freeInputs(
       const level = input.pos, isRoot = level === sfl.height;
       if (isRoot || input.blk < sfl.blocks) {
         if (isFull()) return false;
-        t.alloc.freeMeta(srchRef(t, sfl, level - 1, input.blk).blkno);
+        t.alloc.freeMeta(
+          yield* loading(t.cache, () => srchRef(t, sfl, level - 1, input.blk).blkno),
+        );
         if (++freed % STEP_FREED === 0) yield;
       }
       input.blk += SRCH_PARENT_REFS ** (level - 1);

@@ -22,6 +22,8 @@ import type { Block } from "./block_cache.ts";
 import type { Tree, WriteTree } from "./btree.ts";
 import { asCorrupt, assert, CorruptError } from "../io/errors.ts";
 
+const BLOCKS_AHEAD = 8;
+
 /** Appends an entry: an xattr whose name hashes to `hash` was made or removed. */
 export function appendSrch(
   t: WriteTree,
@@ -65,6 +67,14 @@ export function readSrchBlock(t: Tree, file: SrchFile, blk: number): Block {
     throw new CorruptError(`search file of ${blocks} blocks has height ${height}`);
   }
   return readBlock(t, srchRef(t, file, 0, blk), 0);
+}
+
+/** Asks for the blocks that a reader in order needs from `blk` on. */
+export function prefetchSrchBlocks(t: Tree, file: SrchFile, blk: number): void {
+  if (!t.cache.mayMiss) return;
+  for (let at = blk; at < Math.min(blk + BLOCKS_AHEAD, file.blocks); at++) {
+    t.cache.prefetch(srchRef(t, file, 0, at), MAGIC_SRCH_BLOCK);
+  }
 }
 
 /** The reference to the block of `level` that leads to, or is, logical block `blk`. */

@@ -15,8 +15,9 @@ import { asCorrupt, CorruptError, StaleError } from "../io/errors.ts";
 import type { BlockCache } from "./block_cache.ts";
 import { forEachItem } from "./btree.ts";
 import { forEachLogTree } from "./forest.ts";
-import { readSrchBlock, srchRef } from "./srch_file.ts";
+import { prefetchSrchBlocks, readSrchBlock, srchRef } from "./srch_file.ts";
 import type { SrchFilters } from "./srch_filter.ts";
+import { whenLoaded } from "./block_miss.ts";
 
 /** What a search reads through. */
 export interface SearchSource {
@@ -88,7 +89,12 @@ function sameRoots(a: SearchRoots, b: SearchRoots): boolean {
 }
 
 async function searchAll(source: SearchSource, roots: SearchRoots, hits: Hits): Promise<void> {
-  const { cache } = source;
+  const { sorted, logs } = await whenLoaded(source.cache, () => listFiles(source.cache, roots));
+  for (const file of sorted) await searchSorted(source, file, hits);
+  for (const file of logs) await searchLog(source, file, hits);
+}
+
+function listFiles(cache: BlockCache, roots: SearchRoots): Record<"sorted" | "logs", SrchFile[]> {
   const sorted: SrchFile[] = [], logs: SrchFile[] = [];
   forEachItem({ cache }, roots.srchRoot, Key.ZEROS, ({ key, val }) => {
     if (key.type !== TYPE_SRCH_BLOCKS && key.type !== TYPE_SRCH_LOG) return;
@@ -98,8 +104,7 @@ async function searchAll(source: SearchSource, roots: SearchRoots, hits: Hits): 
   forEachLogTree({ cache }, roots.logsRoot, ({ srchFile }) => {
     if (srchFile.height > 0) logs.push(SrchFile.at(srchFile.bytes.slice()));
   });
-  for (const file of sorted) await searchSorted(source, file, hits);
-  for (const file of logs) await searchLog(source, file, hits);
+  return { sorted, logs };
 }
 
 /** Good until the next pause. */
@@ -109,7 +114,11 @@ const blockOf = ({ cache }: SearchSource, file: SrchFile, blk: number): SrchBloc
 /** Decodes only the parts of a block that may have hits. */
 function searchBlock(source: SearchSource, file: SrchFile, blk: number, hits: Hits): void {
   const read = () => blockOf(source, file, blk);
-  const filter = source.filters.of(srchRef({ cache: source.cache }, file, 0, blk), read);
+  const filter = source.filters.of(srchRef(source, file, 0, blk), () => {
+    // No search has been here, so none has been in the next blocks either.
+    prefetchSrchBlocks(source, file, blk);
+    return read();
+  });
   const runs = filter.runsWith(hits.first);
   if (runs !== 0) filter.readRuns(read(), runs, (entry) => hits.take(entry));
 }
@@ -117,26 +126,29 @@ function searchBlock(source: SearchSource, file: SrchFile, blk: number, hits: Hi
 /** Looks at every block: a log's own bounds can be too narrow (transactions-and-logs T11). */
 async function searchLog(source: SearchSource, file: SrchFile, hits: Hits): Promise<void> {
   for (let blk = 0; blk < file.blocks; blk++) {
-    searchBlock(source, file, blk, hits);
+    await whenLoaded(source.cache, () => searchBlock(source, file, blk, hits));
     await source.pause();
   }
 }
 
 /** Finds the first block that can have hits, and reads on until one is beyond them. */
 async function searchSorted(source: SearchSource, file: SrchFile, hits: Hits): Promise<void> {
+  // The last block may be empty (transactions-and-logs T12).
+  const holds = (blk: number, test: (block: SrchBlock) => boolean) =>
+    whenLoaded(source.cache, () => {
+      const block = blockOf(source, file, blk);
+      return block.entryNr > 0 && test(block);
+    });
   let low = 0, high = file.blocks;
   while (low < high) {
     const middle = Math.floor((low + high) / 2);
-    const block = blockOf(source, file, middle);
-    // The last block may be empty (transactions-and-logs T12).
-    if (block.entryNr > 0 && hits.isBefore(block.last)) low = middle + 1;
+    if (await holds(middle, (block) => hits.isBefore(block.last))) low = middle + 1;
     else high = middle;
     await source.pause();
   }
   for (let blk = low; blk < file.blocks; blk++) {
-    const block = blockOf(source, file, blk);
-    if (block.entryNr > 0 && hits.isBehind(block.first)) return;
-    searchBlock(source, file, blk, hits);
+    if (await holds(blk, (block) => hits.isBehind(block.first))) return;
+    await whenLoaded(source.cache, () => searchBlock(source, file, blk, hits));
     await source.pause();
   }
 }

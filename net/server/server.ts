@@ -268,7 +268,7 @@ export class Server implements ServerControl {
     } catch (e) {
       this.#env.log(`server stop: ${String(e)}`);
     }
-    this.#store?.stop();
+    await this.#store?.stop();
     this.#fences.onChange = () => {};
     this.#fences.clear();
     this.#store = null;

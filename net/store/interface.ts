@@ -35,8 +35,8 @@ export interface ServerStore {
    * before `request`.
    */
   start(): Promise<void>;
-  /** No commit is written from now on; pending requests fail with ENOLINK. */
-  stop(): void;
+  /** Pending requests fail with ENOLINK; resolves when nothing is being written, or ever will be. */
+  stop(): Promise<void>;
 
   /**
    * The next value of the sequence counter (transactions-and-logs §7): transactions, lock grants, …

@@ -18,7 +18,7 @@ import { Key } from "../../format/key.ts";
 import { LogMergeComplete, LogMergeRequest } from "../../format/merge.ts";
 import { LogTrees } from "../../format/log_trees.ts";
 import { SrchCompact } from "../../format/srch.ts";
-import type { VolumeOptions } from "../../format/super.ts";
+import type { SuperBlock, VolumeOptions } from "../../format/super.ts";
 import {
   NetAllocInodes,
   NetResizeDevices,
@@ -62,20 +62,25 @@ export function getRoots(core: StoreCore): Uint8Array {
  * committed.
  */
 export function getLastSeq(core: StoreCore): Uint8Array {
+  const answer = NetU64.alloc();
+  // While a commit is being written, what it closes is not durable and what it opens has its number.
+  answer.value = Math.min(lastClosedSeq(core, core.stable), lastClosedSeq(core, core.dirty));
+  return answer.bytes;
+}
+
+function lastClosedSeq(core: StoreCore, sb: SuperBlock): number {
   let last = core.counter - 1;
   let newest = { rid: 0n, open: 0 };
   const settle = () => {
     if (newest.open === 0 || newest.open > last) return;
-    if (isMountedClient(core, core.dirty.mountedClients, newest.rid)) last = newest.open - 1;
+    if (isMountedClient(core, sb.mountedClients, newest.rid)) last = newest.open - 1;
   };
   core.forEachLogTrees((lt) => {
     if (lt.rid !== newest.rid) settle();
     newest = { rid: lt.rid, open: lt.isOpen ? lt.getTransSeq : 0 };
-  });
+  }, sb);
   settle();
-  const answer = NetU64.alloc();
-  answer.value = last;
-  return answer.bytes;
+  return last;
 }
 
 /**

@@ -111,8 +111,8 @@ class Store implements ServerStore {
     }
   }
 
-  stop(): void {
-    this.core.stop();
+  stop(): Promise<void> {
+    return this.core.stop();
   }
 
   counterNext(): number {

@@ -13,6 +13,8 @@
  *   is reported to all who wait; what is dirty stays so and the next commit starts over. Blocks
  *   that were written are clean by then and move again when changed, so that a super that reached
  *   the device in spite of the error stays valid.
+ * - While a commit waits for the device the server goes on: locks are granted, and the stable state
+ *   is read. No step runs meanwhile, so what is being written does not change.
  * - Steps of work run one after the other; whatever a step leaves behind, also when it throws an
  *   FsError, is consistent, because it will be in the next commit (transactions-and-logs T18).
  *   Anything else that is thrown is a defect: the store stops without writing, and the server with
@@ -45,8 +47,11 @@ import {
   recycleList,
 } from "../../fs/trees/meta_alloc.ts";
 import { type DataPolicy, dataPolicy, type MetaPolicy, metaPolicy } from "./reserve.ts";
+import type { DeviceQueue } from "../../fs/io/device_queue.ts";
 
 export interface StoreOptions {
+  /** The device's queue; without it commits stop the thread. */
+  queue?: DeviceQueue | undefined;
   /** Block seqs. */
   random: Random;
   /**
@@ -78,9 +83,9 @@ export interface StoreOptions {
   metaPolicy?: (totalBlocks: number, clients: number) => MetaPolicy;
   counters?: Counters;
   /**
-   * Returns when file data that commits of this process's mount tell of is durable; DeviceError.
+   * Resolves when file data that commits of this process's mount tell of is durable; DeviceError.
    */
-  awaitData?: () => void;
+  awaitData?: () => Promise<void>;
   /** Bytes of the data device now, for resizing; without it the data device cannot grow. */
   dataDeviceSize?: () => number;
 }
@@ -148,7 +153,9 @@ export class StoreCore {
   #meta: MetaPolicy;
   #data: DataPolicy;
   #policyClients = -1;
-  readonly #turn = () => this.#runTurn();
+  /** The turn that runs, or ran last. */
+  #lastTurn = Promise.resolve();
+  readonly #turn = () => void (this.#lastTurn = this.#runTurn());
 
   /** `superBuf`: the 4 KiB super block, verified by the caller; it becomes the dirty super. */
   constructor(readonly dev: Device, superBuf: Uint8Array, readonly options: StoreOptions) {
@@ -159,6 +166,7 @@ export class StoreCore {
     this.stable = SuperBlock.alloc();
     this.stable.copyFrom(dirty);
     this.cache = new BlockCache(dev, dirty.hdr.fsid, {
+      queue: options.queue,
       random: options.random,
       ...(options.cacheBytes === undefined ? {} : { limitBytes: options.cacheBytes }),
     });
@@ -334,10 +342,10 @@ export class StoreCore {
   }
 
   /**
-   * Visits the log_trees items of the dirty super in key order; the view is only valid in the call.
+   * Visits the log_trees items of a super in key order; the view is only valid in the call.
    */
-  forEachLogTrees(visit: (lt: LogTrees, key: Key) => void): void {
-    forEachItem(this.readTree, this.dirty.logsRoot, Key.ZEROS, (item) => {
+  forEachLogTrees(visit: (lt: LogTrees, key: Key) => void, sb = this.dirty): void {
+    forEachItem(this.readTree, sb.logsRoot, Key.ZEROS, (item) => {
       visit(LogTrees.at(exactly(item.val, LogTrees.SIZE, item.key)), item.key);
     });
   }
@@ -357,9 +365,10 @@ export class StoreCore {
     });
   }
 
-  /** Refuses everything from now on. */
-  stop(): void {
+  /** Refuses everything from now on; resolves when no write is in flight. */
+  stop(): Promise<void> {
     this.#refuse(new FsError(ENOLINK, "the server is stopping"));
+    return this.#lastTurn;
   }
 
   #refuse(why: FsError): void {
@@ -383,15 +392,14 @@ export class StoreCore {
   }
 
   /** One batch: a step of every queued work, one commit, the answers. */
-  #runTurn(): void {
-    this.#scheduled = false;
+  async #runTurn(): Promise<void> {
     const batch = this.#queue;
     this.#queue = [];
     const finished: Work[] = [];
     const unfinished: Work[] = [];
     for (const work of batch) {
       try {
-        this.#makeRoom(finished, unfinished);
+        if (!this.#hasRoomForStep) await this.#makeRoom(finished, unfinished);
         (work.step() ? finished : unfinished).push(work);
       } catch (e) {
         const error = asCorrupt(e, "the server's structures");
@@ -400,17 +408,19 @@ export class StoreCore {
         else if (!(error instanceof FsError)) this.stop(); // a defect: what it touched stays unwritten
       }
     }
-    if (finished.length + unfinished.length > 0) this.#commitFor(finished, unfinished);
+    if (finished.length + unfinished.length > 0) await this.#commitFor(finished, unfinished);
     if (unfinished.length > 0) this.#queue = [...unfinished, ...this.#queue];
-    if (this.#queue.length > 0) this.#schedule();
+    this.#scheduled = false;
+    if (this.#refusal !== null) this.#refuse(this.#refusal);
+    else if (this.#queue.length > 0) this.#schedule();
   }
 
   /**
    * Commits and answers. On failure every work of the batch learns of it; the error is returned.
    */
-  #commitFor(finished: Work[], unfinished: Work[]): { error: unknown } | null {
+  async #commitFor(finished: Work[], unfinished: Work[]): Promise<{ error: unknown } | null> {
     try {
-      this.#commit(unfinished.length > 0);
+      await this.#commit(unfinished.length > 0);
     } catch (e) {
       const error = asCorrupt(e, "the server's structures");
       if (isDamage(error)) this.#damaged(error);
@@ -425,18 +435,20 @@ export class StoreCore {
     return null;
   }
 
+  get #hasRoomForStep(): boolean {
+    return this.hasRoom(this.metaPolicy.holdBudget);
+  }
+
   /**
    * Commits until a step may begin (transactions-and-logs §13.3): each swaps lists and brings freed
    * blocks nearer.
    */
-  #makeRoom(finished: Work[], unfinished: Work[]): void {
-    for (let tries = 0;; tries++) {
-      const { holdBudget, commitBudget } = this.metaPolicy;
-      if (this.#room() >= holdBudget + commitBudget) return;
+  async #makeRoom(finished: Work[], unfinished: Work[]): Promise<void> {
+    for (let tries = 0; !this.#hasRoomForStep; tries++) {
       if (tries === ROOM_COMMITS) {
         throw new FsError(ENOSPC, `${this.dev.name}: no metadata blocks left for the server`);
       }
-      const failed = this.#commitFor(finished, unfinished);
+      const failed = await this.#commitFor(finished, unfinished);
       if (failed !== null) throw failed.error;
     }
   }
@@ -445,26 +457,26 @@ export class StoreCore {
    * transactions-and-logs §13.4. Throws with everything dirty kept. `wantsRoom`: work goes on behind
    * it, and may wait for a full list.
    */
-  #commit(wantsRoom: boolean): void {
+  async #commit(wantsRoom: boolean): Promise<void> {
     if (this.#refusal !== null) throw this.#refusal;
-    const { alloc } = this.tree;
+    const { alloc } = this.tree, { queue } = this.cache;
     this.#refillIdle();
     this.#drainIdle();
     alloc.finish();
-    this.writer.write();
-    this.dev.flush();
-    this.options.awaitData?.();
+    await this.writer.send(() => {});
+    await queue.flush();
+    await this.options.awaitData?.();
+    if (this.#refusal !== null) throw this.#refusal;
     this.dirty.seq = this.#counterValue;
     this.dirty.hdr.seq = this.stable.hdr.seq + 1n;
     sealBlock(this.#superBuf);
-    this.dev.write(this.#superBuf, SUPER_OFFSET);
-    this.dev.flush();
+    await queue.write([{ buf: this.#superBuf, off: SUPER_OFFSET }]);
+    await queue.flush();
     this.stable.copyFrom(this.dirty);
     this.commits++;
     this.options.counters?.add("server_commit_worker");
     // A list that got back what it gave goes on: its blocks stay neighbours, written by one call.
-    const goesOn = alloc.committed() && !wantsRoom && !this.isShort &&
-      this.hasRoom(this.metaPolicy.holdBudget);
+    const goesOn = alloc.committed() && !wantsRoom && !this.isShort && this.#hasRoomForStep;
     if (!goesOn) this.#active = this.#active === 0 ? 1 : 0;
     const avail = this.metaAvail.totalLen, freed = this.metaFreed.totalLen;
     if (avail < 2 * this.metaPolicy.reserved && freed > avail) {

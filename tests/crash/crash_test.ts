@@ -6,6 +6,8 @@
  * it crashes while it does; nothing that was acknowledged is missing; the volume mounts, works, and
  * unmounts clean.
  *
+ * In four runs of five, requests go through queues that end them in any order.
+ *
  * A sample of the points of a few runs is tried. SCOUTFS_CRASH_SEEDS is the number of runs,
  * SCOUTFS_CRASH_POINTS how many points of each, or "all".
  */
@@ -29,7 +31,8 @@ import { readAll, readFile } from "./read_state.ts";
 import { describe, type Node, type State, utf8, Workload } from "./workload.ts";
 
 const META_BYTES = 256 << 20;
-const DATA_BYTES = 64 << 20;
+/** So much that writes are deferred during commits. */
+const DATA_BYTES = 2 ** 31;
 /** Data space that runs out, and by how much both devices can grow then. */
 const SCARCE_BYTES = 512 << 10, ROOM_BYTES = 4 << 20;
 
@@ -82,8 +85,8 @@ interface Recording {
 async function record(seed: number, scenario: Scenario, steps: number): Promise<Recording> {
   const { mounts, scarce } = scenario;
   const random = new SeededRandom(seed);
-  const volume = newVolume(seed, scarce);
-  const cluster = (await LocalCluster.open(volume.meta, volume.data, seed)).runClock();
+  const volume = newVolume(seed, scarce), queued = (seed + SCENARIOS.indexOf(scenario)) % 5 !== 0;
+  const cluster = (await LocalCluster.open(volume.meta, volume.data, seed, queued)).runClock();
   cluster.ownServer = seed % 2 !== 0;
   const paranoid = seed % 2 === 0 ? { random, suspendPerMille: 30 } : null;
   const options = { dataPreallocBlocks: seed % 3 === 0 ? 64 : 2048 };

@@ -50,7 +50,7 @@ async function run(
   merging: boolean,
   breakDevices: (cluster: LocalCluster) => void,
 ): Promise<{ cluster: LocalCluster; errors: FsError[] }> {
-  const cluster = await LocalCluster.make({ dataBytes: 64 << 20, seed });
+  const cluster = await LocalCluster.make({ dataBytes: 2 ** 31, seed, queued: seed > 1 });
   // So that much has to be read again.
   const limits = { blockCacheBytes: 1 << 20 };
   const m = await LocalFs.mount(cluster, { limits });

@@ -113,8 +113,11 @@ export class ArchiveBench {
   }
 
   /** Blocks of the data device that the last commit left free. */
-  freeDataBlocks(): number {
-    return allocPools(this.m.fs).reduce((sum, pool) => pool.meta ? sum : sum + pool.blocks, 0);
+  async freeDataBlocks(): Promise<number> {
+    return (await allocPools(this.m.fs)).reduce(
+      (sum, pool) => pool.meta ? sum : sum + pool.blocks,
+      0,
+    );
   }
 
   release(ino: number, offset: bigint | number, length: bigint | number, v: bigint, how: How = {}) {

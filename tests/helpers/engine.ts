@@ -28,6 +28,7 @@ export async function mount(
   const fs = new MountedFs({
     meta: cluster.meta,
     data: cluster.data,
+    ...cluster.newQueues(),
     superBlock: cluster.superBlock(),
     rid: link.rid,
     link,

@@ -18,6 +18,7 @@ import { type LockHolder, LockServer } from "../../net/server/lock_server.ts";
 import { type OpenMapPeer, OpenMaps } from "../../net/server/open_maps.ts";
 import { openServerStore, type ServerStore } from "../../net/store/store.ts";
 import { SeededRandom } from "./sim_reactor.ts";
+import { ShuffledQueue } from "./shuffled_queue.ts";
 
 // As mounts do: with tables, checksums are much of the time of every test that commits.
 await useFastCrc32c();
@@ -192,6 +193,8 @@ export interface ClusterOptions {
   readonly roomBytes?: number;
   readonly fmtVers?: number;
   readonly seed?: number;
+  /** Server and mounts reach the devices through queues that end requests in any order. */
+  readonly queued?: boolean;
 }
 
 export class LocalCluster {
@@ -210,6 +213,7 @@ export class LocalCluster {
   locks: LockServer;
   maps: OpenMaps;
   store: ServerStore;
+  readonly serverQueue: ShuffledQueue | undefined;
   #ticking: ReturnType<typeof setInterval> | undefined;
   readonly #links = new Map<bigint, LocalLink>();
   #nextRid = 1n;
@@ -218,8 +222,10 @@ export class LocalCluster {
     readonly meta: MemDevice,
     readonly data: MemDevice,
     seed: number,
+    private readonly queued: boolean,
   ) {
     this.random = new SeededRandom(seed);
+    this.serverQueue = this.newQueues().metaQueue;
     this.store = this.#openStore();
     this.locks = this.#newLocks();
     this.maps = new OpenMaps(() => false);
@@ -241,15 +247,30 @@ export class LocalCluster {
       dataBytes,
       slots: [{ nr: 0, addr: 0x7f000001, port: 7 }],
     });
-    return await LocalCluster.open(meta, data, options.seed);
+    return await LocalCluster.open(meta, data, options.seed, options.queued);
   }
 
   /** The server of an existing volume; what former mounts left is reclaimed. */
-  static async open(meta: MemDevice, data: MemDevice, seed = 1): Promise<LocalCluster> {
-    const cluster = new LocalCluster(meta, data, seed);
+  static async open(
+    meta: MemDevice,
+    data: MemDevice,
+    seed = 1,
+    queued = false,
+  ): Promise<LocalCluster> {
+    const cluster = new LocalCluster(meta, data, seed, queued);
     await cluster.store.start();
     for (const { rid } of cluster.store.mountedClients()) await cluster.store.reclaim(rid);
     return cluster;
+  }
+
+  /** For one more user of the devices; none unless the cluster is `queued`. */
+  newQueues(): { metaQueue?: ShuffledQueue; dataQueue?: ShuffledQueue } {
+    const { meta, data, random } = this;
+    if (!this.queued) return {};
+    return {
+      metaQueue: new ShuffledQueue(meta, random),
+      dataQueue: new ShuffledQueue(data, random),
+    };
   }
 
   #newLocks(): LockServer {
@@ -262,6 +283,7 @@ export class LocalCluster {
 
   #openStore(): ServerStore {
     return openServerStore(this.meta, this.superBytes(), {
+      queue: this.serverQueue,
       random: this.random,
       onDamage: (e) => this.onDamage(e),
       dataDeviceSize: () => this.data.size,

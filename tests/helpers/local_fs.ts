@@ -5,7 +5,6 @@
 
 import type { Caller } from "../../fs/engine/caller.ts";
 import type { FsParts } from "../../fs/engine/fs.ts";
-import type { ReadAhead } from "../../fs/io/device.ts";
 import type { FlushPromise } from "../../fs/io/flush_pact.ts";
 import { assert } from "../../fs/io/errors.ts";
 import { MountedFs } from "../../fs/mounted.ts";
@@ -26,7 +25,6 @@ export interface LocalMountOptions {
   readonly options?: Partial<MountOptions>;
   readonly limits?: Partial<EngineLimits>;
   readonly paranoid?: ParanoidOptions | null;
-  readonly readAhead?: ReadAhead;
   readonly flushPact?: FlushPromise;
   /** Whatever else the mount is made of. */
   readonly parts?: Partial<FsParts>;
@@ -40,14 +38,17 @@ export class LocalFs {
     readonly fs: MountedFs,
     /** Lines it logged. */
     readonly log: string[],
+    readonly queues: ReturnType<LocalCluster["newQueues"]>,
   ) {}
 
   static async mount(cluster: LocalCluster, how: LocalMountOptions = {}): Promise<LocalFs> {
     const link = await cluster.connect();
     const log: string[] = [];
+    const queues = cluster.newQueues();
     const fs = new MountedFs({
       meta: cluster.meta,
       data: cluster.data,
+      ...queues,
       superBlock: cluster.superBlock(),
       rid: link.rid,
       link,
@@ -58,11 +59,10 @@ export class LocalFs {
       log: (line) => void log.push(line),
       paranoid: how.paranoid ?? null,
       ...(how.flushPact === undefined ? {} : { flushPact: how.flushPact }),
-      ...(how.readAhead === undefined ? {} : { readAhead: how.readAhead }),
       ...how.parts,
     });
     await fs.start();
-    return new LocalFs(cluster, link, fs, log);
+    return new LocalFs(cluster, link, fs, log, queues);
   }
 
   /** Runs one operation to its end. */
@@ -83,6 +83,9 @@ export class LocalFs {
   /** The mount dies without a word and is reclaimed. */
   async crash(): Promise<void> {
     this.fs.abort();
+    // As its process would, it ends after its writes.
+    const { metaQueue, dataQueue } = this.queues;
+    while (metaQueue?.writing.size || dataQueue?.writing.size) await null;
     await this.cluster.disconnect(this.link);
   }
 }

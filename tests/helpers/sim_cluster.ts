@@ -35,6 +35,8 @@ import { Server } from "../../net/server/server.ts";
 import { openServerStore, type ServerStore } from "../../net/store/store.ts";
 import { compatible, ModelMount } from "./model_mount.ts";
 import { SeededRandom, type SimReactor, SimWorld } from "./sim_reactor.ts";
+import { ShuffledQueue } from "./shuffled_queue.ts";
+import { sleep } from "../../fs/io/env.ts";
 
 export const FSID = 0x0123456789abcdefn;
 export const FMT_VERS = 2;
@@ -311,6 +313,7 @@ export class SimNode {
       keepaliveMs: 24_000,
       openStore: (superBuf, hooks) => {
         this.store = this.#watch(openServerStore(this.device, superBuf, {
+          queue: this.newQueue(this.device, this.serverReactor),
           random: this.random,
           cacheBytes: 8 << 20,
           ...hooks,
@@ -345,6 +348,7 @@ export class SimNode {
     this.client = new ClientConnection({
       reactor: this.reactor,
       device: this.device,
+      queue: this.newQueue(this.device, this.reactor),
       random: this.random,
       fsid: FSID,
       fmtVers: FMT_VERS,
@@ -364,6 +368,12 @@ export class SimNode {
       options.pauseMs ?? 100,
     );
     if (options.noClient !== true) this.client.start();
+  }
+
+  /** A queue of one of its loops, whose requests take up to `mostMs` each. */
+  newQueue(dev: Device, reactor: SimReactor, mostMs = () => 1): ShuffledQueue {
+    const latency = () => sleep(reactor, mostMs() * this.random.below(1000) / 1000);
+    return new ShuffledQueue(dev, this.random, latency);
   }
 
   /** A leader's lease ran out: as a real mount does, it ends if another has taken its place. */

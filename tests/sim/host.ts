@@ -22,7 +22,7 @@ import { SeededRandom } from "../helpers/sim_reactor.ts";
 import { FuseChannel } from "./fuse_channel.ts";
 import { Kernel } from "./kernel.ts";
 
-/** A device as one host reaches it: slow or failing for a while. */
+/** A device as one host reaches it: failing for a while. */
 class HostDevice implements Device {
   constructor(private readonly inner: Device, private readonly host: SimHost) {}
   get name(): string {
@@ -55,7 +55,6 @@ class HostDevice implements Device {
   #pass(what: string): void {
     const { host } = this;
     host.node.gate.check();
-    if (host.diskMs > 0) host.node.reactor.pause(host.node.random.below(host.diskMs));
     if (host.diskFails && what !== "read") {
       throw new DeviceError(this.name, `${what} fails (injected)`);
     }
@@ -65,7 +64,7 @@ class HostDevice implements Device {
 export class SimHost {
   readonly kernel: Kernel;
   readonly fs: MountedFs;
-  /** The device waits so long at most for each access. */
+  /** While the devices are slow: the longest request of metadata; data takes ten times as long. */
   diskMs = 0;
   diskFails = false;
   /** Requests to the server that were not answered. */
@@ -83,9 +82,12 @@ export class SimHost {
     const { reactor } = node;
     this.kernel = new Kernel(reactor);
     const superBlock = new SmallBlocks(cluster.meta, FSID).readSuper();
+    const meta = new HostDevice(cluster.meta, this), data = new HostDevice(cluster.data, this);
     this.fs = new MountedFs({
-      meta: new HostDevice(cluster.meta, this),
-      data: new HostDevice(cluster.data, this),
+      meta,
+      data,
+      metaQueue: node.newQueue(meta, reactor, () => this.diskMs || 1),
+      dataQueue: node.newQueue(data, reactor, () => this.diskMs * 10 || 5),
       superBlock,
       rid: node.rid,
       link: this.#judged(node.client),

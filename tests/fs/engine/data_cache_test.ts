@@ -17,7 +17,8 @@ import { LocalCluster } from "../../helpers/local_cluster.ts";
 import { LocalFs } from "../../helpers/local_fs.ts";
 import { readBytes } from "../../helpers/read_bytes.ts";
 import { SeededRandom } from "../../helpers/sim_reactor.ts";
-import { SlowReads } from "../../helpers/slow_reads.ts";
+import { ShuffledQueue } from "../../helpers/shuffled_queue.ts";
+import { DirectQueue } from "../../../fs/io/device_queue.ts";
 
 const caller = { ...ROOT_CALLER, umask: 0o022 };
 
@@ -31,10 +32,17 @@ function blocks(blkno: number, len: number, version: number): Uint8Array {
   return bytes;
 }
 
-function readAll(cache: DataCache, blkno: number, len: number, grant: number): Uint8Array {
+async function readAll(
+  cache: DataCache,
+  blkno: number,
+  len: number,
+  grant: number,
+): Promise<Uint8Array> {
   const parts = new ReadParts();
   cache.begin();
   cache.read(blkno, len, grant, parts);
+  const coming = cache.finish();
+  if (coming !== null) return await coming.then(() => readAll(cache, blkno, len, grant));
   const bytes = new Uint8Array(len * SM_SIZE);
   assert.equal(parts.length, bytes.length);
   parts.moveTo(bytes);
@@ -42,13 +50,13 @@ function readAll(cache: DataCache, blkno: number, len: number, grant: number): U
 }
 
 for (const seed of [1, 2, 3, 4]) {
-  Deno.test(`data cache: reads equal the device (seed ${seed})`, () => {
+  Deno.test(`data cache: reads equal the device (seed ${seed})`, async () => {
     const BLOCKS = 16384;
     const random = new SeededRandom(seed);
     const dev = new MemDevice(BLOCKS * SM_SIZE);
-    const ahead = new SlowReads(dev, random);
+    const queue = seed === 1 ? new DirectQueue(dev) : new ShuffledQueue(dev, random);
     // Twenty of the device's 64 MiB, so that chunks are evicted all the time.
-    const cache = new DataCache(dev, seed === 1 ? null : ahead, 20 << 20);
+    const cache = new DataCache(queue, 20 << 20);
     let grant = 1;
     let version = 0;
     const streams = [0, 0, 0].map(() => random.below(BLOCKS));
@@ -65,8 +73,8 @@ for (const seed of [1, 2, 3, 4]) {
         }
         const end = first + len;
         cache.begin();
-        cache.follow(file, first, end, end, BLOCKS, grant);
-        const got = readAll(cache, first, len, grant);
+        cache.readAhead(end, Math.min(512, BLOCKS - end), grant);
+        const got = await readAll(cache, first, len, grant);
         const want = new Uint8Array(len * SM_SIZE);
         dev.read(want, first * SM_SIZE);
         assert.ok(Buffer.compare(got, want) === 0, `seed ${seed} step ${step}: ${first}+${len}`);
@@ -90,48 +98,45 @@ for (const seed of [1, 2, 3, 4]) {
         grant++;
         const blkno = random.below(BLOCKS - 2000);
         dev.write(blocks(blkno, 2000, ++version % 1000), blkno * SM_SIZE);
-      } else if (dice < 90) ahead.reap(false);
+      } else if (dice < 90) await null;
     }
     assert.ok(cache.blocks * SM_SIZE <= 20 << 20);
-    if (seed > 1) assert.ok(ahead.started > 100 && ahead.failed > 0, "nothing was read ahead");
+    assert.ok(cache.counts.ahead > 100, "nothing was read ahead");
   });
 }
 
-Deno.test("data cache: a second read does not reach the device; one in order is ahead of it", () => {
-  const dev = new MemDevice(8192 * SM_SIZE);
-  dev.write(blocks(0, 8192, 1), 0);
-  const ahead = new SlowReads(dev, new SeededRandom(1), { failPerMille: 0, most: 32 });
-  const cache = new DataCache(dev, ahead, 64 << 20);
-  readAll(cache, 100, 50, 1);
+function filledCache(count: number) {
+  const dev = new MemDevice(count * SM_SIZE), queue = new ShuffledQueue(dev, new SeededRandom(1));
+  dev.write(blocks(0, count, 1), 0);
+  return { dev, cache: new DataCache(queue, 20 << 20) };
+}
+
+Deno.test("data cache: a second read does not reach the device, also beside another grant", async () => {
+  const { dev, cache } = filledCache(256);
+  await Promise.all([readAll(cache, 100, 50, 1), readAll(cache, 150, 2, 2)]);
   const before = dev.reads;
-  assert.deepEqual(readAll(cache, 120, 30, 1), blocks(120, 30, 1));
+  assert.deepEqual(await readAll(cache, 120, 30, 1), blocks(120, 30, 1));
+  assert.deepEqual(await readAll(cache, 150, 2, 2), blocks(150, 2, 1));
   assert.equal(dev.reads, before);
-  let waited: number | null = null;
-  for (let b = 1024; b < 4096; b += 256) {
-    cache.begin();
-    cache.follow(7, b - 1024, b - 1024 + 256, b + 256, 4096 - 1024, 1);
-    assert.ok(Buffer.compare(readAll(cache, b, 256, 1), blocks(b, 256, 1)) === 0);
-    // Only the first request waits for the device, in a few large reads.
-    waited ??= cache.counts.reads;
-    assert.ok(waited <= 1 + 3);
-    assert.equal(cache.counts.reads, waited);
-  }
-  assert.ok(ahead.started >= 2816 / 128);
 });
 
-Deno.test("data cache: a read ahead that failed is an error only for who needs it", () => {
-  const dev = new MemDevice(4096 * SM_SIZE);
-  const ahead = new SlowReads(dev, new SeededRandom(1), { failPerMille: 1000, most: 32 });
-  const cache = new DataCache(dev, ahead, 64 << 20);
-  cache.begin();
-  cache.follow(7, 0, 256, 256, 4096, 1);
-  assert.ok(ahead.pending > 0);
-  readAll(cache, 0, 256, 1);
+Deno.test("data cache: readers that want five times its memory at once all end", async () => {
+  const { cache } = filledCache(100 * 256);
+  await Promise.all(Array.from({ length: 100 }, async (_, i) => {
+    assert.ok(Buffer.compare(await readAll(cache, i * 256, 256, 1), blocks(i * 256, 256, 1)) === 0);
+  }));
+  assert.ok(cache.counts.reads <= 110, `${cache.counts.reads} reads`);
+});
+
+Deno.test("data cache: a read ahead that failed is an error only for who needs it", async () => {
+  const { dev, cache } = filledCache(1024);
   const bad = { from: 300 * SM_SIZE, to: 301 * SM_SIZE };
   dev.inject({ op: "read", kind: "fail", nth: 0, sticky: true, ...bad });
-  assert.throws(() => readAll(cache, 256, 256, 1), DeviceError);
+  cache.readAhead(256, 256, 1);
+  assert.deepEqual(await readAll(cache, 256, 8, 1), blocks(256, 8, 1));
+  await assert.rejects(readAll(cache, 256, 256, 1), DeviceError);
   dev.clearFaults();
-  assert.deepEqual(readAll(cache, 256, 256, 1), new Uint8Array(256 * SM_SIZE));
+  assert.deepEqual(await readAll(cache, 256, 256, 1), blocks(256, 256, 1));
 });
 
 Deno.test("read parts: windows in order, neighbours joined, trimmed, moved", () => {
@@ -153,12 +158,8 @@ Deno.test("read parts: windows in order, neighbours joined, trimmed, moved", () 
 
 Deno.test("two mounts never read each other's past", async () => {
   const random = new SeededRandom(9);
-  const cluster = await LocalCluster.make({ dataBytes: 1 << 30 });
-  const slow = () => new SlowReads(cluster.data, random);
-  const mounts = [
-    await LocalFs.mount(cluster, { readAhead: slow() }),
-    await LocalFs.mount(cluster, { readAhead: slow() }),
-  ];
+  const cluster = await LocalCluster.make({ dataBytes: 1 << 30, queued: true });
+  const mounts = [await LocalFs.mount(cluster), await LocalFs.mount(cluster)];
   const [a] = mounts;
   const name = new TextEncoder().encode("f");
   const ino = await a!.run((op, fs) => create(op, fs, 1, name, 0o100644, 0), caller);

@@ -124,6 +124,7 @@ async function torture(seed: number, mounts: number, steps: number): Promise<voi
       dirtyItemBytes: 20000,
       blockCacheBytes: 4 << 20,
       dataCacheBytes: 0,
+      writeBehindBytes: 0,
     };
     all.push(await mount(cluster, { suspendPerMille: 60, limits }));
   }
@@ -185,6 +186,7 @@ async function bulk(seed: number): Promise<void> {
     dirtyItemBytes: 200000,
     blockCacheBytes: 8 << 20,
     dataCacheBytes: 0,
+    writeBehindBytes: 0,
   };
   const m = await mount(cluster, { limits, suspendPerMille: seed % 2 === 0 ? 5 : 0 });
   const { fs } = m;

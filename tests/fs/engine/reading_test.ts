@@ -39,6 +39,7 @@ Deno.test("roots are asked for once for locks that were granted before, and agai
       dirtyItemBytes: 1 << 20,
       blockCacheBytes: 1 << 22,
       dataCacheBytes: 0,
+      writeBehindBytes: 0,
     },
   });
   const asked = () => cluster.requests.filter((c) => c === CMD_GET_ROOTS).length;

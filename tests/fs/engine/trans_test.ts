@@ -94,13 +94,7 @@ for (const ownServer of [false, true]) {
       log.push(CMD_NAMES[cmd]!);
       submit(cmd, payload, complete);
     };
-    let unwritten = 1;
-    fs.trans.beforeCommit({
-      dirty: () => unwritten > 0,
-      write: () => {
-        if (unwritten-- > 0) fs.data.write(fs.data.allocBuffer(4096), 1 << 20);
-      },
-    });
+    fs.dirtyData.edit(256).fill(1);
     await put(m, 1, new Uint8Array(10));
     log.length = 0;
     await fs.trans.commit();
@@ -152,7 +146,10 @@ for (const ownServer of [false, true]) {
       if (step === 0) cluster.meta.inject({ op: "write", kind: "fail", nth: 0 });
       if (step === 1) cluster.meta.inject({ op: "write", kind: "short", nth: 1 });
       if (step === 2) cluster.meta.inject({ op: "flush", kind: "fail", nth: 0 });
-      if (step === 3) cluster.data.inject({ op: "flush", kind: "fail", nth: 0 });
+      if (step === 3) {
+        m.fs.dirtyData.edit(256);
+        cluster.data.inject({ op: "flush", kind: "fail", nth: 0 });
+      }
       if (step === 4) plan.push({ cmd: CMD_COMMIT_LOG_TREES, execute: false });
       if (step === 5) plan.push({ cmd: CMD_COMMIT_LOG_TREES, execute: true });
       if (step === 6) {

@@ -12,56 +12,41 @@ import { CMD_COMMIT_LOG_TREES } from "../../../format/wire.ts";
 import { LocalCluster } from "../../helpers/local_cluster.ts";
 import { LocalFs } from "../../helpers/local_fs.ts";
 
-Deno.test("flush pact: the server goes on when the promised flush has ended well", () => {
+Deno.test("flush pact: the server goes on when the promised flush has ended well", async () => {
+  const doze = () => assert.fail("it has to wait");
   const gate = new Gate();
   const mount = new FlushPact(gate), server = new FlushPact(new Gate(gate.shared));
-  server.wait(); // Nothing was promised.
+  await server.wait(doze); // Nothing was promised.
   mount.promise();
   mount.end(true);
-  server.wait();
+  await server.wait(doze);
   mount.promise();
   mount.end(false);
   // Until the mount has flushed, whoever else commits meanwhile.
-  for (let i = 0; i < 2; i++) assert.throws(() => server.wait(), DeviceError);
+  for (let i = 0; i < 2; i++) await assert.rejects(server.wait(doze), DeviceError);
   mount.promise();
   mount.end(true);
-  server.wait();
+  await server.wait(doze);
   mount.promise();
   gate.close();
-  assert.throws(() => server.wait(), { errno: ENOLINK });
+  await assert.rejects(server.wait(doze), { errno: ENOLINK });
 });
 
-Deno.test("flush pact: the server sleeps until another thread has flushed", async () => {
-  const gate = new Gate();
-  const mount = new FlushPact(gate);
-  const source = `
-    import { FlushPact } from ${
-    JSON.stringify(import.meta.resolve("../../../fs/io/flush_pact.ts"))
-  };
-    import { Gate } from ${JSON.stringify(import.meta.resolve("../../../fs/io/gate.ts"))};
-    self.onmessage = (e) => {
-      self.postMessage("waits");
-      new FlushPact(new Gate(e.data)).wait();
-      self.postMessage("went on");
-    };`;
-  const url = URL.createObjectURL(new Blob([source], { type: "text/typescript" }));
-  const server = new Worker(url, { type: "module" });
-  const said: string[] = [];
-  const heard = (n: number) =>
-    new Promise<void>((resolve) => {
-      server.onmessage = (e) => void (said.push(e.data as string) === n && resolve());
-    });
+Deno.test("flush pact: a server that waits is woken by the flush, and only by that", async () => {
+  const gate = new Gate(), wakers: (() => void)[] = [];
+  const mount = new FlushPact(gate, () => wakers.pop()!());
   mount.promise();
-  const waits = heard(1);
-  server.postMessage(gate.shared);
-  await waits;
-  const over = heard(2);
-  await new Promise((resolve) => setTimeout(resolve, 20));
-  assert.deepEqual(said, ["waits"]);
+  let wentOn = false;
+  const doze = () => new Promise<void>((resolve) => wakers.push(resolve));
+  const waited = new FlushPact(new Gate(gate.shared)).wait(doze).then(() => wentOn = true);
+  wakers.pop()!();
+  await new Promise((resolve) => setTimeout(resolve, 0));
+  assert.ok(!wentOn);
   mount.end(true);
-  await over;
-  server.terminate();
-  URL.revokeObjectURL(url);
+  await waited;
+  // Nobody waits for this one, so nobody is woken.
+  mount.promise();
+  mount.end(true);
 });
 
 Deno.test("flush pact: a mount promises, tells its server, flushes; and again after a failure", async () => {

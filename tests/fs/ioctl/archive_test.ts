@@ -82,11 +82,11 @@ Deno.test("RELEASE gives the space back and changes nothing that stat(2) shows",
   const ino = await a.file("f");
   await a.m.sync();
   const free = () => a.freeDataBlocks();
-  const before = free();
+  const before = await free();
   await a.write(ino, ArchiveBench.pattern(100));
   await a.write(ino, ArchiveBench.pattern(1), 99 * BLOCK);
   await a.m.sync();
-  assert.ok(free() <= before - 100);
+  assert.ok(await free() <= before - 100);
   const was = await a.inode(ino);
   await a.release(ino, 0, 1n << 40n, was.dataVersionBig);
   const is = await a.inode(ino);
@@ -99,7 +99,7 @@ Deno.test("RELEASE gives the space back and changes nothing that stat(2) shows",
   }
   await a.m.sync();
   await a.m.sync();
-  assert.equal(free(), before);
+  assert.equal(await free(), before);
   await end(a);
 });
 

@@ -30,7 +30,6 @@ import { LocalCluster, settle } from "../../helpers/local_cluster.ts";
 import { checkOwnership } from "../../helpers/ownership.ts";
 import { readBytes } from "../../helpers/read_bytes.ts";
 import { SeededRandom } from "../../helpers/sim_reactor.ts";
-import { SlowReads } from "../../helpers/slow_reads.ts";
 
 const S_IFREG = 0o100000;
 const caller = { ...ROOT_CALLER, umask: 0o022 };
@@ -165,11 +164,10 @@ interface Trial {
 
 async function trial({ seed, steps, contigOnly, preallocBlocks, paranoid }: Trial): Promise<void> {
   const random = new SeededRandom(seed);
-  const cluster = await LocalCluster.make({ dataBytes: 256 << 20, seed });
+  const cluster = await LocalCluster.make({ dataBytes: 256 << 20, seed, queued: seed % 3 !== 0 });
   const how = {
     options: { dataPreallocBlocks: preallocBlocks, dataPreallocContigOnly: contigOnly },
     paranoid: paranoid ? { random, suspendPerMille: 30 } : null,
-    readAhead: new SlowReads(cluster.data, random),
   };
   let m = await LocalFs.mount(cluster, how);
   const inos: number[] = [];

@@ -188,19 +188,19 @@ Deno.test("after a failed write the transaction goes on with the list blocks it 
   assert.deepEqual(contents(newCache(t.dev), freed).entries, [10, 50]);
 });
 
-Deno.test("neighbouring blocks are written together, in order", () => {
+Deno.test("neighbouring blocks are written together, in order", async () => {
   const dev = new MemDevice(300 * LG_SIZE, { record: true });
   const cache = newCache(dev), writer = new BlockWriter(cache);
   for (const blkno of [9, 5, 6, 100, 7, 101, ...range(150, 230)]) {
     writer.moveTo(BlockRef.alloc(), MAGIC_ALLOC_LIST, blkno);
   }
   let slices = 1;
-  while (!writer.writeSlice(3)) slices++;
+  await writer.send(() => void slices++);
   const runs = dev.log.map((r) =>
     r.kind === "write" ? [r.off / LG_SIZE, r.bytes.length / LG_SIZE] : []
   );
   assert.deepEqual(runs, [[5, 3], [9, 1], [100, 2], [150, 64], [214, 16]]);
-  assert.equal(slices, 4);
+  assert.equal(slices, 2);
   assert.equal(writer.dirtyCount, 0);
 });
 

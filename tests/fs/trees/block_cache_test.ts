@@ -199,8 +199,9 @@ Deno.test("misuse is noticed: two writers, a number in use, changes during a wri
   assert.throws(() => t.cache.drop(refs[0]!.blkno), AssertionError);
   assert.throws(() => second.moveTo(BlockRef.alloc(), MAGIC_BLOOM, 1), AssertionError);
   t.writer.dirty(refs[1]!, MAGIC_BLOOM, t.alloc);
-  assert.equal(t.writer.writeSlice(0), false);
+  const sent = t.writer.send(() => {});
   assert.throws(() => t.writer.dirty(BlockRef.alloc(), MAGIC_BLOOM, t.alloc), AssertionError);
+  return sent;
 });
 
 Deno.test("a crash at any point of a write leaves the committed blocks readable", () => {

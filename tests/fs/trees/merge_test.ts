@@ -86,7 +86,7 @@ function logTree(
   return { root, items };
 }
 
-function run(steps: Generator<void, Key | null>): Key | null {
+function run(steps: Generator<unknown, Key | null>): Key | null {
   for (;;) {
     const { done, value } = steps.next();
     if (done === true) return value;

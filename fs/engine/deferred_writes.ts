@@ -1,0 +1,125 @@
+/**
+ * Writes that were answered while a commit was being written. No item can change then, and the next
+ * transaction has no number and no space yet; so a write that passed its checks waits here, and its
+ * caller goes on. They are applied in order as soon as the next transaction is open.
+ *
+ * Invariants:
+ * - Nothing else changes an item before all of them are applied, so a crash keeps the order of calls.
+ * - Whoever reads such a file's data, syncs, or gives up its lock waits for them. Its attributes are
+ *   answered as they will be.
+ * - One that fails after all is reported by the next fsync of its file, and by syncfs.
+ * - Memory is bounded: when it is used up, writers wait for the commit.
+ */
+
+import { SM_SIZE } from "../../format/constants.ts";
+import { Inode } from "../../format/items.ts";
+import type { Device } from "../io/device.ts";
+import { FsError } from "../io/errors.ts";
+import type { Op } from "./op.ts";
+
+/** What a deferred write does to its file. */
+export interface DeferredWrite {
+  readonly ino: number;
+  /** The byte after the last one that it, or a deferred write before it, changes. */
+  readonly end: number;
+  /** The file's size, blocks and times once it is applied. */
+  readonly size: number;
+  readonly onlineBlocks: number;
+  readonly time: { sec: number; nsec: number };
+}
+
+export class DeferredWrites {
+  readonly #dev: Device;
+  readonly #log: (line: string) => void;
+  /** Of each file the last write, and how many it has. */
+  readonly #files = new Map<number, { last: DeferredWrite; count: number }>();
+  readonly #failures = new Map<number, FsError>();
+  #unreported: FsError | null = null;
+  #applied: Promise<void> | null = null;
+  #memory: Uint8Array | null = null;
+  #usedBytes = 0;
+
+  constructor(dev: Device, readonly limitBytes: number, log: (line: string) => void) {
+    this.#dev = dev;
+    this.#log = log;
+  }
+
+  /** Resolves when all that are here now are applied; null when there are none. */
+  get applied(): Promise<void> | null {
+    return this.#applied;
+  }
+
+  /** Blocks that they take of the memory; they allocate at most twice as many. */
+  get blocks(): number {
+    return this.#usedBytes / SM_SIZE;
+  }
+
+  hasRoom(bytes: number): boolean {
+    return this.#usedBytes + bytes <= this.limitBytes;
+  }
+
+  lastOf(ino: number): DeferredWrite | undefined {
+    return this.#files.get(ino)?.last;
+  }
+
+  /** Whether any is to an inode from `first` to `last`. */
+  touches(first: number, last: number): boolean {
+    return this.#files.keys().some((ino) => ino >= first && ino <= last);
+  }
+
+  /** Keeps a copy of `data`, and calls `apply` with it when the writes before it are done. */
+  add(write: DeferredWrite, data: Uint8Array, apply: (data: Uint8Array) => Promise<void>): void {
+    const { ino } = write, file = this.#files.get(ino) ?? { last: write, count: 0 };
+    this.#memory ??= this.#dev.allocBuffer(Math.ceil(this.limitBytes / SM_SIZE) * SM_SIZE);
+    const copy = this.#memory.subarray(this.#usedBytes, this.#usedBytes + data.length);
+    copy.set(data);
+    this.#usedBytes += Math.ceil(data.length / SM_SIZE) * SM_SIZE;
+    file.last = write;
+    file.count++;
+    this.#files.set(ino, file);
+    this.#applied = Promise.resolve(this.#applied).then(async () => {
+      await apply(copy).catch((e: unknown) => this.#failed(ino, e));
+      if (--file.count === 0) this.#files.delete(ino);
+      if (this.#files.size > 0) return;
+      this.#applied = null;
+      this.#usedBytes = 0;
+    });
+  }
+
+  /** Gather: suspends until the file's items say what its writers were told. */
+  settle(op: Op, ino: number): void {
+    if (this.#applied !== null && !op.passesDeferred && this.#files.has(ino)) {
+      op.wait(this.#applied);
+    }
+  }
+
+  /** `inode`, or a copy with the attributes that it will have. */
+  foresee(ino: number, inode: Inode): Inode {
+    const file = this.#files.get(ino);
+    if (file === undefined) return inode;
+    const { size, onlineBlocks, time } = file.last, copy = Inode.at(new Uint8Array(Inode.SIZE));
+    copy.bytes.set(inode.bytes);
+    copy.size = size;
+    copy.onlineBlocks = onlineBlocks;
+    copy.mtime.sec = copy.ctime.sec = time.sec;
+    copy.mtime.nsec = copy.ctime.nsec = time.nsec;
+    for (let i = 0; i < file.count; i++) copy.bumpDataVersion();
+    return copy;
+  }
+
+  /** Throws, once, what a write to the file failed with; `ino` null: to any file. */
+  report(ino: number | null): void {
+    const failure = ino === null ? this.#unreported : this.#failures.get(ino);
+    if (ino === null) this.#unreported = null;
+    else this.#failures.delete(ino);
+    if (failure) throw failure;
+  }
+
+  #failed(ino: number, e: unknown): void {
+    if (!(e instanceof FsError)) throw e;
+    if (!this.#failures.has(ino)) {
+      this.#log(`error: a write to inode ${ino} failed after it was answered: ${e.message}`);
+    }
+    this.#failures.set(ino, this.#unreported = e);
+  }
+}

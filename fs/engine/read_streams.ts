@@ -1,0 +1,91 @@
+/**
+ * Readers that go through a file in order, and how far ahead of each the device is read. A stream's
+ * window doubles whenever its reader has to wait, so it settles where it covers the device's latency.
+ * Nothing here matters for what is read, only for when.
+ */
+
+/** Files that are followed, and readers in each. */
+const FILES = 256;
+const STREAMS_OF_FILE = 16;
+/** A first request of so many blocks, at the file's beginning, counts as reading in order. */
+const STARTING_BLOCKS = 16;
+/** A window begins with so many requests. */
+const FIRST_REQUESTS = 4;
+/** 32 MiB: 3 GB/s at 10 ms. */
+const MAX_WINDOW = 8192;
+/** Streams that read within so many requests share the memory. */
+const ROUND_REQUESTS = 256;
+
+/** All numbers are blocks of the file. */
+export class Stream {
+  /** The block after the last one read. */
+  next = 0;
+  /** Blocks below were read ahead already. */
+  ahead = 0;
+  /** So far they should be. */
+  wanted = 0;
+  window = 0;
+  round = -1;
+}
+
+export class ReadStreams {
+  /** The stream that was used last is the last of its file. */
+  readonly #files = new Map<number, Stream[]>();
+  readonly #budget: number;
+  #requests = 0;
+  /** Streams of this round, and of the one before. */
+  #active = 0;
+  #activeBefore = 0;
+
+  /** `budget`: blocks that all windows have together. */
+  constructor(budget: number) {
+    this.#budget = budget;
+  }
+
+  /** Tells of a read of blocks [first, end). Returns its stream if more is to be read ahead. */
+  follow(ino: number, first: number, end: number, waits: boolean): Stream | null {
+    const s = this.#streamOf(ino, first, end);
+    if (s === null) return null;
+    const share = Math.floor(this.#budget / this.#count(s));
+    const grown = Math.max(waits ? 2 * s.window : s.window, FIRST_REQUESTS * (end - first));
+    s.window = Math.min(grown, share, MAX_WINDOW);
+    s.next = end;
+    s.ahead = Math.max(s.ahead, end);
+    s.wanted = end + s.window;
+    // In steps, so that small reads cause large ones.
+    return s.wanted - s.ahead >= s.window / 4 ? s : null;
+  }
+
+  /** Null for a read that follows no other; it may be the first of a stream. */
+  #streamOf(ino: number, first: number, end: number): Stream | null {
+    let streams = this.#files.get(ino);
+    if (streams === undefined) {
+      if (this.#files.size >= FILES) this.#files.delete(this.#files.keys().next().value!);
+      this.#files.set(ino, streams = []);
+    }
+    for (let i = streams.length - 1; i >= 0; i--) {
+      const s = streams[i]!;
+      // Also a little further on: requests of one reader can overtake each other.
+      if (end < s.next || first > Math.min(s.ahead, s.next + 2 * (end - first))) continue;
+      if (i < streams.length - 1) streams.push(...streams.splice(i, 1));
+      return end === s.next ? null : s;
+    }
+    const s = streams.length < STREAMS_OF_FILE ? new Stream() : streams.shift()!;
+    streams.push(s);
+    s.next = s.ahead = end;
+    s.window = 0;
+    return first === 0 && end >= STARTING_BLOCKS ? s : null;
+  }
+
+  /** How many streams are at work, `s` among them. */
+  #count(s: Stream): number {
+    if (++this.#requests % ROUND_REQUESTS === 0) {
+      this.#activeBefore = this.#active;
+      this.#active = 0;
+    }
+    const round = Math.floor(this.#requests / ROUND_REQUESTS);
+    if (s.round !== round) this.#active++;
+    s.round = round;
+    return Math.max(this.#active, this.#activeBefore);
+  }
+}

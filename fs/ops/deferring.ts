@@ -1,0 +1,37 @@
+/** Which writes may be answered during a commit and applied after it (fs/engine/deferred_writes.ts). */
+
+import type { DeferredWrite } from "../engine/deferred_writes.ts";
+import type { Fs } from "../engine/fs.ts";
+import { blocksOf } from "./file.ts";
+import { type InodeHandle, S_ISGID, S_ISUID } from "./inode.ts";
+import type { Placement } from "./payload.ts";
+
+/** Whether a write would have to wait for a slow device's commit, and has memory and space not to. */
+export function isTimeToDefer({ trans, dirtyData, deferred }: Fs, bytes: number): boolean {
+  return trans.isFrozen && !dirtyData.writesDirectly && deferred.hasRoom(bytes) &&
+    trans.expectsSpace(2 * (deferred.blocks + blocksOf(bytes)));
+}
+
+/**
+ * What a write of the bytes [pos, end) will do to its file. Null where that cannot be foreseen, or
+ * another node waits for the file: the write then waits for the commit.
+ */
+export function foresee(
+  fs: Fs,
+  { ino, inode, lock }: InodeHandle,
+  placement: Placement,
+  pos: number,
+  end: number,
+): DeferredWrite | null {
+  if (lock.invalidations.length > 0 || (inode.mode & (S_ISUID | S_ISGID)) !== 0) return null;
+  const last = fs.deferred.lastOf(ino), before = last ?? inode, reached = last?.end ?? 0;
+  // Which holes the writes before it fill is not known, only how far they reach.
+  if (pos < reached && placement.newBlocks(0) > 0) return null;
+  return {
+    ino,
+    end: Math.max(reached, end),
+    size: Math.max(before.size, end),
+    onlineBlocks: before.onlineBlocks + placement.newBlocks(blocksOf(reached)),
+    time: { ...fs.clock.realtime() },
+  };
+}

@@ -1,0 +1,102 @@
+/**
+ * One context of Linux AIO (io_submit(2)). Devices are written through it and never through
+ * io_uring: a process ends only after its AIO has, while writes of a ring can outlive it, and a
+ * mount whose process is gone counts as fenced.
+ *
+ * Invariant: whoever submits keeps at most `entries` operations under way, and keeps their buffers
+ * referenced, because the kernel knows only addresses.
+ */
+
+import { EINTR, strerror } from "../../format/errno.ts";
+import { setU64 } from "../../format/bytes.ts";
+import { assert } from "../io/errors.ts";
+import { addressOf, errno } from "./libc.ts";
+
+const { symbols: calls } = Deno.dlopen("libc.so.6", {
+  setup: { name: "syscall", parameters: ["i64", "u32", "buffer"], result: "i32" },
+  destroy: { name: "syscall", parameters: ["i64", "u64"], result: "i32" },
+  submit: { name: "syscall", parameters: ["i64", "u64", "i64", "buffer"], result: "i32" },
+  events: {
+    name: "syscall",
+    parameters: ["i64", "u64", "i64", "i64", "buffer", "pointer"],
+    result: "i32",
+  },
+});
+
+const SYS = {
+  x86_64: { setup: 206n, destroy: 207n, submit: 209n, events: 208n },
+  aarch64: { setup: 0n, destroy: 1n, submit: 2n, events: 4n },
+}[Deno.build.arch];
+
+export const IOCB_CMD_PWRITE = 1;
+export const IOCB_CMD_FDSYNC = 3;
+export const IOCB_CMD_PREADV = 7;
+export const IOCB_CMD_PWRITEV = 8;
+
+const IOCB_BYTES = 64;
+const IOCB_FLAG_RESFD = 1;
+const EVENT_WORDS = 8;
+
+export class Aio {
+  readonly #context: bigint;
+  readonly #iocbs: DataView;
+  readonly #pointers: BigUint64Array<ArrayBuffer>;
+  readonly #events: Int32Array<ArrayBuffer>;
+  #added = 0;
+
+  /** For the open file `file`; every end counts up `eventFd`. Null where the kernel refuses. */
+  static open(file: number, entries: number, eventFd: number | null): Aio | null {
+    const context = new BigUint64Array(1);
+    if (calls.setup(SYS.setup, entries, context) !== 0) return null;
+    return new Aio(context[0]!, file, entries, eventFd);
+  }
+
+  private constructor(context: bigint, file: number, entries: number, eventFd: number | null) {
+    this.#context = context;
+    this.#iocbs = new DataView(new ArrayBuffer(entries * IOCB_BYTES));
+    this.#pointers = new BigUint64Array(entries);
+    this.#events = new Int32Array(entries * EVENT_WORDS);
+    const first = addressOf(new Uint8Array(this.#iocbs.buffer));
+    for (let i = 0, at = 0; i < entries; i++, at += IOCB_BYTES) {
+      this.#pointers[i] = first + BigInt(at);
+      this.#iocbs.setUint32(at + 20, file, true);
+      if (eventFd === null) continue;
+      this.#iocbs.setUint32(at + 56, IOCB_FLAG_RESFD, true);
+      this.#iocbs.setUint32(at + 60, eventFd, true);
+    }
+  }
+
+  /** Prepares an operation for the next `submit`; `id` comes back with its end. */
+  add(command: number, off: number, address: bigint, length: number, id: number): void {
+    const at = this.#added++ * IOCB_BYTES, v = this.#iocbs;
+    v.setUint32(at, id, true);
+    v.setUint16(at + 16, command, true);
+    v.setBigUint64(at + 24, address, true);
+    v.setUint32(at + 32, length, true);
+    setU64(v, at + 40, off);
+  }
+
+  /** Hands over what was added; returns how many of them the kernel took. */
+  submit(): number {
+    const taken = calls.submit(SYS.submit, this.#context, BigInt(this.#added), this.#pointers);
+    this.#added = 0;
+    return Math.max(taken, 0);
+  }
+
+  /** Tells of the operations that ended, `least` of them at least: id, and bytes or negated errno. */
+  reap(least: number, done: (id: number, result: number) => void): void {
+    const events = this.#events, most = BigInt(this.#pointers.length);
+    do {
+      const ended = calls.events(SYS.events, this.#context, BigInt(least), most, events, null);
+      if (ended < 0) assert(errno() === EINTR, `io_getevents: ${strerror(errno())}`);
+      for (let i = 0; i < ended; i++, least--) {
+        done(events[i * EVENT_WORDS]!, events[i * EVENT_WORDS + 4]!);
+      }
+    } while (least > 0);
+  }
+
+  /** Waits for what is under way. */
+  close(): void {
+    calls.destroy(SYS.destroy, this.#context);
+  }
+}

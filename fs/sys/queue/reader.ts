@@ -1,0 +1,40 @@
+/** Reads that go on by themselves, for a thread without an event loop: a checker's. */
+
+import type { ReadAhead } from "../../io/device.ts";
+import { KernelTransfers } from "./transfers.ts";
+
+/** Reads under way at most. */
+export const READER_DEPTH = 128;
+
+export class QueuedReader implements ReadAhead {
+  readonly #kernel: KernelTransfers;
+
+  /** Null where the kernel has neither io_uring nor AIO for us. */
+  static open(fd: number): QueuedReader | null {
+    const kernel = KernelTransfers.byRing(fd, READER_DEPTH) ??
+      KernelTransfers.byAio(fd, READER_DEPTH);
+    return kernel === null ? null : new QueuedReader(kernel);
+  }
+
+  constructor(kernel: KernelTransfers) {
+    this.#kernel = kernel;
+  }
+
+  start(buf: Uint8Array, off: number, done: (ok: boolean) => void): boolean {
+    return this.#kernel.start({
+      kind: "read",
+      bufs: [buf],
+      off,
+      done: (n) => done(n === buf.length),
+    });
+  }
+
+  reap(wait: boolean): void {
+    this.#kernel.reap(wait);
+  }
+
+  /** Waits for the reads under way. */
+  close(): void {
+    this.#kernel.close();
+  }
+}

@@ -1,0 +1,210 @@
+/**
+ * Linux's `DeviceQueue`, for one event loop: reads go through io_uring, writes and flushes through
+ * AIO; AIO also reads where io_uring is off, and threads do what the kernel offers no way for.
+ *
+ * Invariants:
+ * - At most `Depth.requests` transfers are under way. Reads and writes each leave a quarter of that
+ *   to the other kind.
+ * - The gate is checked when a write leaves the queue, and counts the write until it has ended.
+ */
+
+import { strerror } from "../../../format/errno.ts";
+import { type Piece, writePieces } from "../../io/device.ts";
+import type { DeviceQueue, IoMethod } from "../../io/device_queue.ts";
+import { DeviceError } from "../../io/errors.ts";
+import type { BlockDevice } from "../device.ts";
+import { POLLIN } from "../libc.ts";
+import type { SystemReactor } from "../reactor.ts";
+import { type Depth, depthOf } from "./depth.ts";
+import { answersInMicroseconds, DirectCalls } from "./direct_calls.ts";
+import { THREAD_DEPTH, transferOnThread } from "./threads.ts";
+import { KernelTransfers, MAX_BUFFERS, type TransferKind } from "./transfers.ts";
+
+/** Neighbouring bytes of the device that one transfer takes. */
+interface Run {
+  readonly bufs: Uint8Array[];
+  readonly off: number;
+  bytes: number;
+}
+
+/** One call of the queue. */
+interface Request {
+  readonly kind: TransferKind;
+  /** Not begun yet, the next one last. */
+  readonly runs: Run[];
+  readonly result: PromiseWithResolvers<void>;
+  underWay: number;
+  failure: unknown;
+}
+
+/** The reads, or the writes and flushes. */
+interface Lane {
+  readonly kernel: KernelTransfers | null;
+  readonly waiting: Request[];
+  underWay: number;
+}
+
+export class SystemQueue implements DeviceQueue {
+  readonly #reactor: SystemReactor;
+  readonly #depth: Depth;
+  readonly #reads: Lane;
+  readonly #writes: Lane;
+  readonly #direct: Record<TransferKind, DirectCalls>;
+
+  /** `share`: the part of the kernel's queue of the device that this one may fill. */
+  constructor(readonly dev: BlockDevice, reactor: SystemReactor, method: IoMethod, share: number) {
+    const depth = depthOf(dev, share), byKernel = dev.direct && method !== "threads";
+    const aio = byKernel ? KernelTransfers.byAio(dev.fd, depth.requests) : null;
+    const ring = byKernel && method !== "aio"
+      ? KernelTransfers.byRing(dev.fd, depth.requests)
+      : null;
+    for (const kernel of [aio, ring].filter((k) => k !== null)) {
+      reactor.watch(kernel.fd, POLLIN, () => (kernel.reap(false), false));
+    }
+    const isFast = method === "auto" && answersInMicroseconds(dev, reactor);
+    const calls = () => new DirectCalls(reactor, isFast);
+    this.#reactor = reactor;
+    this.#depth = aio === null ? { ...depth, requests: THREAD_DEPTH } : depth;
+    this.#reads = { kernel: ring ?? aio, waiting: [], underWay: 0 };
+    this.#writes = { kernel: aio, waiting: [], underWay: 0 };
+    this.#direct = { read: calls(), write: calls(), flush: calls() };
+  }
+
+  /** How the device is used, for the log. */
+  toString(): string {
+    const by = (lane: Lane) => lane.kernel?.name ?? "threads";
+    const direct = this.#direct.read.allowed ? "; directly while it answers in microseconds" : "";
+    return `${this.dev.name}: read by ${by(this.#reads)}, written by ${by(this.#writes)}, ` +
+      `${this.#depth.requests} requests at once${direct}`;
+  }
+
+  get readsDirectly(): boolean {
+    return this.#direct.read.allowed;
+  }
+
+  get writesDirectly(): boolean {
+    return this.#direct.write.allowed;
+  }
+
+  readNow(pieces: readonly Piece[]): boolean {
+    if (!this.#direct.read.allowed) return false;
+    const began = this.#reactor.now();
+    for (const { buf, off } of pieces) this.dev.read(buf, off);
+    this.#direct.read.returned(began, bytesOf(pieces));
+    return true;
+  }
+
+  writeNow(pieces: readonly Piece[]): boolean {
+    if (!this.#direct.write.allowed) return false;
+    const began = this.#reactor.now(), { gate } = this.dev;
+    gate?.beginWrite();
+    try {
+      writePieces(this.dev, pieces);
+    } finally {
+      gate?.endWrite();
+    }
+    this.#direct.write.returned(began, bytesOf(pieces));
+    return true;
+  }
+
+  read(pieces: readonly Piece[]): Promise<void> {
+    return this.#enqueue(this.#reads, "read", runsOf(pieces, this.#depth.requestBytes));
+  }
+
+  async write(pieces: readonly Piece[]): Promise<void> {
+    if (this.writeNow(pieces)) return;
+    await this.#enqueue(this.#writes, "write", runsOf(pieces, this.#depth.requestBytes));
+  }
+
+  async flush(): Promise<void> {
+    if (!this.#direct.flush.allowed) {
+      return await this.#enqueue(this.#writes, "flush", [{ bufs: [], off: 0, bytes: 0 }]);
+    }
+    const began = this.#reactor.now();
+    this.dev.flush();
+    this.#direct.flush.returned(began, 0);
+  }
+
+  #enqueue(lane: Lane, kind: TransferKind, runs: Run[]): Promise<void> {
+    if (runs.length === 0) return Promise.resolve();
+    const result = Promise.withResolvers<void>();
+    lane.waiting.push({ kind, runs: runs.reverse(), result, underWay: 0, failure: null });
+    this.#advance(lane);
+    return result.promise;
+  }
+
+  #advance(lane: Lane): void {
+    const { requests } = this.#depth;
+    while (
+      lane.waiting.length > 0 && lane.underWay < requests * 0.75 &&
+      this.#reads.underWay + this.#writes.underWay < requests
+    ) {
+      const request = lane.waiting[0]!, run = request.runs.pop()!;
+      if (request.runs.length === 0) lane.waiting.shift();
+      try {
+        this.#start(lane, request, run);
+      } catch (e) {
+        request.failure ??= e;
+        settleIfOver(request);
+      }
+    }
+  }
+
+  #start(lane: Lane, request: Request, run: Run): void {
+    const { dev } = this, { kind } = request, gate = kind === "read" ? null : dev.gate;
+    if (kind !== "flush") dev.checkRange(kind, run.bytes, run.off);
+    gate?.beginWrite();
+    lane.underWay++;
+    request.underWay++;
+    const done = (result: number): void => {
+      gate?.endWrite();
+      lane.underWay--;
+      request.underWay--;
+      if (result !== run.bytes) request.failure ??= failureOf(dev, kind, run, result);
+      settleIfOver(request);
+      this.#advance(this.#reads);
+      this.#advance(this.#writes);
+    };
+    const transfer = { kind, bufs: run.bufs, off: run.off, done };
+    // The kernel also refuses single transfers, when it is short of memory.
+    if (lane.kernel?.start(transfer) !== true) {
+      void transferOnThread(this.#reactor, dev.fd, transfer);
+    }
+  }
+}
+
+function settleIfOver({ runs, underWay, failure, result }: Request): void {
+  if (runs.length + underWay > 0) return;
+  if (failure === null) result.resolve();
+  else result.reject(failure);
+}
+
+function failureOf(dev: BlockDevice, kind: TransferKind, run: Run, result: number): DeviceError {
+  const what = kind === "flush"
+    ? "flush failed"
+    : `${kind} of ${run.bytes} bytes at offset ${run.off}`;
+  return result < 0
+    ? new DeviceError(dev.name, `${what}: ${strerror(-result)}`, -result)
+    : new DeviceError(dev.name, `${what}: short ${kind} of ${result} bytes`);
+}
+
+const bytesOf = (pieces: readonly Piece[]): number => pieces.reduce((n, p) => n + p.buf.length, 0);
+
+/** Joins neighbours and splits what is larger than `most` bytes. */
+function runsOf(pieces: readonly Piece[], most: number): Run[] {
+  const runs: Run[] = [];
+  for (const { buf, off } of pieces) {
+    for (let at = 0; at < buf.length;) {
+      let run = runs.at(-1);
+      if (
+        run === undefined || run.off + run.bytes !== off + at || run.bytes === most ||
+        run.bufs.length === MAX_BUFFERS
+      ) runs.push(run = { bufs: [], off: off + at, bytes: 0 });
+      const bytes = Math.min(buf.length - at, most - run.bytes);
+      run.bufs.push(bytes === buf.length ? buf : buf.subarray(at, at + bytes));
+      run.bytes += bytes;
+      at += bytes;
+    }
+  }
+  return runs;
+}

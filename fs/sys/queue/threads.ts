@@ -1,0 +1,34 @@
+/**
+ * Transfers as plain system calls on the runtime's threads: where the kernel offers neither io_uring
+ * nor AIO, and for image files without direct I/O, on which both would block.
+ */
+
+import { EIO } from "../../../format/errno.ts";
+import { Iovecs } from "../libc.ts";
+import type { SystemReactor } from "../reactor.ts";
+import type { Transfer } from "./transfers.ts";
+
+const { symbols: calls } = Deno.dlopen("libc.so.6", {
+  preadv: { parameters: ["i32", "buffer", "i32", "i64"], result: "i32", nonblocking: true },
+  pwritev: { parameters: ["i32", "buffer", "i32", "i64"], result: "i32", nonblocking: true },
+  fdatasync: { parameters: ["i32"], result: "i32", nonblocking: true },
+});
+
+/** Transfers of a device at a time: the runtime has 32 threads for an isolate, and others need some. */
+export const THREAD_DEPTH = 12;
+
+/** Another thread's errno cannot be read: every failure is EIO. */
+export async function transferOnThread(
+  reactor: SystemReactor,
+  file: number,
+  transfer: Transfer,
+): Promise<void> {
+  const { kind, bufs, off } = transfer;
+  const iovecs = new Iovecs(bufs.length), bytes = iovecs.bytes as Uint8Array<ArrayBuffer>;
+  bufs.forEach((buf, i) => iovecs.set(i, buf));
+  const call = kind === "flush"
+    ? calls.fdatasync(file)
+    : (kind === "read" ? calls.preadv : calls.pwritev)(file, bytes, bufs.length, BigInt(off));
+  const result = await reactor.outside(call);
+  transfer.done(result < 0 ? -EIO : result);
+}

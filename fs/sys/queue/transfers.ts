@@ -1,0 +1,148 @@
+/**
+ * Single reads, writes and flushes of one open file that the kernel carries out by itself: through
+ * io_uring or Linux AIO, behind one face.
+ *
+ * Invariant: a transfer stays referenced until it has ended, and its buffers with it.
+ */
+
+import { assert } from "../../io/errors.ts";
+import { Aio, IOCB_CMD_FDSYNC, IOCB_CMD_PREADV, IOCB_CMD_PWRITEV } from "../aio.ts";
+import { addressOf, closeFd, Iovecs, libc, O_CLOEXEC, O_NONBLOCK, sysError } from "../libc.ts";
+import { OP_READV, Ring } from "../ring.ts";
+
+export type TransferKind = "read" | "write" | "flush";
+
+export interface Transfer {
+  readonly kind: TransferKind;
+  /** At most `MAX_BUFFERS`, one behind the other on the device; none for a flush. */
+  readonly bufs: readonly Uint8Array[];
+  readonly off: number;
+  /** Called once, with the bytes transferred or a negated errno. */
+  done(result: number): void;
+}
+
+export const MAX_BUFFERS = 64;
+
+/** What io_uring and AIO have in common. */
+interface Channel {
+  readonly name: string;
+  /** Readable when something has ended. */
+  readonly fd: number;
+  submit(kind: TransferKind, off: number, iovecs: bigint, count: number, id: number): boolean;
+  reap(wait: boolean, done: (id: number, result: number) => void): void;
+  close(): void;
+}
+
+export class KernelTransfers {
+  readonly #channel: Channel;
+  /** The kernel copies them when it takes a transfer. */
+  readonly #iovecs = new Iovecs(MAX_BUFFERS);
+  readonly #iovecsAddress = addressOf(this.#iovecs.bytes);
+  /** By id. */
+  readonly #underWay: (Transfer | null)[];
+  readonly #freeIds: number[];
+
+  /** For reads only (fs/sys/aio.ts says why). Null where the kernel has no io_uring for us. */
+  static byRing(file: number, entries: number): KernelTransfers | null {
+    const ring = Ring.open(entries, 0);
+    return ring === null ? null : new KernelTransfers(ringChannel(ring, file), entries);
+  }
+
+  /** Null where the kernel has no AIO for us. */
+  static byAio(file: number, entries: number): KernelTransfers | null {
+    const eventFd = libc.eventfd(0, O_NONBLOCK | O_CLOEXEC);
+    if (eventFd < 0) throw sysError("eventfd");
+    const aio = Aio.open(file, entries, eventFd);
+    if (aio !== null) return new KernelTransfers(aioChannel(aio, eventFd), entries);
+    closeFd(eventFd);
+    return null;
+  }
+
+  private constructor(channel: Channel, entries: number) {
+    this.#channel = channel;
+    this.#underWay = new Array<Transfer | null>(entries).fill(null);
+    this.#freeIds = [...this.#underWay.keys()];
+  }
+
+  get name(): string {
+    return this.#channel.name;
+  }
+
+  /** Readable when `reap` has something to tell. */
+  get fd(): number {
+    return this.#channel.fd;
+  }
+
+  get #isIdle(): boolean {
+    return this.#freeIds.length === this.#underWay.length;
+  }
+
+  /** False when the kernel does not take it. */
+  start(transfer: Transfer): boolean {
+    const { kind, bufs, off } = transfer, id = this.#freeIds.at(-1);
+    if (id === undefined) return false;
+    for (let i = 0; i < bufs.length; i++) this.#iovecs.set(i, bufs[i]!);
+    const iovecs = kind === "flush" ? 0n : this.#iovecsAddress;
+    if (!this.#channel.submit(kind, off, iovecs, bufs.length, id)) return false;
+    this.#freeIds.pop();
+    this.#underWay[id] = transfer;
+    return true;
+  }
+
+  /** Ends the transfers that are over; with `wait` sleeps until one is, if any is under way. */
+  reap(wait: boolean): void {
+    this.#channel.reap(wait && !this.#isIdle, this.#ended);
+  }
+
+  /** Waits for what is under way. */
+  close(): void {
+    while (!this.#isIdle) this.reap(true);
+    this.#channel.close();
+  }
+
+  readonly #ended = (id: number, result: number): void => {
+    const transfer = this.#underWay[id];
+    assert(transfer, "a transfer ended that was not under way");
+    this.#underWay[id] = null;
+    this.#freeIds.push(id);
+    transfer.done(result);
+  };
+}
+
+function ringChannel(ring: Ring, file: number): Channel {
+  return {
+    name: "io_uring",
+    fd: ring.fd,
+    submit(kind, off, iovecs, count, id) {
+      assert(kind === "read", "a device is written through io_uring");
+      return ring.submit(OP_READV, 0, file, off, iovecs, count, id);
+    },
+    reap(wait, done) {
+      if (!ring.ended) ring.enter(0, wait ? 1 : 0);
+      ring.reap(done);
+    },
+    close: () => ring.close(),
+  };
+}
+
+const AIO_COMMANDS = { read: IOCB_CMD_PREADV, write: IOCB_CMD_PWRITEV, flush: IOCB_CMD_FDSYNC };
+
+function aioChannel(aio: Aio, eventFd: number): Channel {
+  const counter = new Uint8Array(8);
+  return {
+    name: "aio",
+    fd: eventFd,
+    submit(kind, off, iovecs, count, id) {
+      aio.add(AIO_COMMANDS[kind], off, iovecs, count, id);
+      return aio.submit() === 1;
+    },
+    reap(wait, done) {
+      libc.read(eventFd, counter, counter.length);
+      aio.reap(wait ? 1 : 0, done);
+    },
+    close() {
+      aio.close();
+      closeFd(eventFd);
+    },
+  };
+}

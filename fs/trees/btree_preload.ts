@@ -1,0 +1,41 @@
+/**
+ * Getting the blocks of a change into memory before it begins: for changes that cannot start over
+ * after a miss (block_miss.ts), and for those that would miss their leaves one after the other.
+ * Both functions only read, and do nothing where a miss does not suspend.
+ */
+
+import type { BtreeRoot } from "../../format/btree.ts";
+import { blockLevel, nextItem, prevItem } from "../../format/btree_block.ts";
+import { Key } from "../../format/key.ts";
+import { childBlock, childFor, descend, narrow, rootBlock, type Tree } from "./btree.ts";
+import { prefetchChildren } from "./leaf_ahead.ts";
+
+/** Leaves that are asked for at once. */
+const LEAVES_AHEAD = 32;
+
+/** Reads the path to `key`, and the neighbours that its blocks may be joined with. */
+export function loadPath(t: Tree, root: BtreeRoot, key: Key): void {
+  if (!t.cache.mayMiss || root.height === 0) return;
+  for (let b = rootBlock(t, root); blockLevel(b) > 0;) {
+    const item = childFor(b, key), neighbour = prevItem(b, item) || nextItem(b, item);
+    prefetchChildren(t.cache, b, item, 1);
+    if (neighbour !== 0) childBlock(t, b, neighbour);
+    b = childBlock(t, b, item);
+  }
+}
+
+/** Asks for the first leaves that ascending `items` from index `from` on belong to. */
+export function prefetchLeaves(
+  t: Tree,
+  root: BtreeRoot,
+  items: readonly { readonly key: Key }[],
+  from: number,
+): void {
+  if (!t.cache.mayMiss || root.height < 2) return;
+  for (let i = from, leaves = 0; i < items.length && leaves < LEAVES_AHEAD; leaves++) {
+    const { key } = items[i]!, range = { start: key, end: Key.ONES };
+    const parent = descend(t, root, key, range, 1);
+    prefetchChildren(t.cache, parent, narrow(parent, key, range), 1);
+    do i++; while (i < items.length && items[i]!.key.compare(range.end) <= 0);
+  }
+}

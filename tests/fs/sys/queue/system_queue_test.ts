@@ -1,0 +1,102 @@
+/** Linux's device queue, by each of its methods: contents, failures, the gate. */
+
+import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
+import { ENOLINK } from "../../../../format/errno.ts";
+import { IO_METHODS, type IoMethod } from "../../../../fs/io/device_queue.ts";
+import { Gate } from "../../../../fs/io/gate.ts";
+import { MemDevice } from "../../../../fs/io/memory_device.ts";
+import { openDevice } from "../../../../fs/sys/device.ts";
+import { answersInMicroseconds, DirectCalls } from "../../../../fs/sys/queue/direct_calls.ts";
+import { SystemQueue } from "../../../../fs/sys/queue/system_queue.ts";
+import { SystemReactor } from "../../../../fs/sys/reactor.ts";
+
+const SIZE = 16 << 20;
+
+async function withQueue(method: IoMethod, use: (queue: SystemQueue, gate: Gate) => Promise<void>) {
+  const path = Deno.makeTempFileSync(), gate = new Gate();
+  Deno.truncateSync(path, SIZE);
+  const dev = openDevice(path, { write: true, gate }),
+    reactor = new SystemReactor({ maxSleepMs: 5 });
+  try {
+    await reactor.runUntil(use(new SystemQueue(dev, reactor, method, 1), gate));
+  } finally {
+    dev.close();
+    Deno.removeSync(path);
+  }
+}
+
+/** More than are ever in flight, none beside another. */
+const scattered = ({ dev }: SystemQueue) =>
+  Array.from(
+    { length: 500 },
+    (_, i) => ({ buf: dev.allocBuffer(4096).fill(i | 1), off: i * 8192 }),
+  );
+
+for (const method of IO_METHODS) {
+  Deno.test(`${method}: scattered, neighbouring and large pieces are written and read`, () =>
+    withQueue(method, async (queue, gate) => {
+      const { dev } = queue, wanted = new Uint8Array(SIZE);
+      const neighbours = scattered(queue).map(({ buf, off }) => ({
+        buf,
+        off: (4 << 20) + off / 2,
+      }));
+      const large = { buf: dev.allocBuffer(5 << 20), off: 8 << 20 };
+      for (let at = 0; at < large.buf.length; at += 4096) large.buf[at] = at % 251;
+      const requests = [scattered(queue), neighbours, [large], []];
+      for (const { buf, off } of requests.flat()) wanted.set(buf, off);
+      await Promise.all(requests.map((pieces) => queue.write(pieces)));
+      await queue.flush();
+      assert.ok(!gate.hasWritesInFlight);
+      assert.equal(Buffer.compare(Deno.readFileSync(dev.name), wanted), 0);
+      for (const { buf } of requests.flat()) buf.fill(0xee);
+      await Promise.all(requests.map((pieces) => queue.read(pieces)));
+      for (const { buf, off } of requests.flat()) {
+        assert.equal(Buffer.compare(buf, wanted.subarray(off, off + buf.length)), 0);
+      }
+    }));
+
+  Deno.test(`${method}: a failure names device and place, when all pieces have ended`, () =>
+    withQueue(method, async (queue, gate) => {
+      const buf = queue.dev.allocBuffer(8192);
+      await assert.rejects(
+        queue.write([{ buf, off: SIZE }, ...scattered(queue)]),
+        /beyond the end/,
+      );
+      assert.ok(!gate.hasWritesInFlight);
+      Deno.truncateSync(queue.dev.name, 4096);
+      const message = `${queue.dev.name}: read of 8192 bytes at offset 0: short read of 4096 bytes`;
+      await assert.rejects(queue.read([{ buf, off: 0 }]), { message });
+    }));
+
+  if (method === "auto") continue;
+  Deno.test(`${method}: a closed gate stops the writes that wait, and counts the others`, () =>
+    withQueue(method, async (queue, gate) => {
+      const pieces = scattered(queue), written = queue.write(pieces);
+      gate.close();
+      assert.ok(gate.hasWritesInFlight);
+      await assert.rejects(written, { errno: ENOLINK });
+      assert.ok(!gate.hasWritesInFlight);
+      assert.ok(Deno.readFileSync(queue.dev.name).subarray(pieces[128].off).every((b) => b === 0));
+    }));
+}
+
+Deno.test("a device is called directly only if it is fast, and only while it is", () => {
+  let now = 1, latency = 0.1;
+  const clock = { now: () => now }, dev = new MemDevice(1 << 20);
+  dev.read = () => void (now += latency);
+  assert.ok(!answersInMicroseconds(dev, clock));
+  latency = 0.02;
+  assert.ok(answersInMicroseconds(dev, clock));
+  assert.ok(!new DirectCalls(clock, false).allowed);
+
+  const calls = new DirectCalls(clock, true);
+  const call = (ms: number) => (calls.returned((now += ms) - ms, 4096), calls.allowed);
+  for (let i = 0; i < 1000; i++) {
+    assert.ok(call(i % 100 === 0 ? 5 : 0.02), "a busy host is no slow device");
+  }
+  assert.deepEqual([5, 5, 5, 5, 5].map(call), [true, true, true, true, false]);
+  now += 2000;
+  assert.ok(calls.allowed);
+  assert.ok(!call(5));
+});
