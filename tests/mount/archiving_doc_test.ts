@@ -114,3 +114,22 @@ mountTest("the archive cycle of the manual takes no failure for success", {}, as
   assert.equal(await ok(offline), "2\n");
   await v.umountAndWait();
 });
+
+const CHANGE = 'echo lost 1<> "$mnt/file"';
+const MOMENTS = {
+  "between the walk and the copy":
+    `eval "plain_$(declare -f look)"; look() { ${CHANGE}; plain_look $1; }`,
+  "while it is copied": `cp() { ${CHANGE}; command cp "$@"; }`,
+};
+for (const [moment, hook] of Object.entries(MOMENTS)) {
+  mountTest(`the manual keeps no copy of a file that changes ${moment}`, {}, async (v) => {
+    await v.mount();
+    await v.sh("echo old. > file");
+    assert.equal(await bash(v.dir, v, hook, copyAway, 'find "$archive" -name "$fsid.*"'), "");
+    await v.crash();
+    await v.mount();
+    await v.sh("echo kept 1<> file");
+    assert.equal(await bash(v.dir, v, copyAway, release, STAGE_ALL, 'cat "$mnt/file"'), "kept\n");
+    await v.umountAndWait();
+  });
+}
