@@ -38,6 +38,7 @@ const PACKAGES = {
   fio: { name: "fio", probes: program("fio") },
   xfsio: { name: "xfsprogs", probes: program("xfs_io") },
   ext4: { name: "e2fsprogs", probes: program("mkfs.ext4") },
+  python: { name: "python3", probes: program("python3") },
   ntfs: { name: "ntfs-3g", probes: program("ntfs-3g") },
   fuse2fs: { name: "fuse2fs", probes: program("fuse2fs") },
   fusedev: { name: "libfuse3-dev", probes: ["/usr/include/fuse3/fuse.h"] },
@@ -59,6 +60,7 @@ export const TEST_PACKAGES: PackageName[] = [
   "fio",
   "xfsio",
   "ext4",
+  "python",
 ];
 /** What the comparison with other filesystems needs besides. */
 export const BENCH_PACKAGES: PackageName[] = [

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { run } from "../helpers/volume.ts";
+import { testUnless } from "../helpers/needs.ts";
 
 const PROGRAM = new URL("../../scoutfs.ts", import.meta.url).pathname;
 const mkfs = (...args: string[]) =>
@@ -50,35 +51,42 @@ Deno.test("mkfs leaves nothing by which an earlier owner is recognized", async (
   }
 });
 
-Deno.test("an image that the filesystem below cannot hold is named before any is made", async () => {
-  const dir = await Deno.makeTempDir();
-  try {
-    await Deno.writeTextFile(`${dir}/meta`, "precious");
-    for (
-      const [meta, data, named] of [
-        ["300 MiB", "4P", "data: an image file of 4.00PB"],
-        ["1.5p", "1g", "meta: an image file of 1.50PB"],
-        ["1G", "900 TiB", "data: an image file of 900.00TB"],
-      ] as const
-    ) {
-      const r = await mkfs(
-        "-f",
-        "--meta-size",
-        meta,
-        "--data-size",
-        data,
-        `${dir}/meta`,
-        `${dir}/data`,
-      );
-      if (r.code === 0) return console.log("skipped: this filesystem takes such files");
-      assert.ok(r.err.includes(`${named} cannot be made here: File too large`), r.err);
-      assert.deepEqual([...Deno.readDirSync(dir)].map((e) => e.name), ["meta"]);
-      assert.equal(await Deno.readTextFile(`${dir}/meta`), "precious");
+const trial = await run("sh", ["-c", 'f=$(mktemp); truncate -s 900T "$f"; s=$?; rm "$f"; exit $s']);
+const whyNoLimit = trial.code === 0 ? "this filesystem takes such files" : null;
+
+testUnless(
+  whyNoLimit,
+  "an image that the filesystem below cannot hold is named before any is made",
+  async () => {
+    const dir = await Deno.makeTempDir();
+    try {
+      await Deno.writeTextFile(`${dir}/meta`, "precious");
+      for (
+        const [meta, data, named] of [
+          ["300 MiB", "4P", "data: an image file of 4.00PB"],
+          ["1.5p", "1g", "meta: an image file of 1.50PB"],
+          ["1G", "900 TiB", "data: an image file of 900.00TB"],
+        ] as const
+      ) {
+        const r = await mkfs(
+          "-f",
+          "--meta-size",
+          meta,
+          "--data-size",
+          data,
+          `${dir}/meta`,
+          `${dir}/data`,
+        );
+        assert.equal(r.code, 1);
+        assert.ok(r.err.includes(`${named} cannot be made here: File too large`), r.err);
+        assert.deepEqual([...Deno.readDirSync(dir)].map((e) => e.name), ["meta"]);
+        assert.equal(await Deno.readTextFile(`${dir}/meta`), "precious");
+      }
+    } finally {
+      await Deno.remove(dir, { recursive: true });
     }
-  } finally {
-    await Deno.remove(dir, { recursive: true });
-  }
-});
+  },
+);
 
 Deno.test("images get the size that was typed, also behind a symbolic link", async () => {
   const dir = await Deno.makeTempDir();

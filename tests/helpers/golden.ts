@@ -6,6 +6,7 @@
 
 import { existsSync } from "node:fs";
 import { fileURLToPath } from "node:url";
+import { testUnless } from "./needs.ts";
 
 const FOLDER = Deno.env.get("SCOUTFS_GOLDEN") ??
   fileURLToPath(new URL("../../../shared/golden", import.meta.url));
@@ -45,17 +46,13 @@ const reason = whyNot();
 /** Whether the golden images can be had here. */
 export const hasGolden = (): boolean => reason === undefined;
 
-let saidWhy = false;
-
-/**
- * `Deno.test` for what needs the golden images: ignored, with one line why, where they are absent.
- */
-export function goldenTest(name: string, fn: (t: Deno.TestContext) => void | Promise<void>): void {
-  if (reason !== undefined && !saidWhy) {
-    saidWhy = true;
-    console.log(`skipping golden tests: ${reason}`);
-  }
-  Deno.test({ name, ignore: reason !== undefined, fn });
+/** `Deno.test` for what needs the golden images; `unless`: another reason why it cannot run. */
+export function goldenTest(
+  name: string,
+  fn: (t: Deno.TestContext) => void | Promise<void>,
+  unless: string | null = null,
+): void {
+  testUnless(reason ?? unless, name, fn);
 }
 
 /** Restored images of a whole test run, which the runner makes and removes; else one file's own. */

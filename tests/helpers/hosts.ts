@@ -21,6 +21,7 @@ import {
   whyNoMounts,
   withoutPatience,
 } from "./volume.ts";
+import { testUnless, whyNoLoops } from "./needs.ts";
 
 const PROGRAM = new URL("../../scoutfs.ts", import.meta.url).pathname;
 
@@ -158,14 +159,11 @@ export function hostsTest(
   options: HostsOptions,
   body: (hosts: TestHost[], t: Deno.TestContext) => Promise<void>,
 ): void {
-  const why = whyNoMounts();
-  Deno.test({
-    name: why === null ? name : `${name} (skipped: ${why})`,
-    ignore: why !== null,
-    fn: async (t) => {
-      const ran = await withHosts(options, (hosts) => body(hosts, t));
-      if (!ran) console.log("skipped: no loop devices to be had");
-    },
+  testUnless(whyNoMounts() ?? whyNoLoops(), name, async (t) => {
+    assert.ok(
+      await withHosts(options, (hosts) => body(hosts, t)),
+      "no loop device could be attached",
+    );
   });
 }
 

@@ -13,6 +13,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import { isRunning, readFile } from "../../net/fencing/host_record.ts";
 import { type LoopDevice, loopDevice } from "./loop.ts";
 import { freePort } from "./ports.ts";
+import { testUnless, whyNoLoops } from "./needs.ts";
 
 const PROGRAM = new URL("../../scoutfs.ts", import.meta.url).pathname;
 
@@ -62,6 +63,8 @@ export interface VolumeOptions {
   /** Loop devices instead of image files. */
   loop?: boolean;
   mkfs?: readonly string[];
+  /** Why the test cannot run on this machine (needs.ts). */
+  unless?: string | null;
 }
 
 export class TestVolume {
@@ -315,24 +318,17 @@ export function mountTest(
   options: VolumeOptions,
   body: (v: TestVolume) => Promise<void>,
 ): void {
-  const why = whyNoMounts();
-  Deno.test({
-    name: why === null ? name : `${name} (skipped: ${why})`,
-    ignore: why !== null,
-    fn: async () => {
-      const volume = await TestVolume.make(options);
-      if (volume === null) {
-        console.log(`skipped: no loop devices to be had`);
-        return;
-      }
-      try {
-        await body(volume);
-      } catch (e) {
-        // What went wrong first is what counts.
-        await volume.remove().catch((also: unknown) => console.error(also));
-        throw e;
-      }
-      await volume.remove();
-    },
+  const why = whyNoMounts() ?? options.unless ?? (options.loop ? whyNoLoops() : null);
+  testUnless(why, name, async () => {
+    const volume = await TestVolume.make(options);
+    assert.ok(volume !== null, "no loop device could be attached");
+    try {
+      await body(volume);
+    } catch (e) {
+      // What went wrong first is what counts.
+      await volume.remove().catch((also: unknown) => console.error(also));
+      throw e;
+    }
+    await volume.remove();
   });
 }

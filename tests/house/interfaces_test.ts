@@ -63,8 +63,9 @@ Deno.test("the table of interfaces has every ioctl, and each is called raw by a 
   }
 });
 
-mountTest("the example in C opens a file by its inode number", {}, async (v) => {
-  if (!existsSync("/usr/bin/cc")) return console.log("skipped: no C compiler");
+const unless = existsSync("/usr/bin/cc") ? null : "needs a C compiler";
+
+mountTest("the example in C opens a file by its inode number", { unless }, async (v) => {
   const example = /```c\n([^]*?)```/.exec(page)![1]!;
   const main = `
 #include <unistd.h>

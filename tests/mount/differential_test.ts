@@ -7,8 +7,9 @@
  */
 
 import assert from "node:assert/strict";
-import { loopDevice } from "../helpers/loop.ts";
+import { withExt4 } from "../helpers/ext4.ts";
 import { mountTest, run, type TestVolume } from "../helpers/volume.ts";
+import { whyNoExt4 } from "../helpers/needs.ts";
 
 const SCRIPT = new URL("./differential.py", import.meta.url).pathname;
 
@@ -17,37 +18,12 @@ const [SEEDS = 8, CALLS = 500, FIRST = 1] = (Deno.env.get("SCOUTFS_DIFFERENTIAL"
 /** Programs between two remounts. */
 const ROUND = 12;
 
-/** Runs `body` with a mounted ext4; says why when there is none to be had. */
-async function withExt4(v: TestVolume, body: (dir: string) => Promise<void>): Promise<void> {
-  const loop = await loopDevice(1 << 30, v.dir);
-  if (loop === null) return console.log("skipped: no loop devices to be had");
-  try {
-    // With large attributes, as we have them.
-    const made = await run("mkfs.ext4", ["-q", "-O", "ea_inode", loop.path]).catch(() => null);
-    if (made?.code !== 0) return console.log("skipped: no mkfs.ext4");
-    const dir = `${v.dir}/ext4`;
-    await Deno.mkdir(dir);
-    const mounted = await run("mount", ["-t", "ext4", loop.path, dir]);
-    if (mounted.code !== 0) return console.log(`skipped: no ext4: ${mounted.err.trim()}`);
-    try {
-      await body(dir);
-    } finally {
-      await run("umount", ["-l", dir]);
-    }
-  } finally {
-    await loop.detach();
-  }
-}
-
 async function differential(...args: string[]): Promise<void> {
   const r = await run("python3", [SCRIPT, ...args], { cwd: "/" });
   assert.equal(r.code, 0, r.out + r.err);
 }
 
 async function compareWithExt4(v: TestVolume): Promise<void> {
-  if (!await run("python3", ["--version"]).then((r) => r.code === 0, () => false)) {
-    return console.log("skipped: no python3");
-  }
   await withExt4(v, async (ext4) => {
     await v.mount();
     for (let i = 0; i < SEEDS; i += ROUND) {
@@ -70,7 +46,7 @@ async function compareWithExt4(v: TestVolume): Promise<void> {
 for (const loop of [false, true]) {
   mountTest(
     `random programs find no difference to ext4 on ${loop ? "block devices" : "image files"}`,
-    { loop, dataBytes: 1 << 30 },
+    { loop, dataBytes: 1 << 30, unless: whyNoExt4() },
     compareWithExt4,
   );
 }

@@ -22,7 +22,6 @@ function byFile(section: readonly string[]): [path: string, lines: string[]][] {
 }
 
 goldenTest("extents and attributes of features-v2 are what the reference printed", async () => {
-  if (why !== null) return;
   const images = copyGolden("features-v2");
   const v = await TestVolume.of(images.meta, images.data);
   const printed = async (lines: string[][]): Promise<string[][]> =>
@@ -55,4 +54,4 @@ goldenTest("extents and attributes of features-v2 are what the reference printed
   } finally {
     await v.remove();
   }
-});
+}, why);

@@ -10,7 +10,6 @@ import { readManifest } from "../helpers/manifest.ts";
 import { TestVolume, whyNoMounts } from "../helpers/volume.ts";
 
 const why = whyNoMounts();
-if (why !== null) console.log(`skipping mounts of golden images: ${why}`);
 
 const SEARCHES = ["one", "common", "gone"].map((name) => `scoutfs.srch.${name}`)
   .concat(["two", "five"].map((name) => `scoutfs.hide.srch.${name}`));
@@ -42,7 +41,6 @@ function hiddenNames(section: string[]): Map<string, string[]> {
 }
 
 goldenTest("commands print what the reference's printed on features-v2", async () => {
-  if (why !== null) return;
   const images = copyGolden("features-v2");
   const v = await TestVolume.of(images.meta, images.data);
   const lines = async (all: string[][]): Promise<string[][]> =>
@@ -74,4 +72,4 @@ goldenTest("commands print what the reference's printed on features-v2", async (
   } finally {
     await v.remove();
   }
-});
+}, why);

@@ -32,7 +32,6 @@ import { TestVolume, whyNoMounts } from "../helpers/volume.ts";
 
 const FIND = "%p|%y|%m|%U|%G|%s|%n|%i|%b|%T@|%C@|%l\\n";
 const why = whyNoMounts();
-if (why !== null) console.log(`skipping mounts of golden images: ${why}`);
 
 /** A mounted copy of a golden volume. */
 function goldenMount(
@@ -42,7 +41,6 @@ function goldenMount(
   body: (v: TestVolume, images: GoldenImages) => Promise<void>,
 ): void {
   goldenTest(`mount: ${name} ${title}`, async () => {
-    if (why !== null) return;
     const images = copyGolden(name);
     const v = await TestVolume.of(images.meta, images.data);
     try {
@@ -51,7 +49,7 @@ function goldenMount(
     } finally {
       await v.remove();
     }
-  });
+  }, why);
 }
 
 /** A program's output as one character a byte; `input` is given to it as such. */
@@ -373,7 +371,6 @@ for (const name of ["fresh-3quorum", "fresh-zoned"] as const) {
 // The reference made these on devices too small for it: their free extents wrap (disk-format §2.4).
 for (const name of ["fresh-v1", "fresh-v2"] as const) {
   goldenTest(`mount: ${name} is refused, untouched`, async () => {
-    if (why !== null) return;
     const images = copyGolden(name);
     const v = await TestVolume.of(images.meta, images.data);
     try {
@@ -389,5 +386,5 @@ for (const name of ["fresh-v1", "fresh-v2"] as const) {
     } finally {
       await v.remove();
     }
-  });
+  }, why);
 }

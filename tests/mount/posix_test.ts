@@ -6,8 +6,6 @@ const SCRIPT = new URL("./posix.py", import.meta.url).pathname;
 
 for (const loop of [false, true]) {
   mountTest(`POSIX behaviour on ${loop ? "block devices" : "image files"}`, { loop }, async (v) => {
-    const python = await run("python3", ["--version"]).then((r) => r.code === 0, () => false);
-    if (!python) return console.log("skipped: no python3");
     await v.mount();
     const r = await run("python3", [SCRIPT], { cwd: v.mnt });
     assert.equal(r.code, 0, r.out + r.err);

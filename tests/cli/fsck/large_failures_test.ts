@@ -11,6 +11,7 @@ import { DeviceError } from "../../../fs/io/errors.ts";
 import { MemDevice } from "../../../fs/io/memory_device.ts";
 import { generate, generatedSize } from "../../helpers/volumes/generate.ts";
 import { fsck, start, text, withGenerated } from "./program.ts";
+import { testUnless, whyNoTmpfs } from "../../helpers/needs.ts";
 
 const INODES = 40_000;
 
@@ -19,7 +20,7 @@ async function digest(path: string): Promise<string> {
   return new Uint8Array(hash).toHex();
 }
 
-/** Runs something with a directory that holds next to nothing; false if there can be none. */
+/** Runs something with a directory that holds next to nothing. */
 async function withFullDirectory(dir: string, run: (full: string) => Promise<void>) {
   const full = `${dir}/full`;
   Deno.mkdirSync(full);
@@ -27,10 +28,7 @@ async function withFullDirectory(dir: string, run: (full: string) => Promise<voi
     args: ["-t", "tmpfs", "-o", "size=64k", "tmpfs", full],
     stderr: "null",
   }).output();
-  if (!mount.success) {
-    console.log("a full temporary directory: skipped, no right to mount one");
-    return;
-  }
+  assert.ok(mount.success);
   try {
     await run(full);
   } finally {
@@ -38,38 +36,49 @@ async function withFullDirectory(dir: string, run: (full: string) => Promise<voi
   }
 }
 
-Deno.test("fsck at scale: no room for temporary files is one line and status 8, and nothing is written", async () => {
-  await withGenerated(INODES, "no-index", async (meta, data, dir) => {
-    const before = await digest(meta);
-    const missing = await fsck("-n", "--memory", "1M", "--temp-dir", `${dir}/none`, meta, data);
-    assert.equal(missing.code, 8, missing.out + missing.err);
-    assert.match(missing.err, /^fsck: a temporary file in .*\/none cannot be used: [^\n]*\n$/);
-    await withFullDirectory(dir, async (full) => {
-      for (const mode of ["-n", "-y"]) {
-        const { code, err } = await fsck(mode, "--memory", "1M", "--temp-dir", full, meta, data);
-        assert.equal(code, 8, err);
-        assert.match(err, /^fsck: a temporary file in .*\/full cannot be used: No space[^\n]*\n$/);
-        assert.deepEqual([...Deno.readDirSync(full)], []);
-      }
+testUnless(
+  whyNoTmpfs(),
+  "fsck at scale: no room for temporary files is one line and status 8, and nothing is written",
+  async () => {
+    await withGenerated(INODES, "no-index", async (meta, data, dir) => {
+      const before = await digest(meta);
+      const missing = await fsck("-n", "--memory", "1M", "--temp-dir", `${dir}/none`, meta, data);
+      assert.equal(missing.code, 8, missing.out + missing.err);
+      assert.match(missing.err, /^fsck: a temporary file in .*\/none cannot be used: [^\n]*\n$/);
+      await withFullDirectory(dir, async (full) => {
+        for (const mode of ["-n", "-y"]) {
+          const { code, err } = await fsck(mode, "--memory", "1M", "--temp-dir", full, meta, data);
+          assert.equal(code, 8, err);
+          assert.match(
+            err,
+            /^fsck: a temporary file in .*\/full cannot be used: No space[^\n]*\n$/,
+          );
+          assert.deepEqual([...Deno.readDirSync(full)], []);
+        }
+      });
+      assert.equal(await digest(meta), before);
     });
-    assert.equal(await digest(meta), before);
-  });
-});
+  },
+);
 
-Deno.test("fsck at scale: what cannot be saved for an undo is not written, and nothing is said to be lost", async () => {
-  await withGenerated(INODES, "no-index", async (meta, data, dir) => {
-    const before = await digest(meta);
-    await withFullDirectory(dir, async (full) => {
-      Deno.writeFileSync(`${full}/other`, new Uint8Array(60 << 10));
-      const { code, out, err } = await fsck("-y", "--undo", `${full}/undo`, meta, data);
-      assert.equal(code, 8, out + err);
-      assert.match(out, /nothing was changed/);
-      assert.match(err, /repair stopped: .*No space left/);
-      assert.doesNotMatch(out + err, /(is|are) lost/);
+testUnless(
+  whyNoTmpfs(),
+  "fsck at scale: what cannot be saved for an undo is not written, and nothing is said to be lost",
+  async () => {
+    await withGenerated(INODES, "no-index", async (meta, data, dir) => {
+      const before = await digest(meta);
+      await withFullDirectory(dir, async (full) => {
+        Deno.writeFileSync(`${full}/other`, new Uint8Array(60 << 10));
+        const { code, out, err } = await fsck("-y", "--undo", `${full}/undo`, meta, data);
+        assert.equal(code, 8, out + err);
+        assert.match(out, /nothing was changed/);
+        assert.match(err, /repair stopped: .*No space left/);
+        assert.doesNotMatch(out + err, /(is|are) lost/);
+      });
+      assert.equal(await digest(meta), before);
     });
-    assert.equal(await digest(meta), before);
-  });
-});
+  },
+);
 
 Deno.test("fsck at scale: hardly any memory and more threads than processors check as well", async () => {
   await withGenerated(INODES, undefined, async (meta, data) => {

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { bytesEqual } from "../../../format/bytes.ts";
 import { QUORUM_BLKNO, SM_SIZE } from "../../../format/constants.ts";
 import { ended, MAIN, type Run, start, text, withGenerated } from "./program.ts";
+import { testUnless, whyNoLoops } from "../../helpers/needs.ts";
 
 const INODES = 40_000;
 
@@ -78,38 +79,42 @@ Deno.test("operating: a volume that another host changes while it is checked", a
   });
 });
 
-Deno.test("operating: a read-only block device is checked, and no repair is begun", async () => {
-  await withVolume(async (meta, data) => {
-    const attach = async (...args: string[]) => {
-      const { code, stdout } = await new Deno.Command("losetup", {
-        args: ["-f", "--show", ...args],
-        stderr: "null",
-      }).output();
-      return code === 0 ? text(stdout).trim() : null;
-    };
-    const loops = [await attach("-r", meta), await attach(data)];
-    try {
-      const [m, d] = loops as [string | null, string | null];
-      if (m === null || d === null) return console.log("skipped: no right to make loop devices");
-      assert.equal((await ended(start("-n", m, d))).code, 4);
-      for (const args of [["-y"], ["-p", "--undo", `${meta}.undo`], ["--undo-apply", "none"]]) {
-        const { code, out, err } = await ended(start(...args, m, d));
-        assert.deepEqual(
-          { code, out, err },
-          {
-            code: 8,
-            out: "",
-            err: `fsck: ${m}: is read-only: it cannot be repaired, only checked with -n\n`,
-          },
-        );
+testUnless(
+  whyNoLoops(),
+  "operating: a read-only block device is checked, and no repair is begun",
+  async () => {
+    await withVolume(async (meta, data) => {
+      const attach = async (...args: string[]) => {
+        const { code, stdout } = await new Deno.Command("losetup", {
+          args: ["-f", "--show", ...args],
+          stderr: "null",
+        }).output();
+        return code === 0 ? text(stdout).trim() : null;
+      };
+      const loops = [await attach("-r", meta), await attach(data)];
+      try {
+        const [m, d] = loops as [string | null, string | null];
+        assert.ok(m !== null && d !== null);
+        assert.equal((await ended(start("-n", m, d))).code, 4);
+        for (const args of [["-y"], ["-p", "--undo", `${meta}.undo`], ["--undo-apply", "none"]]) {
+          const { code, out, err } = await ended(start(...args, m, d));
+          assert.deepEqual(
+            { code, out, err },
+            {
+              code: 8,
+              out: "",
+              err: `fsck: ${m}: is read-only: it cannot be repaired, only checked with -n\n`,
+            },
+          );
+        }
+      } finally {
+        for (const loop of loops) {
+          if (loop !== null) await new Deno.Command("losetup", { args: ["-d", loop] }).output();
+        }
       }
-    } finally {
-      for (const loop of loops) {
-        if (loop !== null) await new Deno.Command("losetup", { args: ["-d", loop] }).output();
-      }
-    }
-  });
-});
+    });
+  },
+);
 
 Deno.test("operating: fsck.scoutfs where the runtime cannot begin, and where there are no other programs", async () => {
   await withVolume(async (meta, data, dir) => {

@@ -7,6 +7,7 @@ import { Gate } from "../../../fs/io/gate.ts";
 import { useFastCrc32c } from "../../../fs/sys/crc.ts";
 import { openDevice, probeExclusive } from "../../../fs/sys/device.ts";
 import { loopDevice } from "../../helpers/loop.ts";
+import { testUnless, whyNoLoops } from "../../helpers/needs.ts";
 
 async function withImage(bytes: number, body: (path: string) => Promise<void> | void) {
   const dir = await Deno.makeTempDir();
@@ -53,50 +54,54 @@ Deno.test("an image file keeps what is written", async () => {
   await withImage(4 << 20, roundTrip);
 });
 
-Deno.test("a loop device keeps what is written, and its exclusive user keeps others out", async (t) => {
-  const loop = await loopDevice(4 << 20);
-  if (loop === null) {
-    return void await t.step({ name: "no loop devices here", fn: () => {}, ignore: true });
-  }
-  try {
-    roundTrip(loop.path);
-    const dev = openDevice(loop.path, { write: true, exclusive: true });
-    assert.equal(dev.size, 4 << 20);
-    assert.ok(dev.isBlockDevice);
-    assert.throws(() => probeExclusive(loop.path), /in use/);
-    openDevice(loop.path, { write: false }).close();
-    dev.close();
-    probeExclusive(loop.path);
-    assert.throws(
-      () => openDevice(loop.image, { write: true, exclusive: true }),
-      /in use: \/dev\/loop\d+ stands on this image file/,
-    );
-  } finally {
-    await loop.detach();
-  }
-});
+testUnless(
+  whyNoLoops(),
+  "a loop device keeps what is written, and its exclusive user keeps others out",
+  async () => {
+    const loop = await loopDevice(4 << 20);
+    assert.ok(loop !== null);
+    try {
+      roundTrip(loop.path);
+      const dev = openDevice(loop.path, { write: true, exclusive: true });
+      assert.equal(dev.size, 4 << 20);
+      assert.ok(dev.isBlockDevice);
+      assert.throws(() => probeExclusive(loop.path), /in use/);
+      openDevice(loop.path, { write: false }).close();
+      dev.close();
+      probeExclusive(loop.path);
+      assert.throws(
+        () => openDevice(loop.image, { write: true, exclusive: true }),
+        /in use: \/dev\/loop\d+ stands on this image file/,
+      );
+    } finally {
+      await loop.detach();
+    }
+  },
+);
 
-Deno.test("writes at once fail if one of them does, and pass no closed gate", async (t) => {
-  const loop = await loopDevice(4 << 20);
-  if (loop === null) {
-    return void await t.step({ name: "no loop devices here", fn: () => {}, ignore: true });
-  }
-  const gate = new Gate();
-  const dev = openDevice(loop.path, { write: true, gate });
-  try {
-    const buf = dev.allocBuffer(4096);
-    // As if the device had become smaller.
-    dev.size = 8 << 20;
-    const pieces = [0, 1, 5].map((mib) => ({ buf, off: mib << 20 }));
-    assert.throws(() => dev.writeAtOnce(pieces), /write of 4096 bytes at offset 5242880/);
-    dev.writeAtOnce(pieces.slice(0, 2));
-    gate.close();
-    assert.throws(() => dev.writeAtOnce(pieces.slice(0, 2)), FsError);
-  } finally {
-    dev.close();
-    await loop.detach();
-  }
-});
+testUnless(
+  whyNoLoops(),
+  "writes at once fail if one of them does, and pass no closed gate",
+  async () => {
+    const loop = await loopDevice(4 << 20);
+    assert.ok(loop !== null);
+    const gate = new Gate();
+    const dev = openDevice(loop.path, { write: true, gate });
+    try {
+      const buf = dev.allocBuffer(4096);
+      // As if the device had become smaller.
+      dev.size = 8 << 20;
+      const pieces = [0, 1, 5].map((mib) => ({ buf, off: mib << 20 }));
+      assert.throws(() => dev.writeAtOnce(pieces), /write of 4096 bytes at offset 5242880/);
+      dev.writeAtOnce(pieces.slice(0, 2));
+      gate.close();
+      assert.throws(() => dev.writeAtOnce(pieces.slice(0, 2)), FsError);
+    } finally {
+      dev.close();
+      await loop.detach();
+    }
+  },
+);
 
 Deno.test("an image file has one exclusive user", async () => {
   await withImage(1 << 20, (path) => {
