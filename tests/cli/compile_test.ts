@@ -27,6 +27,8 @@ Deno.test("the standalone executable makes, mounts and prints a volume", {
   const own = { SCOUTFS_RUNTIME_DIR: `${dir}/run`, SCOUTFS_STATE_DIR: `${dir}/state` };
   const env = { PATH: "/usr/bin:/bin:/usr/sbin:/sbin", HOME: dir, ...own };
   const scoutfs = (...args: string[]) => run(`${dir}/scoutfs`, args, env);
+  const homeless = { ...env, HOME: "/dev/null", TMPDIR: dir };
+  assert.match(run(`${dir}/scoutfs`, ["--version"], homeless), /^scoutfs /);
   const meta = `${dir}/meta.img`;
   const data = `${dir}/data.img`;
   const port = freePort();

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { scanRequests } from "../../cli/fenced/scan.ts";
-import { run } from "../helpers/volume.ts";
+import { processesWith, run, until } from "../helpers/volume.ts";
 import { FenceRunner } from "../../net/fencing/command.ts";
 
 const RID = "00c0ffee00c0ffee";
@@ -75,4 +75,41 @@ Deno.test("a command that fails, and a mount that runs on, are errors", async ()
     assert.match(said[1] ?? "", alive ? /succeeded, but the mount runs on/ : /saw error status 3/);
     await Deno.remove(dir, { recursive: true });
   }
+});
+
+Deno.test("a command that hangs is killed with its children, and one not wanted is not run", async () => {
+  const runner = new FenceRunner(() => {}, "null", { turnMs: 10, limitMs: 500 });
+  const command = { run: "/bin/sh", args: ["-c", "trap '' TERM; sleep 500 & wait"] };
+  const rid = crypto.randomUUID();
+  const runs = [true, false].map((wanted) => runner.run(command, rid, "127.0.0.1", () => wanted));
+  assert.deepEqual(await Promise.all(runs), [137, null]);
+  await until(() => processesWith({ SCOUTFS_FENCED_REQ_RID: rid }).length === 0, "their end");
+});
+
+Deno.test("the daemon serves on beside a command that hangs, and reloads at SIGHUP", async () => {
+  const { dir, fence, command } = await request(0);
+  const read = (path: string) => Deno.readTextFileSync(path);
+  const configure = (text: string) =>
+    Deno.writeTextFileSync(`${dir}/conf`, `SCOUTFS_FENCED_DELAY=0.05\nSCOUTFS_FENCED_RUN=${text}`);
+  const logged = (text: string) => until(() => read(`${dir}/log`).includes(text), text);
+  // It ends only when a later command has run.
+  Deno.writeTextFileSync(`${dir}/hang`, "echo hanging; until [ -e asked ]; do sleep .1; done");
+  Deno.writeTextFileSync(`${dir}/log`, "");
+  configure("/bin/sh SCOUTFS_FENCED_RUN_ARGS=hang");
+  const program = new URL("../../scoutfs.ts", import.meta.url).pathname;
+  await using daemon = new Deno.Command("sh", {
+    args: ["-c", 'exec "$0" run -A "$1" fenced -c conf >>log', Deno.execPath(), program],
+    env: { SCOUTFS_RUNTIME_DIR: dir, SCOUTFS_STATE_DIR: dir },
+    cwd: dir,
+  }).spawn();
+  await logged("hanging");
+  for (const [run, said] of [["/absent", "configuration stays"], [`'${command}'`, command]]) {
+    configure(run);
+    daemon.kill("SIGHUP");
+    await logged(said);
+  }
+  await run("cp", ["-r", fence, `${fence}2`]);
+  await until(() => read(`${fence}/fenced`) + read(`${fence}2/fenced`) === "11", "both answers");
+  assert.equal(read(`${dir}/log`).match(/hanging/g)?.length, 1);
+  await Deno.remove(dir, { recursive: true });
 });

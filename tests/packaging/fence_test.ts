@@ -1,0 +1,104 @@
+/** The fence commands that ship, against mocks. Their search path holds none of the real tools. */
+
+import assert from "node:assert/strict";
+import { savedForms } from "../helpers/editors.ts";
+import { run } from "../helpers/volume.ts";
+
+const ROOT = new URL("../../", import.meta.url).pathname;
+const RID = "00c0ffee00c0ffee";
+const TOOLS = { ipmi: "ipmitool", pdu: "fence_apc", aws: "aws", ssh: "ssh" };
+const FILES = {
+  "bmc": "127.0.0.1 right.invalid\n127.0.0.10 wrong.invalid\n",
+  "bmc.password": "se cret\n",
+  "plugs": "# outlets\n127.0.0.1\t4\n",
+  "pdu.conf": "ip=pdu.invalid\npassword=se cret\n",
+};
+
+/** Runs a command whose tool is the script `mock`; gives its status, and the tool's command lines. */
+async function fence(
+  name: keyof typeof TOOLS,
+  mock: string,
+  { seconds = 0, form = 0, files = {} } = {},
+): Promise<{ code: number; calls: string }> {
+  const dir = await Deno.makeTempDir();
+  try {
+    const link =
+      "for t in awk cat date dirname readlink sed sleep tr; do ln -s $(command -v $t) .; done";
+    await run("sh", ["-c", `${link}; : >calls`], { cwd: dir });
+    await Deno.writeTextFile(`${dir}/${TOOLS[name]}`, `#!/bin/sh\necho "$*" >>calls\n${mock}\n`, {
+      mode: 0o755,
+    });
+    for (const [file, text] of Object.entries({ ...FILES, ...files })) {
+      await Deno.writeFile(`${dir}/${file}`, savedForms(text)[form][1]);
+    }
+    const env = {
+      PATH: dir,
+      SCOUTFS_FENCE_DIR: dir,
+      SCOUTFS_FENCE_SECONDS: `${seconds}`,
+      SCOUTFS_FENCED_REQ_IP: "127.0.0.1",
+      SCOUTFS_FENCED_REQ_RID: RID,
+    };
+    const { code } = await run(`${ROOT}packaging/fence/${name}`, [], { cwd: dir, env });
+    const calls = await Deno.readTextFile(`${dir}/calls`);
+    assert.doesNotMatch(calls, /cret/);
+    return { code, calls };
+  } finally {
+    await Deno.remove(dir, { recursive: true });
+  }
+}
+
+/** Says one thing the first time, and another from then on. */
+const inTurn = (first: string, then: string) =>
+  `if [ -e asked ]; then echo ${then}; else : >asked; echo ${first}; fi`;
+
+Deno.test("ipmi: fenced when the right controller reports the power off", async () => {
+  const bmc = (status: string) =>
+    `[ "$IPMI_PASSWORD" = "se cret" ] || exit 1; case $* in *status) ${status};; esac`;
+  const on = "Chassis Power is on", off = "Chassis Power is off";
+  for (const form of savedForms("").keys()) {
+    const { code, calls } = await fence("ipmi", bmc(`echo ${off}`), { form });
+    assert.equal(code, 0);
+    assert.match(calls, /-H right.invalid -U fence -E chassis power off\n/);
+  }
+  assert.equal((await fence("ipmi", bmc(inTurn(on, off)), { seconds: 200 })).code, 0);
+  for (const status of [`echo ${on}`, "exit 1", ":"]) {
+    assert.equal((await fence("ipmi", bmc(status))).code, 1);
+  }
+  for (const bmc of ["", "127.0.0.1\n", "127.0.0.1 a.invalid\n127.0.0.1 b.invalid\n"]) {
+    assert.deepEqual(await fence("ipmi", "", { files: { bmc } }), { code: 1, calls: "" });
+  }
+});
+
+Deno.test("pdu: the agent gets its options on standard input, and has the last word", async () => {
+  const agent = `[ "$(cat)" = "${FILES["pdu.conf"]}plug=4\naction=off" ]`;
+  for (const form of savedForms("").keys()) {
+    assert.equal((await fence("pdu", agent, { form })).code, 0);
+  }
+  assert.equal((await fence("pdu", "exit 1")).code, 1);
+  assert.deepEqual(await fence("pdu", "", { files: { plugs: "" } }), { code: 1, calls: "" });
+});
+
+Deno.test("aws: fenced when the only instance with the address has stopped", async () => {
+  const ec2 = (ids: string, state: string) =>
+    `case $* in *InstanceId*) echo '${ids}';; *State*) ${state};; esac`;
+  const slow = await fence("aws", ec2("i-1", inTurn("stopping", "stopped")), { seconds: 200 });
+  assert.equal(slow.code, 0);
+  assert.match(slow.calls, /stop-instances --force --instance-ids i-1 /);
+  for (const state of ["echo stopping", "exit 255"]) {
+    assert.equal((await fence("aws", ec2("i-1", state))).code, 1);
+  }
+  for (const ids of ["", "None", "i-1\ti-2", "i-1\ni-2"]) {
+    const { code, calls } = await fence("aws", ec2(ids, "echo stopped"));
+    assert.deepEqual([code, calls.includes("stop-instances")], [1, false]);
+  }
+});
+
+Deno.test("ssh: the host's own proof decides, as the manual shows", async () => {
+  for (const status of [0, 1, 255]) {
+    const { code, calls } = await fence("ssh", `exit ${status}`);
+    assert.equal(code, status);
+    assert.ok(calls.endsWith(` root@127.0.0.1 scoutfs fenced --kill ${RID}\n`));
+  }
+  const read = (path: string) => Deno.readTextFileSync(ROOT + path);
+  assert.ok(read("docs/fencing.md").includes(read("packaging/fence/ssh")));
+});
