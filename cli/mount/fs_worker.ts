@@ -16,7 +16,6 @@ import { sleep } from "../../fs/io/env.ts";
 import { FlushPact } from "../../fs/io/flush_pact.ts";
 import { MountedFs } from "../../fs/mounted.ts";
 import { processFiles } from "../../fs/sys/caller_files.ts";
-import { processMemory } from "../../fs/sys/caller_memory.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { openDevice } from "../../fs/sys/device.ts";
 import { post } from "../../fs/sys/mailbox.ts";
@@ -91,7 +90,6 @@ function assemble(context: WorkerContext, device: () => string): Parts {
     log,
     counters,
     credentials: procCredentials(PROCESSES),
-    callerMemory: processMemory(reactor),
     callerFiles: processFiles(reactor, device),
     // What our server keeps back for one mount; further ones are not counted here.
     reservedMetaBlocks: (total) => metaPolicy(total, 1).reserved,
@@ -164,6 +162,7 @@ class FsWorker {
       fs,
       reactor,
       fd,
+      device,
       remounts: new Remounts(new MountWatch({ device, source: init.source }), init.options.vfs),
       blockDevice: init.blockDevice,
       imageFile,

@@ -12,7 +12,7 @@
  * nothing of whoever started us, and ends with us.
  */
 
-import { openAbortFile } from "../../fs/fuse/abort.ts";
+import { openControlFile } from "../../fs/fuse/abort.ts";
 import { closeFd, cString, libc, O_CLOEXEC, O_RDONLY, sysError } from "../../fs/sys/libc.ts";
 import { startScript } from "../../fs/sys/programs.ts";
 
@@ -32,7 +32,7 @@ export class Watchdog {
 
   /** Guards the mounted filesystem MAJOR:MINOR, before it is served; throws where it cannot. */
   async watch(device: string): Promise<void> {
-    this.#abortFile = openAbortFile(device);
+    this.#abortFile = openControlFile(device, "abort");
     this.#endShell = startScript(SCRIPT, await this.#lifeline, this.#abortFile);
   }
 

@@ -1,13 +1,19 @@
 /**
  * Waiting for offline data (items-and-operations §17.3, §17.4). A waiter is a record in this
- * mount's list while its operation holds nothing: no claim, no lock, no hold. It is woken to start
- * over whenever offline blocks of its inode disappear, the inode's lock is lost, a signal comes
- * (EINTR), or an error is injected (DATA_WAIT_ERR). Waiting is local to the mount.
+ * mount's list from the moment its operation met offline data until that operation ends. While it
+ * sleeps it holds nothing: no claim, no lock, no hold. Waiting is local to the mount.
+ *
+ * It looks again when offline blocks of its inode disappear. Of another node's staging all we learn
+ * is that the lock goes, as for any write to a neighbouring inode. So the waiters of a lost lock look
+ * again together, after a pause that grows to a second while the lock keeps going.
  */
 
-import { errnoError, FsError } from "../io/errors.ts";
+import { INODE_GROUP_SIZE } from "../../format/constants.ts";
+import { errnoError, type FsError } from "../io/errors.ts";
+import type { Timers } from "../io/env.ts";
 import { EINTR } from "../../format/errno.ts";
 import { IOC_WAIT_OP_READ as WAIT_READ } from "../../format/ioctl.ts";
+import { Cancel } from "./op.ts";
 
 /** Operation bits of waiters (interfaces §7.2). */
 export {
@@ -26,28 +32,63 @@ export interface WaitingEntry {
   op: number;
 }
 
-interface Waiter {
-  readonly ino: number;
-  readonly iblock: number;
-  readonly op: number;
-  readonly id: RequestId;
-  readonly resolve: () => void;
-  readonly reject: (e: FsError) => void;
+const FIRST_PAUSE_MS = 10;
+const LAST_PAUSE_MS = 1_000;
+
+export class Waiter {
+  #due = false;
+  #error: FsError | null = null;
+  /** Ends the present look with the wait. One for each: what races with it stays as long as it. */
+  ended = new Cancel();
+  #sleep: PromiseWithResolvers<void> | null = null;
+
+  constructor(
+    readonly ino: number,
+    public iblock: number,
+    readonly op: number,
+    readonly id: RequestId,
+  ) {}
+
+  /** Resolves when it is time to look again; rejects with what ended the wait. */
+  async next(): Promise<void> {
+    if (!this.#due) await (this.#sleep = Promise.withResolvers()).promise;
+    this.#due = false;
+    if (this.#error !== null) throw this.#error;
+    this.ended = new Cancel();
+  }
+
+  /** Not lost while it looks: `next` then returns at once. */
+  wake(error: FsError | null = null): void {
+    this.#due = true;
+    this.#error ??= error;
+    if (error !== null) this.ended.cancel(error.errno);
+    this.#sleep?.resolve();
+  }
 }
 
+/** The waiters under one cluster lock. */
+interface Group {
+  readonly byIno: Map<number, Set<Waiter>>;
+  pauseMs: number;
+  /** When they last looked because the lock had gone; Infinity while that is pending. */
+  lookedAt: number;
+}
+
+const groupOf = (ino: number): number => Math.floor(ino / INODE_GROUP_SIZE);
+
 export class DataWaiters {
-  readonly #byIno = new Map<number, Set<Waiter>>();
+  readonly #groups = new Map<number, Group>();
   readonly #byId = new Map<RequestId, Waiter>();
-  /** Writes and changes of size that had to wait, until they end, by inode. */
-  readonly #changing = new Map<number, Set<RequestId>>();
-  /** One of these has ended. */
-  onChanged: (ino: number) => void = () => {};
+  /** A request began or ceased to wait. */
+  onChange: (id: RequestId, waits: boolean) => void = () => {};
   #changes = 0;
   #closed: FsError | null = null;
 
+  constructor(private readonly clock: Timers) {}
+
   /**
    * To be sampled while the lock under which the offline extent was seen is still held, and given
-   * to `park`: a wake-up in between is not lost.
+   * to `add`: a wake-up in between is not lost.
    */
   get changes(): number {
     return this.#changes;
@@ -57,88 +98,76 @@ export class DataWaiters {
     return this.#byId.size;
   }
 
-  /** Inodes of which a change had to wait for offline data and has not ended. */
-  get changing(): number {
-    return this.#changing.size;
+  isAwaited(ino: number): boolean {
+    return this.#groups.get(groupOf(ino))?.byIno.has(ino) ?? false;
   }
 
-  /** The requests behind these changes of `ino`. */
-  changesOf(ino: number): ReadonlySet<RequestId> | undefined {
-    return this.#changing.get(ino);
+  /** Does a write or a change of size wait for `ino`? */
+  isChanging(ino: number): boolean {
+    for (const w of this.#of(ino)) if (w.op !== WAIT_READ) return true;
+    return false;
   }
 
-  /** An operation has to wait, now and perhaps again; returns what to call at its end. */
-  begin(ino: number, op: number, id: RequestId): () => void {
-    if (op === WAIT_READ) return () => {};
-    const ids = this.#changing.get(ino);
-    if (ids === undefined) this.#changing.set(ino, new Set([id]));
-    else ids.add(id);
-    return () => {
-      const left = this.#changing.get(ino)!;
-      left.delete(id);
-      if (left.size === 0) this.#changing.delete(ino);
-      this.onChanged(ino);
-    };
+  #of(ino: number): Iterable<Waiter> {
+    return this.#groups.get(groupOf(ino))?.byIno.get(ino) ?? [];
   }
 
-  /** Resolves when it is time to look again; rejects with EINTR or the injected error. */
-  park(
-    ino: number,
-    iblock: number,
-    op: number,
-    id: RequestId,
-    sampledChanges: number,
-  ): Promise<void> {
-    if (this.#closed !== null) return Promise.reject(this.#closed);
-    if (this.#changes !== sampledChanges) return Promise.resolve();
-    return new Promise((resolve, reject) => {
-      const waiter: Waiter = { ino, iblock, op, id, resolve, reject };
-      const waiters = this.#byIno.get(ino);
-      if (waiters === undefined) this.#byIno.set(ino, new Set([waiter]));
-      else waiters.add(waiter);
-      this.#byId.set(id, waiter);
-    });
+  /** Lists a waiter until `remove`, or until its wait is ended. */
+  add(ino: number, iblock: number, op: number, id: RequestId, sampledChanges: number): Waiter {
+    if (this.#closed !== null) throw this.#closed;
+    const waiter = new Waiter(ino, iblock, op, id);
+    const group: Group = this.#groups.get(groupOf(ino)) ??
+      { byIno: new Map(), pauseMs: 0, lookedAt: -Infinity };
+    this.#groups.set(groupOf(ino), group);
+    group.byIno.set(ino, (group.byIno.get(ino) ?? new Set()).add(waiter));
+    this.#byId.set(id, waiter);
+    if (this.#changes !== sampledChanges) waiter.wake();
+    this.onChange(id, true);
+    return waiter;
+  }
+
+  remove(w: Waiter): void {
+    const byIno = this.#groups.get(groupOf(w.ino))?.byIno, waiters = byIno?.get(w.ino);
+    if (byIno === undefined || !waiters?.delete(w)) return;
+    if (waiters.size === 0) byIno.delete(w.ino);
+    if (byIno.size === 0) this.#groups.delete(groupOf(w.ino));
+    this.#byId.delete(w.id);
+    this.onChange(w.id, false);
   }
 
   /** Offline blocks of `ino` became fewer. */
   wake(ino: number): void {
     this.#changes++;
-    const waiters = this.#byIno.get(ino);
-    if (waiters === undefined) return;
-    for (const w of [...waiters]) {
-      this.#remove(w);
-      w.resolve();
-    }
+    for (const w of this.#of(ino)) w.wake();
   }
 
-  /** The lock of the inodes `first`…`last` was lost. */
-  wakeRange(first: number, last: number): void {
+  /** The lock that covers `ino` was lost. */
+  lockLost(ino: number): void {
     this.#changes++;
-    if (this.#byIno.size === 0) return;
-    for (const ino of [...this.#byIno.keys()]) if (ino >= first && ino <= last) this.wake(ino);
-  }
-
-  isWaiting(id: RequestId): boolean {
-    return this.#byId.has(id);
+    const group = this.#groups.get(groupOf(ino));
+    if (group === undefined || group.lookedAt === Infinity) return;
+    const wasQuiet = this.clock.now() - group.lookedAt > LAST_PAUSE_MS;
+    group.pauseMs = wasQuiet ? FIRST_PAUSE_MS : Math.min(2 * group.pauseMs, LAST_PAUSE_MS);
+    group.lookedAt = Infinity;
+    this.clock.setTimer(group.pauseMs, () => {
+      group.lookedAt = this.clock.now();
+      for (const waiters of group.byIno.values()) for (const w of waiters) w.wake();
+    });
   }
 
   /** The request's wait ends, as for a signal unless told otherwise. Whether it did wait. */
   interrupt(id: RequestId, errno = EINTR): boolean {
     const waiter = this.#byId.get(id);
-    if (waiter === undefined) return false;
-    this.#remove(waiter);
-    waiter.reject(errnoError(errno));
-    return true;
+    if (waiter !== undefined) this.#end(waiter, errno);
+    return waiter !== undefined;
   }
 
   /** DATA_WAIT_ERR: `errno` to every waiter of blocks `first`…`last` with one of the op bits. */
   fail(ino: number, first: number, last: number, op: number, errno: number): number {
-    this.#changes++;
     let found = 0;
-    for (const w of [...this.#byIno.get(ino) ?? []]) {
+    for (const w of this.#of(ino)) {
       if (w.iblock < first || w.iblock > last || (w.op & op) === 0) continue;
-      this.#remove(w);
-      w.reject(errnoError(errno));
+      this.#end(w, errno);
       found++;
     }
     return found;
@@ -147,10 +176,7 @@ export class DataWaiters {
   /** Unmount: everybody waiting, and whoever comes later, gets `errno`. */
   close(errno: number): void {
     this.#closed = errnoError(errno);
-    for (const w of [...this.#byId.values()]) {
-      this.#remove(w);
-      w.reject(this.#closed);
-    }
+    for (const w of this.#byId.values()) this.#end(w, errno);
   }
 
   /** Waiters strictly after (ino, iblock) in that order, one entry per position, at most `max`. */
@@ -172,10 +198,8 @@ export class DataWaiters {
     return merged;
   }
 
-  #remove(w: Waiter): void {
-    this.#byId.delete(w.id);
-    const waiters = this.#byIno.get(w.ino)!;
-    waiters.delete(w);
-    if (waiters.size === 0) this.#byIno.delete(w.ino);
+  #end(w: Waiter, errno: number): void {
+    this.remove(w);
+    w.wake(errnoError(errno));
   }
 }

@@ -115,7 +115,7 @@ export abstract class Fs {
   readonly inos: Inos;
   readonly runner: OpRunner;
   readonly claims = new Claims();
-  readonly waiters = new DataWaiters();
+  readonly waiters: DataWaiters;
   readonly dirtyData: DirtyData;
   readonly deferred: DeferredWrites;
   readonly dataCache: DataCache;
@@ -130,7 +130,8 @@ export abstract class Fs {
 
   readonly counters: Counters;
   readonly credentials: Credentials;
-  readonly callerMemory: CallerMemory;
+  /** The front sets its own. */
+  callerMemory: CallerMemory;
   readonly callerFiles: CallerFiles;
   readonly reservedMetaBlocks: (totalMetaBlocks: number) => number;
   readonly #onDefect: (e: AssertionError | FsError) => void;
@@ -156,6 +157,7 @@ export abstract class Fs {
     this.rid = parts.rid;
     this.link = link;
     this.clock = parts.clock;
+    this.waiters = new DataWaiters(parts.clock);
     this.random = parts.random;
     this.options = parts.options;
     this.limits = parts.limits ?? { ...DEFAULT_ENGINE_LIMITS };
@@ -188,7 +190,7 @@ export abstract class Fs {
         dropItems: (lock) => this.items.dropItems(lock),
         onInvalidateQuota: () => this.quota.drop(),
         onInvalidateInodes: (first, last, mode) => {
-          if (mode !== LOCK_READ) this.waiters.wakeRange(first, last);
+          if (mode !== LOCK_READ) this.waiters.lockLost(first);
           const takeBack = () => this.onInvalidateInodes(first, last, mode);
           return this.deferred.touches(first, last)
             ? this.deferred.applied!.then(takeBack)
@@ -237,6 +239,11 @@ export abstract class Fs {
   async sync(ino: number | null): Promise<void> {
     await this.trans.sync();
     this.deferred.report(ino);
+  }
+
+  /** The front cannot go on. */
+  fail(e: FsError): void {
+    this.#defect(e);
   }
 
   /** Forced unmount: nothing is written any more; whatever waits fails with ENOLINK. */

@@ -32,6 +32,8 @@ export class InodeRefs {
 
   /** What happens with an inode that became unused; set once by who deletes unlinked inodes. */
   onUnused: UnusedHook = () => {};
+  /** An inode that is in use has no link any more. */
+  onUnlinked: (ino: number) => void = () => {};
 
   /** Inodes in use. */
   get size(): number {
@@ -156,6 +158,7 @@ export class InodeRefs {
     const i = this.#slot(ino);
     if (this.#inos[i] !== ino) return false;
     this.#unlinked[i] = unlinked ? 1 : 0;
+    if (unlinked) this.onUnlinked(ino);
     return true;
   }
 

@@ -99,10 +99,10 @@ export const WANTED_FLAGS2 = DIRECT_IO_ALLOW_MMAP;
 /** Without these a mount would be wrong, not only slow. */
 export const NEEDED_FLAGS = BIG_WRITES | DONT_MASK;
 
-/** The largest WRITE and READ: 256 pages; 32 where the kernel has no MAX_PAGES. */
-export const MAX_PAGES_VALUE = 256;
+/** The largest WRITE and READ. */
+export const MAX_IO = 1 << 20;
+/** Pages of a request where the kernel has no MAX_PAGES. */
 export const OLD_MAX_PAGES = 32;
-export const MAX_IO = MAX_PAGES_VALUE * 4096;
 
 // Structure sizes.
 export const IN_HEADER = 40;
@@ -129,6 +129,8 @@ export const FORGET_ONE = 16;
 // OPEN reply flags.
 export const FOPEN_DIRECT_IO = 1 << 0;
 export const FOPEN_KEEP_CACHE = 1 << 1;
+/** Direct writes within the file share the kernel's inode lock; ignored before Linux 6.2. */
+export const FOPEN_PARALLEL_DIRECT_WRITES = 1 << 6;
 
 // SETATTR valid bits.
 export const FATTR_MODE = 1 << 0;

@@ -21,14 +21,14 @@ const FSCONFIG_CMD_CREATE = 6;
 const CLOEXEC = 1;
 const USUAL_PLACE = "/sys/fs/fuse/connections";
 
-/** Opens that of the mounted filesystem MAJOR:MINOR; throws FsError. */
-export function openAbortFile(device: string): number {
+/** Opens it, or a file beside it, of the mounted filesystem MAJOR:MINOR; throws FsError. */
+export function openControlFile(device: string, name: string): number {
   const [major = 0, minor = 0] = device.split(":").map(Number);
   const own = mountUnseen();
   try {
     const path = `${own < 0 ? USUAL_PLACE : `/proc/self/fd/${own}`}/${
       major * 2 ** 20 + minor
-    }/abort`;
+    }/${name}`;
     const fd = libc.open(cString(path), O_WRONLY | O_CLOEXEC, 0);
     if (fd < 0) throw sysError(path);
     return fd;

@@ -4,7 +4,6 @@
  */
 
 import { getattr } from "../ops/attr.ts";
-import { read } from "../ops/data.ts";
 import { fallocate } from "../ops/fallocate.ts";
 import { checkOpen } from "../ops/retention.ts";
 import { lseek } from "../ops/seek.ts";
@@ -14,6 +13,7 @@ import * as abi from "./abi.ts";
 import type { FuseRequest } from "./request.ts";
 import { type HandlerTable, run, type ServeContext } from "./handler.ts";
 import type { Answer } from "./session.ts";
+import { readHandler } from "./read_handler.ts";
 import { writeHandler } from "./write_handler.ts";
 import { O_TRUNC } from "../../format/linux.ts";
 
@@ -33,8 +33,9 @@ export function fileHandlers(context: ServeContext, table: HandlerTable): void {
       };
       let answer = cache.opened(ino, inode, flags);
       const watched = times.opened(ino, inode, flags);
-      // Direct I/O comes to us anyway.
-      if (watched && (answer & abi.FOPEN_DIRECT_IO) === 0) answer &= ~abi.FOPEN_KEEP_CACHE;
+      // Direct I/O comes to us anyway; pages of offline data may be locked for long.
+      const cached = (answer & abi.FOPEN_DIRECT_IO) === 0 && inode.offlineBlocks === 0;
+      if (watched && cached) answer &= ~abi.FOPEN_KEEP_CACHE;
       return abi.putOpen(req.out.view, 0, flags, answer);
     });
     const ready = (length: number): Answer => {
@@ -57,41 +58,7 @@ export function fileHandlers(context: ServeContext, table: HandlerTable): void {
     return 0;
   };
 
-  /** The time is of no weight: reading goes on where it cannot be had at once. */
-  const accessed = (ino: number): void => {
-    const moved = fs.runner.run((op) => times.move(getattr(op, fs, ino)));
-    if (moved instanceof Promise) moved.catch(() => {});
-  };
-  table[abi.READ] = (req) => {
-    const ino = req.ino, offset = req.position(8), length = Math.min(req.u32(16), abi.MAX_IO);
-    const fillsPages = (req.u32(20) & abi.READ_LOCKOWNER) === 0;
-    if (times.takeDue(ino)) accessed(ino);
-    const begin = () =>
-      read(
-        fs,
-        {
-          ino,
-          offset,
-          length,
-          caller: req,
-          id: req.unique,
-          cancel: req.cancel,
-          ...(fillsPages ? { fillMode: () => cache.fillMode(ino) } : {}),
-        },
-        req.parts,
-        () => context.takeData(req, length),
-      );
-    const write = fillsPages ? cache.writeBefore(ino, offset, length) : null;
-    const done = write === null ? begin() : write.then(begin);
-    if (!(done instanceof Promise)) {
-      if (fillsPages) cache.filled(ino);
-      return 0;
-    }
-    if (!fillsPages) return done.then(() => 0);
-    const answering = cache.fillWaits(ino, offset, length);
-    const filled = done.finally(answering);
-    return context.fills.watch(req.unique, { thread: req.pid, ino, offset }, filled).then(() => 0);
-  };
+  table[abi.READ] = readHandler(context);
   table[abi.WRITE] = writeHandler(context);
 
   table[abi.FALLOCATE] = (req) => {

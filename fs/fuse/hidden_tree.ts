@@ -4,11 +4,12 @@
  *     .scoutfs/ino/NUMBER   the inode with that number: a file as itself, a directory as a link to it
  *     .scoutfs/…            the files of a `HiddenDirectory`, read and written while mounted
  *
- * An entry of the volume with that name goes first. Node ids of what is here are above all inode
- * numbers, and the kernel's references to it are not counted. For each request the cost to everything
- * else is one comparison.
+ * Agents trust this name as root: it never leads to an entry of the volume, and none can be given it.
+ * Node ids of what is here are above all inode numbers, and the kernel's references to it are not
+ * counted. For each request the cost to everything else is one comparison.
  */
 
+import { bytesEqual } from "../../format/bytes.ts";
 import { ROOT_INO } from "../../format/constants.ts";
 import {
   EACCES,
@@ -29,6 +30,7 @@ import { findInode } from "../ops/inode.ts";
 import { inoPath } from "../ops/paths.ts";
 import * as abi from "./abi.ts";
 import { type HandlerTable, run, type ServeContext } from "./handler.ts";
+import { NumberedFiles } from "./numbered_files.ts";
 import type { FuseRequest } from "./request.ts";
 import type { Answer, Handler } from "./session.ts";
 import { S_IFDIR, S_IFLNK, S_IFREG } from "../../format/linux.ts";
@@ -82,12 +84,20 @@ export function addHiddenTree(
   }
   const lookup = table[abi.LOOKUP]!;
   const name = bytesOfText(HIDDEN_NAME);
-  table[abi.LOOKUP] = (req) => {
-    if (req.ino !== ROOT_INO || !req.hasName(name)) return lookup(req);
-    const orHidden = (answer: number) => answer === -ENOENT ? tree.enter(req) : answer;
-    const answer = lookup(req);
-    return answer instanceof Promise ? answer.then(orHidden) : orHidden(answer);
-  };
+  table[abi.LOOKUP] = (req) =>
+    req.ino === ROOT_INO && req.hasName(name) ? tree.enter(req) : lookup(req);
+  // The kernel itself refuses all other ways to make a name that is there.
+  for (const [opcode, names] of [[abi.RENAME, 8], [abi.RENAME2, 16]]) {
+    const rename = table[opcode]!;
+    table[opcode] = (req) => {
+      const newDir = req.u64(0);
+      const replaces = newDir === ROOT_INO &&
+        bytesEqual(req.name(names + req.name(names).length + 1), name);
+      return replaces || isHiddenNode(newDir) ? -EPERM : rename(req);
+    };
+  }
+  const link = table[abi.LINK]!;
+  table[abi.LINK] = (req) => isHiddenNode(req.u64(0)) ? -EPERM : link(req);
 }
 
 class HiddenTree {
@@ -99,12 +109,14 @@ class HiddenTree {
   /** Contents by file handle. */
   readonly #opened = new Map<number, Uint8Array>();
   #handles = 0;
+  readonly #numbered: NumberedFiles;
 
   constructor(context: ServeContext, files: HiddenDirectory) {
     this.#context = context;
     const root = this.#add("", files, FIRST_FIXED);
     // Who may come in here passes all directories' permissions.
     this.#numbers = this.#add(NUMBERS, new Map(), root.id, 0o700);
+    this.#numbered = new NumberedFiles(context, this.#numbers.id);
   }
 
   #add(
@@ -215,6 +227,7 @@ class HiddenTree {
       if (h.isDir) return this.#entry(req, FIRST_NODE + ino);
       op.apply();
       fs.refs.addLookup(ino);
+      this.#numbered.add(ino);
       req.undo = () => fs.refs.forget(ino, 1);
       return abi.putEntry(req.out.view, 0, ino, h.inode);
     });
@@ -248,7 +261,7 @@ class HiddenTree {
 
   #read(req: FuseRequest): number {
     const content = this.#opened.get(req.u64(0)) ?? new Uint8Array(0), from = req.position(8);
-    const piece = content.subarray(from, from + req.u32(16));
+    const piece = content.subarray(from, from + Math.min(req.u32(16), req.out.bytes.length));
     req.out.bytes.set(piece);
     return piece.length;
   }

@@ -5,6 +5,7 @@
 
 import { EPROTO } from "../../format/errno.ts";
 import { FsError } from "../io/errors.ts";
+import { PAGE_SIZE } from "../sys/memory.ts";
 import {
   ACL_FLAG,
   DIRECT_IO_ALLOW_MMAP,
@@ -15,7 +16,6 @@ import {
   LEAST_MINOR,
   MAX_IO,
   MAX_PAGES,
-  MAX_PAGES_VALUE,
   NEEDED_FLAGS,
   OLD_MAX_PAGES,
   SETXATTR_EXT,
@@ -29,7 +29,9 @@ import type { FuseRequest } from "./request.ts";
 /**
  * Requests of background kinds (read-ahead, asynchronous direct I/O) that the kernel sends at once.
  */
-const MAX_BACKGROUND = 512;
+export const MAX_BACKGROUND = 512;
+/** From so many on it leaves out read-ahead. */
+export const CONGESTION_THRESHOLD = 384;
 /** Of a request's fields: the header, then what INIT has without and with `flags2`. */
 const INIT_WITH_FLAGS2 = 40 + 20;
 /** Linux 6.18. */
@@ -39,6 +41,8 @@ const PRUNE_MINOR = 45;
 export interface KernelFeatures {
   /** Its version of the protocol, 7.MINOR. */
   minor: number;
+  /** The size of its pages. */
+  readonly pageBytes: number;
   /** Files that are open for direct I/O can be mapped shared. */
   mapsDirectIo: boolean;
   /** SETXATTR carries flags of its own. */
@@ -50,8 +54,9 @@ export interface KernelFeatures {
 }
 
 /** A kernel of today, until INIT tells. */
-export const newestKernel = (): KernelFeatures => ({
+export const newestKernel = (pageBytes = PAGE_SIZE): KernelFeatures => ({
   minor: KERNEL_MINOR,
+  pageBytes,
   mapsDirectIo: true,
   setxattrExt: true,
   syncfs: true,
@@ -86,7 +91,7 @@ export function answerInit(
   kernel.syncfs = minor >= SYNCFS_MINOR;
   kernel.prunes = minor >= PRUNE_MINOR;
 
-  const pages = (flags & MAX_PAGES) !== 0 ? MAX_PAGES_VALUE : OLD_MAX_PAGES;
+  const pages = (flags & MAX_PAGES) !== 0 ? MAX_IO / kernel.pageBytes : OLD_MAX_PAGES;
   const v = req.out.view;
   for (let i = 0; i < INIT_OUT; i += 4) v.setUint32(i, 0, true);
   v.setUint32(0, KERNEL_MAJOR, true);
@@ -94,13 +99,17 @@ export function answerInit(
   v.setUint32(8, MAX_IO, true);
   v.setUint32(12, flags >>> 0, true);
   v.setUint16(16, MAX_BACKGROUND, true);
-  v.setUint16(18, MAX_BACKGROUND - MAX_BACKGROUND / 4, true);
-  v.setUint32(20, Math.min(MAX_IO, pages * 4096), true);
+  v.setUint16(18, CONGESTION_THRESHOLD, true);
+  v.setUint32(20, Math.min(MAX_IO, pages * kernel.pageBytes), true);
   v.setUint32(24, 1, true);
   v.setUint16(28, pages, true);
   v.setUint32(32, flags2 >>> 0, true);
   return INIT_OUT;
 }
+
+/** Mount options for what INIT cannot say: before Linux 4.20 a READ has up to 32 pages of any size. */
+export const readLimitOptions = (pageBytes = PAGE_SIZE): string[] =>
+  OLD_MAX_PAGES * pageBytes > MAX_IO ? [`max_read=${MAX_IO}`] : [];
 
 const refused = (why: string): FsError =>
   new FsError(

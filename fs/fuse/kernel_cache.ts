@@ -10,11 +10,14 @@
  * - Attributes, until we take them back. Names for a moment: name_leases.ts.
  *
  * Invariants:
- * - Pages exist only of inodes in `#filled`.
+ * - Pages exist only of inodes in `#filled` or `#emptying`.
  * - A store to a mapping makes a page dirty without telling us. So while an inode is open for
  *   writing here, its pages are filled under the WRITE lock (`fillMode`), the first such open drops
  *   those that were not, and they go when WRITE does, also to READ: what can be dirty is covered by
  *   the WRITE lock.
+ * - No page exists while its bytes are changed behind the kernel's back (`withoutPages`): a store
+ *   would have the old bytes written out over the new ones. A release counts as a change of all: a
+ *   file with offline blocks has no dirty page, whose write-out would wait for the archive.
  * - When a lock is lost (`revoked`), everything that was answered under it is taken back before its
  *   mode is lowered. How that never deadlocks: page_locks.ts for READs; the kernel's write-out may
  *   use the lock meanwhile; a change of size, during which the kernel writes nothing out, gets the
@@ -26,15 +29,18 @@ import type { Inode } from "../../format/items.ts";
 import { type Timers, waitAtMost } from "../io/env.ts";
 import type { InodeRefs } from "../engine/refs.ts";
 import { isReg } from "../ops/inode.ts";
-import { FOPEN_DIRECT_IO, FOPEN_KEEP_CACHE, ROOT_NODE } from "./abi.ts";
+import {
+  FOPEN_DIRECT_IO,
+  FOPEN_KEEP_CACHE,
+  FOPEN_PARALLEL_DIRECT_WRITES,
+  ROOT_NODE,
+} from "./abi.ts";
 import type { KernelFeatures } from "./init.ts";
 import type { KernelNotifier } from "./notify.ts";
 import { type ByteRange, PageLocks } from "./page_locks.ts";
 import { O_ACCMODE, O_APPEND, O_DIRECT, O_WRONLY } from "../../format/linux.ts";
 
-const PAGE_BYTES = 4096;
-const pageStart = (byte: number): number => byte - byte % PAGE_BYTES;
-const pageEnd = (byte: number): number => Math.ceil(byte / PAGE_BYTES) * PAGE_BYTES;
+const WHOLE_FILE: ByteRange = { from: 0, to: Number.MAX_SAFE_INTEGER };
 /** The drop of a page that takes longer waits for its lock. */
 const LOCKED_PAGE_MS = 250;
 
@@ -47,7 +53,7 @@ export const opensForWriting = (flags: number): boolean => (flags & O_ACCMODE) !
 export interface KernelCacheParts {
   readonly notifier: KernelNotifier;
   readonly clock: Timers;
-  readonly kernel: Pick<KernelFeatures, "mapsDirectIo" | "prunes">;
+  readonly kernel: Pick<KernelFeatures, "mapsDirectIo" | "prunes" | "pageBytes">;
   /** What the kernel knows and has open. */
   readonly refs: InodeRefs;
   /** The lock of `ino` is being taken away and something here must have it once more. */
@@ -65,11 +71,11 @@ export class KernelCache {
   readonly #yields = new Map<number, number>();
   /** Changes of a file's size that the kernel waits for. */
   readonly #sizing = new Map<number, number>();
-  /** WRITEs through the page cache that wait; the kernel sends one at a time for an inode. */
-  readonly #writes = new Map<number, ByteRange & { done: Promise<void> }>();
+  /** Drops of all pages that have not ended: the inode has left `#filled`, but has pages. */
+  readonly #emptying = new Map<number, Promise<void>>();
   readonly #pages: PageLocks;
   readonly #notifier: KernelNotifier;
-  readonly #kernel: Pick<KernelFeatures, "mapsDirectIo" | "prunes">;
+  readonly #kernel: Pick<KernelFeatures, "mapsDirectIo" | "prunes" | "pageBytes">;
   readonly #refs: InodeRefs;
   readonly #clock: Timers;
   readonly #reopenLock: (ino: number) => void;
@@ -96,7 +102,13 @@ export class KernelCache {
     if (opensForWriting(flags)) {
       this.#writers.set(ino, (this.#writers.get(ino) ?? 0) + 1);
       const needsPages = !this.#kernel.mapsDirectIo && (flags & O_ACCMODE) !== O_WRONLY;
-      return needsPages && inode.offlineBlocks === 0 ? 0 : direct;
+      // So that several writers can wait with us, where they can be killed, not for the inode's lock.
+      if (inode.offlineBlocks > 0) return direct | FOPEN_PARALLEL_DIRECT_WRITES;
+      return needsPages ? 0 : direct;
+    }
+    if (inode.offlineBlocks > 0 && !this.#writers.has(ino) && this.#pages.hasLocked(ino)) {
+      // mmap(2) of what is open for direct I/O would wait for these pages, beyond any signal.
+      return FOPEN_KEEP_CACHE;
     }
     if (!this.#kernel.mapsDirectIo && this.#writers.has(ino) && inode.offlineBlocks === 0) {
       // The writers' pages are what it reads.
@@ -115,8 +127,8 @@ export class KernelCache {
    * READ lock; null when there are none.
    */
   writing(ino: number, flags: number): Promise<void> | null {
-    if (!opensForWriting(flags) || this.#writers.get(ino) !== 1) return null;
-    return this.#drop(ino);
+    if (!opensForWriting(flags)) return null;
+    return this.#writers.get(ino) === 1 ? this.#drop(ino) : this.#emptying.get(ino) ?? null;
   }
 
   /** The last close of an open with `flags`. */
@@ -151,7 +163,8 @@ export class KernelCache {
 
   /** A WRITE through the page cache is about to be answered: it fills the pages that it covers. */
   wroteThrough(ino: number, offset: number, length: number): void {
-    if (pageEnd(offset) < pageStart(offset + length)) this.#filled.add(ino);
+    const page = this.#kernel.pageBytes;
+    if (Math.ceil(offset / page) < Math.floor((offset + length) / page)) this.#filled.add(ino);
   }
 
   /**
@@ -162,27 +175,30 @@ export class KernelCache {
    * not for long.
    */
   writeWaits(ino: number, offset: number, length: number): (misplaced: boolean) => Promise<void> {
-    const from = pageStart(offset), to = pageEnd(offset + length);
+    const page = this.#kernel.pageBytes;
+    const from = offset - offset % page, to = Math.ceil((offset + length) / page) * page;
     const tryDrop = () =>
       waitAtMost(this.#clock, LOCKED_PAGE_MS, this.#notifier.dropPages(ino, from, to));
     const end = this.#pages.wait(ino, from, to - from, tryDrop);
     const { promise: done, resolve } = Promise.withResolvers<void>();
-    this.#writes.set(ino, { from, to, done });
+    void this.#pages.changing(ino, { from, to }, done);
     return async (misplaced) => {
       end();
-      this.#writes.delete(ino);
       resolve();
       this.wroteThrough(ino, offset, length);
       if (misplaced && this.#filled.has(ino)) await tryDrop();
     };
   }
 
-  /** The WRITE that a READ must follow, or it would fill a dropped page without it; mostly null. */
-  writeBefore(ino: number, offset: number, length: number): Promise<void> | null {
-    const write = this.#writes.get(ino);
-    return write !== undefined && write.from < offset + length && offset < write.to
-      ? write.done
-      : null;
+  /** The change that a READ must follow, or it would fill pages without it; mostly null. */
+  changeOf(ino: number, range: ByteRange): Promise<unknown> | null {
+    return this.#pages.changeOf(ino, range);
+  }
+
+  /** Runs `change` once the pages of a range are written out and gone; none is filled meanwhile. */
+  withoutPages<T>(ino: number, change: () => T | Promise<T>, range = WHOLE_FILE): T | Promise<T> {
+    const result = this.changed(ino, range.from, range.to)?.then(change) ?? change();
+    return result instanceof Promise ? this.#pages.changing(ino, range, result) : result;
   }
 
   /**
@@ -190,20 +206,24 @@ export class KernelCache {
    * pages before it asked, but some may have been filled since; null when there are none.
    */
   changed(ino: number, from = 0, to = Number.MAX_SAFE_INTEGER): Promise<void> | null {
-    return this.#filled.has(ino) ? this.#pages.drop(ino, from, to) : null;
+    if (this.#filled.has(ino)) return this.#pages.drop(ino, from, to);
+    return this.#emptying.get(ino) ?? null;
   }
 
   /** Drops all pages; null when there are none. */
   #drop(ino: number): Promise<void> | null {
     this.#versions.delete(ino);
-    if (!this.#filled.delete(ino)) return null;
+    if (!this.#filled.delete(ino) && !this.#emptying.has(ino)) return null;
     // Dirty pages cannot be written out before the kernel has the answer that it waits for.
     if (this.#sizing.has(ino)) this.#reopenLock(ino);
     const yields = this.#yields.get(ino);
-    return this.#pages.drop(ino).then(() => {
+    const dropped = this.#pages.drop(ino).then(() => {
+      if (this.#emptying.get(ino) === dropped) this.#emptying.delete(ino);
       // It went without another one.
       if (yields === this.#yields.get(ino)) this.#yields.delete(ino);
     });
+    this.#emptying.set(ino, dropped);
+    return dropped;
   }
 
   /**

@@ -24,6 +24,7 @@ import {
 import { mountAt, type MountEntry, type MountIdentity, MountWatch } from "../sys/mount_table.ts";
 import { resolvePath } from "../sys/paths.ts";
 import { runTool } from "../sys/programs.ts";
+import { readLimitOptions } from "./init.ts";
 import { openLibfuse, sessionMount } from "./libfuse.ts";
 
 const MS_RDONLY = 1;
@@ -177,6 +178,7 @@ function privilegedMount(
     "group_id=0",
     "allow_other",
     "default_permissions",
+    ...readLimitOptions(),
     ...(blockDevice ? ["blksize=4096"] : []),
     ...(usesSelinux() ? securityOptions(options) : []),
   ].join(",");
@@ -206,6 +208,7 @@ const sessionOptions = (request: MountRequest): string[] => [
   "subtype=scoutfs",
   "allow_other",
   "default_permissions",
+  ...readLimitOptions(),
   ...(request.readOnly ? ["ro"] : []),
   ...(request.options ?? []).filter((option) => SESSION_OPTIONS.has(option)),
 ];

@@ -3,11 +3,17 @@
  *
  * Some of them wait in the kernel for READs and WRITEs that only we can answer. They are written by
  * threads of their own, of which there are as many as needed, while the serving thread goes on.
+ *
+ * A notification that fails is repeated. If the kernel goes on refusing it, the mount ends: it must
+ * not give a lock away while the kernel keeps what was read under it.
  */
 
 import { setU64 } from "../../format/bytes.ts";
-import { EBADF, ENODEV, ENOENT, ENOTCONN, strerror } from "../../format/errno.ts";
-import { errno, libc, libcNonblocking } from "../sys/libc.ts";
+import { ENOENT } from "../../format/errno.ts";
+import { sleep } from "../io/env.ts";
+import type { FsError } from "../io/errors.ts";
+import { type BlockingCalls, SYS } from "../sys/blocking_calls.ts";
+import { errno, libc, sysError } from "../sys/libc.ts";
 import type { SystemReactor } from "../sys/reactor.ts";
 import { RingWriter } from "../sys/ring_writer.ts";
 import { NOTIFY_INVAL_ENTRY, NOTIFY_INVAL_INODE, NOTIFY_PRUNE, OUT_HEADER } from "./abi.ts";
@@ -15,6 +21,8 @@ import { NOTIFY_INVAL_ENTRY, NOTIFY_INVAL_INODE, NOTIFY_PRUNE, OUT_HEADER } from
 const INVAL_INODE = OUT_HEADER + 24;
 const INVAL_ENTRY = OUT_HEADER + 16;
 const PRUNE = OUT_HEADER + 16;
+/** The kernel may be short of memory or threads for a moment. */
+const TRIES = 20, RETRY_MS = 50;
 
 /** What can be asked of the kernel. */
 export interface KernelNotifier {
@@ -44,32 +52,28 @@ export interface NameNotifier {
   dropName(dir: number, name: Uint8Array): Promise<void>;
 }
 
-export class Notifier implements KernelNotifier, NameNotifier {
-  readonly #reactor: SystemReactor;
-  readonly #fd: number;
-  readonly #log: (line: string) => void;
+export interface NotifierParts {
+  readonly reactor: SystemReactor;
+  readonly fd: number;
+  readonly calls: BlockingCalls;
   /** Handles the requests that the kernel has for us. */
-  readonly #receive: () => void;
+  readonly receive: () => void;
+  /** Ends the mount; the notification then fails with the same error. */
+  readonly onFailed: (e: FsError) => void;
+}
+
+export class Notifier implements KernelNotifier, NameNotifier {
   readonly #attributes = invalInode(0, -1, 0);
   readonly #ring: RingWriter | null;
 
-  constructor(
-    reactor: SystemReactor,
-    fd: number,
-    log: (line: string) => void,
-    receive: () => void,
-  ) {
-    this.#reactor = reactor;
-    this.#fd = fd;
-    this.#log = log;
-    this.#receive = receive;
-    this.#ring = RingWriter.open(reactor, fd);
+  constructor(private readonly parts: NotifierParts) {
+    this.#ring = RingWriter.open(parts.reactor, parts.fd);
   }
 
   invalidateAttributes(ino: number): void {
     const { view, bytes } = this.#attributes;
     setU64(view, OUT_HEADER, ino);
-    if (libc.write(this.#fd, bytes, bytes.length) < 0) this.#check(errno(), ino);
+    if (libc.write(this.parts.fd, bytes, bytes.length) < 0) this.#check(errno(), ino);
   }
 
   async attributesGone(ino: number): Promise<void> {
@@ -96,29 +100,38 @@ export class Notifier implements KernelNotifier, NameNotifier {
     inos.forEach((ino, i) => setU64(view, PRUNE + i * 8, ino));
     this.#check(await this.#write(bytes), inos[0]);
     await this.answered();
-    this.#receive();
+    this.parts.receive();
   }
 
   answered(): Promise<void> {
-    return new Promise((resolve) => this.#reactor.defer(resolve));
+    return new Promise((resolve) => this.parts.reactor.defer(resolve));
   }
 
   /** From another thread; its errno, or 0. */
   async #write(bytes: Uint8Array<ArrayBuffer>): Promise<number> {
-    if (this.#ring !== null) return Math.max(0, -await this.#ring.write(bytes));
-    // Without io_uring a pool of threads has to do. errno stays in the thread that wrote.
-    const n = await this.#reactor.outside(
-      libcNonblocking.write(this.#fd, bytes, BigInt(bytes.length)),
-    );
-    return Number(n) >= 0 ? 0 : ENOENT;
+    const { reactor, fd, calls } = this.parts;
+    for (let tried = 0;; tried++) {
+      const written = tried === 0 && this.#ring !== null
+        ? this.#ring.write(bytes)
+        : calls.call(SYS.write, [fd, bytes, bytes.length]);
+      const code = Math.max(0, -await written);
+      if (tried === TRIES || this.#isDone(code)) return code;
+      if (tried > 0) await sleep(reactor, RETRY_MS);
+    }
+  }
+
+  /** Nothing is cached either where the kernel does not know the inode, or the mount is over. */
+  #isDone(code: number): boolean {
+    if (code === 0 || code === ENOENT) return true;
+    // Kernels differ in the errno for an ended connection; poll(2) reports it unasked.
+    return libc.poll(new Uint8Array(Int32Array.of(this.parts.fd, 0).buffer), 1, 0) > 0;
   }
 
   #check(code: number, ino: number): void {
-    // The kernel does not know the inode, or the mount is over.
-    if (code === 0 || code === ENOENT || code === ENODEV || code === ENOTCONN || code === EBADF) {
-      return;
-    }
-    this.#log(`error: taking back what the kernel caches of inode ${ino}: ${strerror(code)}`);
+    if (this.#isDone(code)) return;
+    const error = sysError(`cannot invalidate the kernel's cache of inode ${ino}`, code);
+    this.parts.onFailed(error);
+    throw error;
   }
 }
 

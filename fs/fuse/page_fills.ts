@@ -7,54 +7,51 @@
  * sleeps until this request is answered, one that read ahead goes on, or waits for a page, which it
  * asks for by itself once the read-ahead has failed. So we look what the thread does a little later.
  *
- * The kernel tells us of one signal for each request, and a fault that fails ends its program: such a
- * wait ends only when the thread is being killed, for which we look now and then.
- *
  * A fault whose READ fails asks once more before it gives up. The archive has said once that it
  * cannot bring the data, and need not say it again: the second wait ends with the error of the first.
  */
 
 import { EINTR } from "../../format/errno.ts";
 import type { DataWaiters, RequestId } from "../engine/data_waiters.ts";
+import type { CallerThreads } from "../io/caller_threads.ts";
 import type { TimerId, Timers } from "../io/env.ts";
 import { errnoOf } from "../io/errors.ts";
 
-/** Until the first look, and between the others. */
+/** Until the first look; the pauses between the others double, up to the last. */
 const FIRST_LOOK_MS = 5;
-const LOOK_MS = 500;
+const LAST_LOOK_MS = 10_000;
 /** So long after a failure the same READ of the same thread counts as the second try. */
 const RETRY_MS = 5_000;
-
-/** What can be learned of a thread. */
-export interface ThreadFacts {
-  /** Does it sleep until a request is answered? Null: unknown. */
-  awaitsFuse(thread: number): boolean | null;
-  isBeingKilled(thread: number): boolean;
-}
 
 /** Who asks for which pages. */
 export interface PageRead {
   readonly thread: number;
   readonly ino: number;
   readonly offset: number;
+  readonly length: number;
 }
 
-interface Fill {
-  readonly thread: number;
-  /** Of a second try: what the first failed with. */
-  readonly errno: number | undefined;
-  timer: TimerId;
+interface Fill extends PageRead {
+  /** Set once it waits for offline data, unless it is a second try. */
+  timer: TimerId | null;
 }
+
+const keyOf = (read: PageRead): string => `${read.thread} ${read.ino} ${read.offset}`;
 
 export class PageFills {
   readonly #fills = new Map<RequestId, Fill>();
-  /** First tries that failed, by thread, inode and offset. */
+  /** The latest of each thread, the only one that it can be waiting for. */
+  readonly #latest = new Map<number, Fill>();
+  /** First tries that failed. */
   readonly #failed = new Map<string, { errno: number; timer: TimerId }>();
+  /** True: somebody else waits for this data, and the READ is to fail at once. */
+  takeOver: (read: PageRead) => boolean = () => false;
 
   constructor(
     private readonly waiters: DataWaiters,
     private readonly clock: Timers,
-    private readonly facts: ThreadFacts,
+    private readonly threads: Pick<CallerThreads, "activityOf">,
+    private readonly pageBytes: number,
   ) {}
 
   has(id: RequestId): boolean {
@@ -63,19 +60,28 @@ export class PageFills {
 
   /** Looks after a READ that could not be answered at once; ends as `done` does. */
   async watch(id: RequestId, read: PageRead, done: Promise<unknown>): Promise<void> {
-    const key = `${read.thread} ${read.ino} ${read.offset}`;
-    const timer = this.clock.setTimer(FIRST_LOOK_MS, () => this.#look(id));
-    const fill: Fill = { thread: read.thread, errno: this.#takeFailure(key), timer };
+    const fill: Fill = { ...read, timer: null };
     this.#fills.set(id, fill);
+    this.#latest.set(fill.thread, fill);
     try {
       await done;
     } catch (e) {
-      if (fill.errno === undefined) this.#keepFailure(key, errnoOf(e));
+      if (fill.timer !== null) this.#keepFailure(keyOf(fill), errnoOf(e));
       throw e;
     } finally {
-      this.clock.clearTimer(fill.timer);
+      if (fill.timer !== null) this.clock.clearTimer(fill.timer);
       this.#fills.delete(id);
+      if (this.#latest.get(fill.thread) === fill) this.#latest.delete(fill.thread);
     }
+  }
+
+  /** A request, of whatever kind, has begun to wait for offline data. */
+  waits(id: RequestId): void {
+    const fill = this.#fills.get(id);
+    if (fill === undefined || fill.timer !== null) return;
+    const errno = this.takeOver(fill) ? EINTR : this.#takeFailure(keyOf(fill));
+    if (errno === undefined) this.#lookAfter(FIRST_LOOK_MS, id, fill);
+    else this.waiters.interrupt(id, errno);
   }
 
   #keepFailure(key: string, errno: number): void {
@@ -92,20 +98,18 @@ export class PageFills {
     return failure?.errno;
   }
 
-  #look(id: RequestId): void {
-    const fill = this.#fills.get(id);
-    if (fill === undefined) return;
-    fill.timer = this.clock.setTimer(LOOK_MS, () => this.#look(id));
-    if (!this.waiters.isWaiting(id)) return;
-    if (fill.errno !== undefined) this.waiters.interrupt(id, fill.errno);
-    else if (!this.#isWanted(id, fill.thread)) this.waiters.interrupt(id);
+  #lookAfter(ms: number, id: RequestId, fill: Fill): void {
+    fill.timer = this.clock.setTimer(ms, async () => {
+      if (await this.#isReadAhead(fill) && this.waiters.interrupt(id)) return;
+      if (this.#fills.has(id)) this.#lookAfter(Math.min(2 * ms, LAST_LOOK_MS), id, fill);
+    });
   }
 
-  #isWanted(id: RequestId, thread: number): boolean {
-    // A thread waits for one request at most: the last one.
-    for (const [other, fill] of this.#fills) {
-      if (fill.thread === thread && other > id) return false;
-    }
-    return this.facts.awaitsFuse(thread) !== false && !this.facts.isBeingKilled(thread);
+  /** In doubt no: a page fault that fails ends its program. */
+  async #isReadAhead(fill: Fill): Promise<boolean> {
+    if (fill.thread !== 0 && this.#latest.get(fill.thread) !== fill) return true;
+    const activity = await this.threads.activityOf(fill.thread);
+    // On a busy host a thread may take long to fall asleep. But a fault asks for a single page.
+    return activity === "other" || (activity !== "awaits reply" && fill.length > this.pageBytes);
   }
 }

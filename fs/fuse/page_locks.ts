@@ -31,6 +31,10 @@ interface Drop extends ByteRange {
   readonly obstructed: () => void;
 }
 
+interface Change extends ByteRange {
+  readonly done: Promise<unknown>;
+}
+
 /** Asks the kernel to drop pages; resolves when they are gone, however long that takes. */
 export type DropPages = (ino: number, from: number, to: number) => Promise<void>;
 
@@ -41,6 +45,8 @@ export class PageLocks {
   readonly #reads = new Map<number, Set<Read>>();
   /** Drops that the kernel is at. */
   readonly #drops = new Map<number, Set<Drop>>();
+  /** Changes under way, which READs must follow. */
+  readonly #changes = new Map<number, Set<Change>>();
 
   constructor(
     private readonly dropPages: DropPages,
@@ -51,6 +57,27 @@ export class PageLocks {
   /** Pages are being dropped of `ino`. */
   isDropping(ino: number): boolean {
     return this.#drops.has(ino);
+  }
+
+  /** READs keep pages of `ino` locked. */
+  hasLocked(ino: number): boolean {
+    return this.#reads.has(ino);
+  }
+
+  /** Until `work` ends, whose result is handed on, `changeOf` finds it for this range. */
+  changing<T>(ino: number, range: ByteRange, work: Promise<T>): Promise<T> {
+    const done = work.finally(() => remove(this.#changes, ino, change));
+    const change: Change = { from: range.from, to: range.to, done };
+    add(this.#changes, ino, change);
+    return done;
+  }
+
+  /** The end of a change that pages filled now would miss; mostly null. */
+  changeOf(ino: number, range: ByteRange): Promise<unknown> | null {
+    for (const change of this.#changes.get(ino) ?? []) {
+      if (overlap(change, range)) return change.done.catch(() => {});
+    }
+    return null;
   }
 
   /** A READ of these whole pages has to wait; returns what to call right before its answer. */

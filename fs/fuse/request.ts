@@ -99,6 +99,20 @@ export class FuseRequest implements Caller {
     if (this.length !== received) throw errnoError(EINVAL);
   }
 
+  /** `handle`, to be called when the request is parked: it then finds the arguments again. */
+  postponed<T>(handle: () => T): () => T {
+    const kept = bufferOf(this.in.bytes.slice(0, this.length));
+    return () => {
+      const parked = this.in;
+      this.in = kept;
+      try {
+        return handle();
+      } finally {
+        this.in = parked;
+      }
+    };
+  }
+
   /** Argument fields, by their offset in the argument structure. */
   u32(o: number): number {
     return this.in.view.getUint32(IN_HEADER + o, true);
@@ -114,7 +128,7 @@ export class FuseRequest implements Caller {
     return hi * 0x1_0000_0000 + v.getUint32(at, true);
   }
 
-  /** A position that is only looked from: what is beyond 2^53−1 is behind every end. */
+  /** A position that is only looked from: 2^53−1 stands for all that are beyond it. */
   position(o: number): number {
     const v = this.in.view, at = IN_HEADER + o;
     const hi = v.getUint32(at + 4, true);

@@ -1,31 +1,30 @@
 /** A volume served through FUSE: session and handlers put together, the handshake, the end. */
 
 import type { Fs } from "../engine/fs.ts";
-import { awaitsFuse, isBeingKilled, PROCESSES } from "../sys/processes.ts";
+import { FsError } from "../io/errors.ts";
+import { BlockingCalls } from "../sys/blocking_calls.ts";
+import { processMemory } from "../sys/caller_memory.ts";
+import { ProcThreads } from "../sys/caller_threads.ts";
 import type { SystemReactor } from "../sys/reactor.ts";
 import { leaseHost } from "../sys/reply_watch.ts";
 import * as abi from "./abi.ts";
-import { NodeAliases } from "./aliases.ts";
-import { AccessTimes } from "./access_times.ts";
-import { FsError } from "../io/errors.ts";
-import type { ServeContext } from "./handler.ts";
-import { requestHandlers } from "./handlers.ts";
-import { answerInit, newestKernel } from "./init.ts";
-import { addHiddenTree, type HiddenDirectory } from "./hidden_tree.ts";
-import { KernelCache } from "./kernel_cache.ts";
+import { backgroundLimit, requestTimeoutWarning } from "./connection_limits.ts";
+import { assembleFront } from "./front.ts";
+import type { HiddenDirectory } from "./hidden_tree.ts";
+import { answerInit, type KernelFeatures, newestKernel } from "./init.ts";
 import type { KernelOffer } from "./kernels.ts";
 import { NameLeases } from "./name_leases.ts";
 import { Notifier } from "./notify.ts";
-import { PageFills } from "./page_fills.ts";
-import type { FuseRequest } from "./request.ts";
-import { FuseSession } from "./session.ts";
 import type { Remounts } from "./remounts.ts";
+import { FuseSession, type Handler } from "./session.ts";
 
 export interface ServeOptions {
   fs: Fs;
   reactor: SystemReactor;
   /** The mount's descriptor, nonblocking. */
   fd: number;
+  /** The mount's MAJOR:MINOR. */
+  device: string;
   remounts: Remounts;
   /** Mounted on a block device: the kernel sends SYNCFS and DESTROY. */
   blockDevice: boolean;
@@ -48,39 +47,34 @@ export interface ServeOptions {
 
 /** Begins to serve. */
 export function serve(options: ServeOptions): FuseSession {
-  const { fs, reactor, fd, remounts } = options;
-  const notifier = new Notifier(reactor, fd, options.log, () => session.receive());
-  const kernel = newestKernel();
-  const { threadsOf } = PROCESSES;
-  const aliases = new NodeAliases({ waiters: fs.waiters, notifier, threadsOf });
-  const cache = new KernelCache({
-    notifier: aliases,
-    kernel,
-    clock: reactor,
-    refs: fs.refs,
-    reopenLock: (ino) => fs.locks.reopen(ino),
-  });
+  const { fs, reactor, fd, device, log, onEnd } = options;
+  const calls = new BlockingCalls(reactor), kernel = newestKernel();
+  const receive = () => session.receive();
   const watch = leaseHost(reactor);
-  if (watch === null) options.log("names are not cached: /proc hides threads or their stacks");
-  const context: ServeContext = {
+  if (watch === null) log("names are not cached: /proc hides threads or their stacks");
+  const { handlers, onInterrupt } = assembleFront({
     fs,
     kernel,
-    cache,
+    notifier: new Notifier({ reactor, fd, calls, receive, onFailed: (e) => fs.fail(e) }),
     leases: new NameLeases(reactor, fs.refs, watch),
-    times: new AccessTimes(fs.clock, remounts.options(), () => remounts.options()),
-    notifier,
-    fills: new PageFills(fs.waiters, reactor, { awaitsFuse, isBeingKilled }),
-    get readOnly() {
-      return remounts.readOnly;
-    },
-    get syncArrives() {
-      return options.blockDevice && options.imageFile !== true && kernel.syncfs;
-    },
+    remounts: options.remounts,
+    getsSync: options.blockDevice && options.imageFile !== true,
+    hiddenFiles: options.hiddenFiles ?? new Map(),
+    threads: new ProcThreads(calls, device),
+    copyMemory: processMemory(calls),
+    parked: (unique) => session.parked(unique),
     takeData: (req, bytes) => session.takeData(req, bytes),
-  };
-  const handlers = requestHandlers(context);
+    onWaiters: backgroundLimit(device, log),
+  });
+  handlers[abi.INIT] = initHandler(options, kernel);
+  handlers[abi.DESTROY] = () => options.onDestroy().then(() => 0);
+  const session: FuseSession = new FuseSession(reactor, fd, { handlers, log, onEnd, onInterrupt });
+  return session;
+}
 
-  handlers[abi.INIT] = (req) => {
+function initHandler(options: ServeOptions, kernel: KernelFeatures): Handler {
+  const { fs, reactor } = options;
+  return (req) => {
     let length: number;
     try {
       length = answerInit(req, fs.options.acl, kernel, options.like);
@@ -93,31 +87,9 @@ export function serve(options: ServeOptions): FuseSession {
         "warning: this kernel does not pass sync and syncfs on; fsync and unmounting work",
       );
     }
-    // The kernel knows the root without having looked it up.
-    fs.refs.addLookup(abi.ROOT_NODE);
+    const warning = requestTimeoutWarning();
+    if (warning !== null) options.log(warning);
     reactor.defer(options.onInit);
     return length;
   };
-  handlers[abi.DESTROY] = () => options.onDestroy().then(() => 0);
-  addHiddenTree(context, handlers, options.hiddenFiles ?? new Map());
-  aliases.begin(handlers);
-
-  const session: FuseSession = new FuseSession(reactor, fd, {
-    handlers,
-    log: options.log,
-    onEnd: options.onEnd,
-    onInterrupt: (req) => interrupt(context, req),
-  });
-  return session;
-}
-
-/**
- * A signal came for the caller of a parked request. Data waits end at any signal, but that of a page
- * fault, which would end the program; other operations only for a caller that is being killed, and
- * only while they gather.
- */
-function interrupt({ fs, fills }: ServeContext, req: FuseRequest): void {
-  if (fills.has(req.unique) && !isBeingKilled(req.pid)) return;
-  if (fs.waiters.interrupt(req.unique)) return;
-  if (isBeingKilled(req.pid)) req.cancel.cancel();
 }

@@ -97,6 +97,11 @@ export class FuseSession {
     return this.#parked.size;
   }
 
+  /** The request with that number, while it waits for its answer. */
+  parked(unique: number): FuseRequest | undefined {
+    return this.#parked.get(unique);
+  }
+
   /** Calls `visit` for every request that waits for its answer. */
   forEachParked(visit: (req: FuseRequest) => void): void {
     for (const req of [...this.#parked.values()]) visit(req);

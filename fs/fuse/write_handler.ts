@@ -17,16 +17,12 @@ const O_DSYNC = 0o10000;
 type Write = Parameters<typeof write>[1];
 
 export function writeHandler(context: ServeContext): Handler {
-  const { cache, kernel } = context;
+  const { kernel } = context;
   return (req) => {
     const w = decode(req);
     if (w.pageWrite) return writePage(context, req, w);
-    if (kernel.mapsDirectIo) return writeDirectly(context, req, w);
-    if ((req.u32(20) & abi.WRITE_LOCKOWNER) === 0) return writeThrough(context, req, w);
-    // Newer kernels see to it themselves that no dirty page is written out over this write.
-    const cleaned = dropWritten(cache, w);
-    if (cleaned === null) return writeDirectly(context, req, w);
-    return cleaned.then(() => writeDirectly(context, req, w));
+    const direct = kernel.mapsDirectIo || (req.u32(20) & abi.WRITE_LOCKOWNER) !== 0;
+    return direct ? writeDirectly(context, req, w) : writeThrough(context, req, w);
   };
 }
 
@@ -55,14 +51,11 @@ function putWritten(req: FuseRequest, bytes: number): number {
   return abi.WRITE_OUT;
 }
 
-/** The kernel's offset of an append is the size that it knew last. */
-const dropWritten = (cache: ServeContext["cache"], w: Write): Promise<void> | null =>
-  w.append ? cache.changed(w.ino) : cache.changed(w.ino, w.offset, w.offset + w.data.length);
-
 function writeDirectly({ fs, cache }: ServeContext, req: FuseRequest, w: Write): Answer {
-  const put = (bytes: number): Answer =>
-    dropWritten(cache, w)?.then(() => putWritten(req, bytes)) ?? putWritten(req, bytes);
-  const written = write(fs, w);
+  const put = (bytes: number): number => putWritten(req, bytes);
+  // The kernel's offset of an append is the size that it knew last.
+  const range = w.append ? undefined : { from: w.offset, to: w.offset + w.data.length };
+  const written = cache.withoutPages(w.ino, () => write(fs, w), range);
   return written instanceof Promise ? written.then(put) : put(written);
 }
 

@@ -15,6 +15,16 @@ export interface CallerMemory {
   write(pid: number, addr: bigint, buf: Uint8Array): void | Promise<void>;
 }
 
+export interface MemoryCopy {
+  readonly toCaller: boolean;
+  readonly pid: number;
+  readonly addr: bigint;
+  readonly buf: Uint8Array;
+}
+
+/** Has another thread copy, whose number is told first; rejects EFAULT or EPERM. */
+export type CopyMemory = (copy: MemoryCopy, onThread: (thread: number) => void) => Promise<void>;
+
 /** For callers without a process: every embedded pointer is a bad address. */
 export const noCallerMemory: CallerMemory = {
   read: (_pid, _addr, buf) => refuse(buf),

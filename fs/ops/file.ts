@@ -2,6 +2,7 @@
 
 import { SM_SIZE } from "../../format/constants.ts";
 import { EINVAL, EISDIR } from "../../format/errno.ts";
+import { LOCK_READ } from "../../format/wire.ts";
 import type { Inode } from "../../format/items.ts";
 import { assert, errnoError } from "../io/errors.ts";
 import type { Fs } from "../engine/fs.ts";
@@ -52,16 +53,19 @@ export async function retryAfterWait<T>(
   first: OfflineWait,
   attempt: () => T | OfflineWait | Promise<T | OfflineWait>,
 ): Promise<T> {
-  const end = fs.waiters.begin(rq.ino, waitOp, rq.id);
+  const waiter = fs.waiters.add(rq.ino, first.iblock, waitOp, rq.id, first.changes);
+  // Under the READ lock: writers that wait on two nodes must not take the lock from each other.
+  const stillOffline = (op: Op) =>
+    offlineIn(op, fs, getFile(op, fs, rq.ino, LOCK_READ), waiter.iblock, waiter.iblock + 1);
   try {
-    for (let wait = first;;) {
-      await fs.waiters.park(rq.ino, wait.iblock, waitOp, rq.id, wait.changes);
-      const result = await attempt();
+    for (;;) {
+      await waiter.next();
+      const result = await fs.runner.run(stillOffline, null, waiter.ended) ?? await attempt();
       if (!(result instanceof OfflineWait)) return result;
-      wait = result;
+      waiter.iblock = result.iblock;
     }
   } finally {
-    end();
+    fs.waiters.remove(waiter);
   }
 }
 

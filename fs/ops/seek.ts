@@ -33,13 +33,14 @@ export interface FiemapExtent {
 /**
  * The next data or hole at or after `offset`: offline extents are data, unwritten ones holes. ENXIO
  * beyond the end of the file or when no data follows; EINVAL for another `whence`; EOVERFLOW for
- * what is found beyond 2^53.
+ * what is sought or found beyond 2^53.
  */
 export function lseek(op: Op, fs: Fs, ino: number, offset: number, whence: number): number {
   if (whence !== SEEK_DATA && whence !== SEEK_HOLE) throw errnoError(EINVAL);
   const h = getFile(op, fs, ino, LOCK_READ);
   const { size } = h.inode;
   if (offset < 0 || offset >= size) throw errnoError(ENXIO);
+  if (offset >= Number.MAX_SAFE_INTEGER) throw errnoError(EOVERFLOW);
   const map = { next: (block: number) => nextExtent(op, fs, h, block) };
   const found = whence === SEEK_HOLE ? seekHole(map, offset, size) : seekData(map, offset, size);
   if (found < 0) throw errnoError(ENXIO);

@@ -53,35 +53,11 @@ const library = Deno.dlopen("libc.so.6", {
   recv: { parameters: ["i32", "buffer", "u32", "i32"], result: "i32" },
   sendto: { parameters: ["i32", "buffer", "u32", "i32", "buffer", "u32"], result: "i32" },
   recvfrom: { parameters: ["i32", "buffer", "u32", "i32", "buffer", "buffer"], result: "i32" },
-  process_vm_readv: {
-    parameters: ["i32", "buffer", "u32", "buffer", "u32", "u32"],
-    result: "i32",
-  },
-  process_vm_writev: {
-    parameters: ["i32", "buffer", "u32", "buffer", "u32", "u32"],
-    result: "i32",
-  },
+  getpagesize: { parameters: [], result: "i32" },
 });
 
 /** The symbols of this isolate. */
 export const libc = library.symbols;
-
-/** Calls that may block for long, off the calling thread; they lose errno and return -1 only. */
-const blocking = Deno.dlopen("libc.so.6", {
-  write: { parameters: ["i32", "buffer", "usize"], result: "isize", nonblocking: true },
-  process_vm_readv: {
-    parameters: ["i32", "buffer", "u32", "buffer", "u32", "u32"],
-    result: "i32",
-    nonblocking: true,
-  },
-  process_vm_writev: {
-    parameters: ["i32", "buffer", "u32", "buffer", "u32", "u32"],
-    result: "i32",
-    nonblocking: true,
-  },
-});
-
-export const libcNonblocking = blocking.symbols;
 
 const errnoAddress = libc.__errno_location();
 if (errnoAddress === null) throw new Error("the C library has no errno");

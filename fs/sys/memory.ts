@@ -7,7 +7,10 @@
 import { assert } from "../io/errors.ts";
 import { libc, sysError } from "./libc.ts";
 
+/** The alignment of buffers: what direct I/O needs, whatever the size of the system's pages. */
 export const PAGE = 4096;
+/** The size of the system's pages. */
+export const PAGE_SIZE: number = libc.getpagesize();
 
 /** Mappings from this size on consist of large pages where the system has some. */
 const HUGE_PAGE = 2 << 20;

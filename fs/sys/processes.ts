@@ -73,40 +73,4 @@ export const PROCESSES = {
     if (code === ESRCH) return null;
     throw sysError("cannot ask about the capabilities of a process", code);
   },
-  /** The threads of the process that `thread` belongs to; none when it has ended. */
-  threadsOf: (thread: number): number[] => {
-    try {
-      return [...Deno.readDirSync(`/proc/${thread}/task`)].map((e) => Number(e.name));
-    } catch {
-      return [];
-    }
-  },
-  /** The kernel's function that a thread sleeps in; "0" when it runs, or where that is not told. */
-  sleepsIn: (thread: number): string | null =>
-    ask(() => Deno.readTextFileSync(`/proc/${thread}/wchan`)),
 };
-
-const SIGKILL_BIT = 1n << 8n;
-
-/** Has SIGKILL been sent to a thread or its process? Also when it has ended. */
-export function isBeingKilled(thread: number): boolean {
-  if (thread === 0) return false;
-  const status = PROCESSES.status(thread);
-  if (status === null) return true; // Gone already.
-  return [...status.matchAll(/^(?:SigPnd|ShdPnd):\s*([0-9a-f]+)/gm)].some((m) =>
-    (BigInt(`0x${m[1]}`) & SIGKILL_BIT) !== 0n
-  );
-}
-
-/**
- * Does a thread wait for an answer of a FUSE server? Null: not to be found out. A running one does
- * not; what it says of itself is good for the moment.
- */
-export function awaitsFuse(thread: number): boolean | null {
-  if (thread === 0) return null;
-  const place = PROCESSES.sleepsIn(thread);
-  if (place === null) return false;
-  if (place !== "" && place !== "0") return place.includes("request_wait_answer");
-  const state = /^State:\s*(\S)/m.exec(PROCESSES.status(thread) ?? "State: X")?.[1];
-  return state === undefined || state === "S" || state === "D" ? null : false;
-}

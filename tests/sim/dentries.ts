@@ -76,8 +76,11 @@ export class Dentries<Node> implements LeaseHost {
     return new Promise((go) => world.schedule(this.host, ms, go));
   }
 
-  remove(dir: number, name: string): void {
+  /** Gives what the name led to. */
+  remove(dir: number, name: string): Node | undefined {
+    const node = this.#names.get(`${dir}/${name}`)?.node;
     this.#names.delete(`${dir}/${name}`);
+    return node;
   }
 
   move(dir: number, name: string, newDir: number, newName: string): void {

@@ -36,6 +36,8 @@ export class FuseChannel {
   /** Set once the mount is there. */
   handlers: HandlerTable = [];
   aborted = false;
+  /** Requests that wait for their answers, by unique number. */
+  readonly parked = new Map<number, FuseRequest>();
   readonly #queue: Queued[] = [];
   readonly #idle: FuseRequest[] = [];
   readonly #pending = new Set<(e: Aborted) => void>();
@@ -125,6 +127,7 @@ export class FuseChannel {
     req.decode(IN_HEADER + args.length);
     const done = (length: number): void => {
       if (!this.aborted && length !== NO_ANSWER) answered(answerOf(req, length));
+      this.parked.delete(req.unique);
       req.parts.clear();
       req.cancel = new Cancel();
       this.#idle.push(req);
@@ -138,8 +141,9 @@ export class FuseChannel {
     };
     try {
       const answer = this.handlers[opcode]!(req);
-      if (answer instanceof Promise) answer.then(done, failed);
-      else done(answer);
+      if (!(answer instanceof Promise)) return done(answer);
+      this.parked.set(req.unique, req);
+      answer.then(done, failed);
     } catch (e) {
       failed(e);
     }

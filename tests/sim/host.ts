@@ -6,12 +6,8 @@
 import type { Key } from "../../format/key.ts";
 import { CMD_LOCK, CMD_NAMES, NetLock } from "../../format/wire.ts";
 import { DEFAULT_ENGINE_LIMITS, DEFAULT_MOUNT_OPTIONS } from "../../fs/engine/options.ts";
-import { requestHandlers } from "../../fs/fuse/handlers.ts";
+import { assembleFront } from "../../fs/fuse/front.ts";
 import { NameLeases } from "../../fs/fuse/name_leases.ts";
-import { PageFills } from "../../fs/fuse/page_fills.ts";
-import { AccessTimes } from "../../fs/fuse/access_times.ts";
-import { newestKernel } from "../../fs/fuse/init.ts";
-import { KernelCache } from "../../fs/fuse/kernel_cache.ts";
 import type { Device } from "../../fs/io/device.ts";
 import { DeviceError } from "../../fs/io/errors.ts";
 import type { ServerLink } from "../../fs/io/link.ts";
@@ -78,9 +74,11 @@ export class SimHost {
     readonly node: SimNode,
     log: (line: string) => void,
     suspendPerMille: number,
+    /** Of its kernel; null: the newest. */
+    release: string | null = null,
   ) {
     const { reactor } = node;
-    this.kernel = new Kernel(reactor);
+    this.kernel = new Kernel(reactor, release);
     const superBlock = new SmallBlocks(cluster.meta, FSID).readSuper();
     const meta = new HostDevice(cluster.meta, this), data = new HostDevice(cluster.data, this);
     this.fs = new MountedFs({
@@ -118,31 +116,22 @@ export class SimHost {
   /** Joins the cluster and serves its kernel. */
   async start(): Promise<void> {
     await this.fs.start();
-    const { fs, kernel, node } = this;
-    const cache = new KernelCache({
-      notifier: kernel,
-      kernel: newestKernel(),
-      clock: node.reactor,
-      refs: fs.refs,
-      reopenLock: (ino) => fs.locks.reopen(ino),
-    });
-    fs.refs.addLookup(1);
-    kernel.channel.handlers = requestHandlers({
+    const { fs, kernel } = this;
+    kernel.channel.handlers = assembleFront({
       fs,
-      cache,
-      kernel: newestKernel(),
+      kernel: kernel.features,
+      notifier: kernel,
       // Short pauses, or nodes that share everything would never keep a name.
       leases: new NameLeases(fs.clock, fs.refs, kernel.names, { sharedMs: 20, recalledMs: 100 }),
-      times: new AccessTimes(fs.clock, []),
-      notifier: kernel,
-      fills: new PageFills(fs.waiters, node.reactor, {
-        awaitsFuse: () => null,
-        isBeingKilled: () => false,
-      }),
-      readOnly: false,
-      syncArrives: true,
+      remounts: { readOnly: false, options: () => [] },
+      getsSync: true,
+      hiddenFiles: new Map(),
+      threads: kernel.threads,
+      copyMemory: (copy) => kernel.threads.copy(copy),
+      parked: (unique) => kernel.channel.parked.get(unique),
       takeData: FuseChannel.takeData,
-    });
+      onWaiters: () => {},
+    }).handlers;
     this.mounted = this.ready = true;
   }
 

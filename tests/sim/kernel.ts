@@ -8,16 +8,23 @@
  * - During a change of size no page is written out; the change waits for those under way.
  * - Direct writes and changes of size of one file exclude each other; so do changes of a directory.
  * - Attributes of an answer count only if none were taken back since the request was made.
+ * - Read-ahead that fails is followed by a READ of the one page that is wanted.
+ * - Before Linux 6.6 direct I/O ignores the pages, and other writes go through them. Before 6.18
+ *   inodes are not pruned.
  */
 
 import { setU64 } from "../../format/bytes.ts";
 import { EINVAL, ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import * as abi from "../../fs/fuse/abi.ts";
+import { answerInit, type KernelFeatures, newestKernel } from "../../fs/fuse/init.ts";
+import { offerOf } from "../../fs/fuse/kernels.ts";
+import { bufferOf, FuseRequest } from "../../fs/fuse/request.ts";
 import type { KernelNotifier } from "../../fs/fuse/notify.ts";
 import type { SimReactor } from "../helpers/sim_reactor.ts";
 import { Dentries } from "./dentries.ts";
 import { type Answer, FuseChannel } from "./fuse_channel.ts";
+import { Threads } from "./threads.ts";
 
 export const PAGE = 4096;
 const O_RDWR = 2;
@@ -93,13 +100,32 @@ function check(a: Answer): Answer {
   return a;
 }
 
+/** What the mount makes of the INIT of a release. */
+function featuresOf(release: string | null): KernelFeatures {
+  const features = newestKernel(PAGE);
+  if (release === null) return features;
+  const { minor, flags, flags2 } = offerOf(release);
+  const words = new Uint32Array(32);
+  words.set([abi.KERNEL_MAJOR, minor, 0, flags, flags2], abi.IN_HEADER / 4);
+  const req = new FuseRequest(
+    bufferOf(new Uint8Array(words.buffer)),
+    bufferOf(new Uint8Array(PAGE)),
+  );
+  req.decode(words[0] = words.byteLength);
+  answerInit(req, true, features);
+  return features;
+}
+
 export class Kernel implements KernelNotifier {
   readonly channel: FuseChannel;
   readonly names: Dentries<Node>;
+  readonly features: KernelFeatures;
+  readonly threads = new Threads();
   readonly #nodes = new Map<number, Node>();
   #version = 1;
 
-  constructor(private readonly host: SimReactor) {
+  constructor(private readonly host: SimReactor, release: string | null) {
+    this.features = featuresOf(release);
     this.channel = new FuseChannel(host);
     this.names = new Dentries(host);
     this.#nodes.set(abi.ROOT_NODE, new Node(abi.ROOT_NODE)).get(abi.ROOT_NODE)!.users = 1;
@@ -131,6 +157,33 @@ export class Kernel implements KernelNotifier {
           return node;
         }, thread),
     );
+  }
+
+  /** As `lookup` of a name that is never kept, by a given thread. */
+  lookupAs(thread: number, dir: number, name: string): Promise<Node | null> {
+    const asked = this.#version;
+    const found = (a: Answer) => a.errno === ENOENT ? null : this.#entry(check(a), asked);
+    return this.channel.call(abi.LOOKUP, dir, names(0, name).args, found, thread);
+  }
+
+  /** An ioctl whose pointers lead into `memory`; gives its result and structure. */
+  async ioctl(
+    node: Node,
+    cmd: number,
+    input: Uint8Array,
+    memory = new Uint8Array(),
+  ): Promise<{ result: number; output: Uint8Array }> {
+    const { args, view } = fields(abi.IOCTL_IN + input.length);
+    view.setUint32(0, O_RDWR, true);
+    view.setUint32(12, cmd, true);
+    view.setUint32(24, input.length, true);
+    view.setUint32(28, PAGE, true);
+    args.set(input, abi.IOCTL_IN);
+    const { view: out } = await this.threads.withMemory(
+      memory,
+      (thread) => this.channel.call(abi.IOCTL, node.ino, args, check, thread),
+    );
+    return { result: out.getInt32(0, true), output: new Uint8Array(out.buffer, abi.IOCTL_OUT) };
   }
 
   /** Reads the beginning of a directory, and keeps the inodes that come with it. */
@@ -217,16 +270,21 @@ export class Kernel implements KernelNotifier {
   }
 
   /** read(2) of one page; 0 behind the end and in holes. */
-  async read(file: OpenFile, page: number): Promise<number> {
+  async read(file: OpenFile, page: number, thread = 0): Promise<number> {
     const { node } = file;
     if (!file.direct) return await this.#cached(file, page, (p) => p.value);
-    await this.#writeDirty(node, page);
+    if (this.features.mapsDirectIo) await this.#writeDirty(node, page);
     return await this.channel.call(
       abi.READ,
       node.ino,
       this.#readArgs(file, page, 1, abi.READ_LOCKOWNER),
       (a) => valueAt(check(a).data, 0),
+      thread,
     );
+  }
+
+  canMap(file: OpenFile): boolean {
+    return this.features.mapsDirectIo || !file.direct;
   }
 
   /** A load from a mapping. */
@@ -246,17 +304,31 @@ export class Kernel implements KernelNotifier {
   }
 
   /** write(2) of one page. */
-  async write(file: OpenFile, page: number, value: number): Promise<void> {
-    const { node } = file;
+  async write(file: OpenFile, page: number, value: number, thread = 0): Promise<void> {
+    const { node, direct } = file;
     await node.exclusive(async () => {
-      await this.#writeDirty(node, page);
-      await this.#drop(node, page, page + 1);
-      const args = writeArgs(file.flags, page * PAGE, PAGE, value, 0);
+      if (!direct) await this.#copyToPage(node, page, value);
+      else if (this.features.mapsDirectIo) await this.#drop(node, page, page + 1);
+      const args = writeArgs(
+        file.flags,
+        page * PAGE,
+        PAGE,
+        value,
+        direct ? abi.WRITE_LOCKOWNER : 0,
+      );
       await this.channel.call(abi.WRITE, node.ino, args, (a) => {
         check(a);
         node.size = Math.max(node.size, (page + 1) * PAGE);
-      });
+      }, thread);
     });
+  }
+
+  async #copyToPage(node: Node, index: number, value: number): Promise<void> {
+    const isFree = () => !node.pages.get(index)?.locked;
+    while (!isFree()) await node.until(isFree);
+    const page = node.pages.get(index) ?? { value, locked: false, dirty: false };
+    page.value = value;
+    node.pages.set(index, page);
   }
 
   async truncate(node: Node, pages: number): Promise<void> {
@@ -316,7 +388,7 @@ export class Kernel implements KernelNotifier {
     if (asked < node.version) return;
     node.size = a.view.getUint32(at + 8, true);
     node.uid = a.view.getUint32(at + 68, true);
-    node.valid = true;
+    node.valid = a.view.getUint32(at - 16, true) > 0;
   }
 
   async #getattr(node: Node): Promise<void> {
@@ -354,22 +426,23 @@ export class Kernel implements KernelNotifier {
   /** Has `use` done with the page once it is there and unlocked; 0 behind the end. */
   async #cached(file: OpenFile, index: number, use: (page: Page) => number): Promise<number> {
     const { node } = file;
-    for (;;) {
+    for (let ahead = this.host.world.random.below(4);;) {
       if ((index + 1) * PAGE > node.size && !node.valid) await this.#getattr(node);
       if (index * PAGE >= node.size) return 0;
       const page = node.pages.get(index);
-      if (page === undefined) await this.#fill(file, index);
-      else if (page.locked) await node.until(() => !page.locked);
+      if (page === undefined) {
+        await this.#fill(file, index, ahead);
+        ahead = 0;
+      } else if (page.locked) await node.until(() => !page.locked);
       else return use(page);
     }
   }
 
   /** A READ with some read-ahead. */
-  async #fill(file: OpenFile, first: number): Promise<void> {
+  async #fill(file: OpenFile, first: number, ahead: number): Promise<void> {
     const { node } = file;
     const pages: Page[] = [];
-    const ahead = 1 + this.host.world.random.below(4);
-    for (let i = first; i < first + ahead && i * PAGE < node.size && !node.pages.has(i); i++) {
+    for (let i = first; i <= first + ahead && i * PAGE < node.size && !node.pages.has(i); i++) {
       const page = { value: 0, locked: true, dirty: false };
       pages.push(page);
       node.pages.set(i, page);
@@ -387,7 +460,7 @@ export class Kernel implements KernelNotifier {
         else page.value = valueAt(a.data, i * PAGE);
       });
       node.wake();
-      check(a);
+      if (pages.length === 1) check(a);
     });
   }
 
@@ -470,6 +543,7 @@ export class Kernel implements KernelNotifier {
   }
 
   async prune(inos: readonly number[]): Promise<void> {
+    if (!this.features.prunes) throw new Error("this kernel cannot prune");
     await this.#anotherThread();
     for (const ino of inos) {
       const node = this.#nodes.get(ino);
@@ -479,8 +553,12 @@ export class Kernel implements KernelNotifier {
     this.channel.receive();
   }
 
-  dropName(): Promise<void> {
-    throw new Error("a kernel that prunes is not told names");
+  async dropName(dir: number, name: Uint8Array): Promise<void> {
+    await this.#anotherThread();
+    await this.node(dir).exclusive(async () => {
+      const node = this.names.remove(dir, String.fromCharCode(...name));
+      if (node?.users === 0) await this.#evict(node);
+    });
   }
 
   answered(): Promise<void> {

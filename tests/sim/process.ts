@@ -1,17 +1,17 @@
 /**
  * A process of a simulated host: looks names up, creates, removes and moves them, reads and writes
- * files through system calls and mappings, at random, and tells the history.
+ * files through system calls and mappings, releases and stages them, at random, and tells the history.
  */
 
-import { EEXIST, EINVAL, EIO, ENOENT, ESTALE } from "../../format/errno.ts";
+import { EEXIST, EINTR, EINVAL, EIO, ENOENT, ESTALE } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { SeededRandom } from "../helpers/sim_reactor.ts";
+import { type Archive, PAGES } from "./archive.ts";
 import { ANY, type History } from "./history.ts";
 import type { SimHost } from "./host.ts";
 import type { Kernel, Node, OpenFile } from "./kernel.ts";
+import { DOOMED } from "./threads.ts";
 
-/** Pages of a file at most. */
-const PAGES = 6;
 const NAMES = 4;
 
 export interface ProcessEnv {
@@ -21,6 +21,7 @@ export interface ProcessEnv {
   readonly nr: number;
   readonly random: SeededRandom;
   readonly history: History;
+  readonly archive: Archive;
   /** Directories that everybody works in. */
   readonly dirs: readonly number[];
   readonly pauseMs: number;
@@ -35,6 +36,8 @@ export class Process {
   #writable = false;
   /** Where the name is that only this process uses; −1: nowhere. */
   #own = ANY;
+  /** Of its present read or write. */
+  #thread = 0;
   /** What it does right now, for whoever finds it stuck. */
   doing = "";
 
@@ -52,7 +55,8 @@ export class Process {
         if (!(e instanceof FsError)) throw e;
         const expected = [ENOENT, EEXIST, ESTALE].includes(e.errno) ||
           (e.errno === EIO && host.diskFails) || (e.errno === EINVAL && this.doing === "rename");
-        if (!expected) throw new Error(`${this.doing}: errno ${e.errno} ${e.message}`);
+        if (e.errno === EINTR && this.#thread === DOOMED) this.#env.archive.counts.killed++;
+        else if (!expected) throw new Error(`${this.doing}: errno ${e.errno} ${e.message}`);
       }
       this.doing = "";
       const pause = random.below(pauseMs);
@@ -66,11 +70,13 @@ export class Process {
     const file = this.#file;
     if (file === null || random.oneIn(12)) return await this.#open();
     const page = random.below(PAGES);
-    switch (random.below(this.#writable ? 11 : 5)) {
+    this.#thread = file.direct && random.oneIn(4) ? DOOMED : 0;
+    switch (random.below(this.#writable ? 13 : 5)) {
       case 0:
       case 1:
-        return await this.#read("read", page, () => this.#kernel.read(file, page));
+        return await this.#read("read", page, () => this.#kernel.read(file, page, this.#thread));
       case 2:
+        if (!this.#kernel.canMap(file)) return;
         return await this.#read("load", page, () => this.#kernel.load(file, page));
       case 3:
         return await this.#owner(file.node);
@@ -80,6 +86,7 @@ export class Process {
       case 6:
         return await this.#write(file, page);
       case 7:
+        if (!this.#kernel.canMap(file)) return;
         return await this.#store(file, page);
       case 8:
         return await this.#truncate(file, random.below(PAGES + 1));
@@ -87,6 +94,12 @@ export class Process {
         return await this.#chown(file.node);
       case 10:
         return await this.#fsync(file);
+      case 11:
+        this.#env.note(this.doing = `release ${file.node.ino}`);
+        return await this.#env.archive.release(this.#kernel, file, random.oneIn(2) ? 0 : page);
+      case 12:
+        this.#env.note(this.doing = `stage ${file.node.ino}:${page}`);
+        return await this.#env.archive.stage(this.#kernel, file.node, page);
     }
   }
 
@@ -223,7 +236,7 @@ export class Process {
       "write",
       `${file.node.ino}:${page}`,
       value,
-      () => this.#kernel.write(file, page, value),
+      () => this.#kernel.write(file, page, value, this.#thread),
     );
   }
 

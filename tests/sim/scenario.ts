@@ -4,9 +4,11 @@
  * they are met, a history that one order explains, nobody stuck, a sound volume.
  */
 
+import { sleep } from "../../fs/io/env.ts";
 import { checkVolume } from "../helpers/check_volume.ts";
 import { SimCluster, slotAddr } from "../helpers/sim_cluster.ts";
 import { SeededRandom } from "../helpers/sim_reactor.ts";
+import { Archive } from "./archive.ts";
 import { Aborted } from "./fuse_channel.ts";
 import { History } from "./history.ts";
 import { SimHost } from "./host.ts";
@@ -22,6 +24,9 @@ export const FAULTS = [
   "failing disk",
   "unmount",
 ] as const;
+
+/** Null: the newest. */
+const KERNELS = [null, null, "6.12", "5.14", "4.18"];
 
 export interface Fault {
   readonly at: number;
@@ -44,6 +49,8 @@ export interface Plan {
   /** Of 1000 steps of an operation, how many wait without need. */
   readonly suspendPerMille: number;
   readonly faults: readonly Fault[];
+  /** The releases of the nodes' kernels. */
+  readonly kernels: readonly (string | null)[];
 }
 
 export interface Outcome {
@@ -52,6 +59,7 @@ export interface Outcome {
   /** What happened, in order. */
   readonly timeline: string[];
   readonly calls: number;
+  readonly archived: Archive["counts"];
 }
 
 export interface PlanOptions {
@@ -88,6 +96,7 @@ export function makePlan(seed: number, options: PlanOptions): Plan {
     pauseMs: options.pauseMs,
     suspendPerMille: random.oneIn(3) ? 20 : 0,
     faults,
+    kernels: Array.from({ length: nodes }, () => KERNELS[random.below(KERNELS.length)]),
   };
 }
 
@@ -109,11 +118,14 @@ const CALM_MS = 300_000;
 class Run {
   readonly cluster: SimCluster;
   readonly history: History;
+  readonly archive = new Archive();
   readonly timeline: string[] = [];
   readonly seats: Seat[] = [];
   readonly random: SeededRandom;
   /** Processes that have not ended, on hosts that live. */
   readonly running = new Set<Process>();
+  /** Hosts whose agents are at work. */
+  readonly recalling = new Set<SimHost>();
   stopping = false;
   dirs: number[] = [];
   #lives = 0;
@@ -149,13 +161,14 @@ class Run {
   mount(seat: Seat): void {
     const { cluster, plan, history } = this;
     const id = ++this.#lives;
-    this.note(seat.nr, `mounts as ${id}`);
+    this.note(seat.nr, `mounts as ${id}, Linux ${plan.kernels[seat.nr] ?? "of today"}`);
     const node = cluster.node(seat.slot, { addr: seat.addr });
     const host = new SimHost(
       cluster,
       node,
       (line) => this.note(seat.nr, line),
       plan.suspendPerMille,
+      plan.kernels[seat.nr],
     );
     seat.host = host;
     const abort = node.onCrash;
@@ -186,6 +199,7 @@ class Run {
             nr,
             random: new SeededRandom(this.random.u32()),
             history,
+            archive: this.archive,
             dirs: this.dirs,
             pauseMs: plan.pauseMs,
             stopped: () => this.stopping || !host.ready,
@@ -195,8 +209,22 @@ class Run {
           this.running.add(p);
           return guard(p.run()).finally(() => this.running.delete(p));
         });
+        seat.ended.push(guard(this.#recall(host, id, seat.processes)));
       }),
     );
+  }
+
+  /** The host's agent, for as long as it has processes. */
+  async #recall(host: SimHost, id: number, processes: readonly Process[]): Promise<void> {
+    while (processes.some((p) => this.running.has(p))) {
+      if (host.fs.waiters.size > 0) {
+        this.recalling.add(host);
+        await this.archive.recall(host, id, this.history).finally(() =>
+          this.recalling.delete(host)
+        );
+      }
+      await sleep(host.node.reactor, this.random.below(this.plan.pauseMs));
+    }
   }
 
   async #prepare({ kernel }: SimHost): Promise<void> {
@@ -285,7 +313,7 @@ class Run {
       // Fencing may still end hosts, and without a majority of its members no cluster goes on.
       for (const seat of this.seats) if (seat.host === null) this.mount(seat);
       return world.now >= quietAt && this.running.size === 0 &&
-        this.seats.every(({ host }) => host?.mounted);
+        this.seats.every(({ host }) => host?.mounted && !this.recalling.has(host));
     };
     if (!await world.run(CALM_MS, calm)) return this.#stuck();
     const problems = this.history.check();
@@ -327,5 +355,6 @@ export async function simulate(plan: Plan): Promise<Outcome> {
   } catch (e) {
     problems = [e instanceof Error ? e.stack ?? e.message : String(e)];
   }
-  return { problems, timeline: run.story(), calls: run.history.reads + run.history.writes };
+  const calls = run.history.reads + run.history.writes;
+  return { problems, timeline: run.story(), calls, archived: run.archive.counts };
 }

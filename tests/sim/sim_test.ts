@@ -7,11 +7,14 @@ import assert from "node:assert/strict";
 import { makePlan, simulate } from "./scenario.ts";
 
 async function all(from: number, to: number, ms: number, faultEveryMs: number, pauseMs: number) {
+  const seen = new Set<string>();
   for (let seed = from; seed <= to; seed++) {
     const plan = makePlan(seed, { minNodes: 3, maxNodes: 4, ms, pauseMs, faultEveryMs });
-    const { problems, timeline } = await simulate(plan);
+    const { problems, timeline, archived } = await simulate(plan);
     assert.deepEqual(problems, [], `seed ${seed}:\n${timeline.slice(-60).join("\n")}`);
+    for (const [what, count] of Object.entries(archived)) if (count > 0) seen.add(what);
   }
+  assert.deepEqual([...seen].sort(), ["aliases", "killed", "released", "staged"]);
 }
 
 Deno.test("three or four nodes in each other's files: one order explains what all saw", async () => {

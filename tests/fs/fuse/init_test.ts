@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import * as abi from "../../../fs/fuse/abi.ts";
-import { answerInit, newestKernel } from "../../../fs/fuse/init.ts";
+import { answerInit, newestKernel, readLimitOptions } from "../../../fs/fuse/init.ts";
 import { KERNEL_OFFERS, type KernelOffer } from "../../../fs/fuse/kernels.ts";
 import { bufferOf, FuseRequest, OUT_BYTES } from "../../../fs/fuse/request.ts";
 import { FsError } from "../../../fs/io/errors.ts";
@@ -39,7 +39,7 @@ Deno.test("each kernel gets back only what it offered, and what fits it", () => 
   assert.deepEqual(["3.10", ...Object.keys(expected)], Object.keys(KERNEL_OFFERS));
   for (const release of Object.keys(expected)) {
     const offer = KERNEL_OFFERS[release]!;
-    const req = initRequest(offer), kernel = newestKernel();
+    const req = initRequest(offer), kernel = newestKernel(4096);
     assert.equal(answerInit(req, true, kernel), abi.INIT_OUT);
     const v = req.out.view, { maps, xattrs, maxWrite } = expected[release]!;
     assert.equal(v.getUint32(4, true), offer.minor, release);
@@ -53,6 +53,7 @@ Deno.test("each kernel gets back only what it offered, and what fits it", () => 
     const { minor } = offer;
     assert.deepEqual(kernel, {
       minor,
+      pageBytes: 4096,
       mapsDirectIo: maps,
       setxattrExt: xattrs,
       syncfs: false,
@@ -74,4 +75,18 @@ Deno.test("a kernel on which no mount can be right is refused with the reason", 
     initRequest({ minor: 31, flags: flags & ~(1 << 6), flags2: 0 }),
     /without the features 0x40/,
   );
+});
+
+Deno.test("no request exceeds 1 MiB, whatever the size of pages", () => {
+  const limits = (release: string, pageBytes: number) => {
+    const req = initRequest(KERNEL_OFFERS[release]!), v = req.out.view;
+    answerInit(req, true, newestKernel(pageBytes));
+    return { write: v.getUint32(20, true), pages: v.getUint16(28, true) };
+  };
+  assert.deepEqual(limits("6.12", 4096), { write: 1 << 20, pages: 256 });
+  assert.deepEqual(limits("6.12", 16384), { write: 1 << 20, pages: 64 });
+  assert.deepEqual(limits("5.14", 65536), { write: 1 << 20, pages: 16 });
+  assert.deepEqual(limits("4.18", 16384), { write: 512 << 10, pages: 32 });
+  assert.deepEqual(limits("4.18", 65536), { write: 1 << 20, pages: 32 });
+  assert.deepEqual([16384, 65536].map((n) => readLimitOptions(n)), [[], ["max_read=1048576"]]);
 });

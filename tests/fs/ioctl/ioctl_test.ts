@@ -304,7 +304,7 @@ Deno.test("LISTXATTR_HIDDEN: hidden names only, in chunks", async () => {
 Deno.test("DATA_WAITING lists waiters after a position", async () => {
   const b = await bench();
   const ends = [5, 6].map((iblock, i) =>
-    b.m.fs.waiters.park(9, iblock, 1, 100 + i, b.m.fs.waiters.changes).catch(errnoOf)
+    b.m.fs.waiters.add(9, iblock, 1, 100 + i, b.m.fs.waiters.changes).next().catch(errnoOf)
   );
   const arg = IocDataWaiting.alloc();
   arg.entsPtr = FakeMemory.BASE;

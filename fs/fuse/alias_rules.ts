@@ -1,0 +1,116 @@
+/**
+ * Who is kept away from the kernel's lock of an inode while a change of it waits for offline data.
+ *
+ * The kernel keeps file handles, advisory locks, watches and pages by its own inodes, so an alias
+ * (aliases.ts) goes only to a call that is known to need it. Everybody else gets the file's own node.
+ *
+ * - Calls that change attributes or names by path get an alias, which they drop when they return. Also
+ *   while only readers wait: a writer may come first, or be stuck at a page that they keep locked.
+ * - An open for appending waits for the data, where it can be killed. Its first write would wait
+ *   anyway, and no agent is kept out: such a descriptor cannot stage.
+ * - An open for writing alone gets an alias (touch, truncate, dd): it cannot be mapped.
+ * - So do the opens of agents, which may set attributes or call fsync before they stage.
+ * - Where the file has advisory locks, every open gets its own node, at once.
+ */
+
+import { O_ACCMODE, O_APPEND, O_TRUNC, O_WRONLY } from "../../format/linux.ts";
+import { WAIT_WRITE } from "../engine/data_waiters.ts";
+import type { Fs } from "../engine/fs.ts";
+import type { CallerThreads } from "../io/caller_threads.ts";
+import { sleep } from "../io/env.ts";
+import { O_NONBLOCK } from "../sys/libc.ts";
+import * as abi from "./abi.ts";
+import type { HandlerTable } from "./handler.ts";
+import type { FuseRequest } from "./request.ts";
+import type { Answer } from "./session.ts";
+import { untilOnline } from "./until_online.ts";
+
+const O_PATH = 0o10000000;
+/** The second byte of the numbers of our ioctls. */
+const IOCTL_TYPE = 0xe8;
+/** So often agents that have ended are forgotten, before their numbers are given to others. */
+const SWEEP_MS = 2_000;
+/** Of appenders that start together the first gets so long to begin its write. */
+const HEAD_START_MS = 250;
+
+const appends = (flags: number): boolean =>
+  (flags & O_ACCMODE) !== 0 && (flags & (O_APPEND | O_TRUNC | O_NONBLOCK)) === O_APPEND;
+
+export class AliasRules {
+  /** Processes that made one of our ioctls. */
+  readonly #agents = new Set<number>();
+  /** Their threads that did so since the last sweep. */
+  readonly #seen = new Set<number>();
+  /** By inode. */
+  readonly #headStarts = new Map<number, Promise<unknown>>();
+
+  constructor(private readonly fs: Fs, private readonly threads: CallerThreads) {}
+
+  /** Puts itself before the handlers of `table`. */
+  begin(table: HandlerTable): void {
+    const open = table[abi.OPEN]!, ioctl = table[abi.IOCTL]!;
+    table[abi.OPEN] = (req) => {
+      if (!appends(req.u32(0))) return open(req);
+      const opened = open(req), hold = (length: number) => this.#holdAppender(req, length);
+      return opened instanceof Promise ? opened.then(hold) : hold(opened);
+    };
+    table[abi.IOCTL] = (req) => {
+      if ((req.u32(12) >>> 8 & 0xff) === IOCTL_TYPE) this.#addAgent(req.pid);
+      return ioctl(req);
+    };
+  }
+
+  /** For a thread that has looked up a file that somebody waits for. */
+  async needsAlias(thread: number, ino: number): Promise<boolean> {
+    let purpose;
+    while ((purpose = await this.threads.purposeOf(thread)).call === "unsettled") {
+      await sleep(this.fs.clock, 1);
+    }
+    if (purpose.call !== "open") return purpose.call === "change";
+    if (!this.fs.waiters.isChanging(ino)) return false;
+    const { flags } = purpose;
+    // Emptying the file ends all waits before the kernel takes the lock.
+    if (appends(flags) || (flags & (O_PATH | O_TRUNC)) !== 0) return false;
+    const qualifies = (flags & O_ACCMODE) === O_WRONLY ||
+      this.#agents.has(this.threads.processOf(thread));
+    return qualifies && !await this.threads.isLocked(ino);
+  }
+
+  #holdAppender(req: FuseRequest, length: number): Answer {
+    // Only a file with offline blocks is opened so (kernel_cache.ts).
+    if ((req.out.view.getUint32(8, true) & abi.FOPEN_PARALLEL_DIRECT_WRITES) === 0) return length;
+    return this.#awaitTurn(req).then(() => length, (e) => {
+      req.undo?.();
+      req.undo = null;
+      throw e;
+    });
+  }
+
+  async #awaitTurn(req: FuseRequest): Promise<void> {
+    const { fs } = this, { ino } = req, headStart = this.#headStarts.get(ino);
+    if (!fs.waiters.isChanging(ino)) {
+      if (headStart === undefined) {
+        const over = sleep(fs.clock, HEAD_START_MS).then(() => this.#headStarts.delete(ino));
+        return void this.#headStarts.set(ino, over);
+      }
+      await headStart;
+    }
+    if (!fs.waiters.isChanging(ino) || await this.threads.isLocked(ino)) return;
+    await untilOnline(fs, req, WAIT_WRITE, { ino });
+  }
+
+  #addAgent(thread: number): void {
+    if (thread === 0 || this.#seen.has(thread)) return;
+    if (this.#agents.size === 0) this.#sweepLater();
+    this.#seen.add(thread);
+    this.#agents.add(this.threads.processOf(thread));
+  }
+
+  #sweepLater(): void {
+    this.fs.clock.setTimer(SWEEP_MS, () => {
+      this.#seen.clear();
+      for (const p of this.#agents) if (this.threads.processOf(p) === 0) this.#agents.delete(p);
+      if (this.#agents.size > 0) this.#sweepLater();
+    });
+  }
+}

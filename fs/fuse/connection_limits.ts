@@ -1,0 +1,59 @@
+/** Two limits that the kernel sets for a connection, and that waits for offline data would meet. */
+
+import { FsError } from "../io/errors.ts";
+import { cString, libc, sysError } from "../sys/libc.ts";
+import { openControlFile } from "./abort.ts";
+import { CONGESTION_THRESHOLD, MAX_BACKGROUND } from "./init.ts";
+
+/** The most that the kernel takes for `max_background`. */
+const KERNEL_MOST = 65_535;
+/** Requests that can wait for offline data without taking the places of others. */
+export const MAX_WAITERS = KERNEL_MOST - MAX_BACKGROUND;
+
+/**
+ * The kernel sends only so many background requests at once: read-ahead, write-out, closes and
+ * asynchronous I/O. That bounds our memory, but waiters must not count. Returns what is to be told
+ * their number at each change: each write also wakes one caller that the old limit held back.
+ */
+export function backgroundLimit(
+  device: string,
+  log: (line: string) => void,
+): (waiters: number) => void {
+  const limits = { max_background: MAX_BACKGROUND, congestion_threshold: CONGESTION_THRESHOLD };
+  let files: { fd: number; base: number }[] | undefined;
+  return (waiters) => {
+    try {
+      files ??= Object.entries(limits).map(([name, base]) => ({
+        fd: openControlFile(device, name),
+        base,
+      }));
+      for (const { fd, base } of files) {
+        const text = cString(`${Math.min(base + waiters, KERNEL_MOST)}`);
+        if (libc.write(fd, text, text.length - 1) < 0) throw sysError("max_background");
+      }
+    } catch (e) {
+      if (!(e instanceof FsError)) throw e;
+      files = [];
+      log(`warning: asynchronous I/O that waits for offline data can block others: ${e.message}`);
+    }
+  };
+}
+
+/** What to tell the administrator where the kernel (6.15 on) limits the time of a request. */
+export function requestTimeoutWarning(): string | null {
+  const set = ["default_request_timeout", "max_request_timeout"]
+    .map((name) => ({ name, seconds: sysctl(name) })).filter(({ seconds }) => seconds > 0);
+  if (set.length === 0) return null;
+  const seconds = Math.min(...set.map((s) => s.seconds));
+  return `warning: the kernel aborts this mount when a program waits ${seconds} s for offline ` +
+    `data; run sysctl ${set.map((s) => `fs.fuse.${s.name}=0`).join(" ")} and mount again`;
+}
+
+function sysctl(name: string): number {
+  try {
+    return Number(Deno.readTextFileSync(`/proc/sys/fs/fuse/${name}`));
+  } catch (e) {
+    if (e instanceof Deno.errors.NotFound) return 0;
+    throw e;
+  }
+}

@@ -1,0 +1,110 @@
+/**
+ * The filesystem's front to a kernel, the real one (serve.ts) or the simulator's: all handlers, put
+ * together with what looks after caches and waiting callers. It makes no system call itself.
+ */
+
+import { EAGAIN } from "../../format/errno.ts";
+import { IOC_MOVE_BLOCKS, IOC_RELEASE } from "../../format/ioctl.ts";
+import type { Fs } from "../engine/fs.ts";
+import type { CopyMemory } from "../io/caller_memory.ts";
+import type { CallerThreads } from "../io/caller_threads.ts";
+import * as abi from "./abi.ts";
+import { AccessTimes } from "./access_times.ts";
+import { AliasRules } from "./alias_rules.ts";
+import { NodeAliases } from "./aliases.ts";
+import { MAX_WAITERS } from "./connection_limits.ts";
+import type { HandlerTable, ServeContext } from "./handler.ts";
+import { requestHandlers } from "./handlers.ts";
+import { addHiddenTree, type HiddenDirectory } from "./hidden_tree.ts";
+import { IoctlMemory } from "./ioctl_memory.ts";
+import { KernelCache } from "./kernel_cache.ts";
+import { PageFills } from "./page_fills.ts";
+import type { Remounts } from "./remounts.ts";
+import type { FuseRequest } from "./request.ts";
+import type { Handler } from "./session.ts";
+import { WaitingCallers } from "./waiting_callers.ts";
+
+export interface FrontParts
+  extends Pick<ServeContext, "kernel" | "notifier" | "leases" | "takeData"> {
+  readonly fs: Fs;
+  readonly remounts: Pick<Remounts, "readOnly" | "options">;
+  /** sync(2) reaches a mount of this kind, if the kernel is new enough. */
+  readonly getsSync: boolean;
+  /** What `.scoutfs` has besides inodes by number. */
+  readonly hiddenFiles: HiddenDirectory;
+  readonly threads: CallerThreads;
+  readonly copyMemory: CopyMemory;
+  /** The request with that unique number, while it waits for its answer. */
+  readonly parked: (unique: number) => FuseRequest | undefined;
+  /** So many requests wait for offline data now. */
+  readonly onWaiters: (count: number) => void;
+}
+
+export interface Front {
+  /** All but INIT and DESTROY. */
+  readonly handlers: HandlerTable;
+  /** The caller of a parked request has a signal. */
+  readonly onInterrupt: (req: FuseRequest) => void;
+}
+
+export function assembleFront(parts: FrontParts): Front {
+  const { fs, threads } = parts, context = contextOf(parts);
+  const handlers = requestHandlers(context);
+  const memory = fs.callerMemory = new IoctlMemory(context, parts.copyMemory);
+  handlers[abi.IOCTL] = memory.around(withoutPages(context, handlers[abi.IOCTL]!));
+  addHiddenTree(context, handlers, parts.hiddenFiles);
+  const rules = new AliasRules(fs, threads);
+  rules.begin(handlers);
+  new NodeAliases(context, rules).begin(handlers);
+  const callers = watchWaiters(parts, context.fills);
+  // The kernel knows the root without having looked it up.
+  fs.refs.addLookup(abi.ROOT_NODE);
+  return { handlers, onInterrupt: (req) => callers.watch(req, true) };
+}
+
+function contextOf(parts: FrontParts): ServeContext {
+  const { fs, kernel, notifier, remounts } = parts, { clock, refs } = fs;
+  const reopenLock = (ino: number) => fs.locks.reopen(ino);
+  return {
+    fs,
+    kernel,
+    notifier,
+    cache: new KernelCache({ notifier, kernel, clock, refs, reopenLock }),
+    leases: parts.leases,
+    times: new AccessTimes(clock, remounts.options(), () => remounts.options()),
+    fills: new PageFills(fs.waiters, clock, parts.threads, kernel.pageBytes),
+    get readOnly() {
+      return remounts.readOnly;
+    },
+    get syncArrives() {
+      return parts.getsSync && kernel.syncfs;
+    },
+    takeData: parts.takeData,
+  };
+}
+
+/** No store to a mapping may come between the checks of these ioctls and their changes. */
+function withoutPages({ cache }: ServeContext, ioctl: Handler): Handler {
+  return (req) => {
+    const cmd = req.u32(12);
+    if (cmd !== IOC_RELEASE && cmd !== IOC_MOVE_BLOCKS) return ioctl(req);
+    return cache.withoutPages(req.ino, req.postponed(() => ioctl(req)));
+  };
+}
+
+function watchWaiters(parts: FrontParts, fills: PageFills): WaitingCallers {
+  const { fs: { waiters, clock }, threads, parked } = parts;
+  const callers = new WaitingCallers({ waiters, fills, clock, threads, parked });
+  waiters.onChange = (id, waits) => {
+    parts.onWaiters(waiters.size);
+    if (!waits) return;
+    if (waiters.size > MAX_WAITERS) return void waiters.interrupt(id, EAGAIN);
+    // Its handler may not have returned yet.
+    void Promise.resolve().then(() => {
+      const req = parked(Number(id));
+      if (req !== undefined) callers.watch(req, false);
+      fills.waits(id);
+    });
+  };
+  return callers;
+}

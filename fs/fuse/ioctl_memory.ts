@@ -1,0 +1,107 @@
+/**
+ * Copies between ioctls and the memory of their callers, who decide how long that takes: the memory
+ * may be locked, or a mapping of any file. Other threads copy, and no caller can use them up:
+ *
+ * - Where a copy meets offline data of this mount, it fails, the ioctl waits as any reader does, and
+ *   the copy is repeated. So no thread waits for a tape.
+ * - Whatever else a copy waits for, an ordinary user occupies a few threads at most.
+ * - The ioctl of a caller that is being killed ends without its copy.
+ */
+
+import { EFAULT } from "../../format/errno.ts";
+import { LOCK_WRITE } from "../../format/wire.ts";
+import { WAIT_READ } from "../engine/data_waiters.ts";
+import type { CallerMemory, CopyMemory, MemoryCopy } from "../io/caller_memory.ts";
+import { errnoError } from "../io/errors.ts";
+import type { ServeContext } from "./handler.ts";
+import type { PageRead } from "./page_fills.ts";
+import type { FuseRequest } from "./request.ts";
+import type { Handler } from "./session.ts";
+import { untilOnline } from "./until_online.ts";
+
+const THREADS_PER_USER = 4;
+
+/** One try of a copy. */
+interface Attempt {
+  /** The last pages that it needed and that were offline. */
+  missed: PageRead | null;
+}
+
+export class IoctlMemory implements CallerMemory {
+  /** Unanswered ioctls, by their callers' threads. */
+  readonly #ioctls = new Map<number, FuseRequest>();
+  /** By the thread of ours that copies. */
+  readonly #attempts = new Map<number, Attempt>();
+  /** Of users with copies under way: how many, and those that wait for their turn. */
+  readonly #users = new Map<number, { copies: number; queue: (() => void)[] }>();
+
+  constructor(private readonly context: ServeContext, private readonly copy: CopyMemory) {
+    context.fills.takeOver = (read) => {
+      const attempt = this.#attempts.get(read.thread);
+      if (attempt !== undefined) attempt.missed = read;
+      return attempt !== undefined;
+    };
+  }
+
+  /** The handler of IOCTL, with its caller's memory in reach. */
+  around(ioctl: Handler): Handler {
+    return (req) => {
+      const end = () => void this.#ioctls.delete(req.pid);
+      this.#ioctls.set(req.pid, req);
+      let answer;
+      try {
+        answer = ioctl(req);
+        return answer instanceof Promise ? answer.finally(end) : answer;
+      } finally {
+        if (!(answer instanceof Promise)) end();
+      }
+    };
+  }
+
+  read(pid: number, addr: bigint, buf: Uint8Array): void | Promise<void> {
+    if (buf.length > 0) return this.#transfer({ toCaller: false, pid, addr, buf });
+  }
+
+  write(pid: number, addr: bigint, buf: Uint8Array): void | Promise<void> {
+    if (buf.length > 0) return this.#transfer({ toCaller: true, pid, addr, buf });
+  }
+
+  async #transfer(copy: MemoryCopy): Promise<void> {
+    // A process of a foreign pid namespace has no number here.
+    if (copy.pid === 0) throw errnoError(EFAULT);
+    const req = this.#ioctls.get(copy.pid)!, { fs, cache } = this.context;
+    for (;;) {
+      const attempt: Attempt = { missed: null };
+      try {
+        return await Promise.race([this.#inTurn(req, copy, attempt), req.cancel.promise]);
+      } catch (e) {
+        // The copy may still fill this buffer: no other request must get it.
+        if (req.cancel.error !== null) req.dataBuffer = null;
+        if (req.cancel.error !== null || attempt.missed === null) throw e;
+      }
+      const { ino, offset, length } = attempt.missed;
+      const range = cache.fillMode(ino) === LOCK_WRITE ? {} : { from: offset, to: offset + length };
+      await untilOnline(fs, req, WAIT_READ, { ino, ...range });
+    }
+  }
+
+  async #inTurn({ uid, cancel }: FuseRequest, copy: MemoryCopy, attempt: Attempt): Promise<void> {
+    const user = this.#users.get(uid) ?? { copies: 0, queue: [] };
+    this.#users.set(uid, user);
+    if (++user.copies > THREADS_PER_USER && uid !== 0) {
+      await new Promise<void>((go) => user.queue.push(go));
+    }
+    const threads: number[] = [];
+    try {
+      if (cancel.error !== null) throw cancel.error;
+      await this.copy(copy, (thread) => {
+        threads.push(thread);
+        this.#attempts.set(thread, attempt);
+      });
+    } finally {
+      for (const t of threads) if (this.#attempts.get(t) === attempt) this.#attempts.delete(t);
+      user.queue.shift()?.();
+      if (--user.copies === 0) this.#users.delete(uid);
+    }
+  }
+}

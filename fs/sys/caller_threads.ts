@@ -1,0 +1,124 @@
+/**
+ * The threads behind requests, as /proc shows them.
+ *
+ * Another thread reads the files. Whoever reads the status of a process while it exits may become the
+ * last user of its memory, and then waits for its asynchronous I/O and dirty mappings: for us.
+ */
+
+import { ENOENT, ESRCH } from "../../format/errno.ts";
+import type { Activity, CallerThreads, Fate, Purpose } from "../io/caller_threads.ts";
+import { type BlockingCalls, SYS } from "./blocking_calls.ts";
+import { closeFd, cString, errno, libc, O_CLOEXEC, O_RDONLY } from "./libc.ts";
+
+const signals = (...numbers: number[]): bigint =>
+  numbers.reduce((set, n) => set | 1n << BigInt(n - 1), 0n);
+
+/** No process ends by CHLD, CONT, STOP, TSTP, TTIN, TTOU, URG and WINCH. */
+const HARMLESS = signals(17, 18, 19, 20, 21, 22, 23, 28);
+/** HUP, INT, QUIT, ALRM, TERM. Whether a handler has SA_RESTART is not shown anywhere. */
+const ENDING = signals(1, 2, 3, 14, 15);
+const STOP = signals(19);
+
+/** fchmodat2, setxattrat, removexattrat: the same on all architectures. */
+const NEW_CHANGES = [452, 463, 466];
+/**
+ * `changes`: the forms of setxattr, removexattr, unlink, link, rename, truncate, chmod, chown and
+ * utime that take a path. `opens`: open and openat, with the argument that has the flags.
+ */
+const CALLS = Deno.build.arch === "aarch64"
+  ? {
+    changes: [5, 6, 14, 15, 35, 37, 38, 276, 45, 53, 54, 88].concat(NEW_CHANGES),
+    opens: new Map([[56, 2]]),
+  }
+  : {
+    changes: [188, 189, 197, 198, 87, 263, 86, 265, 82, 264, 316, 76, 90, 268, 92, 94, 260]
+      .concat(132, 235, 261, 280, NEW_CHANGES),
+    opens: new Map([[2, 1], [257, 2]]),
+  };
+
+/** From the text of /proc/TID/status; null for a thread that is exiting. */
+export function fateIn(status: string): Fate | null {
+  const set = (name: string): bigint =>
+    BigInt(`0x${new RegExp(`^${name}:\\s*(\\w+)`, "m").exec(status)?.[1] ?? 0}`);
+  const ignored = set("SigIgn"), caught = set("SigCgt");
+  const due = (set("SigPnd") | set("ShdPnd")) & ~set("SigBlk") & ~ignored;
+  if ((due & ~caught & ~HARMLESS) !== 0n) return "dying";
+  // The kernel's own threads, which alone can ignore SIGSTOP, never have memory.
+  if (status !== "" && !/^VmSize:/m.test(status) && (ignored & STOP) === 0n) return null;
+  return (due & ENDING) !== 0n ? "asked to end" : "lives";
+}
+
+/** The threads of the process of `thread`, its leader first; none when it has ended. */
+function* threadsOf(thread: number): Generator<number> {
+  try {
+    for (const { name } of Deno.readDirSync(`/proc/${thread}/task`)) yield Number(name);
+  } catch {
+    // It has ended, or is hidden from us.
+  }
+}
+
+export class ProcThreads implements CallerThreads {
+  /** `device`: the mount's, MAJOR:MINOR. */
+  constructor(private readonly calls: BlockingCalls, private readonly device: string) {}
+
+  processOf(thread: number): number {
+    const [leader = 0] = threadsOf(thread);
+    return leader;
+  }
+
+  async fateOf(thread: number, process: number): Promise<Fate> {
+    const own = await this.#fateOfThread(thread);
+    if (own !== null || process === 0) return own ?? "lives";
+    for (const other of [...threadsOf(process)]) {
+      const fate = await this.#fateOfThread(other);
+      if (fate !== null) return fate;
+    }
+    return "dying";
+  }
+
+  async #fateOfThread(thread: number): Promise<Fate | null> {
+    const status = await this.#read(`/proc/${thread}/status`);
+    return status === null ? null : fateIn(status);
+  }
+
+  async activityOf(thread: number): Promise<Activity> {
+    if (thread === 0) return "unknown";
+    const place = await this.#read(`/proc/${thread}/wchan`);
+    if (place?.includes("request_wait_answer")) return "awaits reply";
+    if (place !== "" && place !== "0") return "other";
+    const status = await this.#read(`/proc/${thread}/status`) ?? "State: X";
+    const state = /^State:\s*(\S)/m.exec(status)?.[1] ?? "S";
+    return state === "R" ? "runs" : "SD".includes(state) ? "unknown" : "other";
+  }
+
+  async purposeOf(thread: number): Promise<Purpose> {
+    const line = await this.#read(`/proc/${thread}/syscall`) ?? "";
+    if (line.startsWith("running")) return { call: "unsettled" };
+    const [nr, ...args] = line.split(" ");
+    const at = CALLS.opens.get(Number(nr));
+    if (at !== undefined) return { call: "open", flags: Number(BigInt(args[at]) & 0x7fff_ffffn) };
+    return { call: CALLS.changes.includes(Number(nr)) ? "change" : "other" };
+  }
+
+  async isLocked(ino: number): Promise<boolean> {
+    const device = this.device.split(":").map((n) => Number(n).toString(16).padStart(2, "0"));
+    return (await this.#read("/proc/locks") ?? "").includes(` ${device.join(":")}:${ino} `);
+  }
+
+  /** Null: the thread has ended. "": it is not told. */
+  async #read(path: string): Promise<string | null> {
+    const failed = (code: number) => code === ENOENT || code === ESRCH ? null : "";
+    const fd = libc.open(cString(path), O_RDONLY | O_CLOEXEC, 0);
+    if (fd < 0) return failed(errno());
+    const buffer = new Uint8Array(4096), decoder = new TextDecoder();
+    try {
+      for (let text = "";;) {
+        const n = await this.calls.call(SYS.read, [fd, buffer, buffer.length]);
+        if (n <= 0) return n === 0 ? text : failed(-n);
+        text += decoder.decode(buffer.subarray(0, n));
+      }
+    } finally {
+      closeFd(fd);
+    }
+  }
+}

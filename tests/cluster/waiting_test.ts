@@ -1,0 +1,25 @@
+/** Waiting for offline data on real mounts: the cases of waiting.py, and a short recall_soak.ts. */
+
+import assert from "node:assert/strict";
+import { hostsTest, leaveClean } from "../helpers/hosts.ts";
+import { python, RECALL_HOSTS, recallSoak } from "./recall_soak.ts";
+
+/** Its functions without parameters. */
+const SCRIPT = Deno.readTextFileSync(new URL("waiting.py", import.meta.url));
+const CASES = [...SCRIPT.matchAll(/^def (\w+)\(\):/gm)].map((m) => m[1]);
+
+hostsTest("waiting for offline data", RECALL_HOSTS, async (hosts, t) => {
+  for (const host of hosts) await host.mount();
+  assert.ok(CASES.length > 0);
+  for (const name of CASES) {
+    await t.step(name.replaceAll("_", " "), async () => {
+      await python(hosts[0], "waiting.py", name, ...hosts.map((host) => host.mnt));
+    });
+  }
+  for (const host of hosts) assert.doesNotMatch(await host.log(), / error: /);
+  await leaveClean(hosts);
+});
+
+hostsTest("files are released and staged under load and kills", RECALL_HOSTS, async (hosts) => {
+  await recallSoak(hosts, 10);
+});
