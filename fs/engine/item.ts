@@ -1,4 +1,4 @@
-/** Items as they are found, in the item cache or in the trees. */
+/** Items as they are found in the item cache. */
 
 import type { Key } from "../../format/key.ts";
 import type { Page } from "./item_page.ts";
@@ -48,11 +48,4 @@ export class Item {
     }
     return true;
   }
-}
-
-/** An item as the trees give it. */
-export interface ReadItem {
-  readonly key: Key;
-  readonly seq: number;
-  readonly val: Uint8Array;
 }

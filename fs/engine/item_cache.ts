@@ -22,8 +22,9 @@ import { LOCK_READ, LOCK_WRITE, LOCK_WRITE_ONLY } from "../../format/wire.ts";
 import type { BlockCache } from "../trees/block_cache.ts";
 import { assert, AssertionError, CorruptError, StaleError } from "../io/errors.ts";
 import { DirtyItems, leafBytes } from "./dirty_items.ts";
-import { readForest } from "../trees/forest.ts";
-import { Item, type ReadItem } from "./item.ts";
+import { type ForestRead, readForest } from "../trees/forest.ts";
+import type { KeyRange } from "../trees/btree.ts";
+import { Item } from "./item.ts";
 import {
   ITEM_COMMITTED,
   ITEM_DELETED,
@@ -45,10 +46,26 @@ const EMPTY = new Uint8Array(0);
 const STORED = ITEM_PERSISTENT | ITEM_COMMITTED;
 /** Items of a page that is filled by a read: room for some more. */
 const FILL_ITEMS = 96;
+/**
+ * Items to either side of a key that a full cache reads with it. The rest of a leaf would cost many
+ * times as much, and under random access be evicted unused.
+ */
+const NEAR_ITEMS = 16;
+/** The cache counts as full from this part of its limit on. */
+const FULL = 7 / 8;
 
 /** Fails an assertion about an item; the message costs nothing before that. */
 function broken(key: Key, what: string): never {
   throw new AssertionError(`item ${key} ${what}`);
+}
+
+/** The keys between a lock's page `index` and the one before it. */
+function holeAt(lock: ClusterLock, index: number): KeyRange {
+  const { pages } = lock;
+  return {
+    start: index === 0 ? lock.start : pages[index - 1]!.end.inc(),
+    end: index === pages.length ? lock.end : pages[index]!.start.dec(),
+  };
 }
 
 export class ItemCache {
@@ -135,7 +152,7 @@ export class ItemCache {
     this.#checkRead(op, lock, key);
     if (lock.end.compare(last) < 0) last = lock.end;
     for (let from = key; from.compare(last) <= 0;) {
-      const page = this.#cover(op, lock, from);
+      const page = this.#cover(op, lock, from, true);
       let i = page.search(from);
       if (i < 0) i = ~i;
       for (; i < page.count; i++) {
@@ -160,26 +177,29 @@ export class ItemCache {
   }
 
   /** The page that covers `key`; reads it from the trees if there is none. */
-  #cover(op: Op, lock: ClusterLock, key: Key): Page {
+  #cover(op: Op, lock: ClusterLock, key: Key, scanning = false): Page {
     const page = this.#find(lock, key);
     if (page !== null) {
       page.recent = true;
       return page;
     }
-    this.#fill(op, lock, key);
+    const hasRoom = this.bytes < this.limits.itemCacheBytes * FULL;
+    this.#fill(op, lock, key, scanning || hasRoom ? Infinity : NEAR_ITEMS);
     const filled = this.#find(lock, key);
     assert(filled !== null, "a read did not cover the key that it was for");
     return filled;
   }
 
-  #fill(op: Op, lock: ClusterLock, key: Key): void {
+  /** Covers `key` and about `reach` items to either side. */
+  #fill(op: Op, lock: ClusterLock, key: Key, reach: number): void {
     assert(key.zone !== ZONE_XATTR_TOTL, "totals are not read through the item cache");
     assert(!op.applying, `item ${key} was not gathered before the operation's first change`);
     const roots = this.roots.usable(lock);
     if (roots === null) op.waitPinned(this.roots.fetch());
-    let read: { start: Key; end: Key; items: readonly ReadItem[] };
+    const index = pageIndex(lock.pages, key) + 1;
+    let read: ForestRead;
     try {
-      read = readForest(this.blocks, roots, key, lock, lock.start);
+      read = readForest(this.blocks, roots, key, holeAt(lock, index), lock.start, reach);
     } catch (e) {
       if (!(e instanceof StaleError)) throw e;
       this.roots.failed(roots, e);
@@ -187,57 +207,16 @@ export class ItemCache {
     }
     this.roots.succeeded();
     op.fillPin ??= { live: true };
-    this.addRead(lock, read.start, read.end, read.items, op.fillPin);
+    if (read.start.compare(key) > 0 || read.end.compare(key) < 0) {
+      throw new CorruptError(`a tree gave the range ${read.start} to ${read.end} for ${key}`);
+    }
+    this.#addRead(lock, index, read, op.fillPin);
   }
 
-  /**
-   * @internal Adds what was read from the trees where [start, end] is not covered yet. `items` are
-   * in key order within the range.
-   */
-  addRead(
-    lock: ClusterLock,
-    start: Key,
-    end: Key,
-    items: readonly ReadItem[],
-    pin: Page["pin"] = null,
-  ): void {
-    if (!lock.covers(start) || !lock.covers(end)) {
-      throw new CorruptError(`a tree gave the range ${start} to ${end} for ${lock}`);
-    }
-    let at = 0;
-    let from = start;
-    while (from.compare(end) <= 0) {
-      const i = pageIndex(lock.pages, from);
-      const before = lock.pages[i];
-      if (before !== undefined && before.compareEnd(from) >= 0) {
-        const last = before.end;
-        if (last.compare(end) >= 0) return;
-        from = last.inc();
-        continue;
-      }
-      const after = lock.pages[i + 1];
-      const last = after !== undefined && after.compareStart(end) <= 0 ? after.start.dec() : end;
-      while (at < items.length && items[at]!.key.compare(from) < 0) at++;
-      let stop = at;
-      while (stop < items.length && items[stop]!.key.compare(last) <= 0) stop++;
-      this.#addHole(lock, i + 1, from, last, items, at, stop, pin);
-      at = stop;
-      if (last.compare(end) >= 0) return;
-      from = last.inc();
-    }
-  }
-
-  /** Covers the hole [from, last] with pages of items[at … stop), as pages from `index` on. */
-  #addHole(
-    lock: ClusterLock,
-    index: number,
-    from: Key,
-    last: Key,
-    items: readonly ReadItem[],
-    at: number,
-    stop: number,
-    pin: Page["pin"],
-  ): void {
+  /** Makes pages of what was read, from `index` on. */
+  #addRead(lock: ClusterLock, index: number, read: ForestRead, pin: Page["pin"]): void {
+    const { items, end: last } = read, stop = items.length;
+    let at = 0, from = read.start;
     const fresh: Page[] = [];
     do {
       let n = Math.min(FILL_ITEMS, stop - at);
@@ -418,14 +397,8 @@ export class ItemCache {
     const i = pageIndex(lock.pages, key);
     const before = lock.pages[i];
     if (before !== undefined && before.compareEnd(key) >= 0) return before;
-    const after = lock.pages[i + 1];
-    const page = new Page(
-      lock,
-      before === undefined ? lock.start : before.end.inc(),
-      after === undefined ? lock.end : after.start.dec(),
-      4,
-      0,
-    );
+    const { start, end } = holeAt(lock, i + 1);
+    const page = new Page(lock, start, end, 4, 0);
     page.blind = true;
     lock.pages.splice(i + 1, 0, page);
     this.#queue.add(page);

@@ -59,7 +59,7 @@ export interface FillPin {
 }
 
 /** What the objects of a page cost beside its two buffers. */
-const PAGE_OVERHEAD = 480;
+const PAGE_OVERHEAD = 800;
 
 /** Compares the key at `words[o…]` with `key` (the zones are equal). */
 export function compareWords(words: Uint32Array, o: number, key: Key): number {
@@ -114,6 +114,12 @@ function putKey(words: Uint32Array, o: number, key: Key): void {
 }
 
 export class Page {
+  // The first words of the range's start once more, as small integers: a search among thousands of
+  // pages waits for memory once a step instead of three times.
+  readonly #firstHi: number = 0;
+  readonly #firstLo: number = 0;
+  readonly #type: number = 0;
+  readonly #secondHi: number = 0;
   words: Uint32Array;
   vals: Uint8Array;
   /** All of `vals`. */
@@ -132,6 +138,8 @@ export class Page {
   unscanned = false;
   /** Covered by a WRITE_ONLY lock without having been read. */
   blind = false;
+  /** It may have items that are ITEM_COMMITTED. */
+  committed = false;
   /** Used since the eviction hand came by last. */
   recent = true;
   /** The operation that had it read; kept while that is live. */
@@ -146,6 +154,10 @@ export class Page {
     this.words = new Uint32Array((BOUNDS + items) * SLOT);
     this.vals = new Uint8Array(valBytes);
     this.view = new DataView(this.vals.buffer);
+    this.#firstHi = start.firstHi | 0;
+    this.#firstLo = start.firstLo | 0;
+    this.#type = start.type;
+    this.#secondHi = start.secondHi | 0;
     putKey(this.words, 0, start);
     putKey(this.words, SLOT, end);
   }
@@ -157,6 +169,10 @@ export class Page {
 
   /** First key of the range against `key`. */
   compareStart(key: Key): number {
+    if (this.#firstHi !== (key.firstHi | 0)) return this.#firstHi >>> 0 < key.firstHi ? -1 : 1;
+    if (this.#firstLo !== (key.firstLo | 0)) return this.#firstLo >>> 0 < key.firstLo ? -1 : 1;
+    if (this.#type !== key.type) return this.#type - key.type;
+    if (this.#secondHi !== (key.secondHi | 0)) return this.#secondHi >>> 0 < key.secondHi ? -1 : 1;
     return compareWords(this.words, 0, key);
   }
 
@@ -167,10 +183,6 @@ export class Page {
 
   get start(): Key {
     return this.#keyAt(0);
-  }
-
-  set start(key: Key) {
-    putKey(this.words, 0, key);
   }
 
   get end(): Key {
@@ -374,6 +386,7 @@ export class Page {
       if ((this.flags(i) & ITEM_DIRTY) !== 0) right.dirty++;
     }
     right.blind = this.blind;
+    right.committed = this.committed;
     right.pin = this.pin;
     this.end = first.dec();
     this.count = at;
@@ -394,6 +407,7 @@ export class Page {
     }
     this.dirty += next.dirty;
     this.end = next.end;
+    this.committed ||= next.committed;
     this.pin ??= next.pin;
   }
 
@@ -419,10 +433,13 @@ export class Page {
     }
     this.count = kept;
     this.dirty = 0;
+    this.committed = true;
   }
 
   /** Another log tree takes what is written from now on: what is committed is in another one. */
   forgetTree(): void {
+    if (!this.committed) return;
+    this.committed = false;
     for (let i = 0; i < this.count; i++) {
       const flags = this.flags(i);
       if ((flags & ITEM_COMMITTED) !== 0) {

@@ -9,14 +9,35 @@
  * matches (transactions-and-logs T3).
  */
 
-import type { BtreeRoot } from "../../format/btree.ts";
+import { BtreeRoot } from "../../format/btree.ts";
+import {
+  type BlockBytes,
+  compareItem,
+  findItemGE,
+  itemKey,
+  lastItem,
+  nextItem,
+  prevItem,
+} from "../../format/btree_block.ts";
 import { ITEM_FLAG_DELETION, ZONE_LOG_TREES, ZONE_XATTR_TOTL } from "../../format/constants.ts";
 import { Key } from "../../format/key.ts";
 import { LogTrees } from "../../format/log_trees.ts";
 import { bloomBits, testBloom } from "./bloom.ts";
 import type { BlockCache } from "./block_cache.ts";
-import { forEachItem, type KeyRange, next, readItems, type Tree, type TreeItem } from "./btree.ts";
+import {
+  descend,
+  forEachItem,
+  type KeyRange,
+  next,
+  readItems,
+  type Tree,
+  type TreeItem,
+} from "./btree.ts";
 import { assert, CorruptError } from "../io/errors.ts";
+
+/** Items of each tree, however many trees there are. */
+const LEAST_REACH = 2;
+const CHUNK_BYTES = 32768;
 
 export interface ForestRoots {
   readonly fsRoot: BtreeRoot;
@@ -32,7 +53,8 @@ export interface ForestRead {
 
 /**
  * Reads the leaves that cover `key`, within the range of a lock whose bloom bits are those of
- * `bloomKey` (its start), and merges them. The result covers `key` and says how far around it.
+ * `bloomKey` (its start), and merges them. The result covers `key` and says how far around it:
+ * as far as all these leaves do, but hardly more than `reach` items to either side.
  */
 export function readForest(
   cache: BlockCache,
@@ -40,30 +62,67 @@ export function readForest(
   key: Key,
   lock: Readonly<KeyRange>,
   bloomKey: Key,
+  reach = Infinity,
 ): ForestRead {
   assert(key.zone !== ZONE_XATTR_TOTL, "totals are not read through the item cache");
   const t: Tree = { cache };
-  const bits = bloomBits(bloomKey);
+  const trees = treesOfLock(t, roots, bloomKey);
+  // The range first: then nothing is copied that a later tree would cut off.
   const range: KeyRange = { start: lock.start, end: lock.end };
-  const readLeaf = (root: BtreeRoot): TreeItem[] => {
-    const items: TreeItem[] = [];
-    readItems(t, root, key, range, (item) => {
-      items.push({ key: item.key, seq: item.seq, flags: item.flags, val: item.val.slice() });
+  const each = Math.max(LEAST_REACH, reach / trees.length);
+  for (const root of trees) {
+    const leaf = descend(t, root, key, range, 0);
+    if (each < Infinity) narrowAround(leaf, key, each, range);
+  }
+  let items: TreeItem[] = [];
+  for (const root of trees) {
+    const found: TreeItem[] = [];
+    readItems(t, root, key, range, ({ key, seq, flags, val }) => {
+      found.push({ key, seq, flags, val: copyOf(val) });
     });
-    return items;
-  };
+    items = mergeVersions(items, found);
+  }
+  const current = items.filter((item) => (item.flags & ITEM_FLAG_DELETION) === 0);
+  return { start: range.start, end: range.end, items: current };
+}
 
-  let items = readLeaf(roots.fsRoot);
+/** The trees that may have items of a lock, fs_root first. */
+function treesOfLock(t: Tree, roots: ForestRoots, bloomKey: Key): BtreeRoot[] {
+  const bits = bloomBits(bloomKey);
+  const trees = [roots.fsRoot];
   forEachLogTree(t, roots.logsRoot, (lt) => {
-    if (testBloom(cache, lt.bloomRef, bits)) items = mergeVersions(items, readLeaf(lt.itemRoot));
+    if (testBloom(t.cache, lt.bloomRef, bits)) trees.push(BtreeRoot.at(copyOf(lt.itemRoot.bytes)));
   });
-  // later leaves may have shrunk the range after earlier items were collected
-  const { start, end } = range;
-  const current = items.filter((item) =>
-    (item.flags & ITEM_FLAG_DELETION) === 0 &&
-    item.key.compare(start) >= 0 && item.key.compare(end) <= 0
-  );
-  return { start, end, items: current };
+  return trees.filter((root) => root.height > 0);
+}
+
+/** Shrinks `range` to at most `reach` items of `leaf` before `key`, and as many from it on. */
+function narrowAround(leaf: BlockBytes, key: Key, reach: number, range: KeyRange): void {
+  let after = findItemGE(leaf, key);
+  let before = after === 0 ? lastItem(leaf) : prevItem(leaf, after);
+  for (let n = 0; n < reach && after !== 0; n++) after = nextItem(leaf, after);
+  for (let n = 0; n < reach && before !== 0; n++) before = prevItem(leaf, before);
+  if (after !== 0 && compareItem(leaf, after, range.end) <= 0) {
+    range.end = itemKey(leaf, after).dec();
+  }
+  if (before !== 0 && compareItem(leaf, before, range.start) >= 0) {
+    range.start = itemKey(leaf, before).inc();
+  }
+}
+
+let chunk = new ArrayBuffer(0);
+let chunkUsed = 0;
+
+/** Copies share buffers, which cost several times as much to make as a value to copy. */
+function copyOf(val: Uint8Array): Uint8Array {
+  if (chunkUsed + val.length > chunk.byteLength) {
+    chunk = new ArrayBuffer(CHUNK_BYTES);
+    chunkUsed = 0;
+  }
+  const copy = new Uint8Array(chunk, chunkUsed, val.length);
+  copy.set(val);
+  chunkUsed += val.length;
+  return copy;
 }
 
 /** Merges two lists in key order; of one key the greater seq stays, of equal ones the first. */
