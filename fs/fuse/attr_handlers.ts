@@ -1,6 +1,6 @@
 /** Requests on attributes, extended attributes, and ioctls. */
 
-import { ENOTTY, ERANGE } from "../../format/errno.ts";
+import { ENODATA, ENOTTY, ERANGE } from "../../format/errno.ts";
 import { assert, errnoError } from "../io/errors.ts";
 import { getattr, type Time } from "../ops/attr.ts";
 import type { CachedBytes } from "../ioctl/request.ts";
@@ -38,7 +38,11 @@ export function attrHandlers(context: ServeContext, table: HandlerTable): void {
 
   table[abi.GETXATTR] = (req) => {
     const ino = req.ino, room = req.u32(0), name = req.name(8);
-    return run(fs, req, (op) => putSized(req, room, getXattr(op, fs, ino, name)));
+    return run(fs, req, (op) => {
+      const value = getXattr(op, fs, ino, name);
+      // Not thrown: `ls -l` gets this reply twice for every file.
+      return value === null ? -ENODATA : putSized(req, room, value);
+    });
   };
   table[abi.LISTXATTR] = (req) => {
     const ino = req.ino, room = req.u32(0);

@@ -81,8 +81,8 @@ function givenAcl(value: Uint8Array): Acl | null {
   }
 }
 
-/** The value of an ACL attribute; ENODATA, EOPNOTSUPP with `noacl`. */
-export function getAcl(op: Op, fs: Fs, ino: number, name: Uint8Array): Uint8Array {
+/** The value of an ACL attribute, or null; EOPNOTSUPP with `noacl`. */
+export function getAcl(op: Op, fs: Fs, ino: number, name: Uint8Array): Uint8Array | null {
   if (!fs.options.acl) throw errnoError(EOPNOTSUPP);
   return getRawXattr(op, fs, ino, name);
 }

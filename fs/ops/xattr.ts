@@ -60,10 +60,10 @@ const EMPTY = new Uint8Array(0);
 /** Beside the parts: the inode's own and its index items, a total or xattr index item. */
 const XATTR_ITEMS = 6;
 
-/** The value of attribute `name`: a copy. ENODATA, EOPNOTSUPP (namespace). */
-export function getXattr(op: Op, fs: Fs, ino: number, name: Uint8Array): Uint8Array {
+/** The value of attribute `name`: a copy, or null. EOPNOTSUPP (namespace). */
+export function getXattr(op: Op, fs: Fs, ino: number, name: Uint8Array): Uint8Array | null {
   if (!isSupportedXattr(name)) throw errnoError(EOPNOTSUPP);
-  if (name.length > XATTR_MAX_NAME_LEN) throw errnoError(ENODATA);
+  if (name.length > XATTR_MAX_NAME_LEN) return null;
   if (isAclXattr(name)) return getAcl(op, fs, ino, name);
   return getRawXattr(op, fs, ino, name);
 }

@@ -4,7 +4,6 @@
  */
 
 import { TYPE_XATTR, XATTR_PART_SIZE, ZONE_FS } from "../../format/constants.ts";
-import { ENODATA } from "../../format/errno.ts";
 import { xattrNameHash } from "../../format/hash.ts";
 import { xattrKey } from "../../format/item_keys.ts";
 import { Xattr } from "../../format/items.ts";
@@ -14,7 +13,7 @@ import type { ClusterLock } from "../engine/cluster_lock.ts";
 import type { Fs } from "../engine/fs.ts";
 import type { Item } from "../engine/item.ts";
 import type { Op } from "../engine/op.ts";
-import { CorruptError, errnoError } from "../io/errors.ts";
+import { CorruptError } from "../io/errors.ts";
 import type { InodeHandle } from "./inode.ts";
 
 const EMPTY = new Uint8Array(0);
@@ -127,12 +126,11 @@ function readPart(
 }
 
 /** As `getXattr`, without the rules of ACLs. */
-export function getRawXattr(op: Op, fs: Fs, ino: number, name: Uint8Array): Uint8Array {
+export function getRawXattr(op: Op, fs: Fs, ino: number, name: Uint8Array): Uint8Array | null {
   const lock = fs.locks.inode(ino);
   op.lock(lock, LOCK_READ);
   const found = findXattr(op, fs, lock, ino, name, xattrNameHash(name));
-  if (found === null) throw errnoError(ENODATA);
-  return readValue(op, fs, lock, ino, found);
+  return found === null ? null : readValue(op, fs, lock, ino, found);
 }
 
 /** Header, name and value in one buffer, as it is cut into parts. */

@@ -1,7 +1,6 @@
 /** Everything that a mount shows, in the terms of the workload's model. */
 
 import assert from "node:assert/strict";
-import { FsError } from "../../fs/io/errors.ts";
 import { getattr } from "../../fs/ops/attr.ts";
 import { lookup, readlink } from "../../fs/ops/names.ts";
 import { readdir } from "../../fs/ops/readdir.ts";
@@ -40,10 +39,8 @@ export async function readAll(m: LocalFs): Promise<{ tick: number; found: State 
     const xattrs = new Map<string, string>();
     const listed = text(await m.run((op, fs) => listXattr(op, fs, ino)));
     for (const x of [...listed.split("\0").slice(0, -1), "scoutfs.hide.srch.h"]) {
-      const value = await m.run((op, fs) => getXattr(op, fs, ino, utf8(x))).catch((e: unknown) => {
-        if (!(e instanceof FsError) || !x.includes("hide")) throw e;
-        return null;
-      });
+      const value = await m.run((op, fs) => getXattr(op, fs, ino, utf8(x)));
+      if (value === null && !x.includes("hide")) throw new Error(`${x} is listed but absent`);
       if (value !== null) xattrs.set(x, text(value));
     }
     const bytes = kind === "file" ? await readFile(m, ino, size) : new Uint8Array(0);

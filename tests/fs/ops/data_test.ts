@@ -561,7 +561,7 @@ Deno.test("a program's capabilities go with a write and with a change of size", 
   const ino = await newFile(m, "program");
   const name = bytesOf("security.capability");
   const give = () => m.run((op, fs) => setXattr(op, fs, ino, name, new Uint8Array(20), 0), caller);
-  const has = () => errno(m.run((op, fs) => getXattr(op, fs, ino, name), caller));
+  const has = () => m.run((op, fs) => getXattr(op, fs, ino, name) === null ? ENODATA : 0, caller);
   await give();
   assert.equal(await has(), 0);
   await resize(m, ino, 5000);

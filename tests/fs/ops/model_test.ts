@@ -323,7 +323,7 @@ class Run {
         const listed = text(await m.run((op, fs) => listXattr(op, fs, node.ino)));
         assert.deepEqual(listed.split("\0").slice(0, -1).sort(), [...node.xattrs.keys()].sort());
         for (const [x, value] of node.xattrs) {
-          assert.equal(text(await m.run((op, fs) => getXattr(op, fs, node.ino, b(x)))), value);
+          assert.equal(text(await m.run((op, fs) => getXattr(op, fs, node.ino, b(x))!)), value);
         }
       }
     }

@@ -13,6 +13,7 @@ import {
   EPERM,
   ERANGE,
 } from "../../../format/errno.ts";
+import { errnoError } from "../../../fs/io/errors.ts";
 import { Inode, XattrTotlVal } from "../../../format/items.ts";
 import { gatherUpdate, lockInode, writeInode } from "../../../fs/ops/inode.ts";
 import { getattr, setattr } from "../../../fs/ops/attr.ts";
@@ -54,7 +55,9 @@ const set = (m: LocalFs, ino: number, name: string, value: Uint8Array | string, 
     setXattr(op, fs, ino, b(name), typeof value === "string" ? b(value) : value, flags)
   );
 const get = (m: LocalFs, ino: number, name: string): Promise<Uint8Array> =>
-  m.run((op, fs) => getXattr(op, fs, ino, b(name)));
+  m.run((op, fs) => getXattr(op, fs, ino, b(name))).then((value) =>
+    value ?? Promise.reject(errnoError(ENODATA))
+  );
 const remove = (m: LocalFs, ino: number, name: string): Promise<void> =>
   m.run((op, fs) => removeXattr(op, fs, ino, b(name)));
 const names = async (m: LocalFs, ino: number): Promise<string[]> =>
