@@ -9,7 +9,7 @@
  * matches (transactions-and-logs T3).
  */
 
-import { BtreeRoot } from "../../format/btree.ts";
+import type { BtreeRoot } from "../../format/btree.ts";
 import {
   type BlockBytes,
   compareItem,
@@ -23,6 +23,7 @@ import { ITEM_FLAG_DELETION, ZONE_LOG_TREES, ZONE_XATTR_TOTL } from "../../forma
 import { Key } from "../../format/key.ts";
 import { LogTrees } from "../../format/log_trees.ts";
 import { bloomBits, testBloom } from "./bloom.ts";
+import { BlockMiss } from "./block_miss.ts";
 import type { BlockCache } from "./block_cache.ts";
 import {
   descend,
@@ -37,6 +38,8 @@ import { assert, CorruptError } from "../io/errors.ts";
 
 /** Items of each tree, however many trees there are. */
 const LEAST_REACH = 2;
+/** Blocks that one read asks a slow device for at once. */
+const MAX_MISSING = 16;
 const CHUNK_BYTES = 32768;
 
 export interface ForestRoots {
@@ -70,10 +73,10 @@ export function readForest(
   // The range first: then nothing is copied that a later tree would cut off.
   const range: KeyRange = { start: lock.start, end: lock.end };
   const each = Math.max(LEAST_REACH, reach / trees.length);
-  for (const root of trees) {
+  readAll(trees, (root) => {
     const leaf = descend(t, root, key, range, 0);
     if (each < Infinity) narrowAround(leaf, key, each, range);
-  }
+  });
   let items: TreeItem[] = [];
   for (const root of trees) {
     const found: TreeItem[] = [];
@@ -89,11 +92,28 @@ export function readForest(
 /** The trees that may have items of a lock, fs_root first. */
 function treesOfLock(t: Tree, roots: ForestRoots, bloomKey: Key): BtreeRoot[] {
   const bits = bloomBits(bloomKey);
-  const trees = [roots.fsRoot];
-  forEachLogTree(t, roots.logsRoot, (lt) => {
-    if (testBloom(t.cache, lt.bloomRef, bits)) trees.push(BtreeRoot.at(copyOf(lt.itemRoot.bytes)));
+  const trees = [roots.fsRoot], logs: LogTrees[] = [];
+  forEachLogTree(t, roots.logsRoot, (lt) => void logs.push(LogTrees.at(copyOf(lt.bytes))));
+  readAll(logs, (lt) => {
+    if (testBloom(t.cache, lt.bloomRef, bits)) trees.push(lt.itemRoot);
   });
   return trees.filter((root) => root.height > 0);
+}
+
+/** Goes on behind a missing block, so that the device is asked for those of all trees together. */
+function readAll<T>(trees: readonly T[], read: (tree: T) => void): void {
+  const missing: BlockMiss[] = [];
+  for (const tree of trees) {
+    try {
+      read(tree);
+    } catch (e) {
+      if (!(e instanceof BlockMiss)) throw e;
+      // A later run meets the error again.
+      e.loaded.catch(() => {});
+      if (missing.push(e) === MAX_MISSING) break;
+    }
+  }
+  if (missing.length > 0) throw missing[0];
 }
 
 /** Shrinks `range` to at most `reach` items of `leaf` before `key`, and as many from it on. */

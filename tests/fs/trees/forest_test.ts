@@ -360,6 +360,25 @@ Deno.test("the hint is the least key of any tree; the inode count sums all delta
   assert.deepEqual(rids, [1n, 2n, 3n]);
 });
 
+Deno.test("a read of few items gives exactly the part of the whole that it claims", () => {
+  const forest = new Forest(), lock = inodeLockRange(0);
+  for (const step of [1, 3, 7]) {
+    const lt = forest.addLog(), flags = step === 3 ? ITEM_FLAG_DELETION : 0;
+    const length = Math.floor(256 / step);
+    forest.put(lt.itemRoot, Array.from({ length }, (_, i) => item(i * step, step, 400, flags)));
+    setBloom(forest.t, lt.bloomRef, lock.start);
+  }
+  forest.commit();
+  const all = readLock(forest, 0), cache = newCache(forest.t.dev);
+  for (let ino = 0; ino < 1024; ino++) {
+    const key = Key.of(16, ino, 4);
+    const { start, end, items } = readForest(cache, forest.roots, key, lock, lock.start, 12);
+    const inside = (k: Key) => start.compare(k) <= 0 && k.compare(end) <= 0;
+    assert.ok(inside(key) && items.length <= 24);
+    assert.deepEqual(items, all.filter((i) => inside(i.key)));
+  }
+});
+
 Deno.test("a hundred log trees are read with few blocks in memory", () => {
   const forest = new Forest();
   const count = 100;
