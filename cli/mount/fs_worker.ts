@@ -87,6 +87,7 @@ function assemble(context: WorkerContext, device: () => string): Parts {
     clock: reactor,
     random,
     options: init.options,
+    limits: init.caches,
     log,
     counters,
     credentials: procCredentials(PROCESSES),

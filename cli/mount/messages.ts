@@ -3,6 +3,7 @@
  * worker messages. What must not wait for main's event loop (quorum and server) goes directly.
  */
 
+import type { CacheSizes } from "../../fs/engine/cache_sizes.ts";
 import type { MountOptions } from "../../fs/engine/options.ts";
 import type { Scrape } from "./state.ts";
 import type { ServerState } from "../../net/quorum/election.ts";
@@ -14,6 +15,7 @@ export interface WorkerInit {
   fsid: bigint;
   rid: bigint;
   options: MountOptions;
+  caches: CacheSizes;
   /** Shared memory of what is counted (fs/io/counters.ts). */
   counters: SharedArrayBuffer;
   /** Shared word of the write gate. */

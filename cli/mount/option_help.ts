@@ -15,6 +15,7 @@ export const OPTION_HELP: readonly (readonly [option: string, meaning: string])[
   ],
   ["archive_root_only", "releasing, staging and punching file data take CAP_SYS_ADMIN"],
   ["assume_fenced", "you vouch that every mount the volume remembers is dead"],
+  ["cache_size=SIZE", "memory of all caches (default an eighth of the memory, 128M to 4G)"],
   ["data_prealloc_blocks=N", "blocks of 4 KiB that are allocated ahead of writes (default 2048)"],
   ["data_prealloc_contig_only=0|1", "allocate ahead only in files written from their beginning"],
   ["fence_run=COMMAND", "absolute path of what is run to fence a dead mount"],

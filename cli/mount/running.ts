@@ -12,6 +12,8 @@
 import { EINTR, ENOLINK } from "../../format/errno.ts";
 import { printable } from "../../format/text.ts";
 import { runningMounts } from "../../fs/check/in_use.ts";
+import { cacheSizes, defaultCacheBytes } from "../../fs/engine/cache_sizes.ts";
+import { usableMemory } from "../../fs/sys/host_memory.ts";
 import type { MountOptions } from "../../fs/engine/options.ts";
 import { Counters } from "../../fs/io/counters.ts";
 import { FsError } from "../../fs/io/errors.ts";
@@ -176,6 +178,7 @@ export class RunningMount {
       fsid: volume.fsid,
       rid: this.#rid,
       options,
+      caches: cacheSizes(options.cacheBytes ?? defaultCacheBytes(usableMemory())),
       counters: Counters.makeShared(),
       gate: this.#gate.shared,
       assumedDead: options.assumeFenced

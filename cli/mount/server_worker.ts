@@ -54,6 +54,7 @@ runWorker<ToServer>((context) => {
       openServerStore(device, superBuf, {
         queue,
         random,
+        cacheBytes: init.caches.serverCacheBytes,
         ...hooks,
         log,
         counters,

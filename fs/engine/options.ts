@@ -6,6 +6,13 @@
 import { EINVAL, ERANGE } from "../../format/errno.ts";
 import { FsError } from "../io/errors.ts";
 import { type Network, parseIpv4, parseNetwork } from "../io/networks.ts";
+import {
+  BALANCED_BYTES,
+  cacheSizes,
+  type EngineLimits,
+  MAX_CACHE_BYTES,
+  MIN_CACHE_BYTES,
+} from "./cache_sizes.ts";
 import { isGenericFlag, isGenericOption, splitOptions } from "./generic_options.ts";
 import { IO_METHODS, type IoMethod } from "../io/device_queue.ts";
 
@@ -17,6 +24,8 @@ export interface MountOptions {
   allowFrom: readonly Network[];
   /** Release, stage and punch take CAP_SYS_ADMIN. */
   archiveRootOnly: boolean;
+  /** Memory of all caches; null: by the memory of the host. */
+  cacheBytes: number | null;
   /** Data preallocation in 4 KiB blocks. */
   dataPreallocBlocks: number;
   /** Preallocate only for streaming appends; else aligned regions. */
@@ -55,6 +64,7 @@ export const DEFAULT_MOUNT_OPTIONS: Readonly<MountOptions> = {
   acl: true,
   allowFrom: [],
   archiveRootOnly: false,
+  cacheBytes: null,
   dataPreallocBlocks: 2048,
   dataPreallocContigOnly: true,
   inoAllocPerLock: 1024,
@@ -74,27 +84,8 @@ export const DEFAULT_MOUNT_OPTIONS: Readonly<MountOptions> = {
   vfs: [],
 };
 
-/** Memory that the engine may use; not visible as mount options. */
-export interface EngineLimits {
-  /** Cached items; the dirty ones may exceed it. */
-  itemCacheBytes: number;
-  /** Dirty items, as bytes in leaves, at which holds wait for a commit. */
-  dirtyItemBytes: number;
-  /** Clean metadata blocks. */
-  blockCacheBytes: number;
-  /** Clean file data. */
-  dataCacheBytes: number;
-  /** File data that the device does not have yet (8 MiB at least). */
-  writeBehindBytes: number;
-}
-
-export const DEFAULT_ENGINE_LIMITS: Readonly<EngineLimits> = {
-  itemCacheBytes: 128 << 20,
-  dirtyItemBytes: 32 << 20,
-  blockCacheBytes: 128 << 20,
-  dataCacheBytes: 256 << 20,
-  writeBehindBytes: 128 << 20,
-};
+export type { EngineLimits };
+export const DEFAULT_ENGINE_LIMITS: Readonly<EngineLimits> = cacheSizes(BALANCED_BYTES);
 
 type NumberField = {
   [K in keyof MountOptions]: MountOptions[K] extends number ? K : never;
@@ -144,6 +135,8 @@ export function parseMountOptions(text: string): MountOptions {
         throw new FsError(EINVAL, "mount option metadev_path needs a path");
       }
       options.metadevPath = value;
+    } else if (name === "cache_size") {
+      options.cacheBytes = parseCacheSize(value ?? "");
     } else if (name === "io_method") {
       options.ioMethod = parseIoMethod(value);
     } else if (name === "server_addr") {
@@ -202,6 +195,18 @@ export function isKnownOption(word: string): boolean {
     if (e instanceof UnknownOption) return false;
     throw e;
   }
+}
+
+/** Bytes, or a number with K, M or G. */
+function parseCacheSize(text: string): number {
+  const [, digits, unit = "B"] = /^(\d+(?:\.\d+)?)(?:([KMG])(?:i?B)?)?$/i.exec(text) ?? [];
+  const bytes = Math.floor(Number(digits) * 1024 ** "BKMG".indexOf(unit.toUpperCase()));
+  if (bytes >= MIN_CACHE_BYTES && bytes <= MAX_CACHE_BYTES) return bytes;
+  const range = `${MIN_CACHE_BYTES / 2 ** 20}M to ${MAX_CACHE_BYTES / 2 ** 30}G`;
+  throw new FsError(
+    EINVAL,
+    `mount option cache_size: ${JSON.stringify(text)} is no size from ${range}`,
+  );
 }
 
 function parseIoMethod(text: string | null): IoMethod {
