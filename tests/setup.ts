@@ -61,15 +61,15 @@ export const TEST_PACKAGES: PackageName[] = [
   "xfsio",
   "ext4",
   "python",
+  "fusedev",
+  "gxx",
+  "pkgconfig",
 ];
 /** What the comparison with other filesystems needs besides. */
 export const BENCH_PACKAGES: PackageName[] = [
   ...TEST_PACKAGES,
   "ntfs",
   "fuse2fs",
-  "fusedev",
-  "gxx",
-  "pkgconfig",
 ];
 
 function present(probe: string): boolean {

@@ -105,6 +105,7 @@ function zoneBlocks(fs: MountedFs): HiddenFile {
 export function counterValues(fs: MountedFs): Map<string, () => number> {
   const values = new Map<string, () => number>([
     ...COUNTERS.map((name): [string, () => number] => [name, () => fs.counters.value(name)]),
+    ["block_cache_blocking_read", () => fs.cache.blockingReads],
     ["block_cache_hit", () => fs.cache.hits],
     ["block_cache_miss", () => fs.cache.misses],
     ["block_cache_remove_stale", () => fs.cache.stale],

@@ -69,14 +69,15 @@ export function loopDevice(store: string, name: string, bytes: number): string {
   return must("losetup", ["-f", "--show", "--direct-io=on", image]).trim();
 }
 
-/** Starts a foreground server on processor 0 and waits until its mount point shows it. */
+/** Starts a foreground server, `pinned` to processor 0, and waits until its mount point shows it. */
 export async function serve(
   command: string,
   args: string[],
   mountpoint: string,
+  pinned = true,
 ): Promise<() => Promise<void>> {
-  const child = new Deno.Command("taskset", {
-    args: ["-c", "0", command, ...args],
+  const child = new Deno.Command(pinned ? "taskset" : command, {
+    args: pinned ? ["-c", "0", command, ...args] : args,
     stdout: "null",
     stderr: "inherit",
   }).spawn();
@@ -96,7 +97,7 @@ function isMounted(path: string): boolean {
   return Deno.readTextFileSync("/proc/self/mountinfo").includes(` ${path} `);
 }
 
-function passthroughSource(store: string): string {
+export function passthroughSource(store: string): string {
   // The example is in the source package, not in the development package.
   const dir = `${store}/fuse-source`;
   for (const sub of ["", "/lists", "/lists/partial", "/parts"]) Deno.mkdirSync(dir + sub);
@@ -127,11 +128,12 @@ function passthroughSource(store: string): string {
   return binary;
 }
 
-/** The named systems (none: all of them), mounted, ours first. */
+/** The named systems (none: all of them), mounted, ours first; `beside`: another checkout of it. */
 export async function beds(
   store: string,
   names: readonly string[] = [],
   metaBytes = 2 ** 30,
+  beside: string | null = null,
 ): Promise<Bed[]> {
   const made: Bed[] = [];
   const wanted = (name: string) => names.length === 0 || names.includes(name);
@@ -150,11 +152,13 @@ export async function beds(
       },
     });
   try {
-    if (wanted("scoutfs")) {
-      const meta = loopDevice(store, "meta", metaBytes);
-      const data = loopDevice(store, "data", 2 ** 31);
-      const dir = mountpoint("scoutfs");
-      const scoutfs = ["run", "-A", `${ROOT}/scoutfs.ts`];
+    const checkouts = { scoutfs: wanted("scoutfs") ? ROOT : null, other: beside };
+    for (const [name, checkout] of Object.entries(checkouts)) {
+      if (checkout === null) continue;
+      const meta = loopDevice(store, `${name}-meta`, metaBytes);
+      const data = loopDevice(store, `${name}-data`, 2 ** 31);
+      const dir = mountpoint(name);
+      const scoutfs = ["run", "-A", `${checkout}/scoutfs.ts`];
       must(Deno.execPath(), [
         ...scoutfs,
         "mkfs",
@@ -167,7 +171,7 @@ export async function beds(
       const options = `metadev_path=${meta},quorum_slot_nr=0`;
       const args = [...scoutfs, "mount", "-f", "-o", options, data, dir];
       const stop = await serve(Deno.execPath(), args, dir);
-      add("scoutfs", dir, stop, [meta, data]);
+      add(name, dir, stop, [meta, data]);
     }
     if (wanted("passthrough_hp")) {
       const binary = passthroughSource(store);

@@ -7,7 +7,8 @@
  * The ratio behind each peer is our rate divided by its: above 1 we are faster.
  *
  * `deno task bench [--rounds N] [--warmup N] [--files N] [--mib N] [--systems A,B] [--json FILE]
- * [--store DIR] [ROW…]` measures the rows whose names contain a given ROW, and those that they
+ * [--store DIR] [--beside CHECKOUT] [ROW…]`
+ * measures the rows whose names contain a given ROW, and those that they
  * need; `deno task bench NAME` runs one of `OTHERS`. With --store the devices are files in DIR
  * instead: on a disk, flushes then cost what they do there.
  */
@@ -17,6 +18,8 @@ import { benchAging } from "./aging.ts";
 import { benchArchive } from "./archive.ts";
 import { type Bed, beds, folder, must, ROOT, tmpfs } from "./beds.ts";
 import { benchCluster } from "./cluster.ts";
+import { benchDevices } from "./devices.ts";
+import { printTable } from "./table.ts";
 
 /** `count` scales the work; rates are per second, or bytes per second for `unit: "B/s"`. */
 interface Row {
@@ -41,16 +44,20 @@ interface Options {
   json: string | null;
   /** Where the devices' files are; null: in memory. */
   store: string | null;
+  /** Another version of this program, as one more peer. */
+  beside: string | null;
   /** Names; empty for all. The first is compared with the others. */
   systems: string[];
   rows: string[];
 }
 
 /** Benchmarks with tables and arguments of their own. */
-const OTHERS = new Map([["aging", benchAging], ["archive", benchArchive], [
-  "cluster",
-  benchCluster,
-]]);
+const OTHERS = new Map([
+  ["aging", benchAging],
+  ["archive", benchArchive],
+  ["cluster", benchCluster],
+  ["devices", benchDevices],
+]);
 
 const WRITE_ROW = "sequential write 1 MiB";
 
@@ -97,6 +104,7 @@ function options(args: string[]): Options {
     mib: 128,
     json: null,
     store: null,
+    beside: null,
     systems: [],
     rows: [],
   };
@@ -108,12 +116,11 @@ function options(args: string[]): Options {
     else if (args[i] === "--systems") o.systems = (args[++i] ?? "").split(",");
     else if (args[i] === "--json") o.json = args[++i];
     else if (args[i] === "--store") o.store = args[++i];
+    else if (args[i] === "--beside") o.beside = args[++i];
     else o.rows.push(args[i]);
   }
   return o;
 }
-
-const median = (xs: number[]): number => xs.toSorted((a, b) => a - b)[xs.length >> 1];
 
 function measure(workload: string, bed: Bed, row: Row, o: Options): number {
   const count = Math.max(1, Math.floor(row.count(o)));
@@ -143,16 +150,17 @@ function show(row: Row, rate: number): string {
 }
 
 ensurePackages(BENCH_PACKAGES);
-const other = OTHERS.get(Deno.args[0]);
+const words = Deno.args[0] === "--latency" ? ["devices", ...Deno.args] : Deno.args;
+const other = OTHERS.get(words[0]);
 if (other !== undefined) {
-  await other(Deno.args.slice(1));
+  await other(words.slice(1));
   Deno.exit(0);
 }
 const o = options(Deno.args);
 const rows = ROWS.filter((r) => o.rows.length === 0 || o.rows.some((w) => r.name.includes(w)));
 const run = ROWS.filter((r) => rows.includes(r) || rows.some((w) => w.needs === r.name));
 const store = o.store === null ? tmpfs() : folder(o.store);
-const all = await beds(store.path, o.systems);
+const all = await beds(store.path, o.systems, undefined, o.beside);
 try {
   const workload = `${store.path}/workload`;
   must("cc", ["-O2", "-o", workload, `${ROOT}/tests/bench/workload.c`, "-lpthread"]);
@@ -168,20 +176,7 @@ try {
     }
     for (const bed of all) clean(bed);
   }
-  const of = (row: Row, bed: Bed) => median(rates.get(`${row.name}\t${bed.name}`)!);
-  const [ours, ...peers] = all;
-  console.log(
-    `| operation | ${ours.name} | ` + peers.map((p) => `${p.name} | ratio`).join(" | ") + " |",
-  );
-  console.log(`|${"---|".repeat(2 + 2 * peers.length)}`);
-  for (const row of rows) {
-    const mine = of(row, ours);
-    const cells = peers.map((p) => {
-      const theirs = of(row, p);
-      return `${show(row, theirs)} | ${(mine / theirs).toFixed(2)}`;
-    });
-    console.log(`| ${row.name} | ${show(row, mine)} | ${cells.join(" | ")} |`);
-  }
+  printTable(rows, all.map((bed) => bed.name), rates, show);
   if (o.json !== null) {
     Deno.writeTextFileSync(o.json, JSON.stringify(Object.fromEntries(rates), null, 1));
   }

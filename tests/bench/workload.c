@@ -1,6 +1,6 @@
 /*
  * The load side of the benchmark: one operation kind, COUNT times, in DIR; prints nanoseconds an
- * operation (or bytes a second for the sequential rows). Runs single-threaded except for rand16.
+ * operation (or bytes a second for the sequential rows). rand16, fsync16 and smallread run 16 threads.
  *
  *   workload OP DIR COUNT
  *   workload populate DIR COUNT PER-DIRECTORY
@@ -124,6 +124,25 @@ static void age(long n)
 			die("unlink", path);
 }
 
+#define SMALL (128 << 10)
+static long small_next, small_count;
+
+/* Writes or reads whole files, each thread the next one, in directories of 100. */
+static void *small_files(void *writing)
+{
+	char *buf = aligned(SMALL), name[4096];
+	for (long i; (i = __sync_fetch_and_add(&small_next, 1)) < small_count;) {
+		if (writing && i % 100 == 0 && mkdir(file("s", i / 100), 0755))
+			die("mkdir", path);
+		snprintf(name, sizeof name, "%s/s%08ld/%ld", dir, i / 100, i);
+		int fd = open(name, writing ? O_CREAT | O_WRONLY : O_RDONLY, 0644);
+		if (fd < 0 || (writing ? write(fd, buf, SMALL) : read(fd, buf, SMALL)) != SMALL)
+			die("small file", name);
+		close(fd);
+	}
+	return NULL;
+}
+
 int main(int argc, char **argv)
 {
 	if (argc != 4 && argc != 5)
@@ -158,6 +177,19 @@ int main(int argc, char **argv)
 			}
 		}
 		return 0;
+	} else if (!strcmp(op, "smallwrite")) {
+		small_count = n;
+		small_files(dir);
+		int fd = open(dir, O_RDONLY);
+		if (fsync(fd) || syncfs(fd))
+			die("sync", dir);
+	} else if (!strcmp(op, "smallread")) {
+		pthread_t t[16];
+		small_count = n;
+		for (int i = 0; i < 16; i++)
+			pthread_create(&t[i], NULL, small_files, NULL);
+		for (int i = 0; i < 16; i++)
+			pthread_join(t[i], NULL);
 	} else if (!strcmp(op, "age")) {
 		age(n);
 	} else if (!strcmp(op, "stat")) {

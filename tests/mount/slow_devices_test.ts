@@ -1,0 +1,97 @@
+/**
+ * Real mounts on block devices with the latency of shared storage, which also stop answering.
+ * SCOUTFS_TREE names a larger tree to copy, SCOUTFS_SILENCE the seconds of a failover.
+ */
+
+import { adminTest } from "../helpers/admin.ts";
+import { whyNoLoops } from "../helpers/needs.ts";
+
+const here = (path: string) => new URL(path, import.meta.url).pathname;
+const TREE = Deno.env.get("SCOUTFS_TREE") ?? here("../../fs");
+const SILENCE = Number(Deno.env.get("SCOUTFS_SILENCE") ?? 0);
+
+/** $META and $DATA become slow; `kill -STOP $data_disk` silences one. */
+const SLOW = `
+  cc -O2 -o slowdisk '${here("../helpers/slowdisk.c")}' $(pkg-config --cflags --libs fuse3)
+  mkdir slow-meta slow-data
+  ./slowdisk "$META" 300 slow-meta & meta_disk=$!
+  ./slowdisk "$DATA" 5000 slow-data & data_disk=$!
+  eventually '[ -e slow-meta/disk -a -e slow-data/disk ]'
+  # Detached while it is open here, a loop device goes with its last user.
+  attach() {
+    printf -v $1 %s "$(losetup -f --show --direct-io=on slow-$2/disk)"
+    blockdev --setrw \${!1}; exec {held}<\${!1}; losetup -d \${!1}
+  }
+  attach META meta; attach DATA data
+  OPTIONS=metadev_path=$META,quorum_slot_nr=0
+  in_flight() { awk -v kind=$2 '{ print kind == "reads" ? $1 : $2 }' /sys/block/\${1#/dev/}/inflight; }
+`;
+
+function slowTest(name: string, script: string): void {
+  adminTest(name, SLOW + script, { metaBytes: 2 ** 31, dataBytes: 2 ** 33, unless: whyNoLoops() });
+}
+
+slowTest(
+  "a tree that one node copies onto slow devices is equal on another",
+  `
+  up; attach META2 meta; attach DATA2 data; mkdir second
+  scoutfs mount -o metadev_path=$META2,io_method=aio $DATA2 second
+  cp -a '${TREE}' "$MNT/copy"
+  is "$(ls -A second/copy)" "$(ls -A '${TREE}')"
+  ls -A '${TREE}' | xargs -d '\\n' -P 16 -I @@ diff -r --no-dereference '${TREE}/@@' second/copy/@@
+  is "$(cat {"$MNT",second}/.scoutfs/counters/block_cache_blocking_read | xargs)" "0 0"
+  scoutfs umount second; down
+  scoutfs fsck -n $META $DATA
+`,
+);
+
+for (const method of ["auto", "aio", "threads"]) {
+  slowTest(
+    `io_method=${method}: silent devices hold up only who needs them`,
+    `
+    up io_method=${method}
+    seq 1000000 >whole; cp whole "$MNT/cold"; echo hot >"$MNT/hot"; mkdir "$MNT/dir"; sync "$MNT/hot"
+    hot() { dd if="$MNT/hot" iflag=direct status=none; }
+    is "$(hot)" hot
+    kill -STOP $data_disk
+    cmp whole "$MNT/cold" & reader=$!
+    dd if=/dev/zero of="$MNT/new" bs=1M count=200 conv=fsync status=none & writer=$!
+    eventually '[ $(in_flight $DATA reads) -gt 0 -a $(in_flight $DATA writes) -gt 0 ]'
+    sleep ${SILENCE}
+    mkdir "$MNT/dir/made"; mv "$MNT/dir/made" "$MNT/dir/moved"
+    kill -STOP $meta_disk
+    scoutfs df -p "$MNT" >/dev/null & asker=$!
+    eventually '[ $(in_flight $META reads) -gt 0 ]'
+    is "$(hot) $(ls "$MNT/dir")" "hot moved"
+    kill -0 $reader; kill -0 $writer
+    kill -CONT $data_disk $meta_disk
+    wait $reader; wait $writer; wait $asker
+    head -c 200M /dev/zero | cmp - "$MNT/new"
+    down; scoutfs fsck -n $META $DATA
+  `,
+  );
+}
+
+for (
+  const end of [
+    "kill -9 $pid",
+    'scoutfs umount -f "$MNT" & eventually "logged \'still has writes\'"',
+  ]
+) {
+  slowTest(
+    `a mount is not gone while a device has its writes: ${end.split(/ ["$]/)[0]}`,
+    `
+    up; pid=$(server)
+    kill -STOP $data_disk
+    head -c 20M /dev/zero >"$MNT/f"
+    eventually '[ $(in_flight $DATA writes) -gt 0 ]'
+    ${end}
+    sleep 1
+    if ended $pid; then echo "it ended with writes in flight"; exit 1; fi
+    is "$(server)" $pid
+    kill -CONT $data_disk
+    eventually "ended $pid"
+    is $(in_flight $DATA writes) 0
+  `,
+  );
+}
