@@ -13,6 +13,7 @@ import { exists } from "../fs/sys/paths.ts";
 import { exactCommand, inheritedDescriptors, openDescriptors } from "../fs/sys/programs.ts";
 import { findDevices } from "./mount/by_uuid.ts";
 import { completeLine, type MountLine } from "./mount/last_mounts.ts";
+import { requestTimeoutWarning } from "../fs/fuse/connection_limits.ts";
 import { logText, MountLog } from "./mount/log.ts";
 import { runMount } from "./mount/main.ts";
 import { optionHelp } from "./mount/option_help.ts";
@@ -122,7 +123,11 @@ async function startChild(): Promise<void> {
   clearTimeout(waiting);
   const [line = ""] = said.split("\n");
   child.unref();
-  if (line === "ready") Deno.exit(0);
+  if (line === "ready") {
+    const warning = requestTimeoutWarning();
+    if (warning !== null) printError(`scoutfs: ${warning}`);
+    Deno.exit(0);
+  }
   const [, errno, message] = /^error (\d+) (.*)$/.exec(line) ?? [];
   if (message === undefined) {
     // It had not yet come to listening for signals.

@@ -44,6 +44,7 @@ export interface HiddenFile {
 export type HiddenDirectory = ReadonlyMap<string, HiddenFile | HiddenDirectory>;
 
 export const HIDDEN_NAME = ".scoutfs";
+const NAME_BYTES = bytesOfText(HIDDEN_NAME);
 const NUMBERS = "ino";
 /** Node ids from here on are hidden ones; those of `links` are further up by their inode number. */
 const FIRST_NODE = 2 ** 52;
@@ -62,6 +63,10 @@ const O_RDONLY = 0;
 const O_WRONLY = 1;
 
 export const isHiddenNode = (ino: number): boolean => ino >= FIRST_NODE;
+
+/** Is the name at byte `at` of `names`, in the directory `dir`, the tree's? */
+export const isHiddenName = (dir: number, names: Uint8Array, at: number, length: number): boolean =>
+  dir === ROOT_INO && bytesEqual(names.subarray(at, at + length), NAME_BYTES);
 
 interface Node {
   readonly id: number;
@@ -83,16 +88,15 @@ export function addHiddenTree(
     table[opcode] = (req) => req.ino < FIRST_NODE ? visible(req) : handle(req);
   }
   const lookup = table[abi.LOOKUP]!;
-  const name = bytesOfText(HIDDEN_NAME);
   table[abi.LOOKUP] = (req) =>
-    req.ino === ROOT_INO && req.hasName(name) ? tree.enter(req) : lookup(req);
+    req.ino === ROOT_INO && req.hasName(NAME_BYTES) ? tree.enter(req) : lookup(req);
   // The kernel itself refuses all other ways to make a name that is there.
   for (const [opcode, names] of [[abi.RENAME, 8], [abi.RENAME2, 16]]) {
     const rename = table[opcode]!;
     table[opcode] = (req) => {
       const newDir = req.u64(0);
       const replaces = newDir === ROOT_INO &&
-        bytesEqual(req.name(names + req.name(names).length + 1), name);
+        bytesEqual(req.name(names + req.name(names).length + 1), NAME_BYTES);
       return replaces || isHiddenNode(newDir) ? -EPERM : rename(req);
     };
   }

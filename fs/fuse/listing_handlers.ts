@@ -10,6 +10,7 @@ import { readInode } from "../ops/inode.ts";
 import { inodeAtHand, readdir } from "../ops/readdir.ts";
 import * as abi from "./abi.ts";
 import { type HandlerTable, run, type ServeContext } from "./handler.ts";
+import { isHiddenName } from "./hidden_tree.ts";
 import type { KnownNames } from "./known_names.ts";
 import { Listings } from "./listings.ts";
 import { LEASE_MS } from "./name_leases.ts";
@@ -79,7 +80,10 @@ function addInodes(
   req: FuseRequest,
   listed: readonly Listed[],
 ): void {
-  const given = listed.filter(({ ino, at }) => {
+  const given = listed.filter(({ ino, at, nameLength }) => {
+    if (isHiddenName(req.ino, req.out.bytes, at + abi.ENTRY_OUT + abi.DIRENT, nameLength)) {
+      return false;
+    }
     const lock = fs.locks.readableInode(ino);
     if (lock === null || !leases.available(req.pid, lock)) return false;
     const inode = inodeAtHand(op, fs, lock, ino);

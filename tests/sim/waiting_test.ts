@@ -1,0 +1,71 @@
+/** Single situations around offline data, over the model of the kernel. */
+
+import assert from "node:assert/strict";
+import { bytesOfText } from "../../format/text.ts";
+import { CMD_LOCK } from "../../format/wire.ts";
+import { isHiddenNode } from "../../fs/fuse/hidden_tree.ts";
+import { sleep } from "../../fs/io/env.ts";
+import { create } from "../../fs/ops/names.ts";
+import { SimCluster } from "../helpers/sim_cluster.ts";
+import { Archive } from "./archive.ts";
+import { SimHost } from "./host.ts";
+
+async function withTwoHosts(body: (a: SimHost, b: SimHost) => Promise<void>): Promise<void> {
+  const cluster = new SimCluster(1, { slots: 1, dataBytes: 2 ** 34 }), { world } = cluster;
+  const [a, b] = [cluster.node(0), cluster.node(null, { addr: 0x0a000101 })]
+    .map((node) => new SimHost(cluster, node, () => {}, 0));
+  let done = false;
+  Promise.all([a.start(), b.start()]).then(() => body(a, b))
+    .then(() => done = true, (e) => world.failure ??= e);
+  await world.until(600_000, () => done, "the end of the test");
+}
+
+const open = async ({ kernel }: SimHost, name: string) =>
+  kernel.open(await kernel.lookup(1, name) ?? await kernel.create(1, name), true);
+
+/** Counts a host's requests for locks from now on. */
+function lockRequests({ fs: { link } }: SimHost): () => number {
+  const { submit } = link;
+  let count = 0;
+  link.submit = (cmd, payload, complete) => {
+    if (cmd === CMD_LOCK) count++;
+    return submit(cmd, payload, complete);
+  };
+  return () => count;
+}
+
+Deno.test("waiting writers ask for no lock, and for one a second beside a busy neighbour", () =>
+  withTwoHosts(async (a, b) => {
+    const archive = new Archive(), file = await open(a, "archived");
+    await open(a, "busy");
+    await a.kernel.write(file, 0, 7);
+    await archive.release(a.kernel, file, 0);
+    const writes = [a.kernel.write(file, 1, 8), b.kernel.write(await open(b, "archived"), 2, 9)];
+    await sleep(a.fs.clock, 30_000);
+    const asked = lockRequests(a);
+    await sleep(a.fs.clock, 60_000);
+    assert.equal(asked(), 0);
+
+    const busy = await open(b, "busy");
+    for (const end = b.fs.clock.now() + 20_000; b.fs.clock.now() < end;) {
+      await b.kernel.write(busy, 0, 1);
+      assert.deepEqual([a.fs.waiters.size, b.fs.waiters.size], [1, 1]);
+      await sleep(b.fs.clock, 10);
+    }
+    // Seven shorter pauses come first.
+    assert.ok(asked() > 0 && asked() <= 20 + 7, `${asked()} requests`);
+    await archive.stage(b.kernel, b.kernel.node(file.node.ino), 0);
+    await Promise.all(writes);
+    assert.deepEqual(await Promise.all([0, 1, 2].map((p) => a.kernel.read(file, p))), [7, 8, 9]);
+  }));
+
+Deno.test("an entry .scoutfs that another program made is reached only by renaming it", () =>
+  withTwoHosts(async ({ fs, kernel }) => {
+    const root = { uid: 0, gid: 0, pid: 0, umask: 0 }, name = bytesOfText(".scoutfs");
+    const ino = await fs.runner.run((op) => create(op, fs, 1, name, 0o40755), root);
+    await sleep(fs.clock, 1_000);
+    await kernel.list(1);
+    assert.ok(isHiddenNode((await kernel.lookup(1, ".scoutfs"))!.ino));
+    await kernel.rename(1, ".scoutfs", 1, "found");
+    assert.equal((await kernel.lookup(1, "found"))?.ino, ino);
+  }));
