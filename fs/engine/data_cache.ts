@@ -17,7 +17,8 @@
  *   until its reader has run again.
  *
  * Chunks of 64 KiB are evicted by a clock: what was used once goes before what was used again, so
- * that one large file read once does not push out what is in use.
+ * that one large file read once does not push out what is in use. Before that, and before new memory
+ * is touched, go the *spent* ones: those that were forgotten, or that the kernel has cached.
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
@@ -62,6 +63,8 @@ export class DataCache {
   readonly #loading: Uint8Array;
   readonly #used: Uint8Array;
   readonly #epochs: Float64Array;
+  /** Slots, oldest first. */
+  readonly #spent = new Set<number>();
   /** The ends of all reads in flight, oldest first; they do not reject. */
   readonly #inFlight = new Set<Promise<void>>();
   #runsInFlight = 0;
@@ -71,6 +74,8 @@ export class DataCache {
   /** Of the present request: what it has to read, and the reads of others that it waits for. */
   #missing: Load | null = null;
   #awaited: Promise<void>[] = [];
+  /** The slots that it reads to their end, if they are spent by that. */
+  #finished: number[] | null = null;
 
   /** `limitBytes` of memory at most, taken as it is needed. */
   constructor(queue: DeviceQueue, limitBytes: number) {
@@ -96,8 +101,10 @@ export class DataCache {
 
   // ---- a request: `begin`, any number of `read`s, `finish` ----
 
-  /** Windows given before are not used any more. */
-  begin(): void {
+  /** Windows given before are not used any more. `isKept`: the kernel caches what is read. */
+  begin(isKept = false): void {
+    // A slow device needs the memory for reading ahead.
+    this.#finished = isKept && !this.#queue.readsDirectly ? [] : null;
     this.#epoch++;
     this.#missing = null;
     if (this.#awaited.length > 0) this.#awaited = [];
@@ -112,7 +119,8 @@ export class DataCache {
       if (slot !== undefined) this.#used[slot] = this.#used[slot] === FRESH ? 0 : 1;
       else slot = this.#isBusy(1 / 4) ? NO_SLOT : this.#takeSlot(chunk);
       if (slot === NO_SLOT) return this.#awaitRoom();
-      this.#epochs[slot] = this.#epoch;
+      this.#use(slot);
+      if (from + count === CHUNK_BLOCKS) this.#finished?.push(slot);
       const place = slot * CHUNK_BLOCKS + from;
       if (this.#lacks(place, count, grant)) {
         this.#plan(this.#missing ??= new Load(), b, place, count, grant);
@@ -133,7 +141,9 @@ export class DataCache {
       if (this.#queue.readNow(load.pieces)) this.#validate(load);
       else awaited.push(this.#start(load));
     }
-    return awaited.length === 0 ? null : awaited.length === 1 ? awaited[0]! : Promise.all(awaited);
+    if (awaited.length > 0) return awaited.length === 1 ? awaited[0]! : Promise.all(awaited);
+    this.#finished?.forEach((slot) => this.#spent.add(slot));
+    return null;
   }
 
   /** Whether any of the places has to be read; notes the reads that bring others. */
@@ -203,7 +213,7 @@ export class DataCache {
     const base = this.#chunk[slot]! * CHUNK_BLOCKS;
     const from = Math.max(blkno - base, 0), to = Math.min(blkno + len - base, CHUNK_BLOCKS);
     this.#grants.fill(NO_GRANT, slot * CHUNK_BLOCKS + from, slot * CHUNK_BLOCKS + to);
-    if (to - from === CHUNK_BLOCKS) this.#used[slot] = 0;
+    if (to - from === CHUNK_BLOCKS) this.#spent.add(slot);
   }
 
   // ---- reading the device ----
@@ -271,19 +281,36 @@ export class DataCache {
     const chunk = Math.floor(blkno / CHUNK_BLOCKS);
     const slot = this.#slots.get(chunk) ?? this.#takeSlot(chunk);
     if (slot === NO_SLOT) return null;
-    this.#epochs[slot] = this.#epoch;
+    this.#use(slot);
     return slot * CHUNK_BLOCKS + blkno % CHUNK_BLOCKS;
+  }
+
+  #use(slot: number): void {
+    this.#epochs[slot] = this.#epoch;
+    this.#spent.delete(slot);
   }
 
   /** An empty slot for a chunk that has none. */
   #takeSlot(chunk: number): number {
-    const slot = this.#made < this.#chunk.length ? this.#newSlot() : this.#evict();
+    const slot = this.#takeSpent() ??
+      (this.#made < this.#chunk.length ? this.#newSlot() : this.#evict());
     if (slot === NO_SLOT) return slot;
     this.#slots.set(chunk, slot);
     this.#chunk[slot] = chunk;
     this.#used[slot] = 0;
     this.#grants.fill(NO_GRANT, slot * CHUNK_BLOCKS, (slot + 1) * CHUNK_BLOCKS);
     return slot;
+  }
+
+  #takeSpent(): number | null {
+    for (const slot of this.#spent) {
+      if (this.#epochs[slot] === this.#epoch) break;
+      this.#spent.delete(slot);
+      if (this.#loading[slot] !== 0) continue;
+      this.#slots.delete(this.#chunk[slot]!);
+      return slot;
+    }
+    return null;
   }
 
   #newSlot(): number {

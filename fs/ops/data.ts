@@ -127,6 +127,7 @@ function readOnce(
   const { offset, length } = rq;
   assert(length <= MAX_IO_BYTES, "a read request is larger than one may be");
   const mode = rq.fillMode === undefined ? LOCK_READ : rq.fillMode();
+  fs.dataCache.begin(rq.fillMode !== undefined);
   if (mode === LOCK_READ && readAgain(op, fs, rq, parts)) {
     if (copy !== null) parts.moveTo(copy);
     return length;
@@ -168,7 +169,6 @@ function readAgain(op: Op, fs: Fs, rq: ReadRequest, parts: ReadParts): boolean {
   if (memo.grant !== lock.refreshGen) return false;
   fs.deferred.settle(op, ino);
   const blkno = memo.blkno + (first - memo.start);
-  fs.dataCache.begin();
   parts.clear();
   readData(fs, blkno, end - first, memo.grant, parts);
   awaitData(op, fs);
@@ -184,7 +184,6 @@ function readBlocks(
   end: number,
   parts: ReadParts,
 ): void {
-  fs.dataCache.begin();
   for (let b = first; b < end;) {
     const e = nextExtent(op, fs, h, b);
     const start = e === null ? end : Math.min(end, Math.max(b, e.start));

@@ -37,12 +37,13 @@ async function readAll(
   blkno: number,
   len: number,
   grant: number,
+  isKept = false,
 ): Promise<Uint8Array> {
   const parts = new ReadParts();
-  cache.begin();
+  cache.begin(isKept);
   cache.read(blkno, len, grant, parts);
   const coming = cache.finish();
-  if (coming !== null) return await coming.then(() => readAll(cache, blkno, len, grant));
+  if (coming !== null) return await coming.then(() => readAll(cache, blkno, len, grant, isKept));
   const bytes = new Uint8Array(len * SM_SIZE);
   assert.equal(parts.length, bytes.length);
   parts.moveTo(bytes);
@@ -74,7 +75,7 @@ for (const seed of [1, 2, 3, 4]) {
         const end = first + len;
         cache.begin();
         cache.readAhead(end, Math.min(512, BLOCKS - end), grant);
-        const got = await readAll(cache, first, len, grant);
+        const got = await readAll(cache, first, len, grant, file === 0);
         const want = new Uint8Array(len * SM_SIZE);
         dev.read(want, first * SM_SIZE);
         assert.ok(Buffer.compare(got, want) === 0, `seed ${seed} step ${step}: ${first}+${len}`);
@@ -210,4 +211,16 @@ Deno.test("two mounts never read each other's past", async () => {
     }
   }
   for (const m of mounts) await m.unmount();
+});
+
+Deno.test("data cache: what the kernel has cached makes room before new memory is touched", async () => {
+  const { cache } = filledCache(4096);
+  await readAll(cache, 0, 256, 1);
+  for (let b = 256; b < 4096; b += 256) {
+    assert.ok(Buffer.compare(await readAll(cache, b, 256, 1, true), blocks(b, 256, 1)) === 0);
+  }
+  assert.equal(cache.blocks, 512);
+  const { reads } = cache.counts;
+  await readAll(cache, 0, 256, 1);
+  assert.equal(cache.counts.reads, reads);
 });
