@@ -42,6 +42,8 @@ const SEND_BLOCKS = 16;
 const MAX_PREFETCHING = 32;
 /** Reads that found another block, and whose readers have not come back. */
 const MAX_MISMATCHES = 256;
+/** Blocks of which is remembered that their shape is right. */
+const MAX_SHAPED = 1 << 20;
 const DEFAULT_LIMIT = 64 * 1024 * 1024;
 
 // Block header fields (disk-format §4).
@@ -131,6 +133,8 @@ export class BlockCache {
   readonly #fsidLo: number;
   readonly #fsidHi: number;
   readonly #limitBlocks: number;
+  /** Marks of blocks whose shape was found right, by block number. */
+  readonly #shaped: Float64Array;
   readonly #blocks = new Map<number, Block>();
   /** Both by `nameOf`. Each reader of a mismatch gets its error when it asks again. */
   readonly #fetches = new Map<string, Fetch>();
@@ -151,6 +155,7 @@ export class BlockCache {
     this.#fsidHi = Number(fsid >> 32n);
     const blocks = Math.floor((options.limitBytes ?? DEFAULT_LIMIT) / LG_SIZE);
     this.#limitBlocks = Math.max(blocks, KEPT_BLOCKS);
+    this.#shaped = new Float64Array(Math.min(this.#limitBlocks * 32, MAX_SHAPED));
   }
 
   /** Bytes of buffers held. */
@@ -380,9 +385,18 @@ export class BlockCache {
       this.stale++;
       throw new StaleError(id.blkno, why);
     }
-    const wrong = id.magic === MAGIC_BTREE ? checkBtreeShape(b) : null;
-    if (wrong !== null) throw new CorruptError(`btree block ${id.blkno}: ${wrong}`);
+    if (id.magic === MAGIC_BTREE) this.#checkShape(b, id);
     return true;
+  }
+
+  /** Costs more than the read: not repeated for a block that comes back with the same seq and crc. */
+  #checkShape(b: Block, { blkno, seqLo }: Identity): void {
+    const slot = blkno % this.#shaped.length,
+      mark = (1 + (seqLo >>> 12)) * TWO32 + storedCrc(b.buf);
+    if (this.#shaped[slot] === mark) return;
+    const wrong = checkBtreeShape(b);
+    if (wrong !== null) throw new CorruptError(`btree block ${blkno}: ${wrong}`);
+    this.#shaped[slot] = mark;
   }
 
   #enter(b: Block, id: Identity, firstUse: number): Block {
