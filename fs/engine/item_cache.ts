@@ -50,7 +50,14 @@ const FILL_ITEMS = 96;
  * Items to either side of a key that a full cache reads with it. The rest of a leaf would cost many
  * times as much, and under random access be evicted unused.
  */
-const NEAR_ITEMS = 16;
+const NEAR_ITEMS = 32;
+/**
+ * A full cache keeps the pages of one in so many misses of readers, so that what is missed often
+ * gets in. The others read only the nearest items, into passing pages that die young: those cost
+ * the garbage collector little, and push nothing out.
+ */
+const KEPT_MISSES = 7;
+const PASSING_PAGES = 32;
 /** The cache counts as full from this part of its limit on. */
 const FULL = 7 / 8;
 
@@ -78,6 +85,9 @@ export class ItemCache {
   #logNr = 0;
   /** Index of what `#locate` found. */
   #located = 0;
+  /** Oldest first. */
+  readonly #passing: Page[] = [];
+  #misses = 0;
 
   constructor(
     private readonly blocks: BlockCache,
@@ -184,9 +194,13 @@ export class ItemCache {
       return page;
     }
     const hasRoom = this.bytes < this.limits.itemCacheBytes * FULL;
-    this.#fill(op, lock, key, scanning || hasRoom ? Infinity : NEAR_ITEMS);
+    const wide = scanning || hasRoom;
+    const passing = !wide && !op.holdsLock(lock, LOCK_WRITE) && this.#misses !== 0;
+    this.#fill(op, lock, key, wide ? Infinity : passing ? 1 : NEAR_ITEMS);
+    this.#misses = (this.#misses + 1) % KEPT_MISSES;
     const filled = this.#find(lock, key);
     assert(filled !== null, "a read did not cover the key that it was for");
+    if (passing) this.#passing.push(filled);
     return filled;
   }
 
@@ -529,22 +543,28 @@ export class ItemCache {
 
   /** @internal Between operations: gives clean pages up, oldest first, while over the limit. */
   trim(): void {
-    let looks = 32;
-    while (this.#queue.bytes > this.limits.itemCacheBytes && looks-- > 0) {
-      const page = this.#queue.oldest;
-      if (page === null) return;
-      if (page.pin !== null && !page.pin.live) page.pin = null;
-      if (page.recent || page.dirty > 0 || page.listed || page.pin !== null) {
+    while (this.#passing.length > PASSING_PAGES) {
+      const page = this.#passing.shift()!;
+      if (page.attached && page.evictable) this.#evict(page);
+    }
+    // Evicting counts for less than looking in vain: an operation may have read many pages.
+    for (let effort = 0; this.#queue.bytes > this.limits.itemCacheBytes && effort < 256; effort++) {
+      const page = this.#queue.oldest!;
+      if (!page.recent && page.evictable) {
+        this.#evict(page);
+      } else {
         page.recent = false;
         this.#queue.moveToEnd(page);
-        continue;
+        effort += 7;
       }
-      const { lock } = page;
-      const i = pageIndex(lock.pages, page.start);
-      assert(lock.pages[i] === page, "a page is not where its lock has it");
-      lock.pages.splice(i, 1);
-      this.#queue.remove(page);
     }
+  }
+
+  #evict(page: Page): void {
+    const { pages } = page.lock, i = pageIndex(pages, page.start);
+    assert(pages[i] === page, "a page is not where its lock has it");
+    pages.splice(i, 1);
+    this.#queue.remove(page);
   }
 
   // ---- pages of a lock ----

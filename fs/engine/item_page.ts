@@ -167,6 +167,10 @@ export class Page {
     return this.words.byteLength + this.vals.byteLength + PAGE_OVERHEAD;
   }
 
+  get evictable(): boolean {
+    return this.dirty === 0 && !this.listed && this.pin?.live !== true;
+  }
+
   /** First key of the range against `key`. */
   compareStart(key: Key): number {
     if (this.#firstHi !== (key.firstHi | 0)) return this.#firstHi >>> 0 < key.firstHi ? -1 : 1;
