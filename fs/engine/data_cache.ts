@@ -88,6 +88,11 @@ export class DataCache {
     this.#epochs = new Float64Array(chunks);
   }
 
+  /** The device answers in microseconds: there is no latency that reading ahead could cover. */
+  get readsDirectly(): boolean {
+    return this.#queue.readsDirectly;
+  }
+
   /** Blocks that it can hold. */
   get capacity(): number {
     return this.#grants.length;

@@ -205,13 +205,9 @@ export class DirtyData {
    */
   async write(slice: () => Promise<void>): Promise<void> {
     this.#failing = false;
-    for (
-      let left = this.#ready.size;
-      left > 0 && this.writesDirectly;
-      left -= DIRECT_BATCH_CHUNKS
-    ) {
+    while (this.#ready.size > 0 && this.writesDirectly) {
       await this.#sendBatch();
-      await slice();
+      if (this.#ready.size > 0) await slice();
     }
     while (this.#ready.size > 0) this.#sendBatch();
     if (this.#inFlight.size > 0) await allEnded(this.#inFlight);
@@ -226,7 +222,9 @@ export class DirtyData {
 
   #sendBatch(): Promise<void> {
     const most = this.writesDirectly ? DIRECT_BATCH_CHUNKS : BATCH_CHUNKS;
-    const batch = this.#ready.values().take(most).toArray().sort((a, b) => a.first - b.first);
+    const batch: Chunk[] = [];
+    for (const chunk of this.#ready) if (batch.push(chunk) === most) break;
+    batch.sort((a, b) => a.first - b.first);
     const pieces: Piece[] = [];
     for (const chunk of batch) {
       forEachRun(chunk.dirty, (from, count) => {

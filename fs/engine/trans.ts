@@ -601,15 +601,17 @@ export class Trans implements Transactions {
 
   /** A step that changes trees: it goes on where it stopped, also after a block was missing. */
   #change(what: string, run: () => void): Promise<void> {
-    return this.#step(what, () => whenLoaded(this.env.cache, run));
+    const { cache } = this.env;
+    return this.#step(what, () => cache.queue.readsDirectly ? run() : whenLoaded(cache, run));
   }
 
   /** Runs a step of the commit until it succeeds. */
-  async #step<T>(what: string, run: () => Promise<T>): Promise<T> {
+  async #step<T>(what: string, run: () => T | Promise<T>): Promise<T> {
     for (;;) {
       this.#checkAlive();
       try {
-        const result = await run();
+        const done = run();
+        const result = done instanceof Promise ? await done : done;
         this.#checkAlive();
         return result;
       } catch (failure) {

@@ -16,6 +16,8 @@ const PROMISED = 3;
 const ENDED = 4;
 /** 1: the server wants to be woken. */
 const WAITING = 5;
+/** So long the server's thread stands still for a flush: on a fast device that costs less. */
+const MOMENT_MS = 0.2;
 
 /** The mount's side of it. */
 export interface FlushPromise {
@@ -42,6 +44,7 @@ export class FlushPact implements FlushPromise {
   end(flushed: boolean): void {
     const promised = Atomics.load(this.#words, PROMISED);
     Atomics.store(this.#words, ENDED, flushed ? promised : -promised);
+    Atomics.notify(this.#words, ENDED);
     if (Atomics.exchange(this.#words, WAITING, 0) === 1) this.wakeServer();
   }
 
@@ -56,6 +59,7 @@ export class FlushPact implements FlushPromise {
       if (ended === promised) return;
       if (ended === -promised) throw new DeviceError("the data device", "flush failed");
       this.gate.check();
+      if (Atomics.wait(this.#words, ENDED, ended, MOMENT_MS) !== "timed-out") continue;
       Atomics.store(this.#words, WAITING, 1);
       if (Atomics.load(this.#words, ENDED) === ended) await doze();
     }

@@ -23,6 +23,7 @@ export function readAhead(
   length: number,
   waits: boolean,
 ): void {
+  if (fs.dataCache.readsDirectly) return;
   const first = Math.floor(offset / SM_SIZE), end = blocksOf(offset + length);
   const memo = fs.readMemos.at(ino);
   // Small files are no streams, and would take the memory of those that are.

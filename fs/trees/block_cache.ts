@@ -27,7 +27,7 @@ import { getU64, setU64 } from "../../format/bytes.ts";
 import { type Device, type Piece, reaches, writePieces } from "../io/device.ts";
 import type { Random } from "../io/env.ts";
 import { asCorrupt, assert, CorruptError, StaleError } from "../io/errors.ts";
-import { allEnded, type DeviceQueue, DirectQueue } from "../io/device_queue.ts";
+import { type DeviceQueue, DirectQueue } from "../io/device_queue.ts";
 import { BlockMiss } from "./block_miss.ts";
 
 /** Clean blocks that are never evicted: more than any one operation looks at. */
@@ -563,7 +563,11 @@ export class BlockWriter {
   /** As `write`, of all blocks but those of `kept`, which stay dirty. */
   writeBut(kept: ReadonlySet<Block>): void {
     const blocks = this.#sortedUnless((b) => kept.has(b));
-    for (const pieces of sealedSlices(blocks, MAX_RUN)) writePieces(this.cache.dev, pieces);
+    for (let done = 0; done < blocks.length;) {
+      const pieces = sealSlice(blocks, done, MAX_RUN);
+      writePieces(this.cache.dev, pieces);
+      done += pieces.length;
+    }
     this.#cleaned(blocks);
   }
 
@@ -576,15 +580,20 @@ export class BlockWriter {
     const blocks = this.#sortedUnless(isKept), writes: Promise<void>[] = [];
     this.#isWriting = true;
     try {
-      for (const pieces of sealedSlices(blocks, SEND_BLOCKS)) {
-        if (writes.length > 0) await pause();
+      for (let done = 0; done < blocks.length;) {
+        if (done > 0) await pause();
+        const pieces = sealSlice(blocks, done, SEND_BLOCKS);
+        done += pieces.length;
+        if (this.cache.queue.writeNow(pieces)) continue;
         const write = this.cache.queue.write(pieces);
         write.catch(() => {}); // Looked at below.
         writes.push(write);
       }
     } finally {
-      await allEnded(writes).finally(() => this.#isWriting = false);
+      if (writes.length > 0) await Promise.allSettled(writes);
+      this.#isWriting = false;
     }
+    for (const write of writes) await write;
     this.#cleaned(blocks);
   }
 
@@ -620,20 +629,19 @@ export class BlockWriter {
   }
 }
 
-/** Seals sorted blocks, `least` or a few more at a time: a slice ends where neighbours do. */
-function* sealedSlices(blocks: readonly Block[], least: number): Generator<Piece[]> {
-  let pieces: Piece[] = [];
-  for (let i = 0, run = 1; i < blocks.length; i++, run++) {
+/** Seals sorted blocks from index `from` on, `least` or a few more: up to where neighbours end. */
+function sealSlice(blocks: readonly Block[], from: number, least: number): Piece[] {
+  const pieces: Piece[] = [];
+  for (let i = from, run = 1; i < blocks.length; i++, run++) {
     const { buf, blkno, v } = blocks[i]!;
     assert(getU64(v, HDR_BLKNO) === blkno, `block ${blkno} lost its header`);
     sealBlock(buf);
     pieces.push({ buf, off: blkno * LG_SIZE });
     if (run < MAX_RUN && blocks[i + 1]?.blkno === blkno + 1) continue;
+    if (pieces.length >= least) break;
     run = 0;
-    if (pieces.length < least && i + 1 < blocks.length) continue;
-    yield pieces;
-    pieces = [];
   }
+  return pieces;
 }
 
 /** The block number of a stored reference. */

@@ -167,7 +167,8 @@ try {
   const rates = new Map<string, number[]>();
   for (let round = -o.warmup; round < o.rounds; round++) {
     for (const row of run) {
-      for (const bed of all) {
+      // Whoever comes first after the caches were dropped gets other memory.
+      for (const bed of round % 2 === 0 ? all : all.toReversed()) {
         const rate = measure(workload, bed, row, o);
         if (round < 0) continue;
         const key = `${row.name}\t${bed.name}`;
