@@ -66,8 +66,10 @@ export class AliasRules {
     while ((purpose = await this.threads.purposeOf(thread)).call === "unsettled") {
       await sleep(this.fs.clock, 1);
     }
-    if (purpose.call !== "open") return purpose.call === "change";
+    if (purpose.call === "change") return true;
+    // Without a writer the file may be running or leased, which only its own node knows.
     if (!this.fs.waiters.isChanging(ino)) return false;
+    if (purpose.call !== "open") return purpose.call === "truncate";
     const { flags } = purpose;
     // Emptying the file ends all waits before the kernel takes the lock.
     if (appends(flags) || (flags & (O_PATH | O_TRUNC)) !== 0) return false;

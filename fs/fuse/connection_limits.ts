@@ -7,8 +7,6 @@ import { CONGESTION_THRESHOLD, MAX_BACKGROUND } from "./init.ts";
 
 /** The most that the kernel takes for `max_background`. */
 const KERNEL_MOST = 65_535;
-/** Requests that can wait for offline data without taking the places of others. */
-export const MAX_WAITERS = KERNEL_MOST - MAX_BACKGROUND;
 
 /**
  * The kernel sends only so many background requests at once: read-ahead, write-out, closes and

@@ -5,6 +5,7 @@
 
 import { EAGAIN } from "../../format/errno.ts";
 import { IOC_MOVE_BLOCKS, IOC_RELEASE } from "../../format/ioctl.ts";
+import type { RequestId } from "../engine/data_waiters.ts";
 import type { Fs } from "../engine/fs.ts";
 import type { CopyMemory } from "../io/caller_memory.ts";
 import type { CallerThreads } from "../io/caller_threads.ts";
@@ -12,7 +13,6 @@ import * as abi from "./abi.ts";
 import { AccessTimes } from "./access_times.ts";
 import { AliasRules } from "./alias_rules.ts";
 import { NodeAliases } from "./aliases.ts";
-import { MAX_WAITERS } from "./connection_limits.ts";
 import type { HandlerTable, ServeContext } from "./handler.ts";
 import { requestHandlers } from "./handlers.ts";
 import { addHiddenTree, type HiddenDirectory } from "./hidden_tree.ts";
@@ -22,6 +22,7 @@ import { PageFills } from "./page_fills.ts";
 import type { Remounts } from "./remounts.ts";
 import type { FuseRequest } from "./request.ts";
 import type { Handler } from "./session.ts";
+import { WaitBudget } from "./wait_budget.ts";
 import { WaitingCallers } from "./waiting_callers.ts";
 
 export interface FrontParts
@@ -95,16 +96,19 @@ function withoutPages({ cache }: ServeContext, ioctl: Handler): Handler {
 function watchWaiters(parts: FrontParts, fills: PageFills): WaitingCallers {
   const { fs: { waiters, clock }, threads, parked } = parts;
   const callers = new WaitingCallers({ waiters, fills, clock, threads, parked });
+  const budget = new WaitBudget();
+  const began = (id: RequestId): void => {
+    const req = parked(Number(id));
+    if (req === undefined) return;
+    const bytes = req.length + (req.dataBuffer?.length ?? 0);
+    if (!fills.has(id) && !budget.admit(id, req.pid, bytes)) waiters.interrupt(id, EAGAIN);
+    callers.watch(req, false);
+    fills.waits(id);
+  };
   waiters.onChange = (id, waits) => {
     parts.onWaiters(waiters.size);
-    if (!waits) return;
-    if (waiters.size > MAX_WAITERS) return void waiters.interrupt(id, EAGAIN);
     // Its handler may not have returned yet.
-    void Promise.resolve().then(() => {
-      const req = parked(Number(id));
-      if (req !== undefined) callers.watch(req, false);
-      fills.waits(id);
-    });
+    void Promise.resolve().then(() => waits ? began(id) : budget.release(id));
   };
   return callers;
 }

@@ -39,6 +39,8 @@ const FRAME_BYTES = OUT_BYTES + PAGE;
 const MAX_PARTS = MAX_IO / PAGE + 1;
 /** Data up to this is copied behind the header: cheaper than telling the kernel where it is. */
 const COPIED_BYTES = 16 << 10;
+/** Request objects, and buffers of each size, that are kept for reuse after a burst of waiters. */
+const POOLED = 512;
 const NOTHING: Buffer = bufferOf(new Uint8Array(0));
 
 /**
@@ -307,11 +309,11 @@ export class FuseSession {
   }
 
   #giveBack(req: FuseRequest): void {
-    if (req.in !== NOTHING) this.#inputs.push(req.in);
+    if (req.in !== NOTHING && this.#inputs.length < POOLED) this.#inputs.push(req.in);
     req.in = NOTHING;
     req.undo = null;
     req.cancel = new Cancel();
-    this.#idle.push(req);
+    if (this.#idle.length < POOLED) this.#idle.push(req);
   }
 
   /** The request was answered. */
@@ -323,7 +325,7 @@ export class FuseSession {
     req.dataBuffer = null;
     const pool = this.#dataPool.get(buffer.length);
     if (pool === undefined) this.#dataPool.set(buffer.length, [buffer]);
-    else pool.push(buffer);
+    else if (pool.length < POOLED) pool.push(buffer);
   }
 }
 

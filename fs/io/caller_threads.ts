@@ -9,8 +9,8 @@ export type Activity = "awaits reply" | "runs" | "other" | "unknown";
 /** Why a thread looks a name up. */
 export type Purpose =
   | { readonly call: "open"; readonly flags: number }
-  /** "change": a call that locks the inode which it finds. "unsettled": ask again. */
-  | { readonly call: "change" | "other" | "unsettled" };
+  /** "change": any other call that locks the inode which it finds. "unsettled": ask again. */
+  | { readonly call: "truncate" | "change" | "other" | "unsettled" };
 
 export interface CallerThreads {
   /** The process of a thread; 0 when it has ended. */

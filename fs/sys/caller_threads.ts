@@ -22,17 +22,19 @@ const STOP = signals(19);
 /** fchmodat2, setxattrat, removexattrat: the same on all architectures. */
 const NEW_CHANGES = [452, 463, 466];
 /**
- * `changes`: the forms of setxattr, removexattr, unlink, link, rename, truncate, chmod, chown and
+ * `changes`: the forms of setxattr, removexattr, unlink, link, rename, chmod, chown and
  * utime that take a path. `opens`: open and openat, with the argument that has the flags.
  */
 const CALLS = Deno.build.arch === "aarch64"
   ? {
-    changes: [5, 6, 14, 15, 35, 37, 38, 276, 45, 53, 54, 88].concat(NEW_CHANGES),
+    changes: [5, 6, 14, 15, 35, 37, 38, 276, 53, 54, 88].concat(NEW_CHANGES),
+    truncate: 45,
     opens: new Map([[56, 2]]),
   }
   : {
-    changes: [188, 189, 197, 198, 87, 263, 86, 265, 82, 264, 316, 76, 90, 268, 92, 94, 260]
+    changes: [188, 189, 197, 198, 87, 263, 86, 265, 82, 264, 316, 90, 268, 92, 94, 260]
       .concat(132, 235, 261, 280, NEW_CHANGES),
+    truncate: 76,
     opens: new Map([[2, 1], [257, 2]]),
   };
 
@@ -95,6 +97,7 @@ export class ProcThreads implements CallerThreads {
     const line = await this.#read(`/proc/${thread}/syscall`) ?? "";
     if (line.startsWith("running")) return { call: "unsettled" };
     const [nr, ...args] = line.split(" ");
+    if (Number(nr) === CALLS.truncate) return { call: "truncate" };
     const at = CALLS.opens.get(Number(nr));
     if (at !== undefined) return { call: "open", flags: Number(BigInt(args[at]) & 0x7fff_ffffn) };
     return { call: CALLS.changes.includes(Number(nr)) ? "change" : "other" };

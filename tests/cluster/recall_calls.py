@@ -65,6 +65,8 @@ class Aio:
             except InterruptedError:
                 continue
             length, _, result, _ = struct.unpack("4q", event)
+            if result < 0:
+                raise OSError(-result, os.strerror(-result))
             assert result == length, f"asynchronous I/O returned {result}"
 
 

@@ -221,6 +221,40 @@ def thousands_of_waiting_requests_hold_up_no_other_file():
     same(status_of(pids[1]), 0)
 
 
+def asynchronous_io_beyond_a_gibibyte_is_refused():
+    def flood(f):
+        queue, fd, buffer = Aio(1100), f.open(R | os.O_DIRECT), mmap.mmap(-1, len(DATA))
+        for _ in range(1100):
+            queue.submit(fd, buffer, 0)
+        refused(errno.EAGAIN, queue.finish, 1)
+        pid = spawn(read, f)
+        until(lambda: AT // 4096 in f.awaited(), "a blocking read to be admitted")
+        killed(pid, SIGKILL, "the reader")
+
+    done(flood, File("f"))
+
+
+def a_program_that_waits_to_start_cannot_be_written():
+    with open("/bin/true", "rb") as true:
+        f = File("program", data=true.read().ljust(len(DATA), b"\0"))
+    os.chmod(f.name, 0o755)
+    pid = f.waiter(lambda f: os.execv(f.name, ["true"]))
+    refused(errno.ETXTBSY, os.truncate, f.name, 0)
+    refused(errno.ETXTBSY, f.open, W)
+    f.stage(THERE)
+    same(status_of(pid), 0)
+
+
+def appenders_that_start_together_append_once_each():
+    f = File("f")
+    pids = [spawn(append, f) for _ in range(8)]
+    for pid in pids:
+        asleep(pid)
+    f.stage()
+    same({status_of(pid) for pid in pids}, {0})
+    same(open("f", "rb").read(), DATA + b"x" * 8)
+
+
 def ioctls_that_wait_for_their_memory_hold_up_no_others():
     def behind_a_locked_page(f):
         os.setuid(4321)

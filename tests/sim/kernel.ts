@@ -36,6 +36,8 @@ interface Page {
   value: number;
   locked: boolean;
   dirty: boolean;
+  /** The file ended before it, and the kernel kept an older size. Stores to it are undefined. */
+  beyondEnd?: boolean;
 }
 
 /** An inode that the kernel knows. */
@@ -295,6 +297,7 @@ export class Kernel implements KernelNotifier {
   /** A store to a shared mapping: false behind the end of the file. */
   async store(file: OpenFile, page: number, value: number, stored: () => void): Promise<boolean> {
     const done = await this.#cached(file, page, (p) => {
+      if (p.beyondEnd) return 0;
       p.value = value;
       p.dirty = true;
       stored();
@@ -456,6 +459,7 @@ export class Kernel implements KernelNotifier {
       }
       pages.forEach((page, i) => {
         page.locked = false;
+        page.beyondEnd = i * PAGE >= a.data.length;
         if (a.errno !== 0) node.pages.delete(first + i);
         else page.value = valueAt(a.data, i * PAGE);
       });

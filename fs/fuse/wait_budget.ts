@@ -1,0 +1,39 @@
+/**
+ * Bounds what asynchronous I/O that waits for offline data can take: a single thread can submit any
+ * amount, and each request has a buffer here and a place in the kernel's queue. A thread's first
+ * waiting request is always admitted, so calls that block never meet this limit.
+ */
+
+import type { RequestId } from "../engine/data_waiters.ts";
+
+/** Leaves room below the kernel's 65,535 background requests (connection_limits.ts). */
+const MAX_REQUESTS = 50_000;
+const MAX_BYTES = 2 ** 30;
+
+export class WaitBudget {
+  readonly #requests = new Map<RequestId, { thread: number; bytes: number }>();
+  /** Waiting requests, by thread. */
+  readonly #counts = new Map<number, number>();
+  #bytes = 0;
+
+  /** Counts a request until `release`; false when there is no room for it. */
+  admit(id: RequestId, thread: number, bytes: number): boolean {
+    const count = this.#counts.get(thread) ?? 0;
+    const isFull = this.#requests.size >= MAX_REQUESTS || this.#bytes + bytes > MAX_BYTES;
+    if (count > 0 && isFull) return false;
+    this.#counts.set(thread, count + 1);
+    this.#requests.set(id, { thread, bytes });
+    this.#bytes += bytes;
+    return true;
+  }
+
+  release(id: RequestId): void {
+    const request = this.#requests.get(id);
+    if (request === undefined) return;
+    this.#requests.delete(id);
+    this.#bytes -= request.bytes;
+    const left = this.#counts.get(request.thread)! - 1;
+    if (left > 0) this.#counts.set(request.thread, left);
+    else this.#counts.delete(request.thread);
+  }
+}
