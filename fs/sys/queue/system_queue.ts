@@ -49,6 +49,7 @@ export class SystemQueue implements DeviceQueue {
   readonly #depth: Depth;
   readonly #reads: Lane;
   readonly #writes: Lane;
+  readonly #watched = new Set<KernelTransfers>();
   readonly #direct: Record<TransferKind, DirectCalls>;
 
   /** `share`: the part of the kernel's queue of the device that this one may fill. */
@@ -58,9 +59,6 @@ export class SystemQueue implements DeviceQueue {
     const ring = byKernel && method !== "aio"
       ? KernelTransfers.byRing(dev.fd, depth.requests)
       : null;
-    for (const kernel of [aio, ring].filter((k) => k !== null)) {
-      reactor.watch(kernel.fd, POLLIN, () => (kernel.reap(false), false));
-    }
     const isFast = method === "auto" && answersInMicroseconds(dev, reactor);
     const calls = () => new DirectCalls(reactor, isFast);
     this.#reactor = reactor;
@@ -167,9 +165,22 @@ export class SystemQueue implements DeviceQueue {
     };
     const transfer = { kind, bufs: run.bufs, off: run.off, done };
     // The kernel also refuses single transfers, when it is short of memory.
-    if (lane.kernel?.start(transfer) !== true) {
-      void transferOnThread(this.#reactor, dev.fd, transfer);
-    }
+    if (lane.kernel?.start(transfer)) this.#watch(lane.kernel);
+    else void transferOnThread(this.#reactor, dev.fd, transfer);
+  }
+
+  /** Only while something is under way: each descriptor makes every poll of the loop slower. */
+  #watch(kernel: KernelTransfers): void {
+    if (this.#watched.has(kernel)) return;
+    this.#watched.add(kernel);
+    const handle = this.#reactor.watch(kernel.fd, POLLIN, () => {
+      kernel.reap(false);
+      if (kernel.isIdle) {
+        handle.remove();
+        this.#watched.delete(kernel);
+      }
+      return false;
+    });
   }
 }
 

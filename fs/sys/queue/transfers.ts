@@ -73,7 +73,7 @@ export class KernelTransfers {
     return this.#channel.fd;
   }
 
-  get #isIdle(): boolean {
+  get isIdle(): boolean {
     return this.#freeIds.length === this.#underWay.length;
   }
 
@@ -91,12 +91,12 @@ export class KernelTransfers {
 
   /** Ends the transfers that are over; with `wait` sleeps until one is, if any is under way. */
   reap(wait: boolean): void {
-    this.#channel.reap(wait && !this.#isIdle, this.#ended);
+    this.#channel.reap(wait && !this.isIdle, this.#ended);
   }
 
   /** Waits for what is under way. */
   close(): void {
-    while (!this.#isIdle) this.reap(true);
+    while (!this.isIdle) this.reap(true);
     this.#channel.close();
   }
 
