@@ -60,7 +60,8 @@ runWorker<ToServer>((context) => {
         counters,
         // Whoever leads next finds the same: no commit would ever be answered.
         onDamage: (e) => tell(failure(new FsError(e.errno, `${e.message}; run fsck`))),
-        schedule: (turn) => reactor.defer(turn),
+        // By a timer, so that sockets are read between the turns of long work.
+        schedule: (turn) => reactor.setTimer(0, turn),
         awaitData: () => pact.wait(doze),
         dataDeviceSize: () => data.sizeNow(),
       }),

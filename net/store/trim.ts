@@ -16,6 +16,8 @@ import type { StoreCore } from "./transaction.ts";
 
 /** What one range takes of each input: its item, and the way to a leaf. */
 const BLOCKS_PER_INPUT = 8;
+/** Each reads a leaf, and the server answers nobody during a step. */
+const RANGES_PER_STEP = 32;
 
 /**
  * Removes what the merge of that seq has merged. "more": continue after a commit; "nothing": the
@@ -24,18 +26,19 @@ const BLOCKS_PER_INPUT = 8;
 export function trimMerged(core: StoreCore, seq: number): "more" | "done" | "nothing" {
   const keys = inputKeys(core, seq);
   const blocks = keys.length * BLOCKS_PER_INPUT;
-  let trimmed = false;
+  let trimmed = 0;
   for (const { start, end } of mergedRanges(core)) {
-    for (;;) {
-      const key = firstToMerge(core, seq, start, end);
+    for (let from = start;; trimmed++) {
+      const key = firstToMerge(core, seq, from, end);
       if (key === null) break;
-      if (!core.hasRoom(blocks)) return trimmed ? "more" : "nothing";
+      if (trimmed === RANGES_PER_STEP || !core.hasRoom(blocks)) {
+        return trimmed > 0 ? "more" : "nothing";
+      }
       core.tree.alloc.prepare();
-      removeRange(core.tree, keys.map((k) => writableLogTrees(core, k).itemRoot), key, end);
-      trimmed = true;
+      from = removeRange(core.tree, keys.map((k) => writableLogTrees(core, k).itemRoot), key, end);
     }
   }
-  return trimmed ? "done" : "nothing";
+  return trimmed > 0 ? "done" : "nothing";
 }
 
 /** All keys but those that are still to be merged. */

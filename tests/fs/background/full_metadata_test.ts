@@ -122,3 +122,24 @@ async function fillWithAttributes(volume: Timeline): Promise<number[]> {
   cluster.stop();
   return synced;
 }
+
+Deno.test("full metadata: the server, which answers nobody during a step, reads little in each", async () => {
+  const cluster = await LocalCluster.make({ metaBytes: META_BYTES, queued: true });
+  const m = await LocalFs.mount(cluster), queue = cluster.serverQueue!;
+  const attribute = new TextEncoder().encode("user.x"), value = new Uint8Array(60_000);
+  await assert.rejects(async () => {
+    for (let n = 0; n < LIMIT; n++) {
+      const ino = await m.run((op, fs) => create(op, fs, 1, name(n), 0o100644));
+      await m.run((op, fs) => setXattr(op, fs, ino, attribute, value, 0));
+    }
+  }, { errno: ENOSPC });
+  const reads = new Map<number, number>(), { meta } = cluster;
+  queue.readNow = () => (reads.set(meta.flushes, (reads.get(meta.flushes) ?? 0) + 1), false);
+  for (let i = 0; i < 100 && !isMerged(meta); i++) {
+    await cluster.timers.advance(2000);
+    await new Promise((resolve) => setTimeout(resolve, 0));
+  }
+  assert.ok(isMerged(meta));
+  const most = Math.max(...reads.values());
+  assert.ok(most >= 16 && most <= 48, `${most} blocks between two commits`);
+});
