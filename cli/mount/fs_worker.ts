@@ -15,6 +15,7 @@ import type { FuseSession } from "../../fs/fuse/session.ts";
 import { sleep } from "../../fs/io/env.ts";
 import { FlushPact } from "../../fs/io/flush_pact.ts";
 import { MountedFs } from "../../fs/mounted.ts";
+import { BlockingCalls } from "../../fs/sys/blocking_calls.ts";
 import { processFiles } from "../../fs/sys/caller_files.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { openDevice } from "../../fs/sys/device.ts";
@@ -162,6 +163,7 @@ class FsWorker {
     this.#session = serve({
       fs,
       reactor,
+      calls: new BlockingCalls(reactor, (start) => tell({ is: "shortOfThreads", start })),
       fd,
       device,
       remounts: new Remounts(new MountWatch({ device, source: init.source }), init.options.vfs),

@@ -5,6 +5,7 @@
 
 import type { CacheSizes } from "../../fs/engine/cache_sizes.ts";
 import type { MountOptions } from "../../fs/engine/options.ts";
+import type { ThreadStart } from "../../fs/sys/blocking_calls.ts";
 import type { Scrape } from "./state.ts";
 import type { ServerState } from "../../net/quorum/election.ts";
 
@@ -83,6 +84,7 @@ export type ToMain =
   | { is: "ready" }
   /** server: a term could not begin. */
   | { is: "serverFailed"; errno: number; message: string }
+  | { is: "shortOfThreads"; start: ThreadStart }
   | { is: "measured"; scrape: Scrape }
   | { is: "waitsEnded"; count: number }
   /** fs: the kernel's handshake is answered. */

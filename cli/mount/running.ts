@@ -18,6 +18,7 @@ import type { MountOptions } from "../../fs/engine/options.ts";
 import { Counters } from "../../fs/io/counters.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { Gate } from "../../fs/io/gate.ts";
+import { startThread } from "../../fs/sys/blocking_calls.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import type { HostRecords } from "../../net/fencing/host_record.ts";
 import { mountName } from "../../net/fencing/requests.ts";
@@ -270,6 +271,8 @@ export class RunningMount {
     switch (m.is) {
       case "log":
         return this.#log(m.line);
+      case "shortOfThreads":
+        return startThread(m.start);
       case "failed":
         return this.#fail(name, new FsError(m.errno, m.message));
       case "aborted":

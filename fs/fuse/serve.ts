@@ -2,7 +2,7 @@
 
 import type { Fs } from "../engine/fs.ts";
 import { FsError } from "../io/errors.ts";
-import { BlockingCalls } from "../sys/blocking_calls.ts";
+import type { BlockingCalls } from "../sys/blocking_calls.ts";
 import { processMemory } from "../sys/caller_memory.ts";
 import { ProcThreads } from "../sys/caller_threads.ts";
 import type { SystemReactor } from "../sys/reactor.ts";
@@ -21,6 +21,7 @@ import { FuseSession, type Handler } from "./session.ts";
 export interface ServeOptions {
   fs: Fs;
   reactor: SystemReactor;
+  calls: BlockingCalls;
   /** The mount's descriptor, nonblocking. */
   fd: number;
   /** The mount's MAJOR:MINOR. */
@@ -47,8 +48,8 @@ export interface ServeOptions {
 
 /** Begins to serve. */
 export function serve(options: ServeOptions): FuseSession {
-  const { fs, reactor, fd, device, log, onEnd } = options;
-  const calls = new BlockingCalls(reactor), kernel = newestKernel();
+  const { fs, reactor, calls, fd, device, log, onEnd } = options;
+  const kernel = newestKernel();
   const receive = () => session.receive();
   const watch = leaseHost(reactor);
   if (watch === null) log("names are not cached: /proc hides threads or their stacks");

@@ -24,7 +24,7 @@ const SPARE_MS = 30_000;
 /** The 32-bit words that a thread shares with its owner, and the values of the first. */
 const SLOT = { state: 0, result: 1, tid: 2, starting: 0, idle: 1, called: 2, ended: 3 } as const;
 
-interface Start {
+export interface ThreadStart {
   readonly words: Int32Array;
   /** The call's number and six arguments. */
   readonly args: BigInt64Array;
@@ -37,7 +37,7 @@ interface Start {
  * A thread's life. It is started from this text, so it refers to nothing outside: by the time a
  * mount needs another thread, an upgrade may have replaced the program's files.
  */
-function work({ data: { words, args: a, eventFd, gettid, slot } }: { data: Start }): void {
+function work({ data: { words, args: a, eventFd, gettid, slot } }: { data: ThreadStart }): void {
   const { symbols: c } = Deno.dlopen("libc.so.6", {
     syscall: { parameters: ["i64", "i64", "i64", "i64", "i64", "i64", "i64"], result: "i32" },
     eventfd_write: { parameters: ["i32", "u64"], result: "i32" },
@@ -55,6 +55,15 @@ function work({ data: { words, args: a, eventFd, gettid, slot } }: { data: Start
   }
 }
 
+/**
+ * To be called in the main isolate: it stops its caller for 20 ms, and a worker that another worker
+ * starts takes a second to come up.
+ */
+export function startThread(start: ThreadStart): void {
+  const url = `data:text/javascript,${encodeURIComponent(`self.onmessage = ${work}`)}`;
+  new Worker(url, { type: "module", name: "blocking" }).postMessage(start);
+}
+
 interface Call {
   readonly nr: number;
   readonly args: readonly (number | Uint8Array)[];
@@ -62,7 +71,7 @@ interface Call {
   readonly done: (result: number) => void;
 }
 
-interface Thread extends Start {
+interface Thread extends ThreadStart {
   call: Call | null;
   usedAt: number;
 }
@@ -80,7 +89,7 @@ export class BlockingCalls {
   readonly #eventFd = libc.eventfd(0, O_CLOEXEC | O_NONBLOCK);
   #growing: TimerId | null = null;
 
-  constructor(private readonly reactor: SystemReactor) {
+  constructor(private readonly reactor: SystemReactor, private readonly start = startThread) {
     if (this.#eventFd < 0) throw sysError("eventfd");
     const count = new Uint8Array(8);
     reactor.watch(this.#eventFd, POLLIN, () => {
@@ -127,15 +136,14 @@ export class BlockingCalls {
   }
 
   #addThread(): void {
-    const start: Start = {
+    const start: ThreadStart = {
       words: new Int32Array(new SharedArrayBuffer(3 * 4)),
       args: new BigInt64Array(new SharedArrayBuffer(7 * 8)),
       eventFd: this.#eventFd,
       gettid: SYS.gettid,
       slot: SLOT,
     };
-    const url = `data:text/javascript,${encodeURIComponent(`self.onmessage = ${work}`)}`;
-    new Worker(url, { type: "module", name: "blocking" }).postMessage(start);
+    this.start(start);
     const thread: Thread = { ...start, call: null, usedAt: this.reactor.now() };
     if (this.#threads.add(thread).size > 1) this.#endWhenSpare(thread);
   }
