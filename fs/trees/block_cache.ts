@@ -251,6 +251,9 @@ export class BlockCache {
       this.#replaced.add(from);
     }
     b.ordered = false;
+    // A merge replaces the leaves that it has passed; its streak goes on.
+    b.firstUse = from?.firstUse || -1;
+    b.ahead = from?.ahead ?? 0;
     return this.#begin(b, writer, blkno, magic);
   }
 
@@ -288,7 +291,6 @@ export class BlockCache {
     b.seqHi = this.random.u32() >>> 0;
     b.magic = magic;
     b.writer = writer;
-    b.firstUse = -1;
     const v = b.v;
     v.setUint32(HDR_MAGIC, magic, true);
     v.setUint32(HDR_FSID, this.#fsidLo, true);

@@ -62,6 +62,7 @@ for (const method of ["auto", "aio", "threads"]) {
     kill -STOP $meta_disk
     scoutfs df -p "$MNT" >/dev/null & asker=$!
     eventually '[ $(in_flight $META reads) -gt 0 ]'
+    sleep ${SILENCE}
     is "$(hot) $(ls "$MNT/dir")" "hot moved"
     kill -0 $reader; kill -0 $writer
     kill -CONT $data_disk $meta_disk

@@ -12,7 +12,7 @@ import { getattr } from "../../../fs/ops/attr.ts";
 import { write, type WriteRequest } from "../../../fs/ops/data.ts";
 import { readEnd, zeroBeyond } from "../../../fs/ops/file.ts";
 import { lockInode } from "../../../fs/ops/inode.ts";
-import { create } from "../../../fs/ops/names.ts";
+import { create, unlink } from "../../../fs/ops/names.ts";
 import { readdir } from "../../../fs/ops/readdir.ts";
 import { truncate } from "../../../fs/ops/truncate.ts";
 import { stableSeq, WALK_META_SEQ, walkInodes } from "../../../fs/ops/walk.ts";
@@ -21,6 +21,7 @@ import { LocalCluster } from "../../helpers/local_cluster.ts";
 import { LocalFs, type LocalMountOptions } from "../../helpers/local_fs.ts";
 import { isMerged } from "../../helpers/merged.ts";
 import { readBytes } from "../../helpers/read_bytes.ts";
+import { setXattr } from "../../../fs/ops/xattr.ts";
 
 const caller = { ...ROOT_CALLER, umask: 0 };
 const MIB = 1 << 20;
@@ -295,8 +296,13 @@ Deno.test("readers wait together; streams are read ahead across extents, others 
   assert.equal(counts.reads, 16 + 3);
 });
 
-Deno.test("listings, index walks and merges read metadata ahead, and never stop the thread", async () => {
-  const { cluster, m: maker } = await mounted();
+Deno.test("listings, walks, merges and deletions read ahead, and never stop the thread", async () => {
+  const { cluster, m: maker, ino } = await mounted();
+  for (let i = 0; i < 40; i++) {
+    await maker.run((op, fs) =>
+      setXattr(op, fs, ino, Buffer.from(`user.${i}`), filled(60_000, 1), 0)
+    );
+  }
   const FILES = 12_000;
   for (let i = 1; i < FILES; i++) await newFile(maker, `a file with a name of some length ${i}`);
   await maker.unmount();
@@ -315,12 +321,15 @@ Deno.test("listings, index walks and merges read metadata ahead, and never stop 
     }
     return isMerged(cluster.meta);
   };
+  const remove = async () => {
+    await m.run((op, fs) => unlink(op, fs, 1, Buffer.from("f")));
+    await m.fs.orphans.drain();
+    return m.fs.orphans.pending;
+  };
   let blocking = 0;
   meta.readNow = () => (blocking++, false);
-  const works = [[list, FILES], [async () => (await walk()).count, FILES + 1], [
-    merge,
-    true,
-  ]] as const;
+  const index = async () => (await walk()).count;
+  const works = [[list, FILES], [index, FILES + 1], [merge, true], [remove, 0]] as const;
   for (const [work, result] of works) {
     meta.deepestReading = 0;
     assert.equal(await work(), result);
