@@ -85,7 +85,12 @@ function getVersion(op: Op, fs: Fs, range: BlockRange): InodeHandle {
 function releaseStep(op: Op, fs: Fs, range: BlockRange, from: number): Step {
   const h = getVersion(op, fs, range);
   if (h.inode.isTruncating) return "finish truncate";
-  return removeStep(op, fs, h, from, range.last, true);
+  // Unlike the reference, we make nothing offline behind the end: it could never be staged, and
+  // readers of the last bytes would wait for ever.
+  const end = blocksOf(h.inode.size);
+  if (from >= end) return removeStep(op, fs, h, from, range.last, false);
+  const next = removeStep(op, fs, h, from, Math.min(range.last, end - 1), true);
+  return next === "done" && range.last >= end ? end : next;
 }
 
 /** The rest of a release: a file without online blocks keeps nothing behind its end. */

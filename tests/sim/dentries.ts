@@ -4,6 +4,7 @@
  * - A name is used without asking until its lifetime is over, counted in whole ticks.
  * - The lifetime begins when the calling thread takes the reply, which can be much later.
  * - A name keeps its lifetime when it is moved.
+ * - A reply does not bring back a name that this host removed or replaced since it asked.
  */
 
 import type { LeaseHost } from "../../fs/fuse/name_leases.ts";
@@ -29,6 +30,8 @@ export class Dentries<Node> implements LeaseHost {
   /** Threads in a call, and those of them that have not taken a reply with lifetimes. */
   readonly #calling = new Set<number>();
   readonly #late = new Set<number>();
+  /** For each request under way, the names that were changed here since. */
+  readonly #changed = new Set<Set<string>>();
 
   constructor(private readonly host: SimReactor) {}
 
@@ -52,8 +55,11 @@ export class Dentries<Node> implements LeaseHost {
     while (this.#calling.has(thread)) thread++;
     this.#calling.add(thread);
     const lifetimes = new Map<Dentry<Node>, number>();
+    const changed = new Set<string>();
+    this.#changed.add(changed);
     try {
       const result = await call(thread, (name, node, reply) => {
+        if (changed.has(`${dir}/${name}`)) return;
         const dentry = { node, until: -1 };
         this.#names.set(`${dir}/${name}`, dentry);
         const ms = reply.getUint32(16, true) * 1000 + reply.getUint32(32, true) / 1e6;
@@ -65,6 +71,7 @@ export class Dentries<Node> implements LeaseHost {
       for (const [dentry, ms] of lifetimes) dentry.until = this.ticks() + ms;
       return result;
     } finally {
+      this.#changed.delete(changed);
       this.#late.delete(thread);
       this.#calling.delete(thread);
     }
@@ -80,14 +87,15 @@ export class Dentries<Node> implements LeaseHost {
   remove(dir: number, name: string): Node | undefined {
     const node = this.#names.get(`${dir}/${name}`)?.node;
     this.#names.delete(`${dir}/${name}`);
+    for (const changed of this.#changed) changed.add(`${dir}/${name}`);
     return node;
   }
 
   move(dir: number, name: string, newDir: number, newName: string): void {
     const dentry = this.#names.get(`${dir}/${name}`);
     this.remove(dir, name);
-    if (dentry === undefined) this.remove(newDir, newName);
-    else this.#names.set(`${newDir}/${newName}`, dentry);
+    this.remove(newDir, newName);
+    if (dentry !== undefined) this.#names.set(`${newDir}/${newName}`, dentry);
   }
 
   /** The inode is forgotten. */

@@ -34,6 +34,7 @@ import {
 } from "../../../format/ioctl.ts";
 import { errnoOf } from "../../../fs/io/errors.ts";
 import { fallocate } from "../../../fs/ops/fallocate.ts";
+import { ROOT_CALLER } from "../../../fs/engine/caller.ts";
 import { ArchiveBench, BLOCK } from "../../helpers/archive_bench.ts";
 import { fails, make, root, user } from "../../helpers/ioctl_bench.ts";
 import { assertSound } from "../../helpers/local_fs.ts";
@@ -123,6 +124,21 @@ Deno.test("RELEASE: ranges that are allowed, and those that are not", async () =
   assert.equal(await a.extents(ino), "0 1o");
   await a.release(ino, 0, U64_MAX - 4095n, v);
   assert.equal(await a.extents(ino), "0-1o");
+  await end(a);
+});
+
+Deno.test("RELEASE frees what is preallocated behind the end: nobody could stage it", async () => {
+  const a = await begin();
+  const ino = await a.file("f"), data = ArchiveBench.pattern(2);
+  await a.write(ino, data);
+  const keepingSize = { ino, offset: 0, length: 8 * BLOCK, mode: 1, caller: ROOT_CALLER, id: 1 };
+  await fallocate(a.m.fs, keepingSize);
+  const v = await a.version(ino);
+  await a.release(ino, BLOCK, 5 * BLOCK, v);
+  assert.equal(await a.extents(ino), "0 1o 6-7u");
+  await a.stage(ino, BLOCK, data.subarray(BLOCK), v);
+  assert.deepEqual(await a.read(ino, 0, 8 * BLOCK), data);
+  await a.write(ino, data, 2 * BLOCK);
   await end(a);
 });
 
