@@ -27,6 +27,7 @@ import {
   WRITE_IN,
 } from "./abi.ts";
 import { Latencies } from "./latencies.ts";
+import { Lingering } from "./lingering.ts";
 import { type Buffer, bufferOf, FuseRequest, OUT_BYTES } from "./request.ts";
 
 /** Requests handled before the other sources get a look. */
@@ -76,6 +77,7 @@ export class FuseSession {
   readonly #dataPool = new Map<number, Uint8Array[]>();
   readonly #parked = new Map<number, FuseRequest>();
   readonly #iovecs = new Iovecs(1 + MAX_PARTS);
+  readonly #lingering: Lingering;
   readonly #handle: FdHandle;
   #current: FuseRequest;
   #over = false;
@@ -91,7 +93,8 @@ export class FuseSession {
   ) {
     this.#current = this.#takeRequest();
     this.#clock = reactor;
-    this.#handle = reactor.watch(fd, POLLIN, () => this.#serve());
+    this.#lingering = new Lingering(reactor);
+    this.#handle = reactor.watch(fd, POLLIN, (revents) => this.#polled(revents));
   }
 
   /** Requests that wait for their answer. */
@@ -130,6 +133,14 @@ export class FuseSession {
   /** Stops serving; for sessions that end otherwise than by unmounting. */
   close(): void {
     this.#end("closed");
+  }
+
+  /** True: the loop is to poll again without sleeping. */
+  #polled(revents: number): boolean {
+    if (revents === 0) return this.#lingering.foundNone();
+    // What a parked request waits for may need this processor.
+    const parked = this.#parked.size;
+    return this.#serve() || (this.#parked.size === parked && this.#lingering.answered());
   }
 
   /**
