@@ -19,11 +19,15 @@ import { DeletionSteps } from "./deletion_steps.ts";
 import { OrphanScan } from "./orphan_scan.ts";
 
 /** Unlinks wait while so many inodes are to be deleted, those that take long not counted. */
-const QUEUE_LIMIT = 1024;
+const QUEUE_LIMIT = 16384;
 /** Inodes without data and attributes that are deleted in one hold. */
 const BATCH = 32;
 /** How long the first of them waits for company, in milliseconds. */
 const COMPANY_MS = 5;
+/** While so many come in each further wait, as from `rm -r`, their caller goes first; not for long. */
+const BURST = 8;
+const BURST_MS = 25;
+const BURST_WAITS = 40;
 /** Steps of an inode's deletion for which the ones behind it wait. */
 const SHORT_STEPS = 16;
 /** Longest wait of others for deletions to free space, in milliseconds. */
@@ -115,7 +119,7 @@ export class Orphans {
     this.#queued.add(ino);
     this.#queue.push(ino);
     if (this.#working === null) this.#working = this.#work();
-    else if (this.#queue.length >= BATCH) this.#begin();
+    else if (this.#queue.length >= QUEUE_LIMIT) this.#begin();
   }
 
   /** Resolves when nothing is pending. */
@@ -176,7 +180,13 @@ export class Orphans {
   async #company(): Promise<void> {
     const { clock } = this.fs;
     await new Promise<void>((resolve) => {
-      const timer = clock.setTimer(COMPANY_MS, resolve);
+      let seen = 0, waits = 0;
+      const look = (): void => {
+        if (this.#queue.length - seen < BURST || waits++ === BURST_WAITS) return resolve();
+        seen = this.#queue.length;
+        timer = clock.setTimer(BURST_MS, look);
+      };
+      let timer = clock.setTimer(COMPANY_MS, look);
       this.#begin = () => {
         clock.clearTimer(timer);
         resolve();

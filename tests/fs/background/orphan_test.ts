@@ -349,3 +349,20 @@ Deno.test("orphans: a file of many extents does not keep others waiting, nor an 
   assertSound(m.cluster);
   await next.unmount();
 });
+
+Deno.test("orphans: deletion waits for a burst of unlinks, about a second at most", async () => {
+  const m = await newLocalFs(), { orphans } = m.fs;
+  const burst = async (ms: number): Promise<void> => {
+    for (let i = 0; i < 2 * ms; i++) {
+      await file(m, "f");
+      await m.run((op, fs) => unlink(op, fs, 1, b("f")));
+      await m.cluster.timers.advance(0.5);
+    }
+  };
+  await burst(500);
+  assert.equal(orphans.pending, 1000);
+  await burst(700);
+  assert.ok(orphans.pending < 1000, `${orphans.pending} pending`);
+  await m.unmount();
+  assertSound(m.cluster);
+});
