@@ -40,6 +40,8 @@ const PACKAGES = {
   ext4: { name: "e2fsprogs", probes: program("mkfs.ext4") },
   python: { name: "python3", probes: program("python3") },
   ntfs: { name: "ntfs-3g", probes: program("ntfs-3g") },
+  rsync: { name: "rsync", probes: program("rsync") },
+  ps: { name: "procps", probes: program("ps") },
   fuse2fs: { name: "fuse2fs", probes: program("fuse2fs") },
   fusedev: { name: "libfuse3-dev", probes: ["/usr/include/fuse3/fuse.h"] },
   gxx: { name: "g++", probes: program("g++") },
@@ -69,6 +71,8 @@ export const TEST_PACKAGES: PackageName[] = [
 export const BENCH_PACKAGES: PackageName[] = [
   ...TEST_PACKAGES,
   "ntfs",
+  "rsync",
+  "ps",
   "fuse2fs",
 ];
 

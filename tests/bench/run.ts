@@ -19,6 +19,8 @@ import { benchArchive } from "./archive.ts";
 import { type Bed, beds, folder, must, ROOT, tmpfs } from "./beds.ts";
 import { benchCluster } from "./cluster.ts";
 import { benchDevices } from "./devices.ts";
+import { benchPopulation } from "./population.ts";
+import { benchTools } from "./tools.ts";
 import { printTable } from "./table.ts";
 
 /** `count` scales the work; rates are per second, or bytes per second for `unit: "B/s"`. */
@@ -57,6 +59,8 @@ const OTHERS = new Map([
   ["archive", benchArchive],
   ["cluster", benchCluster],
   ["devices", benchDevices],
+  ["population", benchPopulation],
+  ["tools", benchTools],
 ]);
 
 const WRITE_ROW = "sequential write 1 MiB";
