@@ -4,6 +4,9 @@
  * Nothing here matters for what is read, only for when.
  */
 
+import { INODE_GROUP_SIZE } from "../../format/constants.ts";
+import { groupStart } from "../../format/lock_ranges.ts";
+
 /** Files that are followed, and readers in each. */
 const FILES = 256;
 const STREAMS_OF_FILE = 16;
@@ -15,6 +18,33 @@ const FIRST_REQUESTS = 4;
 const MAX_WINDOW = 8192;
 /** Streams that read within so many requests share the memory. */
 const ROUND_REQUESTS = 256;
+
+/** Files follow each other when their inode numbers rise by at most this. */
+const FILE_GAP = 4;
+/** After so many, as many as followed so far are read ahead, up to the limit. */
+const LEAST_FILES = 4;
+const MAX_FILES_AHEAD = 64;
+
+/** A reader that goes through files in the order of their creation, which is that of listings. */
+export class FileSequence {
+  #last = 0;
+  #length = 0;
+  /** Inodes below were read ahead already. */
+  #ahead = 0;
+
+  /** The beginning of a file is read. Returns the inodes [first, end) to read ahead, if any. */
+  follow(ino: number): { first: number; end: number } | null {
+    const gap = ino - this.#last;
+    this.#last = ino;
+    if (gap < 0 || gap > FILE_GAP) this.#length = this.#ahead = 0;
+    if (gap === 0 || ++this.#length < LEAST_FILES) return null;
+    const window = Math.min(this.#length, MAX_FILES_AHEAD), first = Math.max(this.#ahead, ino + 1);
+    if (first - ino > window / 2) return null;
+    // Under the reader's lock only.
+    this.#ahead = Math.min(ino + 1 + window, groupStart(ino) + INODE_GROUP_SIZE);
+    return first < this.#ahead ? { first, end: this.#ahead } : null;
+  }
+}
 
 /** All numbers are blocks of the file. */
 export class Stream {
@@ -29,6 +59,7 @@ export class Stream {
 }
 
 export class ReadStreams {
+  readonly sequence = new FileSequence();
   /** The stream that was used last is the last of its file. */
   readonly #files = new Map<number, Stream[]>();
   readonly #budget: number;

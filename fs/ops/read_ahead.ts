@@ -1,4 +1,4 @@
-/** Reading file data ahead of a stream (fs/engine/read_streams.ts), across the file's extents. */
+/** Reading file data ahead (fs/engine/read_streams.ts): across a file's extents, and small files. */
 
 import { SM_SIZE } from "../../format/constants.ts";
 import { LOCK_READ } from "../../format/wire.ts";
@@ -9,11 +9,14 @@ import { FsError } from "../io/errors.ts";
 import { nextExtent } from "./extent_items.ts";
 import { isOnline } from "./extents.ts";
 import { blocksOf, getFile } from "./file.ts";
+import { findInode } from "./inode.ts";
 
 /** Blocks of one read: 1 MiB, so that the first is there soon. */
 const PIECE_BLOCKS = 256;
 /** Reads that one call begins at most. */
 const MAX_PIECES = 128;
+/** Larger files are not read before somebody asks for them. */
+const SMALL_FILE_BYTES = 128 << 10;
 
 /** A read of the file was made or, with `waits`, begun. Nobody waits for what this does. */
 export function readAhead(
@@ -23,18 +26,46 @@ export function readAhead(
   length: number,
   waits: boolean,
 ): void {
+  const files = offset === 0 ? fs.readStreams.sequence.follow(ino) : null;
+  if (files !== null) guess(fs, ino, (op) => readSmallFiles(op, fs, files.first, files.end));
   if (fs.dataCache.readsDirectly) return;
   const first = Math.floor(offset / SM_SIZE), end = blocksOf(offset + length);
   const memo = fs.readMemos.at(ino);
   // Small files are no streams, and would take the memory of those that are.
   if (memo.ino === ino && end >= blocksOf(memo.size)) return;
   const stream = fs.readStreams.follow(ino, first, end, waits);
+  if (stream !== null) guess(fs, ino, (op) => advance(op, fs, ino, stream));
+}
+
+function guess(fs: Fs, ino: number, read: (op: Op) => void): void {
   // No lock is taken from another node for a guess.
-  if (stream === null || fs.locks.readableInode(ino) === null) return;
-  Promise.try(() => fs.runner.run((op) => advance(op, fs, ino, stream))).catch((e: unknown) => {
+  if (fs.locks.readableInode(ino) === null) return;
+  Promise.try(() => fs.runner.run(read)).catch((e: unknown) => {
     // The reader meets the error itself, if it gets so far.
     if (!(e instanceof FsError)) throw e;
   });
+}
+
+/** Of the inodes [first, end), which are under one lock; neighbours on the device in one read. */
+function readSmallFiles(op: Op, fs: Fs, first: number, end: number): void {
+  const runs: { blkno: number; len: number }[] = [];
+  for (let ino = first; ino < end; ino++) {
+    const h = findInode(op, fs, ino, LOCK_READ);
+    if (h === null || !h.isReg || h.inode.size > SMALL_FILE_BYTES) continue;
+    for (let b = 0, blocks = blocksOf(h.inode.size); b < blocks;) {
+      const e = nextExtent(op, fs, h, b), last = runs.at(-1);
+      if (e === null || e.start >= blocks) break;
+      b = Math.min(blocks, e.start + e.len);
+      if (!isOnline(e.blkno, e.flags)) continue;
+      const joins = last !== undefined && last.blkno + last.len === e.blkno &&
+        last.len < PIECE_BLOCKS;
+      if (joins) last.len += b - e.start;
+      else runs.push({ blkno: e.blkno, len: b - e.start });
+    }
+  }
+  op.apply();
+  const grant = fs.locks.inode(first).refreshGen;
+  runs.every(({ blkno, len }) => fs.dataCache.readAhead(blkno, len, grant));
 }
 
 function advance(op: Op, fs: Fs, ino: number, stream: Stream): void {

@@ -338,3 +338,20 @@ Deno.test("listings, walks, merges and deletions read ahead, and never stop the 
   assert.equal(blocking, 0);
   await m.unmount();
 });
+
+Deno.test("small files that are read in order are read ahead, and show later writes", async () => {
+  const { cluster, m: writer } = await mounted(), inos: number[] = [];
+  for (let i = 0; i < 200; i++) {
+    inos.push(await newFile(writer, `${i}`));
+    await put(writer, inos[i], 0, filled(8192, i));
+  }
+  await writer.sync();
+  const m = await LocalFs.mount(cluster), { counts } = m.fs.dataCache;
+  for (let i = 0; i < 180; i++) same(await get(m, inos[i], 0, 8192), filled(8192, i));
+  assert.ok(counts.reads <= 4 && counts.ahead < 40, JSON.stringify(counts));
+  for (const [i, who] of [[180, m], [181, writer]] as const) {
+    await put(who, inos[i], 0, filled(8192, 255));
+    await who.sync();
+    same(await get(m, inos[i], 0, 8192), filled(8192, 255));
+  }
+});
