@@ -14,6 +14,8 @@ fi
 if [ -z "$DENO_DIR" ] && [ -w /var/cache ]; then
   export DENO_DIR=/var/cache/scoutfs
 fi
+# The runtime fails on a home such as /dev/null.
+[ -d "${HOME:-/}" ] || HOME=/nonexistent
 export DENO_NO_UPDATE_CHECK=1 SCOUTFS_COMMAND="$self"
 program=$here/dist/scoutfs.js
 [ -e "$program" ] || program=$here/dist/scoutfs.ts

@@ -65,6 +65,8 @@ if [ ! -e "$dir/ready" ]; then
   : > "$part/ready"
   mv -T "$part" "$dir" 2>/dev/null || rm -rf "$part"
 fi
+# The runtime fails on a home such as /dev/null.
+[ -d "\${HOME:-/}" ] || HOME=/nonexistent
 export DENO_DIR="$dir/cache" DENO_NO_UPDATE_CHECK=1 SCOUTFS_EXECUTABLE="$(readlink -f "$0")"
 exec "$dir/deno" run -A --quiet --no-check --cached-only --config "$dir/app/deno.json" "$dir/app/scoutfs.ts" "$@"
 `;

@@ -2,6 +2,7 @@
 
 import type { View, ViewClass } from "../../format/bytes.ts";
 import { EBADF, EFAULT, EPERM, EROFS } from "../../format/errno.ts";
+import { O_ACCMODE, O_RDWR, O_WRONLY } from "../../format/linux.ts";
 import type { Caller } from "../engine/caller.ts";
 import { errnoError } from "../io/errors.ts";
 import type { Fs } from "../engine/fs.ts";
@@ -98,12 +99,11 @@ export function requireCapability(fs: Fs, rq: IoctlRequest, cap: number): void {
   if (!fs.credentials.capable(rq.caller, cap)) throw errnoError(EPERM);
 }
 
-const O_ACCMODE = 3;
-const O_WRONLY = 1;
-
 export const isReadable = (rq: IoctlRequest): boolean => (rq.openFlags & O_ACCMODE) !== O_WRONLY;
 
-export const isWritable = (rq: IoctlRequest): boolean => (rq.openFlags & O_ACCMODE) !== 0;
+/** Not with access mode 3, which the kernel grants on a read-only bind mount too. */
+export const isWritable = (rq: IoctlRequest): boolean =>
+  [O_WRONLY, O_RDWR].includes(rq.openFlags & O_ACCMODE);
 
 /** EROFS on a read-only mount. */
 export function requireWritableMount(rq: IoctlRequest): void {

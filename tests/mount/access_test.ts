@@ -99,3 +99,14 @@ adminTest(
   mkdir -pm 755 prefix/sbin; scoutfs install-mount-helper -d prefix/sbin
   is "$(find prefix/* -perm /022)" ""; test -x prefix/lib/scoutfs/packaging/fence/ipmi`,
 );
+
+adminTest(
+  "no descriptor of a read-only bind mount releases a file",
+  `up; echo text >mnt/f; mkdir view; mount -o bind,ro mnt view
+  for mode in 0 1 2 3; do
+    fails 1 'Invalid argument|Read-only' python3 -c "
+import fcntl, os, struct
+fcntl.ioctl(os.open('view/f', $mode), 0x4018E803, struct.pack('3Q', 0, 4096, 1))"
+  done
+  umount view; down`,
+);

@@ -35,6 +35,10 @@ mountTest("a mount tells Prometheus and its tools what it does", {}, async (v) =
   assert.equal(after.get("scoutfs_fence_requests"), 0);
   assert.equal(after.get('scoutfs_device_bytesdevice="data"'), 256 << 20);
   assert.ok(after.get('scoutfs_device_free_bytesdevice="data"')! < 256 << 20);
+  assert.ok(
+    after.get('scoutfs_device_free_bytesdevice="meta"')! < 100 << 20,
+    "without the reserve",
+  );
   assert.equal((await fetch(`http://127.0.0.1:${port}/`)).status, 404);
 
   const stats = await v.scoutfs("stats", "--json", v.mnt);
