@@ -93,8 +93,7 @@ function assemble(context: WorkerContext, device: () => string): Parts {
     counters,
     credentials: procCredentials(PROCESSES),
     callerFiles: processFiles(reactor, device),
-    // What our server keeps back for one mount; further ones are not counted here.
-    reservedMetaBlocks: (total) => metaPolicy(total, 1).reserved,
+    reservedMetaBlocks: (total, mounts) => metaPolicy(total, mounts).reserved,
     onDefect: (e) => tell(failure(e)),
   });
   return { fs, link, imageFile: !data.isBlockDevice };

@@ -75,7 +75,7 @@ export interface FsParts {
   readonly callerMemory?: CallerMemory;
   readonly callerFiles?: CallerFiles;
   /** Metadata blocks that the server keeps back of so many, for STATFS_MORE (interfaces §9.10). */
-  readonly reservedMetaBlocks?: (totalMetaBlocks: number) => number;
+  readonly reservedMetaBlocks?: (totalMetaBlocks: number, mounts: number) => number;
   /**
    * A defect left memory inconsistent, or the structures that every commit needs are damaged:
    * nothing more may be written. `abort` was called.
@@ -133,7 +133,7 @@ export abstract class Fs {
   /** The front sets its own. */
   callerMemory: CallerMemory;
   readonly callerFiles: CallerFiles;
-  readonly reservedMetaBlocks: (totalMetaBlocks: number) => number;
+  readonly reservedMetaBlocks: (totalMetaBlocks: number, mounts: number) => number;
   readonly #onDefect: (e: AssertionError | FsError) => void;
   /** Takes back what the kernel caches (see LockHooks); the FUSE session sets it when it begins. */
   onInvalidateInodes: LockHooks["onInvalidateInodes"] = () => {};

@@ -126,7 +126,9 @@ export const allocPools = (fs: Fs): Promise<AllocPool[]> =>
  */
 export const reservedMetaBlocks = (fs: Fs): Promise<number> =>
   fromSuper(fs, (sb) => {
-    const reserve = fs.reservedMetaBlocks(sb.totalMetaBlocks);
+    let mounts = 0;
+    forEachItem({ cache: fs.cache }, sb.mountedClients, Key.of(0, 0, 0), () => void mounts++);
+    const reserve = fs.reservedMetaBlocks(sb.totalMetaBlocks, mounts);
     const spare = (tree: number) => Math.max(0, sb.metaAlloc(tree).totalLen - reserve);
     const pools = readPools(fs, sb).filter((pool) => pool.meta && pool.avail);
     return pools.reduce((sum, pool) => sum + pool.blocks, 0) - spare(0) - spare(1) + (reserve >> 1);
