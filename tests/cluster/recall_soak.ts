@@ -22,7 +22,9 @@ export async function python(host: TestHost, script: string, ...args: string[]):
 }
 
 export async function recallSoak(hosts: TestHost[], seconds = 600, pauseMs = 10): Promise<string> {
-  for (const host of hosts) await host.mount();
+  await hosts[0].mount();
+  // This one queues its device I/O however fast the device is, so that requests suspend.
+  await hosts[1].mount("quorum_slot_nr=1,io_method=aio");
   const mounts = hosts.map((host) => host.mnt);
   const said = await python(hosts[0], "recall_soak.py", `${seconds}`, `${pauseMs}`, ...mounts);
   for (const host of hosts) assert.doesNotMatch(await host.log(), / error: /);
@@ -31,7 +33,8 @@ export async function recallSoak(hosts: TestHost[], seconds = 600, pauseMs = 10)
 }
 
 if (import.meta.main) {
-  await withHosts(RECALL_HOSTS, async (hosts) => {
+  const ran = await withHosts(RECALL_HOSTS, async (hosts) => {
     console.log(`${await recallSoak(hosts, ...Deno.args.map(Number))}fsck: clean`);
   });
+  assert.ok(ran, "no loop devices to be had");
 }
