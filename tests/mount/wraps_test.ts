@@ -92,15 +92,16 @@ for (const wrap of [2 ** 31, 2 ** 32]) {
   });
 }
 
-Deno.test("the count of flushes wraps, and a failure is still told from success", () => {
+Deno.test("the count of flushes wraps, and a failure is still told from success", async () => {
   for (const flushed of [true, false]) {
     const gate = new Gate(), pact = new FlushPact(gate);
-    new Int32Array(gate.shared).fill(2 ** 31 - 3, 2, 4);
+    new Int32Array(gate.shared).fill(2 ** 31 - 3, 3, 5);
     for (let i = 0; i < 5; i++) {
       pact.promise();
       pact.end(flushed);
-      if (flushed) pact.wait();
-      else assert.throws(() => pact.wait(), DeviceError);
+      const waited = pact.wait(() => assert.fail("the flush has ended"));
+      if (flushed) await waited;
+      else await assert.rejects(waited, DeviceError);
     }
   }
 });
