@@ -8,6 +8,7 @@ import { BlockWriter } from "../../../fs/trees/block_cache.ts";
 import { AssertionError, CorruptError, DeviceError, StaleError } from "../../../fs/io/errors.ts";
 import { MemDevice } from "../../../fs/io/memory_device.ts";
 import { CountingAlloc, FSID, newCache, newTree } from "./support.ts";
+import { ShuffledQueue } from "../../helpers/shuffled_queue.ts";
 
 const FILLER = 1000;
 
@@ -199,6 +200,8 @@ Deno.test("misuse is noticed: two writers, a number in use, changes during a wri
   assert.throws(() => t.cache.drop(refs[0]!.blkno), AssertionError);
   assert.throws(() => second.moveTo(BlockRef.alloc(), MAGIC_BLOOM, 1), AssertionError);
   t.writer.dirty(refs[1]!, MAGIC_BLOOM, t.alloc);
+  // A direct write would be over when `send` returns.
+  Object.assign(t.cache, { queue: new ShuffledQueue(t.cache.dev, t.cache.random) });
   const sent = t.writer.send(() => {});
   assert.throws(() => t.writer.dirty(BlockRef.alloc(), MAGIC_BLOOM, t.alloc), AssertionError);
   return sent;
