@@ -342,13 +342,14 @@ const OPERATIONS: readonly Operation[] = [
     const ino = w.ino();
     return w.run1((op) => listXattr(op, fs, ino));
   },
-  (w, fs) =>
+  (w, fs, id) =>
     fallocate(fs, {
       ino: w.ino(),
       mode: w.below(2),
       offset: w.offset(),
       length: 1 + w.below(100_000),
       caller: ROOT_CALLER,
+      id,
     }),
   (w, fs) => {
     const ino = w.ino(), whence = w.below(2) === 0 ? SEEK_DATA : SEEK_HOLE, from = w.below(9000);
