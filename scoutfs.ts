@@ -1,11 +1,14 @@
 /** The program: `scoutfs COMMAND …`. */
 
 import { exactArguments } from "./cli/terminal/arguments.ts";
-import { ensurePermissions } from "./cli/terminal/permissions.ts";
+import { ensurePermissions, exitIfNotPermitted } from "./cli/terminal/permissions.ts";
 
 // Loading the rest already takes permissions.
 ensurePermissions();
-const { main } = await import("./cli/main.ts");
+const { main } = await import("./cli/main.ts").catch((e: unknown) => {
+  exitIfNotPermitted(e);
+  throw e;
+});
 
 // Output is written when main returns. A worker of a mount that was given up may still sit in a wait:
 // the program must not sit there with it.

@@ -12,6 +12,7 @@ import { COMMANDS } from "./commands.ts";
 import { COMMAND_GROUPS, type CommandEntry, UsageError } from "./terminal/command.ts";
 import { errnoOfFailure, printError, printLine, tryPrintError } from "./terminal/output.ts";
 import { Refusal } from "../fs/volume/refusal.ts";
+import { exitIfNotPermitted } from "./terminal/permissions.ts";
 
 /** Exit status of usage errors, EX_USAGE of sysexits, and of failures. */
 const STATUSES = { usage: 64, failure: 1 };
@@ -134,6 +135,7 @@ function splitOnce(text: string, separator: string): [string, string | undefined
 
 /** Says on standard error why a command ended, if anybody takes it; returns the exit status. */
 function report(name: string, e: unknown, statuses: typeof STATUSES): number {
+  exitIfNotPermitted(e);
   if (e instanceof CommanderError && e.exitCode === 0) return 0;
   if (Deno.env.get("SCOUTFS_DEBUG") === "1" && e instanceof Error) {
     tryPrintError(e.stack ?? e.message);

@@ -1,6 +1,7 @@
 /**
- * A start without `-A`. The program reads /proc and /dev, which Deno opens to no smaller set of
- * permissions. Nothing here, or imported here, may need one to load.
+ * A start without `-A`. Opening a device takes /proc and /dev, which Deno opens to no smaller set of
+ * permissions; other commands run with what they are given. Nothing here, or imported here, may need
+ * a permission to load.
  */
 
 import { fileURLToPath } from "node:url";
@@ -8,24 +9,51 @@ import { printable } from "../../format/text.ts";
 import { printError } from "./output.ts";
 
 const PERMISSIONS = ["ffi", "read", "write", "env", "run", "sys", "net"] as const;
+const DEVICE_COMMANDS = [
+  "change-format-version",
+  "change-quorum-config",
+  "fsck",
+  "metadump",
+  "metarestore",
+  "mkfs",
+  "mount",
+  "prepare-empty-data-device",
+  "print",
+];
 /** To fsck(8), 1 would say that the volume was repaired. */
 const FSCK_FAILURE = 8;
 
-/** Returns if the process has them all. Otherwise it asks once and starts again, or exits. */
+/** Returns if the process may have enough. Otherwise it asks once and starts again, or exits. */
 export function ensurePermissions(): void {
   const states = PERMISSIONS.map((name) => Deno.permissions.querySync({ name }).state);
   if (states.every((state) => state === "granted") && mayReadProc()) return;
-  const { mainModule: url, args } = Deno;
-  const words = ["run", "-A", url.startsWith("file:") ? fileURLToPath(url) : url, ...args];
+  const { args } = Deno;
+  const opensDevices = DEVICE_COMMANDS.includes(args[0]) && !args.includes("--help");
+  if (states.includes("granted") && !opensDevices) return;
   const mayAsk = states[0] === "prompt" && !states.includes("denied") &&
     Deno.stdin.isTerminal() && Deno.stderr.isTerminal();
   // The runtime has replaced bytes that are no UTF-8: such a path would name another file.
   if (mayAsk && !args.some((arg) => arg.includes("\ufffd"))) {
     printError("scoutfs needs full access to this host. If you allow ffi, it goes on as with -A.");
-    if (Deno.permissions.requestSync({ name: "ffi" }).state === "granted") execDeno(words);
+    if (Deno.permissions.requestSync({ name: "ffi" }).state === "granted") execDeno(withAll());
   }
-  printError(`scoutfs needs all permissions: deno ${printable(words.map(quoted).join(" "))}`);
-  Deno.exit(args[0] === "fsck" ? FSCK_FAILURE : 1);
+  refuse();
+}
+
+/** Ends the program if `e` says that a permission is missing. */
+export function exitIfNotPermitted(e: unknown): void {
+  if (e instanceof Deno.errors.NotCapable) refuse();
+}
+
+function refuse(): never {
+  printError(`scoutfs needs all permissions: deno ${printable(withAll().map(quoted).join(" "))}`);
+  Deno.exit(Deno.args[0] === "fsck" ? FSCK_FAILURE : 1);
+}
+
+/** The runtime's arguments for this command line with `-A`. */
+function withAll(): string[] {
+  const { mainModule: url, args } = Deno;
+  return ["run", "-A", url.startsWith("file:") ? fileURLToPath(url) : url, ...args];
 }
 
 function mayReadProc(): boolean {

@@ -33,6 +33,22 @@ Deno.test("without -A and a terminal, one line gives the command", async () => {
   }
 });
 
+Deno.test("commands that open no device run with single permissions, or ask for -A", async () => {
+  const given = (names: string, ...args: string[]) => {
+    const flags = names.split(" ").map((name) => `--allow-${name}`);
+    return run(Deno.execPath(), ["run", "-q", ...flags, PROGRAM, ...args]);
+  };
+  for (const args of [["--version"], ["stat", "."], ["mkfs", "--help"]]) {
+    const [some, all] = [await given("env ffi read sys", ...args), await given("all", ...args)];
+    assert.deepEqual(some, all);
+  }
+  for (const names of ["net", "env"]) {
+    const r = await given(names, "stat", ".");
+    assert.match(r.err, /^scoutfs needs all permissions: deno run -A .* stat \.\n$/);
+    assert.equal(r.code, 1);
+  }
+});
+
 Deno.test("without -A at a terminal, Deno asks once", async () => {
   const cwd = await Deno.makeTempDir();
   const mkfs = [Deno.execPath(), "run", PROGRAM, "mkfs", "--size", "256M", "mé ta", "data"];
