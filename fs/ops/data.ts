@@ -10,7 +10,7 @@
  * Everything completes without a promise when nothing has to be waited for.
  */
 
-import { INODE_FLAG_TRUNCATE, QUOTA_OP_DATA, SM_SIZE } from "../../format/constants.ts";
+import { QUOTA_OP_DATA, SM_SIZE } from "../../format/constants.ts";
 import { LOCK_READ, LOCK_WRITE } from "../../format/wire.ts";
 import { EFBIG, EPERM } from "../../format/errno.ts";
 import { type Caller, ROOT_CALLER } from "../engine/caller.ts";
@@ -33,7 +33,7 @@ import {
   zeroBeyond,
 } from "./file.ts";
 import { awaitRoom, Placement } from "./payload.ts";
-import { finishTruncate } from "./truncate.ts";
+import { finishTruncate, hasLeftovers } from "./truncate.ts";
 import { type RequestId, WAIT_READ, WAIT_WRITE } from "../engine/data_waiters.ts";
 import { lossByChange } from "./privileges.ts";
 import { foresee, isTimeToDefer } from "./deferring.ts";
@@ -327,7 +327,7 @@ function writePiece(op: Op, fs: Fs, rq: WriteRequest, progress: Progress): Piece
   const h = getFile(op, fs, rq.ino, LOCK_WRITE);
   const { inode } = h;
   if (inode.hasRetention) throw errnoError(EPERM);
-  if ((inode.flags & INODE_FLAG_TRUNCATE) !== 0) return TRUNCATE_FIRST;
+  if (isAnswered ? inode.isTruncating : hasLeftovers(op, fs, h)) return TRUNCATE_FIRST;
   if (isNew && fs.quota.applies(op)) {
     fs.quota.check(op, { op: QUOTA_OP_DATA, proj: inode.proj, uid: inode.uid, gid: inode.gid });
   }

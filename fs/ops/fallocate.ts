@@ -27,7 +27,7 @@ import {
   touch,
   zeroBeyond,
 } from "./file.ts";
-import { finishTruncate } from "./truncate.ts";
+import { finishTruncate, hasLeftovers } from "./truncate.ts";
 import { type RequestId, WAIT_CHANGE_SIZE } from "../engine/data_waiters.ts";
 import { lossByChange } from "./privileges.ts";
 
@@ -85,7 +85,7 @@ function fallocateStep(op: Op, fs: Fs, rq: FallocateRequest, progress: Progress)
   const h = getFile(op, fs, rq.ino, LOCK_WRITE);
   const { inode } = h;
   if (inode.hasRetention) throw errnoError(EPERM);
-  if (inode.isTruncating) return "finish truncate";
+  if (hasLeftovers(op, fs, h)) return "finish truncate";
   if (fs.quota.applies(op)) {
     fs.quota.check(op, { op: QUOTA_OP_DATA, proj: inode.proj, uid: inode.uid, gid: inode.gid });
   }

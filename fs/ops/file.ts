@@ -29,8 +29,8 @@ export class OfflineWait {
 }
 
 /**
- * The first offline block among [first, end) of a file; null when there is none. The counter makes
- * it free for files that have none. While gathering.
+ * The first offline block among [first, end) within a file's size; null when there is none. The
+ * counter makes it free for files that have none. While gathering.
  */
 export function offlineIn(
   op: Op,
@@ -41,7 +41,7 @@ export function offlineIn(
 ): OfflineWait | null {
   if (h.inode.offlineBlocks === 0) return null;
   const map = { next: (block: number) => nextExtent(op, fs, h, block) };
-  const block = firstOffline(map, first, end);
+  const block = firstOffline(map, first, Math.min(end, blocksOf(h.inode.size)));
   return block < 0 ? null : new OfflineWait(block, fs.waiters.changes);
 }
 

@@ -18,7 +18,7 @@ import { type ExtentLookup, isOffline } from "./extents.ts";
 import { blocksOf, MAX_FILE_SIZE, readEnd, touch, zeroBeyond } from "./file.ts";
 import { gatherUpdate, getInode, type InodeHandle, isDir, writeInode } from "./inode.ts";
 import { MAY_READ, MAY_WRITE, requirePermission } from "./permission.ts";
-import { finishTruncate, freeBlocks } from "./truncate.ts";
+import { finishTruncate, freeBlocks, hasLeftovers } from "./truncate.ts";
 import { lossByChange, lossByRestore } from "./privileges.ts";
 import { requireArchiver } from "./retention.ts";
 
@@ -114,7 +114,7 @@ function moveStep(op: Op, fs: Fs, rq: MoveRequest, block: number): Step {
   const high = getInode(op, fs, Math.max(rq.from, rq.to), LOCK_WRITE);
   const [from, to] = rq.from < rq.to ? [low, high] : [high, low];
   if (!check(op, fs, rq, from, to)) return "done";
-  for (const h of [from, to]) if (h.inode.isTruncating) return { truncate: h.ino };
+  for (const h of [from, to]) if (hasLeftovers(op, fs, h)) return { truncate: h.ino };
   const shift = (rq.toOffset - rq.fromOffset) / SM_SIZE;
   const fromSize = from.inode.size;
   const end = Math.min(blocksOf(rq.fromOffset + rq.length), blocksOf(fromSize));

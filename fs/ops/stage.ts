@@ -15,7 +15,7 @@ import { errnoError } from "../io/errors.ts";
 import { MAX_FILE_SIZE } from "./file.ts";
 import { gatherUpdate, getInode, type InodeHandle, writeInode } from "./inode.ts";
 import { awaitRoom, type Payload, Placement } from "./payload.ts";
-import { finishTruncate } from "./truncate.ts";
+import { finishTruncate, hasLeftovers } from "./truncate.ts";
 import { lossByRestore } from "./privileges.ts";
 import { requireArchiver } from "./retention.ts";
 
@@ -75,8 +75,7 @@ async function stageRest(
 function stagePiece(op: Op, fs: Fs, rq: StageRequest, progress: { done: number }): Step {
   awaitRoom(op, fs);
   const h = checkStage(op, fs, rq, rq.data.length);
-  const { inode } = h;
-  if (inode.isTruncating) return "finish truncate";
+  if (hasLeftovers(op, fs, h)) return "finish truncate";
   const pos = rq.offset + progress.done;
   const wanted = rq.data.length - progress.done;
   const placement = new Placement(op, fs, h, pos, wanted);

@@ -3,6 +3,9 @@
  * its extents when it is deleted (§6.4 step 1). What does not fit into one hold is done in steps;
  * the inode's TRUNCATE flag makes the rest survive a crash, and whoever changes the file next
  * finishes it.
+ *
+ * Offline extents behind the end go the same way. The reference's release makes them of
+ * preallocated blocks; no archive has their data, so a file must never grow over them.
  */
 
 import { INODE_FLAG_TRUNCATE } from "../../format/constants.ts";
@@ -14,8 +17,8 @@ import type { Fs } from "../engine/fs.ts";
 import { TimeSlice } from "../io/time_slice.ts";
 import { gatherUpdate, getInode, type InodeHandle, writeInode } from "./inode.ts";
 import type { Op } from "../engine/op.ts";
-import { FileExtents } from "./extent_items.ts";
-import { MAX_BLOCK, removeExtents } from "./extents.ts";
+import { FileExtents, nextExtent } from "./extent_items.ts";
+import { firstOffline, MAX_BLOCK, removeExtents } from "./extents.ts";
 import {
   blocksOf,
   getFile,
@@ -88,7 +91,19 @@ async function finishSize(
   if (step === "more") await finishTruncate(fs, ino);
 }
 
-/** Removes what an interrupted or just begun truncate left; under the inode's exclusive claim. */
+/** Gather: does the file have extents behind its end that `finishTruncate` has to remove? */
+export function hasLeftovers(op: Op, fs: Fs, h: InodeHandle): boolean {
+  return h.inode.isTruncating || offlineBehindEnd(op, fs, h) >= 0;
+}
+
+/** The first such block; −1: none. */
+function offlineBehindEnd(op: Op, fs: Fs, h: InodeHandle): number {
+  if (h.inode.offlineBlocks === 0 || h.inode.size > MAX_FILE_SIZE) return -1;
+  const map = { next: (block: number) => nextExtent(op, fs, h, block) };
+  return firstOffline(map, blocksOf(h.inode.size), MAX_BLOCK);
+}
+
+/** Removes the leftovers, also of a truncate just begun; under the inode's exclusive claim. */
 export async function finishTruncate(fs: Fs, ino: number): Promise<void> {
   const slice = new TimeSlice(fs.clock);
   while (await fs.runner.run((op) => truncateStep(op, fs, ino)) === "more") {
@@ -102,7 +117,7 @@ function setSize(op: Op, fs: Fs, ino: number, size: number): Step | OfflineWait 
   const { inode } = h;
   const oldSize = inode.size;
   if (inode.hasRetention) throw errnoError(EPERM);
-  if (inode.isTruncating) return "finish first";
+  if (hasLeftovers(op, fs, h)) return "finish first";
   if (size > 0 && size !== oldSize) {
     const wait = offlineIn(op, fs, h, 0, blocksOf(size));
     if (wait !== null) return wait;
@@ -143,8 +158,8 @@ function setSize(op: Op, fs: Fs, ino: number, size: number): Step | OfflineWait 
  */
 function truncateStep(op: Op, fs: Fs, ino: number): Step {
   const h = getInode(op, fs, ino, LOCK_WRITE);
-  if (!h.inode.isTruncating) return "done";
-  const end = blocksOf(h.inode.size);
+  const end = h.inode.isTruncating ? blocksOf(h.inode.size) : offlineBehindEnd(op, fs, h);
+  if (end < 0) return "done";
   const extents = new FileExtents(op, fs, h, end, MAX_BLOCK, STEP_EXTENTS + 3);
   const seq = gatherUpdate(op, fs, [{ h, dataSeq: false }], {
     allocating: false,

@@ -34,6 +34,9 @@ import {
 } from "../../../format/ioctl.ts";
 import { errnoOf } from "../../../fs/io/errors.ts";
 import { fallocate } from "../../../fs/ops/fallocate.ts";
+import { gatherUpdate, getInode, writeInode } from "../../../fs/ops/inode.ts";
+import { truncate } from "../../../fs/ops/truncate.ts";
+import { LOCK_WRITE } from "../../../format/wire.ts";
 import { ROOT_CALLER } from "../../../fs/engine/caller.ts";
 import { ArchiveBench, BLOCK } from "../../helpers/archive_bench.ts";
 import { fails, make, root, user } from "../../helpers/ioctl_bench.ts";
@@ -139,6 +142,38 @@ Deno.test("RELEASE frees what is preallocated behind the end: nobody could stage
   await a.stage(ino, BLOCK, data.subarray(BLOCK), v);
   assert.deepEqual(await a.read(ino, 0, 8 * BLOCK), data);
   await a.write(ino, data, 2 * BLOCK);
+  await end(a);
+});
+
+Deno.test("offline extents that a volume has behind a file's end hold nobody up", async () => {
+  const a = await begin(), { fs } = a.m, data = ArchiveBench.pattern(1), size = 40 * BLOCK;
+  const changes: Record<string, (ino: number) => unknown> = {
+    append: (ino) => a.write(ino, new Uint8Array(BLOCK), BLOCK),
+    "write behind them": (ino) => a.write(ino, new Uint8Array(1), size - 1),
+    truncate: (ino) => truncate(fs, ino, size, root, 1),
+    fallocate: (ino) => fallocate(fs, { ino, offset: 0, length: size, mode: 0, caller: root }),
+    stage: async (ino) => a.stage(ino, 0, data, await a.version(ino)),
+  };
+  for (const [name, change] of Object.entries(changes)) {
+    const ino = await a.file(name);
+    await a.write(ino, data);
+    // More extents than one step removes.
+    for (let block = 1; block < 30; block += 2) await a.write(ino, data, block * BLOCK);
+    await a.release(ino, BLOCK, size, await a.version(ino));
+    await a.m.run((op) => {
+      const h = getInode(op, fs, ino, LOCK_WRITE);
+      const seq = gatherUpdate(op, fs, [{ h, dataSeq: false }], { allocating: false, items: 4 });
+      op.apply();
+      h.edit().size = BLOCK;
+      writeInode(op, fs, h, seq);
+    });
+    assert.deepEqual(await a.read(ino, 0, size), data);
+    await change(ino);
+    const inode = await a.inode(ino), expected = new Uint8Array(inode.size);
+    expected.set(data);
+    assert.equal(inode.offlineBlocks, 0, name);
+    assert.deepEqual(await a.read(ino, 0, size), expected, name);
+  }
   await end(a);
 });
 
