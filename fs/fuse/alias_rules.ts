@@ -6,17 +6,18 @@
  *
  * - Calls that change attributes or names by path get an alias, which they drop when they return. Also
  *   while only readers wait: a writer may come first, or be stuck at a page that they keep locked.
- * - An open for appending waits for the data, where it can be killed. Its first write would wait
- *   anyway, and no agent is kept out: such a descriptor cannot stage.
- * - An open for writing alone gets an alias (touch, truncate, dd): it cannot be mapped.
- * - So do the opens of agents, which may set attributes or call fsync before they stage.
+ * - An open for appending, or with O_WRONLY and O_CREAT, waits for the data, where it can be killed.
+ *   Its first write would wait anyway. Other opens must return: their caller may be about to stage.
+ * - Only two kinds of open get an alias, since blocking them can keep the data from ever coming: an
+ *   agent's, which may set attributes or call fsync before it stages, and one with O_WRONLY that asks
+ *   not to be blocked by O_NONBLOCK (touch, truncate).
  * - Where the file has advisory locks, every open gets its own node, at once.
  */
 
 import { O_ACCMODE, O_APPEND, O_TRUNC, O_WRONLY } from "../../format/linux.ts";
 import { WAIT_WRITE } from "../engine/data_waiters.ts";
 import type { Fs } from "../engine/fs.ts";
-import type { CallerThreads } from "../io/caller_threads.ts";
+import type { CallerThreads, Purpose } from "../io/caller_threads.ts";
 import { sleep } from "../io/env.ts";
 import { O_NONBLOCK } from "../sys/libc.ts";
 import * as abi from "./abi.ts";
@@ -25,16 +26,20 @@ import type { FuseRequest } from "./request.ts";
 import type { Answer } from "./session.ts";
 import { untilOnline } from "./until_online.ts";
 
+const O_CREAT = 0o100;
 const O_PATH = 0o10000000;
 /** The second byte of the numbers of our ioctls. */
 const IOCTL_TYPE = 0xe8;
 /** So often agents that have ended are forgotten, before their numbers are given to others. */
 const SWEEP_MS = 2_000;
-/** Of appenders that start together the first gets so long to begin its write. */
+/** Of writers that start together the first gets so long to begin its write. */
 const HEAD_START_MS = 250;
 
 const appends = (flags: number): boolean =>
   (flags & O_ACCMODE) !== 0 && (flags & (O_APPEND | O_TRUNC | O_NONBLOCK)) === O_APPEND;
+
+const writesOnly = (flags: number): boolean =>
+  (flags & (O_ACCMODE | O_TRUNC | O_NONBLOCK)) === O_WRONLY;
 
 export class AliasRules {
   /** Processes that made one of our ioctls. */
@@ -50,8 +55,9 @@ export class AliasRules {
   begin(table: HandlerTable): void {
     const open = table[abi.OPEN]!, ioctl = table[abi.IOCTL]!;
     table[abi.OPEN] = (req) => {
-      if (!appends(req.u32(0))) return open(req);
-      const opened = open(req), hold = (length: number) => this.#holdAppender(req, length);
+      const flags = req.u32(0);
+      if (!appends(flags) && !writesOnly(flags)) return open(req);
+      const opened = open(req), hold = (length: number) => this.#holdWriter(req, flags, length);
       return opened instanceof Promise ? opened.then(hold) : hold(opened);
     };
     table[abi.IOCTL] = (req) => {
@@ -62,10 +68,7 @@ export class AliasRules {
 
   /** For a thread that has looked up a file that somebody waits for. */
   async needsAlias(thread: number, ino: number): Promise<boolean> {
-    let purpose;
-    while ((purpose = await this.threads.purposeOf(thread)).call === "unsettled") {
-      await sleep(this.fs.clock, 1);
-    }
+    const purpose = await this.#purposeOf(thread);
     if (purpose.call === "change") return true;
     // Without a writer the file may be running or leased, which only its own node knows.
     if (!this.fs.waiters.isChanging(ino)) return false;
@@ -73,22 +76,41 @@ export class AliasRules {
     const { flags } = purpose;
     // Emptying the file ends all waits before the kernel takes the lock.
     if (appends(flags) || (flags & (O_PATH | O_TRUNC)) !== 0) return false;
-    const qualifies = (flags & O_ACCMODE) === O_WRONLY ||
-      this.#agents.has(this.threads.processOf(thread));
+    const qualifies = (flags & (O_ACCMODE | O_NONBLOCK)) === (O_WRONLY | O_NONBLOCK) ||
+      this.isAgent(thread);
     return qualifies && !await this.threads.isLocked(ino);
   }
 
-  #holdAppender(req: FuseRequest, length: number): Answer {
+  isAgent(thread: number): boolean {
+    return this.#seen.has(thread) || this.#agents.has(this.threads.processOf(thread));
+  }
+
+  async #purposeOf(thread: number): Promise<Purpose> {
+    for (;;) {
+      const purpose = await this.threads.purposeOf(thread);
+      if (purpose.call !== "unsettled") return purpose;
+      await sleep(this.fs.clock, 1);
+    }
+  }
+
+  /** The kernel leaves O_CREAT out of an OPEN. */
+  async #wouldCreate(thread: number): Promise<boolean> {
+    const purpose = await this.#purposeOf(thread);
+    return purpose.call === "open" && (purpose.flags & O_CREAT) !== 0;
+  }
+
+  #holdWriter(req: FuseRequest, flags: number, length: number): Answer {
     // Only a file with offline blocks is opened so (kernel_cache.ts).
     if ((req.out.view.getUint32(8, true) & abi.FOPEN_PARALLEL_DIRECT_WRITES) === 0) return length;
-    return this.#awaitTurn(req).then(() => length, (e) => {
+    return this.#awaitTurn(req, flags).then(() => length, (e) => {
       req.undo?.();
       req.undo = null;
       throw e;
     });
   }
 
-  async #awaitTurn(req: FuseRequest): Promise<void> {
+  async #awaitTurn(req: FuseRequest, flags: number): Promise<void> {
+    if (!appends(flags) && (this.isAgent(req.pid) || !await this.#wouldCreate(req.pid))) return;
     const { fs } = this, { ino } = req, headStart = this.#headStarts.get(ino);
     if (!fs.waiters.isChanging(ino)) {
       if (headStart === undefined) {

@@ -5,6 +5,7 @@
  * offline data would block, beyond any signal, whoever changes an attribute or a name of the file, and
  * with them its directory and the agent that should bring the data. So the LOOKUP of such a call
  * (alias_rules.ts) is answered with a new node for the same file: an alias, with a lock of its own.
+ * So is every LOOKUP in `.scoutfs/agent`, whether anybody waits yet or not.
  *
  * Invariants:
  * - An alias is given out once, to one call. Its generation is random, so that a file handle of it
@@ -21,6 +22,7 @@ import { errnoError } from "../io/errors.ts";
 import * as abi from "./abi.ts";
 import type { AliasRules } from "./alias_rules.ts";
 import type { HandlerTable, ServeContext } from "./handler.ts";
+import { isHiddenNode } from "./hidden_tree.ts";
 import type { FuseRequest } from "./request.ts";
 import type { Answer, Handler } from "./session.ts";
 
@@ -39,10 +41,16 @@ const AFTER_WRITE_OUT = [abi.READ, abi.FSYNC, abi.FALLOCATE];
 export class NodeAliases {
   /** Inode numbers, by alias. */
   readonly #inos = new Map<number, number>();
+  /** Of these, the ones that stand under a name of the volume or of `.scoutfs/ino`. */
+  readonly #named = new Map<number, number>();
   #next = FIRST_ALIAS;
   #pruning = false;
 
-  constructor(private readonly context: ServeContext, private readonly rules: AliasRules) {}
+  constructor(
+    private readonly context: ServeContext,
+    private readonly rules: AliasRules,
+    private readonly agentDir: number,
+  ) {}
 
   /** Puts itself before the handlers of `table`. */
   begin(table: HandlerTable): void {
@@ -50,7 +58,7 @@ export class NodeAliases {
     table[abi.LOOKUP] = (req) => {
       const answer = lookup(req);
       if (answer instanceof Promise) return answer.then((length) => this.#lead(req, length));
-      return waiters.size === 0 ? answer : this.#lead(req, answer);
+      return waiters.size === 0 && req.ino !== this.agentDir ? answer : this.#lead(req, answer);
     };
     table.forEach((plain, opcode) => {
       if (plain === undefined) return;
@@ -62,22 +70,38 @@ export class NodeAliases {
   #lead(req: FuseRequest, length: number): Answer {
     const { fs } = this.context, { view, bytes } = req.out;
     const ino = length > 0 ? getU64(view, 0) : 0;
-    if (!fs.waiters.isAwaited(ino)) return length;
+    const forAgent = req.ino === this.agentDir && ino !== 0 && !isHiddenNode(ino);
+    if (!forAgent && !fs.waiters.isAwaited(ino)) return length;
     // Also for the file's own node: its cluster lock may go before the answer does.
     bytes.fill(0, ...ENTRY_LIFETIMES);
+    if (forAgent) {
+      this.#putAlias(req, ino);
+      return length;
+    }
     return this.rules.needsAlias(req.pid, ino).then((needed) => {
       if (!needed) return length;
-      const node = this.#next++, { undo } = req;
-      this.#inos.set(node, ino);
+      this.#named.set(this.#putAlias(req, ino), ino);
       void this.#prune();
-      req.undo = () => {
-        undo?.();
-        this.#inos.delete(node);
-      };
-      setU64(view, 0, node);
-      setU64(view, ENTRY_GENERATION, (fs.random.u32() | 1) >>> 0);
       return length;
     });
+  }
+
+  /** Has the entry that answers `req` lead to a new alias, which is returned. */
+  #putAlias(req: FuseRequest, ino: number): number {
+    const node = this.#next++, { undo, out: { view } } = req;
+    this.#inos.set(node, ino);
+    req.undo = () => {
+      undo?.();
+      this.#forget(node);
+    };
+    setU64(view, 0, node);
+    setU64(view, ENTRY_GENERATION, (this.context.fs.random.u32() | 1) >>> 0);
+    return node;
+  }
+
+  #forget(node: number): void {
+    this.#inos.delete(node);
+    this.#named.delete(node);
   }
 
   /** Has the kernel forget the aliases that nobody uses: they keep their files from being deleted. */
@@ -85,8 +109,8 @@ export class NodeAliases {
     const { fs, kernel, notifier } = this.context;
     if (this.#pruning || !kernel.prunes) return;
     this.#pruning = true;
-    while (this.#inos.size > 0) {
-      await notifier.prune([...this.#inos.keys()]);
+    while (this.#named.size > 0) {
+      await notifier.prune([...this.#named.keys()]);
       await sleep(fs.clock, PRUNE_MS);
     }
     this.#pruning = false;
@@ -97,13 +121,15 @@ export class NodeAliases {
     if (opcode === abi.LINK) this.#replace(req, 0);
     if (opcode === abi.BATCH_FORGET) {
       for (let i = req.u32(0), at = 8; i > 0; i--, at += abi.FORGET_ONE) {
-        this.#inos.delete(this.#replace(req, at));
+        this.#forget(this.#replace(req, at));
       }
     }
-    if (BY_NAME.includes(opcode)) return this.#expiring(new Set(this.#inos.values()), plain(req));
+    if (this.#named.size > 0 && BY_NAME.includes(opcode)) {
+      return this.#expiring(new Set(this.#named.values()), plain(req));
+    }
     if (ino === undefined) return plain(req);
     req.ino = ino;
-    if (opcode === abi.FORGET) this.#inos.delete(node);
+    if (opcode === abi.FORGET) this.#forget(node);
     if (opcode === abi.FORGET || opcode === abi.RELEASE) return plain(req);
     return this.#expiring([ino], this.#serve(req, plain));
   }

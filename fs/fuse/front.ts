@@ -13,6 +13,7 @@ import * as abi from "./abi.ts";
 import { AccessTimes } from "./access_times.ts";
 import { AliasRules } from "./alias_rules.ts";
 import { NodeAliases } from "./aliases.ts";
+import { outlastKeptNames } from "./fresh_offline.ts";
 import type { HandlerTable, ServeContext } from "./handler.ts";
 import { requestHandlers } from "./handlers.ts";
 import { addHiddenTree, type HiddenDirectory } from "./hidden_tree.ts";
@@ -53,10 +54,11 @@ export function assembleFront(parts: FrontParts): Front {
   const handlers = requestHandlers(context);
   const memory = fs.callerMemory = new IoctlMemory(context, parts.copyMemory);
   handlers[abi.IOCTL] = memory.around(withoutPages(context, handlers[abi.IOCTL]!));
-  addHiddenTree(context, handlers, parts.hiddenFiles);
   const rules = new AliasRules(fs, threads);
+  outlastKeptNames(context, rules, handlers);
+  const agentDir = addHiddenTree(context, handlers, parts.hiddenFiles);
   rules.begin(handlers);
-  new NodeAliases(context, rules).begin(handlers);
+  new NodeAliases(context, rules, agentDir).begin(handlers);
   const callers = watchWaiters(parts, context.fills);
   // The kernel knows the root without having looked it up.
   fs.refs.addLookup(abi.ROOT_NODE);

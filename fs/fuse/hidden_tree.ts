@@ -2,6 +2,7 @@
  * `.scoutfs` in the root directory of every mount, which no listing shows:
  *
  *     .scoutfs/ino/NUMBER   the inode with that number: a file as itself, a directory as a link to it
+ *     .scoutfs/agent/NUMBER the same, but a file as an alias (aliases.ts), which no waiter blocks
  *     .scoutfs/…            the files of a `HiddenDirectory`, read and written while mounted
  *
  * Agents trust this name as root: it never leads to an entry of the volume, and none can be given it.
@@ -46,6 +47,7 @@ export type HiddenDirectory = ReadonlyMap<string, HiddenFile | HiddenDirectory>;
 export const HIDDEN_NAME = ".scoutfs";
 const NAME_BYTES = bytesOfText(HIDDEN_NAME);
 const NUMBERS = "ino";
+const AGENT = "agent";
 /** Node ids from here on are hidden ones; those of `links` are further up by their inode number. */
 const FIRST_NODE = 2 ** 52;
 /** Inode numbers below are not given to files: their place is that of the fixed nodes. */
@@ -76,12 +78,12 @@ interface Node {
   readonly attributes: Inode;
 }
 
-/** Puts the tree in front of the handlers that `table` has. */
+/** Puts the tree in front of the handlers that `table` has; returns the node of `agent`. */
 export function addHiddenTree(
   context: ServeContext,
   table: HandlerTable,
   files: HiddenDirectory,
-): void {
+): number {
   const tree = new HiddenTree(context, files);
   for (const [opcode, handle] of tree.handlers()) {
     const visible = table[opcode]!;
@@ -102,6 +104,7 @@ export function addHiddenTree(
   }
   const link = table[abi.LINK]!;
   table[abi.LINK] = (req) => isHiddenNode(req.u64(0)) ? -EPERM : link(req);
+  return tree.agent.id;
 }
 
 class HiddenTree {
@@ -109,6 +112,7 @@ class HiddenTree {
   readonly #nodes: Node[] = [];
   /** Inodes by number. */
   readonly #numbers: Node;
+  readonly agent: Node;
   readonly #link = attributes(S_IFLNK | 0o777, 0);
   /** Contents by file handle. */
   readonly #opened = new Map<number, Uint8Array>();
@@ -120,6 +124,7 @@ class HiddenTree {
     const root = this.#add("", files, FIRST_FIXED);
     // Who may come in here passes all directories' permissions.
     this.#numbers = this.#add(NUMBERS, new Map(), root.id, 0o700);
+    this.agent = this.#add(AGENT, new Map(), root.id, 0o700);
     this.#numbered = new NumberedFiles(context, this.#numbers.id);
   }
 
@@ -212,7 +217,7 @@ class HiddenTree {
     const name = textOfBytes(req.name(0)), { parent, id } = this.#node(req.ino);
     if (name === ".") return this.#entry(req, id);
     if (name === "..") return this.#entry(req, parent);
-    if (req.ino === this.#numbers.id) return this.#byNumber(req, name);
+    if (id === this.#numbers.id || id === this.agent.id) return this.#byNumber(req, name);
     const found = this.#nodes.find((node) =>
       node.parent === req.ino && node.name === name && node.id !== FIRST_FIXED
     );
@@ -224,14 +229,18 @@ class HiddenTree {
     if (!fs.credentials.capable(req, CAP_DAC_READ_SEARCH)) throw errnoError(EPERM);
     const ino = /^[1-9]\d{0,15}$/.test(name) ? Number(name) : 0;
     if (ino === 0 || ino >= FIRST_NODE) return -ENOENT;
+    const forAgent = req.ino === this.agent.id;
     return run(fs, req, (op) => {
       const h = findInode(op, fs, ino, LOCK_READ);
-      if (h === null || h.inode.nlink === 0) return -ENOENT;
+      if (h === null) return -ENOENT;
+      // Whoever has a removed file open still needs its data.
+      if (h.inode.nlink === 0 && !(forAgent && fs.waiters.isAwaited(ino))) return -ENOENT;
       // The kernel would move a directory here: it has only one place for each.
       if (h.isDir) return this.#entry(req, FIRST_NODE + ino);
       op.apply();
       fs.refs.addLookup(ino);
-      this.#numbered.add(ino);
+      if (forAgent) this.#numbered.dropName(this.agent.id, ino);
+      else this.#numbered.add(ino);
       req.undo = () => fs.refs.forget(ino, 1);
       return abi.putEntry(req.out.view, 0, ino, h.inode);
     });

@@ -140,6 +140,10 @@ export class KernelCache {
     else this.#writers.delete(ino);
   }
 
+  writerCount(ino: number): number {
+    return this.#writers.get(ino) ?? 0;
+  }
+
   // ---- pages ----
 
   /** The cluster lock that filling pages of `ino` takes. */

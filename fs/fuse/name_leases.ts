@@ -14,6 +14,7 @@
  *   wait for while it takes a reply needs only locks of its own batch.
  */
 
+import { INODE_GROUP_SIZE } from "../../format/constants.ts";
 import type { Inode } from "../../format/items.ts";
 import type { ClusterLock } from "../engine/cluster_lock.ts";
 import type { InodeRefs } from "../engine/refs.ts";
@@ -108,9 +109,16 @@ export class NameLeases {
     shared.delete(firstIno);
     if (shared.size === MAX_SHARED) shared.delete(shared.keys().next().value!);
     shared.set(firstIno, now + this.pauses.sharedMs);
+    const expiry = this.expiry(firstIno);
+    if (expiry !== null) this.#pausedUntil = now + this.pauses.recalledMs;
+    return expiry;
+  }
+
+  /** Resolves when the leases given so far in the group of `ino` have expired; null without any. */
+  expiry(ino: number): Promise<void> | null {
+    const firstIno = ino - ino % INODE_GROUP_SIZE;
     const batches = [...this.#live].filter((batch) => batch.groups.has(firstIno));
     if (batches.length === 0) return null;
-    this.#pausedUntil = now + this.pauses.recalledMs;
     return Promise.all(batches.map((batch) => batch.expired.promise)).then(() => {});
   }
 

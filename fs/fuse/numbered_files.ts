@@ -32,8 +32,13 @@ export class NumberedFiles {
   }
 
   #drop(ino: number): void {
-    if (!this.#known.delete(ino)) return;
+    if (this.#known.delete(ino)) this.dropName(this.dir, ino);
+  }
+
+  /** Also for a name whose LOOKUP is about to be answered: its caller keeps what it finds. */
+  dropName(dir: number, ino: number): void {
     const { notifier } = this.context;
-    this.#dropped = this.#dropped.then(() => notifier.dropName(this.dir, bytesOfText(`${ino}`)));
+    this.#dropped = this.#dropped.then(() => notifier.answered())
+      .then(() => notifier.dropName(dir, bytesOfText(`${ino}`)));
   }
 }

@@ -29,8 +29,8 @@ class File:
         with open(self.name, "r+b") as f:
             release(f.fileno(), version(f.fileno()), 0, len(self.data))
 
-    def stage(self, mount=HERE):
-        with open(f"{mount}/.scoutfs/ino/{self.ino}", "r+b") as f:
+    def stage(self, mount=HERE, by="ino"):
+        with open(f"{mount}/.scoutfs/{by}/{self.ino}", "r+b") as f:
             stage(f.fileno(), version(f.fileno()), 0, self.data)
 
     def awaited(self):
@@ -133,8 +133,8 @@ CALLS = {
     "update": writer(RW),
     "append": append,
     "truncate": lambda f: checked(libc.truncate(f.name.encode(), AT)),
-    "ftruncate": lambda f: checked(libc.ftruncate(f.open(W), AT)),
-    "fallocate": lambda f: checked(libc.fallocate(f.open(W), 0, len(DATA), AT)),
+    "ftruncate": lambda f: checked(libc.ftruncate(f.open(W | os.O_CREAT), AT)),
+    "fallocate": lambda f: checked(libc.fallocate(f.open(W | os.O_CREAT), 0, len(DATA), AT)),
     "aio read": aio,
     "aio write": lambda f: aio(f, write=True),
     "ioctl": ioctl_into_mapping,
@@ -157,6 +157,20 @@ def send(waiting, *signals):
 
 
 # ---- cases ----
+
+
+# The first case: no names are kept once the other node has taken locks.
+def a_name_from_just_before_the_release_leads_past_a_writer():
+    def race(f, opens_first):
+        fd = f.open(W | os.O_APPEND) if opens_first else None
+        f.release()
+        pid = spawn(lambda: os.write(fd, b"x") if opens_first else append(f))
+        until(f.awaited, "the writer to be listed")
+        os.chmod(f.name, 0o644)
+        killed(pid, SIGKILL, "the writer")
+
+    for i in range(10):
+        done(race, File(f"f{i}", offline=False), i % 2)
 
 
 def every_call_survives_stop_continue_and_handlers():
@@ -315,7 +329,7 @@ def handles_and_watches_are_the_files_own_during_a_wait():
         os.chmod("f", 0o644)
         same(handle_of(-100, b"f"), handle)
         same(libc.inotify_add_watch(events, b"f", 2), watch)
-        for flags in (os.O_PATH, R, R | os.O_NONBLOCK, RW, RW | os.O_NONBLOCK):
+        for flags in (os.O_PATH, R, R | os.O_NONBLOCK, W, RW, RW | os.O_NONBLOCK):
             same(handle_of(f.open(flags)), handle)
 
     done(look)
@@ -335,6 +349,73 @@ def locks_of_a_waiting_writer_keep_everybody_out():
         done(contend, f, lock)
         contend(f, lock)
         killed(pid, SIGKILL, "the writer")
+
+
+def the_first_lock_during_a_wait_keeps_everybody_out():
+    def hold(f, lock, flags):
+        lock(f.open(flags), fcntl.LOCK_EX)
+        for other in (W, RW):
+            done(lambda: refused(errno.EAGAIN, lock, f.open(other), fcntl.LOCK_EX | fcntl.LOCK_NB))
+
+    f = File("f")
+    pid = f.waiter(append)
+    for lock in (fcntl.flock, fcntl.lockf):
+        for flags in (W, RW, RW | os.O_NONBLOCK):
+            done(hold, f, lock, flags)
+    killed(pid, SIGKILL, "the writer")
+
+
+def a_new_process_touches_and_stages_beside_a_waiting_writer():
+    def stager(f):
+        same(os.system("touch f"), 0)
+        fd = f.open(W)
+        stage(fd, version(fd), 0, DATA)
+
+    f = File("f")
+    pid = f.waiter(append)
+    done(stager, f)
+    same(status_of(pid), 0)
+
+
+def an_agents_descriptor_is_blocked_by_no_kind_of_waiter():
+    def agent(f, early):
+        path, half = f"{HERE}/.scoutfs/agent/{f.ino}", len(DATA) // 2
+        for target in (early, os.open(path, RW), path):
+            os.setxattr(target, "user.a", b"1")
+            os.chmod(target, 0o644)
+            os.utime(target)
+        stage(early, version(early), half, DATA[half:])
+        os.fsync(early)
+        same(os.pread(early, 9, half), DATA[half : half + 9])
+        spool = os.open(".", RW | os.O_TMPFILE)
+        os.write(spool, DATA[:half])
+        ioctl(early, 0x4030E80D, "6Q", spool, 0, half, 0, version(early), 1)  # MOVE_BLOCKS
+
+    for name, call in CALLS.items():
+        f = File(name, offline=False)
+        f.fd = f.open(R) if name == "cached read" else None
+        fcntl.flock(f.open(R), fcntl.LOCK_EX)
+        early = os.open(f"{HERE}/.scoutfs/agent/{f.ino}", RW)
+        release(early, version(early), 0, len(DATA))
+        pid = f.waiter(call)
+        done(agent, f, early)
+        same(status_of(pid, name), 0)
+
+
+def an_agent_stages_a_starting_program_and_a_removed_file():
+    with open("/bin/true", "rb") as true:
+        program, removed = File("program", data=true.read().ljust(len(DATA), b"\0")), File("f")
+    os.chmod("program", 0o755)
+    pids = [program.waiter(lambda f: os.execv(f.name, ["true"])), removed.waiter(read)]
+    os.unlink("f")
+    for f, pid in zip((program, removed), pids):
+        f.stage(by="agent")
+        same(status_of(pid, f.name), 0)
+    refused(errno.ENOENT, os.stat, f"{HERE}/.scoutfs/agent/{removed.ino}")
+    path = f"{HERE}/.scoutfs/agent/{program.ino}"
+    done(lambda: (os.setuid(4321), refused(errno.EACCES, os.stat, path)))
+    fd = os.open(path, R)
+    until(lambda: os.readlink(f"/proc/self/fd/{fd}").endswith("(deleted)"), "the name to go")
 
 
 def changes_beside_a_waiting_writer_return_and_show():

@@ -1,0 +1,41 @@
+/**
+ * Files that go offline while the kernel still keeps a name of them (name_leases.ts). A call by such
+ * a name sends no LOOKUP, so it gets no alias and would queue behind a waiting writer. So writers are
+ * kept from waiting until those names have expired. Agents, which release and stage thousands of
+ * files a second, are delayed only where somebody else has the file open for writing.
+ */
+
+import { IOC_RELEASE, IOC_SET_ATTR_X, IOC_SETATTR_MORE } from "../../format/ioctl.ts";
+import * as abi from "./abi.ts";
+import type { AliasRules } from "./alias_rules.ts";
+import type { HandlerTable, ServeContext } from "./handler.ts";
+import { opensForWriting } from "./kernel_cache.ts";
+
+const MAKE_OFFLINE = [IOC_RELEASE, IOC_SETATTR_MORE, IOC_SET_ATTR_X];
+
+/** Puts itself before the handlers of `table`. */
+export function outlastKeptNames(
+  { cache, leases }: ServeContext,
+  rules: AliasRules,
+  table: HandlerTable,
+): void {
+  const open = table[abi.OPEN]!, ioctl = table[abi.IOCTL]!;
+  /** By inode. */
+  const expiries = new Map<number, Promise<void>>();
+
+  table[abi.IOCTL] = (req) => {
+    const { ino } = req, cmd = req.u32(12);
+    // The file is open, so it gets no further leases.
+    const expiry = MAKE_OFFLINE.includes(cmd) ? leases.expiry(ino) : null;
+    if (expiry === null) return ioctl(req);
+    expiries.set(ino, expiry);
+    void expiry.then(() => expiries.get(ino) === expiry && expiries.delete(ino));
+    const othersMayWrite = cmd === IOC_RELEASE && cache.writerCount(ino) > 1;
+    return othersMayWrite ? expiry.then(req.postponed(() => ioctl(req))) : ioctl(req);
+  };
+  table[abi.OPEN] = (req) => {
+    const expiry = opensForWriting(req.u32(0)) ? expiries.get(req.ino) : undefined;
+    if (expiry === undefined || rules.isAgent(req.pid)) return open(req);
+    return expiry.then(req.postponed(() => open(req)));
+  };
+}
