@@ -26,6 +26,7 @@ import {
   O_RDONLY,
 } from "../../fs/sys/libc.ts";
 import { errnoText } from "./command.ts";
+import { printError } from "./output.ts";
 
 const { symbols: { fsetxattr } } = Deno.dlopen("libc.so.6", {
   fsetxattr: { parameters: ["i32", "buffer", "buffer", "u32", "i32"], result: "i32" },
@@ -76,6 +77,14 @@ export class OpenPath implements Disposable {
     let code = errno();
     // What a mount says that cannot see our capabilities, memory or descriptors.
     if ([EPERM, EFAULT, EBADF].includes(code)) code = this.#fromOutside(command, bytes) ?? code;
+    // Our pointers are good. A caller without CAP_SYS_ADMIN gets no better answer from the mount.
+    if (code === EFAULT) {
+      printError(
+        `${
+          printable(this.path)
+        }: the mount cannot reach this process; is it served from another pid namespace?`,
+      );
+    }
     if (code !== 0) throw new IoctlError(code, what, path);
     return 0;
   }

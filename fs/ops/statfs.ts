@@ -19,7 +19,7 @@ import type { SuperBlock } from "../../format/super.ts";
 import { CMD_STATFS, NetStatfs } from "../../format/wire.ts";
 import { forEachItem } from "../trees/btree.ts";
 import { sleep, waitAtMost } from "../io/env.ts";
-import { asCorrupt } from "../io/errors.ts";
+import { asCorrupt, FsError } from "../io/errors.ts";
 import { forEachLogTree } from "../trees/forest.ts";
 import type { Fs } from "../engine/fs.ts";
 
@@ -40,6 +40,8 @@ export interface StatFs {
 const SM_PER_LG = LG_SIZE / SM_SIZE;
 /** Metadata bytes per inode in the estimate of capacity. */
 const BYTES_PER_INODE = 2048;
+/** About what an empty file takes: no more inodes are shown as free than fit at this size. */
+const LEAST_BYTES_PER_INODE = 512;
 
 /** How long statfs waits for deletions of this mount, and for their commit, in milliseconds. */
 const FREED_WAIT_MS = 300;
@@ -54,12 +56,15 @@ const SERVER_WAIT_MS = 1_000;
 export async function statfs(fs: Fs): Promise<StatFs> {
   fs.counters.add("statfs");
   await commitDeletions(fs);
-  const st = await askServer(fs) ?? await fromSuper(fs, (sb) => countFree(fs, sb));
+  const [answer, reserved] = await Promise.all([askServer(fs), reserveInTime(fs)]);
+  const st = answer ?? await fromSuper(fs, (sb) => countFree(fs, sb));
   const { uuid } = st;
   const words = new DataView(uuid.buffer, uuid.byteOffset, uuid.length);
   const word = (i: number) => words.getUint32(i * 4, true);
   const free = st.freeMetaBlocks * SM_PER_LG + st.freeDataBlocks;
-  const files = st.totalMetaBlocks * (LG_SIZE / BYTES_PER_INODE);
+  const fitting = Math.max(0, st.freeMetaBlocks - reserved) * (LG_SIZE / LEAST_BYTES_PER_INODE);
+  // The total shrinks with the free ones: their difference is the count of inodes.
+  const files = Math.min(st.totalMetaBlocks * (LG_SIZE / BYTES_PER_INODE), st.inodeCount + fitting);
   return {
     bsize: SM_SIZE,
     frsize: SM_SIZE,
@@ -81,6 +86,16 @@ async function askServer({ link, clock }: Fs): Promise<NetStatfs | null> {
   });
   await waitAtMost(clock, SERVER_WAIT_MS, asked);
   return answer;
+}
+
+/** 0 where the metadata device is silent or damaged: umount(8) must get its answer then too. */
+async function reserveInTime(fs: Fs): Promise<number> {
+  let reserved = 0;
+  const read = reservedMetaBlocks(fs).then((blocks) => void (reserved = blocks), (e: unknown) => {
+    if (!(e instanceof FsError)) throw e;
+  });
+  await waitAtMost(fs.clock, SERVER_WAIT_MS, read);
+  return reserved;
 }
 
 function countFree(fs: Fs, sb: SuperBlock): NetStatfs {

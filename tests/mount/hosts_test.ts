@@ -21,6 +21,7 @@ adminTest(
   fails 1 'not permitted' powerless scoutfs release -V 1 mnt/f
   is "$(getfattr -m trusted mnt/f)" ""
   for command in df quota-list; do fails 1 'another pid namespace' scoutfs $command mnt; done
+  fails 1 'another pid namespace' powerless scoutfs df mnt
   mkdir mnt/d; chown 4321:50 mnt/d; setfacl -m u:7:r mnt/d
   for way in '50 2775' '51 775'; do
     set -- $way; setpriv --reuid 4321 --regid 4321 --groups $1 chmod 2775 mnt/d
@@ -98,8 +99,10 @@ adminTest(
 import os, sys
 for i in range(int(sys.argv[1])):
     os.mkdir(name := f"mnt/{sys.argv[1]}.{i}"); os.setxattr(name, "user.a", bytes(30000))' $1; }
-  up; fill 2000; test $(used) -lt 85
-  fails 1 'No space' fill 99999; test $(used) -gt 90; down`,
+  up; is $(stat -f -c %c mnt) 262144; fill 2000; test $(used) -lt 85
+  fails 1 'No space' fill 99999; test $(used) -gt 90
+  test $(stat -f -c %d mnt) -lt 104858 # What fits into a tenth of the device.
+  is $(($(stat -f -c '%c - %d' mnt))) $(find mnt | wc -l); down`,
   { metaBytes: 512 << 20 },
 );
 
