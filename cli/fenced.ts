@@ -18,6 +18,7 @@ import { HostRecords } from "../net/fencing/host_record.ts";
 import { killMount } from "./fenced/kill.ts";
 import { pause } from "./mount/pause.ts";
 import { editedText } from "./terminal/edited.ts";
+import { exitIfNotPermitted } from "./terminal/permissions.ts";
 
 const CONFIG = "/etc/scoutfs/scoutfs-fenced.conf";
 const PREFIX = "SCOUTFS_FENCED_";
@@ -55,7 +56,11 @@ async function serveRequests(path: string, once: boolean): Promise<void> {
   for (;;) {
     const scan = scanRequests({ ...env, command: config });
     if (once) return void await scan;
-    scan.catch((e: Error) => log(`a request was not served: ${e.message}`));
+    scan.catch((e: Error) => {
+      // Going on would run the fence command at every scan, and never answer.
+      exitIfNotPermitted(e);
+      log(`a request was not served: ${e.message}`);
+    });
     await pause(config.delayMs);
     if (!reload) continue;
     reload = false;

@@ -75,9 +75,8 @@ export const pidNamespace = (): string => Deno.readLinkSync("/proc/self/ns/pid")
 
 /** Of our pid namespace: the pid in any other record would name the wrong process. */
 function allRecords(runtimeDir: string): MountRecord[] {
-  const ours = pidNamespace();
   return readJsonFiles<MountRecord>(dirOf(runtimeDir)).filter((r) =>
-    (r.pidNamespace ?? ours) === ours
+    r.pidNamespace === undefined || r.pidNamespace === pidNamespace()
   );
 }
 

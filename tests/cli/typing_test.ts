@@ -111,3 +111,14 @@ adminTest(
   down; plain print $META
   fails 1 '' grep -aE $'\e|^forged' run/mount.log`,
 );
+
+adminTest(
+  "with single permissions stats and fenced work until they have to look at a mount",
+  `some() { timeout 60 '${Deno.execPath()}' run --allow-{env,ffi,read,write,run,sys} '${PROGRAM}' "$@"; }
+  request=run/fs/scoutfs/m/fence/1; mkdir -p $request; echo SCOUTFS_FENCED_RUN=/bin/true >conf
+  for file in rid=1 ipv4_addr=127.0.0.1 fenced=0 error=0; do echo \${file#*=} >$request/\${file%=*}; done
+  some stats; some fenced -1 -c conf; is $(cat $request/fenced) 1
+  up; echo 0 >$request/fenced
+  for command in stats 'fenced -c conf'; do fails 1 'needs all permissions' some $command; done
+  down`,
+);
