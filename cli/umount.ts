@@ -4,6 +4,8 @@
  */
 
 import { EBUSY, EIO, strerror } from "../format/errno.ts";
+import { textOfBytes } from "../format/text.ts";
+import { HIDDEN_NAME } from "../fs/fuse/hidden_tree.ts";
 import { unmountPath } from "../fs/fuse/mount.ts";
 import { FsError } from "../fs/io/errors.ts";
 import { closeFd, cString, errno, libc, O_CLOEXEC, O_RDONLY } from "../fs/sys/libc.ts";
@@ -56,10 +58,15 @@ async function unmount(
 async function unmountDurably(path: string, record?: MountRecord): Promise<string | null> {
   using receipt = record === undefined ? null : openReceipt(controlDir(runtimeDir(), record.name));
   let doubt = commit(path);
+  const lost = doubt === null && scoutfsAt(path).root === "/" ? lostWrites(path) : 0;
   const why = await unmountPath(path, { force: false, lazy: false });
   if (why !== null) return why;
   if (record !== undefined && await untilEnded(record) && receipt !== null) {
     doubt = saysCommitted(receipt) ? null : `process ${record.pid} did not confirm its last commit`;
+  }
+  if (lost > 0) {
+    const what = `${lost} acknowledged ${lost === 1 ? "write was" : "writes were"} lost`;
+    throw new FsError(EIO, `${path}: unmounted, but ${what}; the mount's log names the inodes`);
   }
   if (doubt === null) return null;
   throw new FsError(EIO, `${path}: unmounted, but the last changes may be lost: ${doubt}`);
@@ -72,6 +79,22 @@ function commit(path: string): string | null {
   const why = libc.fdatasync(fd) === 0 ? null : strerror(errno());
   closeFd(fd);
   return why;
+}
+
+/**
+ * A commit succeeds without the writes that failed after they were answered. Where their count
+ * cannot be read, as at a bind mount of a subdirectory, the receipt alone tells of them.
+ */
+function lostWrites(path: string): number {
+  const fd = libc.open(
+    cString(`${path}/${HIDDEN_NAME}/counters/write_lost`),
+    O_RDONLY | O_CLOEXEC,
+    0,
+  );
+  if (fd < 0) return 0;
+  const text = new Uint8Array(32), length = libc.read(fd, text, text.length);
+  closeFd(fd);
+  return Number(textOfBytes(text.subarray(0, Math.max(0, length))));
 }
 
 /** As long as the last commit takes; false for a filesystem that somebody keeps alive. */

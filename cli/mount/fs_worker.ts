@@ -256,7 +256,7 @@ class FsWorker {
         await fs.stop();
       }
       this.#committed.resolve();
-      tell({ is: "committed" });
+      tell({ is: "committed", lostWrites: fs.deferred.lost });
       await link.farewell();
       tell({ is: "stopped" });
     } catch (e) {

@@ -110,6 +110,7 @@ export function counterValues(fs: MountedFs): Map<string, () => number> {
     ["block_cache_miss", () => fs.cache.misses],
     ["block_cache_remove_stale", () => fs.cache.stale],
     ["trans_commit_written", () => fs.trans.commits],
+    ["write_lost", () => fs.deferred.lost],
   ]);
   return new Map([...values].sort(([a], [b]) => a < b ? -1 : 1));
 }

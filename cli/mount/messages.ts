@@ -96,7 +96,7 @@ export type ToMain =
   /** fs: the session is over, no request can come any more. */
   | { is: "ended" }
   /** fs: the last commit is durable. */
-  | { is: "committed" }
+  | { is: "committed"; lostWrites: number }
   /** fs: the kernel's connection was aborted (umount -f). */
   | { is: "aborted" }
   /** fs: committed and left. */

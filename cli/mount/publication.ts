@@ -99,8 +99,12 @@ export class Publication {
     this.#log(`moved to ${printable(mountpoint)}`);
   }
 
+  /** Every write that was answered is durable. */
+  confirmCommit(): void {
+    this.#renew(({ name }) => writeReceipt(controlDir(runtimeDir(), name), true));
+  }
+
   enter(phase: Phase): void {
-    this.#renew(({ name }) => writeReceipt(controlDir(runtimeDir(), name), phase === "committed"));
     this.#renew((record) => writeRecord(runtimeDir(), this.#record = { ...record, phase }));
   }
 

@@ -197,7 +197,8 @@ export class RunningMount {
     const workers = this.#workers;
     this.#publication.enter("unmounted");
     await this.#attachment.release();
-    await this.#unlessFailed(workers.said("fs", "committed"));
+    const { lostWrites } = await this.#unlessFailed(workers.said("fs", "committed"));
+    if (lostWrites === 0) this.#publication.confirmCommit();
     this.#stage = "leaving";
     this.#publication.enter("committed");
     const hasLeft = await this.#leavesBefore(this.#hurried.promise);

@@ -7,7 +7,8 @@
  * - Nothing else changes an item before all of them are applied, so a crash keeps the order of calls.
  * - Whoever reads such a file's data, syncs, or gives up its lock waits for them. Its attributes are
  *   answered as they will be.
- * - One that fails after all is reported by the next fsync of its file, and by syncfs.
+ * - One that fails after all is reported by the next fsync of its file, by syncfs, and by
+ *   `scoutfs umount`.
  * - Memory is bounded: when it is used up, writers wait for the commit.
  */
 
@@ -38,6 +39,8 @@ export class DeferredWrites {
   #applied: Promise<void> | null = null;
   #memory: Uint8Array | null = null;
   #usedBytes = 0;
+  /** How many have failed since the mount began. */
+  lost = 0;
 
   constructor(dev: Device, readonly limitBytes: number, log: (line: string) => void) {
     this.#dev = dev;
@@ -117,6 +120,7 @@ export class DeferredWrites {
 
   #failed(ino: number, e: unknown): void {
     if (!(e instanceof FsError)) throw e;
+    this.lost++;
     if (!this.#failures.has(ino)) {
       this.#log(`error: a write to inode ${ino} failed after it was answered: ${e.message}`);
     }

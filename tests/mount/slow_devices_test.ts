@@ -96,3 +96,28 @@ for (
   `,
   );
 }
+
+for (
+  const [by, before, said] of [
+    ["its count", "export SCOUTFS_RUNTIME_DIR=$PWD/unseen", "1 acknowledged write was lost"],
+    ["the receipt", "mount --bind mnt/dir sub; umount -ic $MNT; MNT=$PWD/sub", "did not confirm"],
+  ]
+) {
+  slowTest(
+    `scoutfs umount learns of a write that failed after its reply from ${by}`,
+    `
+    up cache_size=128M; mkdir mnt/dir sub
+    echo old >mnt/f; head -c 128M /dev/zero >mnt/large; sync mnt
+    exec {f}>>mnt/f; touch mnt/f
+    # The append is answered during a commit. Its block leaves the cache and cannot be read again.
+    kill -STOP $meta_disk; sync mnt/dir & syncer=$!
+    eventually '[ $(in_flight $META writes) -gt 0 ]'
+    echo new >&$f; exec {f}>&-
+    for _ in 1 2 3; do dd if=mnt/large of=/dev/null bs=1M iflag=direct status=none; done
+    kill -9 $data_disk; kill -CONT $meta_disk; wait $syncer
+    eventually "logged 'failed after it was answered'"
+    (${before}; fails 1 'unmounted, but .*${said}' scoutfs umount $MNT)
+    released
+  `,
+  );
+}
