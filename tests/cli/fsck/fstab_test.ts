@@ -58,18 +58,16 @@ Deno.test("fsck.scoutfs: the installed helper checks and repairs by one device",
     assert.equal((await run(helper, "-n", meta)).code, 0, "the metadata device does as well");
 
     // fsck(8) itself finds the helper in PATH, and calls it with what follows the device.
-    if ((await run("sh", "-c", "command -v fsck")).code === 0) {
-      const path = { PATH: `${dir}/sbin:${Deno.env.get("PATH")}` };
-      const byFsck = await new Deno.Command("fsck", {
-        args: ["-t", "scoutfs", data, "--", "-n"],
-        env: { ...env, ...path },
-        stdin: "null",
-      }).output();
-      const text = new TextDecoder().decode(byFsck.stdout) +
-        new TextDecoder().decode(byFsck.stderr);
-      assert.equal(byFsck.code, 0, text);
-      assert.match(text, /no problems/);
-    }
+    const path = { PATH: `${dir}/sbin:${Deno.env.get("PATH")}:/usr/sbin:/sbin` };
+    const byFsck = await new Deno.Command("fsck", {
+      args: ["-t", "scoutfs", data, "--", "-n"],
+      env: { ...env, ...path },
+      stdin: "null",
+    }).output();
+    const text = new TextDecoder().decode(byFsck.stdout) +
+      new TextDecoder().decode(byFsck.stderr);
+    assert.equal(byFsck.code, 0, text);
+    assert.match(text, /no problems/);
 
     const dev = openDevice(meta, { write: true });
     const s = new Surgeon(dev);
