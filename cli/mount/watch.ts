@@ -3,6 +3,7 @@
 import { ENOENT } from "../../format/errno.ts";
 import { HIDDEN_NAME } from "../../fs/fuse/hidden_tree.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { mountAt } from "../../fs/sys/mount_table.ts";
 import { resolvePath } from "../../fs/sys/paths.ts";
 import { OpenPath } from "../terminal/ioctl.ts";
 import { controlDir, serverState } from "./control_tree.ts";
@@ -24,10 +25,13 @@ export function watchedMounts(mountpoint: string | undefined): MountRecord[] {
     return liveRecords(runtimeDir()).flatMap(atItsPlace)
       .sort((a, b) => a.mountpoint < b.mountpoint ? -1 : 1);
   }
-  const record = recordAt(runtimeDir(), resolvePath(mountpoint));
+  const path = resolvePath(mountpoint), record = recordAt(runtimeDir(), path);
   const found = record === undefined ? [] : atItsPlace(record);
   if (found.length === 0) {
-    throw new FsError(ENOENT, `${mountpoint}: no ScoutFS volume is mounted there`);
+    const why = record === undefined && mountAt(path)?.type.endsWith(".scoutfs")
+      ? "its process has ended, or has another pid namespace or runtime directory"
+      : "no ScoutFS volume is mounted there";
+    throw new FsError(ENOENT, `${mountpoint}: ${why}`);
   }
   return found;
 }

@@ -13,6 +13,7 @@ adminTest(
   rule='1 15,L,- 0,L,- 7,U,S I 9 C'
   echo text >mnt/f
   fails 1 'not permitted' powerless scoutfs set-attr-x -t 1 mnt/f
+  fails 1 'not permitted' unshare -Ur scoutfs set-attr-x -t 1 mnt/f
   fails 1 'not permitted' powerless scoutfs quota-add mnt -r "$rule"
   fails 1 'not permitted' powerless setfattr -n scoutfs.hide.a mnt/f
   fails 1 'not permitted|denied' powerless cat mnt/.scoutfs/ino/$(stat -c %i mnt/f)
@@ -20,7 +21,7 @@ adminTest(
   scoutfs set-attr-x -t 1 mnt/f; fails 1 'not permitted' rm mnt/f
   fails 1 'not permitted' powerless scoutfs release -V 1 mnt/f
   is "$(getfattr -m trusted mnt/f)" ""
-  for command in df quota-list; do fails 1 'another pid namespace' scoutfs $command mnt; done
+  for command in df quota-list stats; do fails 1 'another pid namespace' scoutfs $command mnt; done
   fails 1 'another pid namespace' powerless scoutfs df mnt
   mkdir mnt/d; chown 4321:50 mnt/d; setfacl -m u:7:r mnt/d
   for way in '50 2775' '51 775'; do
