@@ -27,7 +27,8 @@ interface System {
 
 function fioArgs(dir: string, job: string): string[] {
   const common = "--fallocate=none --group_reporting --output-format=json";
-  return [...`${job} ${common}`.split(" "), `--directory=${dir}`];
+  // First: fio puts a file that is named before the directory into its working directory.
+  return [`--directory=${dir}`, ...`${job} ${common}`.split(" ")];
 }
 
 function fio(job: string, unit: "MiB/s" | "calls/s"): Row["measure"] {
