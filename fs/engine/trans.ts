@@ -35,14 +35,10 @@ import {
 import { FormatError } from "../../format/bytes.ts";
 import { EIO, ENOLINK } from "../../format/errno.ts";
 import { LogTrees } from "../../format/log_trees.ts";
-import { type BlockCache, BlockWriter } from "../trees/block_cache.ts";
-import { setBloom } from "../trees/bloom.ts";
-import { insertList } from "../trees/btree_log.ts";
+import { BlockWriter } from "../trees/block_cache.ts";
 import { DataAllocator, type DataPiece } from "../trees/data_alloc.ts";
 import type { Device } from "../io/device.ts";
-import type { FlushPromise } from "../io/flush_pact.ts";
-import type { DirtyItem } from "./dirty_items.ts";
-import { sleep, type TimerId, type Timers } from "../io/env.ts";
+import { sleep, type TimerId } from "../io/env.ts";
 import {
   asCorrupt,
   assert,
@@ -54,28 +50,21 @@ import {
   isDamage,
   noSpace,
 } from "../io/errors.ts";
-import type { ItemCache } from "./item_cache.ts";
 import type { ServerLink } from "../io/link.ts";
 import { type AllocTree, ListAllocator } from "../trees/meta_alloc.ts";
 import type { HoldOptions, Op, Transactions } from "./op.ts";
 import type { Roots } from "./roots.ts";
 import { appendSrch } from "../trees/srch_file.ts";
+import { type CommitEnv, CommitSteps } from "./commit_steps.ts";
 import { Room } from "./trans_room.ts";
-import { whenLoaded } from "../trees/block_miss.ts";
-import { prefetchLeaves } from "../trees/btree_preload.ts";
 import type { DeferredWrites } from "./deferred_writes.ts";
-import type { DirtyData } from "./dirty_data.ts";
 
 /**
  * A commit's deadline after the previous one, even when nothing is dirty: the cluster relies on it.
  */
 const COMMIT_INTERVAL_MS = 10_000;
-const RETRY_MS = 2_000;
 /** What others get of the server's time before it opens a transaction that nobody waits for. */
 const PAUSE_MS = 2;
-/** Commit work between two looks at other events. */
-const SLICE_MS = 1;
-const INSERT_CHUNK = 512;
 const CLEAN_CHUNK_PAGES = 64;
 const DEFAULT_ITEMS = 64;
 /** Data space below which the server is asked for more (256 MiB), transactions-and-logs §11.4. */
@@ -87,24 +76,13 @@ const SHARE_FIRST_MS = 20;
 const SHARE_LAST_MS = 640;
 const NO_PAYLOAD = new Uint8Array(0);
 
-export interface TransEnv {
+export interface TransEnv extends CommitEnv {
   readonly link: ServerLink;
-  readonly cache: BlockCache;
   readonly meta: Device;
   readonly data: Device;
-  /** File data that must be durable before a commit (items-and-operations §15.5). */
-  readonly dirtyData: DirtyData;
   readonly deferred: DeferredWrites;
-  /**
-   * Set when the server runs in this process (flush_pact.ts); else data is flushed before it is
-   * told.
-   */
-  readonly flushPact?: FlushPromise;
-  readonly clock: Timers;
-  readonly items: ItemCache;
   readonly roots: Roots;
   readonly limits: { readonly dirtyItemBytes: number };
-  readonly log: (line: string) => void;
   /**
    * A commit met something that cannot be, or damage that no repetition gets around; the
    * transaction was aborted.
@@ -171,17 +149,18 @@ export class Trans implements Transactions {
   #deadline: TimerId | null = null;
   #closing = false;
   #reclaiming: Promise<void> | null = null;
-  #sliceEnd = 0;
   /** The next transaction was asked for and is not open yet. */
   #nextAsked = false;
   /** The server has asked for the commit of the transaction that is about to open. */
   #syncAsked = false;
   #endPause: () => void = () => {};
   readonly #writer: BlockWriter;
+  readonly #steps: CommitSteps;
   #drain: (() => Promise<void>) | null = null;
 
   constructor(private readonly env: TransEnv) {
     this.#writer = new BlockWriter(env.cache);
+    this.#steps = new CommitSteps(env, this);
     env.link.setHandler(CMD_SYNC_LOG_TREES, (_payload, respond) => {
       respond(NO_PAYLOAD);
       if (this.#state === "open" && !this.#closing) this.#start();
@@ -472,28 +451,31 @@ export class Trans implements Transactions {
     const { items } = env;
     // The operation that asked may still be running.
     await null;
-    this.#sliceEnd = env.clock.now() + SLICE_MS;
+    this.#steps.beginSlice();
     await this.#writeData();
-    const flushData = this.#beginDataFlush();
+    const flushData = this.#steps.beginDataFlush();
     const wrote = await this.#writeMetadata();
     const promised = env.link.ownServer && env.flushPact !== undefined ? flushData : null;
     if (flushData !== null && promised === null) {
-      await this.#step("flushing the data device", flushData);
+      await this.#steps.run("flushing the data device", flushData);
     }
     if (wrote && !env.link.ownServer) {
-      await this.#step("flushing the metadata device", () => env.cache.queue.flush());
+      await this.#steps.run("flushing the metadata device", () => env.cache.queue.flush());
     }
-    let { opened } = await this.#step("COMMIT_LOG_TREES", () => this.#commitLogTrees(lt, promised));
+    let { opened } = await this.#steps.run(
+      "COMMIT_LOG_TREES",
+      () => this.#commitLogTrees(lt, promised),
+    );
     // Whatever was read before may lack what is evicted from now on.
     env.roots.forget();
     cycle.durable.pass();
     this.#commits++;
-    while (!items.markClean(CLEAN_CHUNK_PAGES)) await this.#slice();
+    while (!items.markClean(CLEAN_CHUNK_PAGES)) await this.#steps.slice();
     this.#state = "reopening";
     cycle.itemsClean.pass();
     if (opened === null) await this.#pause(cycle);
 
-    const next = await this.#step("GET_LOG_TREES", async () => {
+    const next = await this.#steps.run("GET_LOG_TREES", async () => {
       const asked = opened ?? this.#getLogTrees();
       opened = null;
       const lt = await asked;
@@ -508,33 +490,21 @@ export class Trans implements Transactions {
   /** Ends in the state "writing", with all file data written and no write in flight. */
   async #writeData(): Promise<void> {
     const { dirtyData } = this.env;
-    const write = () => dirtyData.write(() => this.#slice());
+    const write = () => dirtyData.write(() => this.#steps.slice());
     if (this.#state === "draining") {
-      if (dirtyData.isDirty) await this.#step("writing file data", write);
-      else await this.#step("flushing the data device", () => dirtyData.flush());
-      this.#checkAlive();
+      if (dirtyData.isDirty) await this.#steps.run("writing file data", write);
+      else await this.#steps.run("flushing the data device", () => dirtyData.flush());
+      this.checkAlive();
       this.#state = "writing";
     }
-    while (dirtyData.isDirty) await this.#step("writing file data", write);
-  }
-
-  /**
-   * Returns what waits for the flush of the data device, and repeats it when called again; null if
-   * none is needed. A slow device flushes while the metadata is written.
-   */
-  #beginDataFlush(): (() => Promise<void>) | null {
-    const { dirtyData } = this.env;
-    if (!dirtyData.isUnflushed) return null;
-    const begun = dirtyData.writesDirectly ? [] : [dirtyData.flush()];
-    begun[0]?.catch(() => {}); // Looked at by the caller.
-    return () => begun.pop() ?? dirtyData.flush();
+    while (dirtyData.isDirty) await this.#steps.run("writing file data", write);
   }
 
   /** Whether there was any block to write. */
   async #writeMetadata(): Promise<boolean> {
     const { lt, tree, data } = this.#opened();
-    await this.#insertItems(lt, tree);
-    await this.#change("writing allocators", () => {
+    await this.#steps.insertItems(lt, tree);
+    await this.#steps.change("writing allocators", () => {
       for (let e = this.#srch.at(-1); e !== undefined; e = this.#srch.at(-1)) {
         appendSrch(tree, lt.srchFile, e.hash, e.ino, e.id);
         this.#srch.pop();
@@ -545,7 +515,7 @@ export class Trans implements Transactions {
     lt.inodeCountDelta += this.#inodeDelta;
     this.#inodeDelta = 0;
     if (this.#writer.dirtyCount === 0) return false;
-    await this.#step("writing metadata", () => this.#writer.send(() => this.#slice()));
+    await this.#steps.run("writing metadata", () => this.#writer.send(() => this.#steps.slice()));
     return true;
   }
 
@@ -571,73 +541,9 @@ export class Trans implements Transactions {
     return cycle;
   }
 
-  /** Dirty items into the log tree, and bloom bits for their locks: never one without the other. */
-  async #insertItems(lt: LogTrees, tree: AllocTree): Promise<void> {
-    const { items } = this.env;
-    if (items.dirtyItems === 0) return;
-    const seq = this.#seq;
-    const meets = (item: DirtyItem, storedFlags: number) =>
-      items.changed.meets(item, storedFlags, seq);
-    let maxSeq = 0;
-    for (const list of items.changed.collect(INSERT_CHUNK)) {
-      for (const item of list) if (item.seq > maxSeq) maxSeq = item.seq;
-      const progress = { done: 0 };
-      await this.#change("writing items", () => {
-        prefetchLeaves(tree, lt.itemRoot, list, progress.done);
-        insertList(tree, lt.itemRoot, list, progress, meets);
-      });
-      await this.#slice();
-    }
-    lt.maxItemSeq = maxSeq;
-    const { nr } = lt;
-    await this.#change("writing the bloom filter", () => {
-      for (const lock of items.changed.locks()) {
-        if (lock.bloomNr === nr) continue;
-        setBloom(tree, lt.bloomRef, lock.start);
-        lock.bloomNr = nr;
-      }
-    });
-  }
-
-  /** A step that changes trees: it goes on where it stopped, also after a block was missing. */
-  #change(what: string, run: () => void): Promise<void> {
-    const { cache } = this.env;
-    return this.#step(what, () => cache.queue.readsDirectly ? run() : whenLoaded(cache, run));
-  }
-
-  /** Runs a step of the commit until it succeeds. */
-  async #step<T>(what: string, run: () => T | Promise<T>): Promise<T> {
-    for (;;) {
-      this.#checkAlive();
-      try {
-        const done = run();
-        const result = done instanceof Promise ? await done : done;
-        this.#checkAlive();
-        return result;
-      } catch (failure) {
-        this.#checkAlive();
-        const e = asCorrupt(failure, what);
-        if (!(e instanceof FsError) || isDamage(e)) throw e;
-        if (errnoOf(e) === ENOLINK) {
-          this.abort();
-          throw e;
-        }
-        this.env.log(`commit of transaction ${this.#seq}: ${what}: ${e.message}; trying again`);
-      }
-      await sleep(this.env.clock, RETRY_MS);
-    }
-  }
-
-  #checkAlive(): void {
+  /** @internal Throws ENOLINK after an abort. */
+  checkAlive(): void {
     if (this.#state === "dead") throw errnoError(ENOLINK);
-  }
-
-  /** Lets other events be served when this one has run for long. */
-  async #slice(): Promise<void> {
-    const { clock } = this.env;
-    if (clock.now() < this.#sliceEnd) return;
-    await sleep(clock, 0);
-    this.#sliceEnd = clock.now() + SLICE_MS;
   }
 
   /**
@@ -656,7 +562,7 @@ export class Trans implements Transactions {
     committed.catch(() => {}); // Looked at below.
     const opened = paired ? this.#getLogTrees() : null;
     opened?.catch(() => {}); // Looked at below, or in the next step.
-    if (promised !== null) await this.#keepPromise(promised);
+    if (promised !== null) await this.#steps.keepPromise(promised);
     if (opened === null) {
       await committed;
       return { opened };
@@ -674,19 +580,6 @@ export class Trans implements Transactions {
     return { opened };
   }
 
-  /** Flushes the data device while the own server is at work. */
-  async #keepPromise(flush: () => Promise<void>): Promise<void> {
-    // The message is sent when this turn ends.
-    await sleep(this.env.clock, 0);
-    let flushed = false;
-    try {
-      await flush();
-      flushed = true;
-    } finally {
-      this.env.flushPact?.end(flushed);
-    }
-  }
-
   /** Does the server's answer open a transaction behind the one that ends? */
   #follows(next: LogTrees): boolean {
     return next.getTransSeq > this.#seq;
@@ -702,7 +595,7 @@ export class Trans implements Transactions {
   /** The received transaction is the open one from now on. */
   #install(lt: LogTrees): void {
     const { env } = this;
-    this.#checkAlive();
+    this.checkAlive();
     // The blocks that came may be of a part that the device has since shortly.
     env.meta.grow?.();
     const alloc = new ListAllocator(

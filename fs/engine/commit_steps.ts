@@ -1,0 +1,151 @@
+/**
+ * The steps of a commit, whose order is in trans.ts.
+ *
+ * Invariants:
+ * - A step that fails is repeated from where it stopped, unless it met damage or the transaction was
+ *   aborted.
+ * - Long steps let other events be served every `SLICE_MS`.
+ */
+
+import { ENOLINK } from "../../format/errno.ts";
+import type { LogTrees } from "../../format/log_trees.ts";
+import { sleep, type Timers } from "../io/env.ts";
+import { asCorrupt, errnoOf, FsError, isDamage } from "../io/errors.ts";
+import type { BlockCache } from "../trees/block_cache.ts";
+import type { AllocTree } from "../trees/meta_alloc.ts";
+import { setBloom } from "../trees/bloom.ts";
+import { insertList } from "../trees/btree_log.ts";
+import { whenLoaded } from "../trees/block_miss.ts";
+import { prefetchLeaves } from "../trees/btree_preload.ts";
+import type { FlushPromise } from "../io/flush_pact.ts";
+import type { DirtyItem } from "./dirty_items.ts";
+import type { ItemCache } from "./item_cache.ts";
+import type { DirtyData } from "./dirty_data.ts";
+
+const RETRY_MS = 2_000;
+/** Commit work between two looks at other events. */
+const SLICE_MS = 1;
+const INSERT_CHUNK = 512;
+
+export interface CommitEnv {
+  /** File data that must be durable before a commit (items-and-operations §15.5). */
+  readonly dirtyData: DirtyData;
+  /**
+   * Set when the server runs in this process (flush_pact.ts); else data is flushed before it is
+   * told.
+   */
+  readonly flushPact?: FlushPromise;
+  readonly clock: Timers;
+  readonly items: ItemCache;
+  readonly cache: BlockCache;
+  readonly log: (line: string) => void;
+}
+
+/** The transaction that is being committed. */
+interface Committing {
+  readonly seq: number;
+  checkAlive(): void;
+  abort(): void;
+}
+
+export class CommitSteps {
+  #sliceEnd = 0;
+
+  constructor(private readonly env: CommitEnv, private readonly trans: Committing) {}
+
+  /** Dirty items into the log tree, and bloom bits for their locks: never one without the other. */
+  async insertItems(lt: LogTrees, tree: AllocTree): Promise<void> {
+    const { items } = this.env;
+    if (items.dirtyItems === 0) return;
+    const seq = this.trans.seq;
+    const meets = (item: DirtyItem, storedFlags: number) =>
+      items.changed.meets(item, storedFlags, seq);
+    let maxSeq = 0;
+    for (const list of items.changed.collect(INSERT_CHUNK)) {
+      for (const item of list) if (item.seq > maxSeq) maxSeq = item.seq;
+      const progress = { done: 0 };
+      await this.change("writing items", () => {
+        prefetchLeaves(tree, lt.itemRoot, list, progress.done);
+        insertList(tree, lt.itemRoot, list, progress, meets);
+      });
+      await this.slice();
+    }
+    lt.maxItemSeq = maxSeq;
+    const { nr } = lt;
+    await this.change("writing the bloom filter", () => {
+      for (const lock of items.changed.locks()) {
+        if (lock.bloomNr === nr) continue;
+        setBloom(tree, lt.bloomRef, lock.start);
+        lock.bloomNr = nr;
+      }
+    });
+  }
+
+  /** A step that changes trees: it goes on where it stopped, also after a block was missing. */
+  change(what: string, run: () => void): Promise<void> {
+    const { cache } = this.env;
+    return this.run(what, () => cache.queue.readsDirectly ? run() : whenLoaded(cache, run));
+  }
+
+  /** Runs a step of the commit until it succeeds. */
+  async run<T>(what: string, run: () => T | Promise<T>): Promise<T> {
+    for (;;) {
+      this.trans.checkAlive();
+      try {
+        const done = run();
+        const result = done instanceof Promise ? await done : done;
+        this.trans.checkAlive();
+        return result;
+      } catch (failure) {
+        this.trans.checkAlive();
+        const e = asCorrupt(failure, what);
+        if (!(e instanceof FsError) || isDamage(e)) throw e;
+        if (errnoOf(e) === ENOLINK) {
+          this.trans.abort();
+          throw e;
+        }
+        this.env.log(
+          `commit of transaction ${this.trans.seq}: ${what}: ${e.message}; trying again`,
+        );
+      }
+      await sleep(this.env.clock, RETRY_MS);
+    }
+  }
+
+  /** Lets other events be served when this one has run for long. */
+  async slice(): Promise<void> {
+    const { clock } = this.env;
+    if (clock.now() < this.#sliceEnd) return;
+    await sleep(clock, 0);
+    this.beginSlice();
+  }
+
+  beginSlice(): void {
+    this.#sliceEnd = this.env.clock.now() + SLICE_MS;
+  }
+
+  /**
+   * Returns what waits for the flush of the data device, and repeats it when called again; null if
+   * none is needed. A slow device flushes while the metadata is written.
+   */
+  beginDataFlush(): (() => Promise<void>) | null {
+    const { dirtyData } = this.env;
+    if (!dirtyData.isUnflushed) return null;
+    const begun = dirtyData.writesDirectly ? [] : [dirtyData.flush()];
+    begun[0]?.catch(() => {}); // Looked at by the caller.
+    return () => begun.pop() ?? dirtyData.flush();
+  }
+
+  /** Flushes the data device while the own server is at work. */
+  async keepPromise(flush: () => Promise<void>): Promise<void> {
+    // The message is sent when this turn ends.
+    await sleep(this.env.clock, 0);
+    let flushed = false;
+    try {
+      await flush();
+      flushed = true;
+    } finally {
+      this.env.flushPact?.end(flushed);
+    }
+  }
+}
