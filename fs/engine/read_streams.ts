@@ -14,8 +14,10 @@ const STREAMS_OF_FILE = 16;
 const STARTING_BLOCKS = 16;
 /** A window begins with so many requests. */
 const FIRST_REQUESTS = 4;
-/** 32 MiB: 3 GB/s at 10 ms. */
-const MAX_WINDOW = 8192;
+/** Of all streams together, 32 MiB: 3 GB/s at 10 ms. More would only take memory. */
+const ALL_WINDOWS = 8192;
+/** What each may have all the same, so that disks do not seek between short reads: 4 MiB. */
+const OWN_WINDOW = 1024;
 /** Streams that read within so many requests share the memory. */
 const ROUND_REQUESTS = 256;
 
@@ -77,9 +79,10 @@ export class ReadStreams {
   follow(ino: number, first: number, end: number, waits: boolean): Stream | null {
     const s = this.#streamOf(ino, first, end);
     if (s === null) return null;
-    const share = Math.floor(this.#budget / this.#count(s));
+    const streams = this.#count(s);
+    const share = Math.min(this.#budget / streams, Math.max(ALL_WINDOWS / streams, OWN_WINDOW));
     const grown = Math.max(waits ? 2 * s.window : s.window, FIRST_REQUESTS * (end - first));
-    s.window = Math.min(grown, share, MAX_WINDOW);
+    s.window = Math.min(grown, Math.floor(share));
     s.next = end;
     s.ahead = Math.max(s.ahead, end);
     s.wanted = end + s.window;
