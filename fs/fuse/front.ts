@@ -19,6 +19,7 @@ import { requestHandlers } from "./handlers.ts";
 import { addHiddenTree, type HiddenDirectory } from "./hidden_tree.ts";
 import { IoctlMemory } from "./ioctl_memory.ts";
 import { KernelCache } from "./kernel_cache.ts";
+import { Listers } from "./listers.ts";
 import { PageFills } from "./page_fills.ts";
 import type { Remounts } from "./remounts.ts";
 import type { FuseRequest } from "./request.ts";
@@ -74,6 +75,7 @@ function contextOf(parts: FrontParts): ServeContext {
     notifier,
     cache: new KernelCache({ notifier, kernel, clock, refs, reopenLock }),
     leases: parts.leases,
+    listers: new Listers(),
     times: new AccessTimes(clock, remounts.options(), () => remounts.options()),
     fills: new PageFills(fs.waiters, clock, parts.threads, kernel.pageBytes),
     get readOnly() {

@@ -10,12 +10,14 @@ import type { KernelNotifier, NameNotifier } from "./notify.ts";
 import type { PageFills } from "./page_fills.ts";
 import type { FuseRequest } from "./request.ts";
 import type { Handler } from "./session.ts";
+import type { Listers } from "./listers.ts";
 
 /** What every handler may use. */
 export interface ServeContext {
   readonly fs: Fs;
   readonly cache: KernelCache;
   readonly leases: NameLeases;
+  readonly listers: Listers;
   readonly times: AccessTimes;
   readonly notifier: KernelNotifier & NameNotifier;
   readonly fills: PageFills;

@@ -43,16 +43,17 @@ export function listingHandlers(context: ServeContext, known: KnownNames, table:
 }
 
 function readdirHandler(context: ServeContext, known: KnownNames, listings: Listings): Handler {
-  const { fs, times, leases } = context;
+  const { fs, times, leases, listers } = context;
   return (req) => {
     const dir = req.ino, handle = req.u64(0), from = req.position(8);
     const room = Math.min(req.u32(16), OUT_BYTES), lead = abi.direntLead(req.opcode);
     const { view, bytes } = req.out;
+    const wantsInodes = listers.lists(req.pid) && lead > 0;
     leases.returned(req.pid);
     return run(fs, req, (op) => {
       const { inode, lock } = readInode(op, fs, dir);
       const end = listings.end(handle, from, inode.nextReaddirPos);
-      const leasing = lead > 0 && leases.available(req.pid, lock), listed: Listed[] = [];
+      const leasing = wantsInodes && leases.available(req.pid, lock), listed: Listed[] = [];
       let at = 0, previous = -1;
       readdir(op, fs, dir, from, (ino, pos, type, names, off, nameLength) => {
         // An entry's cookie is the position of the next one that there is (behaviours NS-4).

@@ -4,7 +4,7 @@ import { EEXIST, ENOENT } from "../../format/errno.ts";
 import type { Inode } from "../../format/items.ts";
 import { assert, FsError } from "../io/errors.ts";
 import type { Op } from "../engine/op.ts";
-import { readInode } from "../ops/inode.ts";
+import { isDir, readInode } from "../ops/inode.ts";
 import { create, link, lookup, readlink, rmdir, symlink, tmpfile, unlink } from "../ops/names.ts";
 import { rename } from "../ops/rename.ts";
 import { setattrJob } from "../ops/setattr.ts";
@@ -72,6 +72,7 @@ export function nameHandlers(context: ServeContext, known: KnownNames, table: Ha
       if (ino === 0) return -ENOENT;
       req.undo = () => fs.refs.forget(ino, 1);
       const inode = resultOf(op), lock = fs.locks.inode(ino);
+      if (!isDir(inode.mode)) context.listers.lookedUpFile(req.pid);
       const leased = leases.available(req.pid, lock) && leases.suits(ino, inode);
       if (leased) leases.grant(req.pid, lock);
       return abi.putEntry(req.out.view, 0, ino, inode, leased ? LEASE_MS : 0);

@@ -1,0 +1,26 @@
+/**
+ * Which threads look up the files that they list, as `ls -l` and tar do. Only their listings bring
+ * inodes: making an inode costs the kernel many times what a plain `ls` or `find` spends on a name.
+ */
+
+/** Threads that are remembered. */
+const MAX_THREADS = 1024;
+
+export class Listers {
+  /** Oldest first. */
+  readonly #looksUp = new Map<number, boolean>();
+
+  /** `thread` reads a directory; returns whether it is likely to want the inodes. */
+  lists(thread: number): boolean {
+    const threads = this.#looksUp, known = threads.get(thread);
+    if (known !== undefined) return known;
+    if (threads.size === MAX_THREADS) threads.delete(threads.keys().next().value!);
+    threads.set(thread, false);
+    return false;
+  }
+
+  /** `thread` has looked up something other than a directory. */
+  lookedUpFile(thread: number): void {
+    if (this.#looksUp.get(thread) === false) this.#looksUp.set(thread, true);
+  }
+}
