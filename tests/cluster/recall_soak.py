@@ -130,7 +130,8 @@ def agent():
     """One thread, which stages only what is listed: a waiter that is not would wait for ever."""
     roots, away, counts = [os.open(m, os.O_RDONLY) for m in MOUNTS], {}, collections.Counter()
     inodes = [os.stat(f"{MOUNTS[0]}/{file}").st_ino for file in range(FILES)]
-    by_number = lambda ino: open(f"{random.choice(MOUNTS)}/.scoutfs/{random.choice(['ino', 'agent'])}/{ino}", "r+b", 0)
+    places = [f"{mount}/.scoutfs/{by}" for mount in MOUNTS for by in ("ino", "agent")]
+    by_number = lambda ino: open(f"{random.choice(places)}/{ino}", "r+b", 0)
     while stopping[0] < 2:
         for ino in {ino for root in roots for ino, _ in waiters(root)} & away.keys():
             copied, pieces = away.pop(ino)

@@ -333,6 +333,7 @@ def handles_and_watches_are_the_files_own_during_a_wait():
             same(handle_of(f.open(flags)), handle)
 
     done(look)
+    same(handle_of(os.open(f"/proc/self/fd/{f.open(os.O_PATH)}", RW)), handle)
     agents = handle_of(f.open(RW))
     refused(errno.ESTALE, checked, libc.open_by_handle_at(os.open(THERE, R), agents, R))
     killed(pid, SIGKILL, "the writer")
