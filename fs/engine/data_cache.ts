@@ -18,7 +18,7 @@
  *
  * Chunks of 64 KiB are evicted by a clock: what was used once goes before what was used again, so
  * that one large file read once does not push out what is in use. Before that, and before new memory
- * is touched, go the *spent* ones: those that were forgotten, or that the kernel has cached.
+ * is touched, go the *spent* ones: those that were forgotten, or that will not be asked for again.
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
@@ -74,7 +74,7 @@ export class DataCache {
   /** Of the present request: what it has to read, and the reads of others that it waits for. */
   #missing: Load | null = null;
   #awaited: Promise<void>[] = [];
-  /** The slots that it reads to their end, if they are spent by that. */
+  /** The slots whose last block it reads, if they are spent by that. */
   #finished: number[] | null = null;
 
   /** `limitBytes` of memory at most, taken as it is needed. */
@@ -106,7 +106,7 @@ export class DataCache {
 
   // ---- a request: `begin`, any number of `read`s, `finish` ----
 
-  /** Windows given before are not used any more. `isKept`: the kernel caches what is read. */
+  /** Windows given before are not used any more. `isKept`: the reader caches what it reads. */
   begin(isKept = false): void {
     // A slow device needs the memory for reading ahead.
     this.#finished = isKept && !this.#queue.readsDirectly ? [] : null;
@@ -125,8 +125,10 @@ export class DataCache {
       else slot = this.#isBusy(1 / 4) ? NO_SLOT : this.#takeSlot(chunk);
       if (slot === NO_SLOT) return this.#awaitRoom();
       this.#use(slot);
-      if (from + count === CHUNK_BLOCKS) this.#finished?.push(slot);
       const place = slot * CHUNK_BLOCKS + from;
+      if (from + count === CHUNK_BLOCKS || this.#grants[place + count] === NO_GRANT) {
+        this.#finished?.push(slot);
+      }
       if (this.#lacks(place, count, grant)) {
         this.#plan(this.#missing ??= new Load(), b, place, count, grant);
       }

@@ -88,7 +88,7 @@ const REHEARSED: unique symbol = Symbol("rehearsed operation");
 export class Cancel {
   #error: FsError | null = null;
   #promise: Promise<never> | null = null;
-  #reject: (e: FsError) => void = () => {};
+  readonly #rejects: ((e: FsError) => void)[] = [];
 
   get error(): FsError | null {
     return this.#error;
@@ -98,15 +98,23 @@ export class Cancel {
   cancel(errno = EINTR): void {
     if (this.#error !== null) return;
     this.#error = new FsError(errno);
-    this.#reject(this.#error);
+    for (const reject of this.#rejects) reject(this.#error);
+  }
+
+  /** Settles as `awaited` does, or rejects on `cancel`; at a fraction of `Promise.race`'s cost. */
+  unless<T>(awaited: Promise<T>): Promise<T> {
+    return new Promise((resolve, reject) => {
+      awaited.then(resolve, reject);
+      if (this.#error === null) this.#rejects.push(reject);
+      else reject(this.#error);
+    });
   }
 
   /** Never resolves; rejects on `cancel`. */
   get promise(): Promise<never> {
     if (this.#promise === null) {
-      this.#promise = new Promise((_, reject) => this.#reject = reject);
+      this.#promise = this.unless(new Promise<never>(() => {}));
       this.#promise.catch(() => {});
-      if (this.#error !== null) this.#reject(this.#error);
     }
     return this.#promise;
   }
@@ -436,6 +444,12 @@ export class OpRunner {
     return result === SUSPEND ? this.#drive(op, fn, cancel) : result;
   }
 
+  /** Throws an error that was met between two operations, and reports it as one of theirs. */
+  fail(e: unknown): never {
+    if (e instanceof FsError && e.errno === EIO) this.#onIoError(e);
+    throw e;
+  }
+
   /** One run; unless it suspends the operation is over. */
   #attempt<T>(op: Op, fn: (op: Op) => T): T | typeof SUSPEND {
     const blocks = this.#blocks, before = blocks.suspends;
@@ -500,11 +514,10 @@ export class OpRunner {
         op.dropHeld();
         op.dropPins();
       }
-      ready = Promise.all(op.waits);
+      ready = op.waits.length === 1 ? op.waits[0]! : Promise.all(op.waits);
       op.waits.length = 0;
     }
-    if (cancel === undefined) await ready;
-    else await Promise.race([ready, cancel.promise]);
+    await (cancel?.unless(ready) ?? ready);
   }
 
   /** Paranoid mode: rehearse the gather, then run, and compare what the two saw. */

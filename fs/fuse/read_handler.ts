@@ -4,6 +4,7 @@
  */
 
 import { EIO, EOVERFLOW } from "../../format/errno.ts";
+import { O_DIRECT } from "../../format/linux.ts";
 import { LOCK_WRITE } from "../../format/wire.ts";
 import { errnoError } from "../io/errors.ts";
 import { getattr } from "../ops/attr.ts";
@@ -29,6 +30,7 @@ const decode = (req: FuseRequest): ReadRequest => ({
   ino: req.ino,
   offset: req.position(8),
   length: req.u32(16),
+  direct: (req.u32(32) & O_DIRECT) !== 0,
   caller: req,
   id: req.unique,
   cancel: req.cancel,

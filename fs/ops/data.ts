@@ -47,6 +47,8 @@ export interface ReadRequest {
   ino: number;
   offset: number;
   length: number;
+  /** O_DIRECT: the caller has a cache of its own, or needs none. */
+  direct?: boolean;
   caller: Caller;
   id: RequestId;
   /** Ends waits, for a caller that is being killed. */
@@ -89,6 +91,9 @@ export const TRUNCATE_FIRST: unique symbol = Symbol("an interrupted truncate com
 
 // ---- reading ----
 
+/** Bytes. */
+type Read = number | Promise<number>;
+
 /**
  * Reads up to `length` bytes at `offset`, returns how many there are before the end of the file.
  * `parts` gets them. When the result is no promise, they are windows that are good until anything
@@ -100,38 +105,46 @@ export function read(
   rq: ReadRequest,
   parts: ReadParts,
   memory: () => Uint8Array,
-): number | Promise<number> {
-  let copy: Uint8Array | null = null;
-  const once = () => fs.runner.run((op) => readOnce(op, fs, rq, parts, copy), rq.caller, rq.cancel);
+): Read {
+  let copy: Uint8Array | null = null, loading = null as Promise<unknown> | null;
+  const run = (op: Op) => {
+    const found = readOnce(op, fs, rq, parts);
+    if (found instanceof OfflineWait) return found;
+    // Suspending costs more than all the rest of a small read. It is needed only to keep the lock.
+    if (copy === null && isUncontested(op, fs, rq.ino)) loading = fs.dataCache.finish();
+    else awaitData(op, fs);
+    assert(loading !== null || parts.length === found, "a read found fewer bytes than there are");
+    if (copy !== null) parts.moveTo(copy);
+    return found;
+  };
+  const once = () => fs.runner.run(run, rq.caller, rq.cancel);
   const attempt = rq.fillMode === undefined ? () => fs.claims.withShared(rq.ino, once) : once;
-  const settle = (r: number | OfflineWait) => {
-    if (!(r instanceof OfflineWait)) return r;
+  const settle = (r: number | OfflineWait | Promise<number | OfflineWait>): Read => {
+    if (typeof r === "number") return r;
+    // Answered later: every further run happens after this line.
     copy ??= memory();
-    return retryAfterWait(fs, rq, WAIT_READ, r, attempt);
+    return r instanceof Promise ? r.then(settle) : retryAfterWait(fs, rq, WAIT_READ, r, attempt);
   };
   const result = attempt();
-  readAhead(fs, rq.ino, rq.offset, rq.length, result instanceof Promise);
-  if (!(result instanceof Promise)) return settle(result);
-  // Answered later: every further run happens after this line.
+  readAhead(fs, rq.ino, rq.offset, rq.length, result instanceof Promise || loading !== null);
+  if (loading === null) return settle(result);
+  const loaded = rq.cancel?.unless(loading) ?? loading;
   copy = memory();
-  return result.then(settle);
+  loading = null;
+  return loaded.then(() => settle(attempt()), (e: unknown) => fs.runner.fail(e));
 }
 
-function readOnce(
-  op: Op,
-  fs: Fs,
-  rq: ReadRequest,
-  parts: ReadParts,
-  copy: Uint8Array | null,
-): number | OfflineWait {
+/** A rehearsal would begin a read that nobody waits for. */
+const isUncontested = (op: Op, fs: Fs, ino: number): boolean =>
+  op.paranoia === null && fs.locks.inode(ino).invalidations.length === 0;
+
+/** Begins a request of the data cache, which the caller finishes. */
+function readOnce(op: Op, fs: Fs, rq: ReadRequest, parts: ReadParts): number | OfflineWait {
   const { offset, length } = rq;
   assert(length <= MAX_IO_BYTES, "a read request is larger than one may be");
   const mode = rq.fillMode === undefined ? LOCK_READ : rq.fillMode();
-  fs.dataCache.begin(rq.fillMode !== undefined);
-  if (mode === LOCK_READ && readAgain(op, fs, rq, parts)) {
-    if (copy !== null) parts.moveTo(copy);
-    return length;
-  }
+  fs.dataCache.begin(rq.fillMode !== undefined || rq.direct === true);
+  if (mode === LOCK_READ && readAgain(op, fs, rq, parts)) return length;
   const h = getFile(op, fs, rq.ino, mode);
   const first = Math.floor(offset / SM_SIZE);
   const wait = mode === LOCK_WRITE
@@ -144,8 +157,6 @@ function readOnce(
   readBlocks(op, fs, h, first, Math.ceil((offset + bytes) / SM_SIZE), parts);
   const skip = offset - first * SM_SIZE;
   if (skip !== 0 || parts.length !== bytes) parts.trim(skip, bytes);
-  assert(parts.length === bytes, "a read found fewer bytes than there are");
-  if (copy !== null) parts.moveTo(copy);
   return bytes;
 }
 
@@ -171,7 +182,6 @@ function readAgain(op: Op, fs: Fs, rq: ReadRequest, parts: ReadParts): boolean {
   const blkno = memo.blkno + (first - memo.start);
   parts.clear();
   readData(fs, blkno, end - first, memo.grant, parts);
-  awaitData(op, fs);
   return true;
 }
 
@@ -208,7 +218,6 @@ function readBlocks(
     } else addZeros(parts, stop - b);
     b = stop;
   }
-  awaitData(op, fs);
 }
 
 /** What holes and unwritten blocks read as; never changed. */
