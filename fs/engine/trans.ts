@@ -9,7 +9,7 @@
  *   event loop, so everything a commit finds belongs together. Draining writes the file data that has
  *   gathered, so that a slow or silent data device holds up no change. Items do not change from
  *   "writing" to the next "open"; reading goes on, and writes are deferred (deferred_writes.ts).
- * - Order on the devices: file data, metadata blocks, a flush of both, then the super write that is
+ * - Order on the devices: file data and metadata blocks, a flush of both, then the super write that is
  *   the commit point (transactions-and-logs §2 R3), by the server after COMMIT_LOG_TREES. Both
  *   devices are flushed before that message, unless the server runs in this process
  *   (`ServerLink.ownServer`): that flushes the metadata device itself between receiving the message
@@ -56,6 +56,7 @@ import type { HoldOptions, Op, Transactions } from "./op.ts";
 import type { Roots } from "./roots.ts";
 import { appendSrch } from "../trees/srch_file.ts";
 import { type CommitEnv, CommitSteps } from "./commit_steps.ts";
+import { SyncLoop } from "./sync_loop.ts";
 import { Room } from "./trans_room.ts";
 import type { DeferredWrites } from "./deferred_writes.ts";
 
@@ -156,6 +157,7 @@ export class Trans implements Transactions {
   #endPause: () => void = () => {};
   readonly #writer: BlockWriter;
   readonly #steps: CommitSteps;
+  readonly #syncLoop = new SyncLoop();
   #drain: (() => Promise<void>) | null = null;
 
   constructor(private readonly env: TransEnv) {
@@ -427,9 +429,11 @@ export class Trans implements Transactions {
     };
     this.#cycle = cycle;
     const { isDirty, isUnflushed, writesDirectly } = this.env.dirtyData;
-    this.#state = (isDirty || isUnflushed) && !writesDirectly ? "draining" : "writing";
+    const isQueued = (isDirty || isUnflushed) && !writesDirectly;
+    const overlaps = isQueued && this.#syncLoop.continues(this.env.clock.now(), this.holds);
+    this.#state = isQueued && !overlaps ? "draining" : "writing";
     this.#clearDeadline();
-    this.#run(cycle).catch((e: unknown) => {
+    this.#run(cycle, overlaps).catch((e: unknown) => {
       if (this.#state === "dead" && e instanceof FsError) return;
       this.abort();
       if (isDamage(e)) {
@@ -445,16 +449,14 @@ export class Trans implements Transactions {
   }
 
   /** transactions-and-logs §11.6, with the steps that may fail each repeated on its own. */
-  async #run(cycle: Cycle): Promise<void> {
+  async #run(cycle: Cycle, overlaps: boolean): Promise<void> {
     const { env } = this;
     const { lt } = this.#opened();
     const { items } = env;
     // The operation that asked may still be running.
     await null;
     this.#steps.beginSlice();
-    await this.#writeData();
-    const flushData = this.#steps.beginDataFlush();
-    const wrote = await this.#writeMetadata();
+    const { wrote, flushData } = await this.#writeBoth(overlaps);
     const promised = env.link.ownServer && env.flushPact !== undefined ? flushData : null;
     if (flushData !== null && promised === null) {
       await this.#steps.run("flushing the data device", flushData);
@@ -485,6 +487,17 @@ export class Trans implements Transactions {
     this.#install(next);
     this.#cycle = null;
     cycle.opened.pass();
+  }
+
+  /** Writes file data and metadata: in this order, or at the same time. */
+  async #writeBoth(
+    overlaps: boolean,
+  ): Promise<{ wrote: boolean; flushData: (() => Promise<void>) | null }> {
+    if (overlaps) this.env.dirtyData.hurry();
+    const early = overlaps ? await this.#writeMetadata() : null;
+    await this.#writeData();
+    const flushData = this.#steps.beginDataFlush();
+    return { wrote: early ?? await this.#writeMetadata(), flushData };
   }
 
   /** Ends in the state "writing", with all file data written and no write in flight. */
@@ -557,7 +570,9 @@ export class Trans implements Transactions {
   ): Promise<{ opened: Promise<LogTrees> | null }> {
     const { link, flushPact } = this.env;
     if (promised !== null) flushPact?.promise();
-    const paired = link.ownServer && !lt.metaAvail.isLow && !lt.dataAvail.isLow;
+    // On small devices a pool is flagged long before it runs out.
+    const lacksData = lt.dataAvail.isLow && lt.dataAvail.totalLen < DATA_REFILL_BLOCKS / 4;
+    const paired = link.ownServer && !lt.metaAvail.isLow && !lacksData;
     const committed = link.request(CMD_COMMIT_LOG_TREES, lt.bytes);
     committed.catch(() => {}); // Looked at below.
     const opened = paired ? this.#getLogTrees() : null;

@@ -123,6 +123,11 @@ async function slowDevice(
   return device;
 }
 
+/** A virtual machine pays its host for memory that was unused for long: not within a row. */
+function touchMemory(store: string): void {
+  must("sh", ["-c", 'fallocate -l 1200M "$0" && rm "$0"', `${store}/touched`]);
+}
+
 function scoutfs(checkout: string, meta: string, data: string, options: string): System {
   const run = (...args: string[]) =>
     must(Deno.execPath(), ["run", "-A", `${checkout}/scoutfs.ts`, ...args]);
@@ -194,6 +199,7 @@ export async function benchDevices(args: string[]): Promise<void> {
         const unmount = await system.mount(dir);
         try {
           for (const row of phase.filter(isNeeded)) {
+            if (!/calls|reads\/s|%/.test(row.name)) touchMemory(store);
             const key = `${row.name}\t${name}`;
             rates.set(key, [...rates.get(key) ?? [], await row.measure(dir, `${store}/workload`)]);
           }

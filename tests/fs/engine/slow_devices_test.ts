@@ -100,6 +100,26 @@ for (const kind of ["write", "flush"] as const) {
   });
 }
 
+for (const [pause, others, overlaps] of [[0, 0, true], [20, 0, false], [0, 2, false]] as const) {
+  Deno.test(`an fsync ${pause} ms and ${others} other changes after the last one`, async () => {
+    const { cluster, m, ino, data } = await mounted();
+    for (const dev of [cluster.meta, cluster.data]) dev.startRecording();
+    await put(m, ino, 0, filled(4096, 1));
+    await m.fs.trans.commit();
+    await cluster.timers.advance(pause);
+    for (let i = 0; i < others; i++) await newFile(m, `${i}`);
+    await put(m, ino, 4096, filled(4096, 1));
+    cluster.requests.length = 0;
+    const resume = data.stall(["write"]), before = cluster.meta.writes, synced = m.sync();
+    assert.ok(await waits(synced));
+    assert.equal(cluster.meta.writes > before, overlaps);
+    assert.ok(!cluster.requests.includes(CMD_COMMIT_LOG_TREES));
+    resume();
+    await synced;
+    same(await afterPowerCut(cluster, ino), filled(8192, 1));
+  });
+}
+
 Deno.test("a write that fails in the background is repeated, and fsync waits for that", async () => {
   const { cluster, m, ino } = await mounted();
   for (const dev of [cluster.meta, cluster.data]) dev.startRecording();
