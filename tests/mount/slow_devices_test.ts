@@ -113,7 +113,8 @@ for (
     kill -STOP $meta_disk; sync mnt/dir & syncer=$!
     eventually '[ $(in_flight $META writes) -gt 0 ]'
     echo new >&$f; exec {f}>&-
-    for _ in 1 2 3; do dd if=mnt/large of=/dev/null bs=1M iflag=direct status=none; done
+    # With O_RDWR: what the kernel caches, or is read with O_DIRECT, evicts nothing.
+    for _ in 1 2 3; do dd of=/dev/null bs=1M status=none <>mnt/large; done
     kill -9 $data_disk; kill -CONT $meta_disk; wait $syncer
     eventually "logged 'failed after it was answered'"
     (${before}; fails 1 'unmounted, but .*${said}' scoutfs umount $MNT)
