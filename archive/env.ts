@@ -1,0 +1,46 @@
+/** All that the archive takes from outside, so that a simulator can stand in for it. */
+
+import type { DatabaseSync } from "node:sqlite";
+import type { Random } from "../fs/io/env.ts";
+import type { Volume } from "../fs/live/volume.ts";
+import type { Monitor } from "./monitor.ts";
+import type { Policy } from "./policy/policy.ts";
+import type { Source, Target } from "./targets/target.ts";
+
+export interface WallClock {
+  /** Whole milliseconds since 1970. It can jump. */
+  now(): number;
+  /** Rejects with the reason of `ArchiveEnv.signal` when that aborts. */
+  sleep(ms: number): Promise<void>;
+}
+
+/** Has no name: nothing is left of it when its process ends. */
+export interface SpoolFile extends Pick<Source, "read">, Disposable {
+  write(data: Uint8Array, offset: number): Promise<void>;
+}
+
+/** This host's scratch space; losing it loses nothing. Failures are `SpoolError`s. */
+export interface Spool {
+  freeBytes(): number;
+  create(): SpoolFile;
+  /** Empty, on disk, and gone when it is closed. */
+  database(): DatabaseSync;
+  /** Waits until no other process of this host has the lock. It saves work; no safety rests on it. */
+  lock(name: string): Promise<Disposable>;
+}
+
+export interface ArchiveEnv {
+  readonly policy: Policy;
+  readonly volume: Volume;
+  /** By name, in the order of the configuration. */
+  readonly targets: ReadonlyMap<string, Target>;
+  readonly spool: Spool;
+  readonly clock: WallClock;
+  readonly random: Random;
+  readonly monitor: Monitor;
+  /** Ends long work between two steps, with a reason that is no `FsError`. */
+  readonly signal: AbortSignal;
+}
+
+/** 64 random bits as 16 hexadecimal digits. */
+export const newId = (random: Random): string => random.u64().toString(16).padStart(16, "0");

@@ -1,0 +1,43 @@
+/** What the archive tells of its work: to the log, to metrics and to a progress line. */
+
+export interface Amount {
+  files: number;
+  bytes: number;
+}
+
+const nothing = (): Amount => ({ files: 0, bytes: 0 });
+
+export class Monitor {
+  /** Since this process began. Bytes grow during the work; `verified` counts copies of packs. */
+  readonly done = {
+    copied: nothing(),
+    released: nothing(),
+    staged: nothing(),
+    verified: nothing(),
+    restored: nothing(),
+  };
+  /** What a command has before it, where it knows that. */
+  expected: Amount | null = null;
+  readonly failures = { copy: 0, stage: 0, badCopy: 0 };
+  /** Times of the wall clock; null: there is none. */
+  readonly since: Record<"oldestUncopied" | "oldestWaiter" | "newestPoint", number | null> = {
+    oldestUncopied: null,
+    oldestWaiter: null,
+    newestPoint: null,
+  };
+  /** What is wrong now, by subject, such as `target nas`. */
+  readonly alerts = new Map<string, string>();
+
+  /** `log` gets users' names as they are, and makes them printable. */
+  constructor(readonly log: (line: string) => void) {}
+
+  /** Logged once, however long it lasts. */
+  raise(subject: string, line: string): void {
+    if (!this.alerts.has(subject)) this.log(`error: ${line}`);
+    this.alerts.set(subject, line);
+  }
+
+  clear(subject: string): void {
+    if (this.alerts.delete(subject)) this.log(`${subject}: working again`);
+  }
+}

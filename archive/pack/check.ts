@@ -1,0 +1,141 @@
+/**
+ * Reads a whole pack once, front to back, and proves every byte of it: the files' data by the sums of
+ * the manifest, all the rest by the seal. Memory is bounded by the manifest's, whatever the bytes are.
+ */
+
+import { createHash, type Hash } from "node:crypto";
+import { textOfBytes } from "../../format/text.ts";
+import { DamageError } from "../errors.ts";
+import { manifestPath, MAX_MANIFEST_BYTES, parseManifest } from "./manifest.ts";
+import { MAX_MAP_BYTES } from "./sparse_map.ts";
+import {
+  announcesSparse,
+  beginsWith,
+  MAX_PAX_BYTES,
+  paddingOf,
+  parseHeader,
+  TAR_BLOCK,
+  TYPE_FILE,
+  TYPE_PAX,
+} from "./tar.ts";
+
+/** A line of the manifest is longer than this. */
+const MAX_MEMBERS = MAX_MANIFEST_BYTES / 200;
+
+/** Chunks of any size, taken apart. What it returns is good until its next call. */
+class Bytes {
+  position = 0;
+  #chunk: Uint8Array = new Uint8Array(0);
+  #used = 0;
+
+  constructor(private readonly chunks: AsyncIterator<Uint8Array>) {}
+
+  /** Exactly so many, in one piece. */
+  take(length: number): Uint8Array | Promise<Uint8Array> {
+    if (length <= this.#chunk.length - this.#used) return this.#upTo(length);
+    const all = new Uint8Array(length);
+    return this.pass(length, (part, at) => all.set(part, at)).then(() => all);
+  }
+
+  async pass(length: number, use: (part: Uint8Array, at: number) => unknown): Promise<void> {
+    for (let at = 0; at < length;) {
+      if (this.#used === this.#chunk.length && await this.isAtEnd()) {
+        throw new DamageError(`it is cut off at byte ${this.position}`);
+      }
+      const part = this.#upTo(length - at);
+      use(part, at);
+      at += part.length;
+    }
+  }
+
+  async isAtEnd(): Promise<boolean> {
+    while (this.#used === this.#chunk.length) {
+      const { done, value } = await this.chunks.next();
+      if (done) return true;
+      this.#chunk = value;
+      this.#used = 0;
+    }
+    return false;
+  }
+
+  #upTo(length: number): Uint8Array {
+    const part = this.#chunk.subarray(this.#used, this.#used + length);
+    this.#used += part.length;
+    this.position += part.length;
+    return part;
+  }
+}
+
+/** The data of a member, as it was read. */
+interface Seen {
+  readonly at: number;
+  readonly length: number;
+  readonly sha256: string;
+}
+
+/** Returns the bytes of the manifest. DamageError unless the chunks are exactly that pack. */
+export async function checkPack(
+  chunks: AsyncIterable<Uint8Array>,
+  pack: { id: string; seal: string },
+): Promise<Uint8Array> {
+  const iterator = chunks[Symbol.asyncIterator](), bytes = new Bytes(iterator);
+  try {
+    const seal = createHash("sha256"), seen: Seen[] = [];
+    const size = await readMembers(bytes, seal, `${manifestPath(pack.id)}\0`, seen);
+    const manifest = new Uint8Array(await bytes.take(atMost(size, MAX_MANIFEST_BYTES, bytes)));
+    const { entries, trailer } = parseManifest(manifest, pack.id);
+    const found = seal.update(manifest.subarray(0, trailer.length)).digest("hex");
+    if (found !== pack.seal || found !== trailer.seal || entries.length !== seen.length) {
+      throw new DamageError("its headers have a wrong checksum");
+    }
+    entries.forEach(({ path, piece }, i) => {
+      const { at, length, sha256 } = seen[i];
+      if (at === piece.at && length === piece.length && sha256 === piece.sha256) return;
+      throw new DamageError(`${path} at byte ${piece.at} has a wrong checksum`);
+    });
+    const end = await bytes.take(paddingOf(size) + 2 * TAR_BLOCK);
+    if (end.some(Boolean) || !await bytes.isAtEnd()) throw new DamageError("its end is damaged");
+    return manifest;
+  } finally {
+    await iterator.return?.();
+  }
+}
+
+function atMost(n: number, limit: number, { position }: Bytes): number {
+  if (n <= limit) return n;
+  throw new DamageError(`the member before byte ${position} is damaged`);
+}
+
+/** Up to and with the header that has the name `last`; returns that member's size. */
+async function readMembers(bytes: Bytes, seal: Hash, last: string, seen: Seen[]): Promise<number> {
+  for (let isSparse = false, isExtended = false;;) {
+    const start = bytes.position, block = await bytes.take(TAR_BLOCK);
+    const { type, size } = parseHeader(block, start);
+    seal.update(block);
+    if (!isExtended && beginsWith(block, last)) return size;
+    isExtended = type === TYPE_PAX;
+    if (type !== TYPE_FILE || start === 0) {
+      const body = await bytes.take(atMost(size, MAX_PAX_BYTES, bytes) + paddingOf(size));
+      seal.update(body);
+      isSparse = isExtended && announcesSparse(body);
+      continue;
+    }
+    const length = size - (isSparse ? await readMap(bytes, seal, size) : 0);
+    const at = bytes.position, hash = createHash("sha256");
+    await bytes.pass(length, (part) => hash.update(part));
+    atMost(seen.push({ at, length, sha256: hash.digest("hex") }), MAX_MEMBERS, bytes);
+    if (paddingOf(size) > 0) seal.update(await bytes.take(paddingOf(size)));
+    isSparse = false;
+  }
+}
+
+/** Returns the map's length: a count, then two lines for each range. */
+async function readMap(bytes: Bytes, seal: Hash, size: number): Promise<number> {
+  for (let length = TAR_BLOCK, linesLeft: number | undefined;; length += TAR_BLOCK) {
+    atMost(length, Math.min(size, MAX_MAP_BYTES), bytes);
+    const block = await bytes.take(TAR_BLOCK), lines = textOfBytes(block).split("\n");
+    seal.update(block);
+    linesLeft = (linesLeft ?? 1 + 2 * Number(lines[0])) - (lines.length - 1);
+    if (linesLeft <= 0) return length;
+  }
+}

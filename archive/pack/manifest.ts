@@ -1,0 +1,166 @@
+/**
+ * A pack's last member, which lists what it holds: lines of JSON (docs/archive-format.md). A head, an
+ * entry for each piece of a file, and a trailer by which the manifest is found and checked alone.
+ *
+ * The trailer's *seal* is the SHA-256 of all bytes before that line except the files' data, whose
+ * sums are among them. So it stands for the whole pack, and no byte is hashed twice.
+ */
+
+import { createHash } from "node:crypto";
+import { EOPNOTSUPP } from "../../format/errno.ts";
+import { textOfBytes } from "../../format/text.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import type { Time } from "../../fs/live/volume.ts";
+import { DamageError } from "../errors.ts";
+import { readRange, type Target } from "../targets/target.ts";
+import { MAX_MAP_BYTES } from "./sparse_map.ts";
+
+export const PACK_FORMAT = 1;
+export const MAX_MANIFEST_BYTES = 32 << 20;
+/** The trailer, its padding and the end of the tar file lie within it. */
+const TAIL_BYTES = 2048;
+const NEWLINE = 10;
+
+/** A range of a file, and where in a pack it is. */
+export interface Piece {
+  /** In the file, holes included. */
+  readonly offset: number;
+  readonly bytes: number;
+  /** In the pack: the data without holes. */
+  readonly pack: string;
+  readonly at: number;
+  readonly length: number;
+  readonly sha256: string;
+  /** Of a piece with holes; it ends at `at`. */
+  readonly map?: { readonly length: number; readonly sha256: string };
+}
+
+export interface PackHead {
+  readonly format: number;
+  readonly archive: string;
+  /** The fsid that inode numbers belong to. */
+  readonly volume: string;
+  readonly pack: string;
+  readonly created: number;
+  readonly targets: readonly string[];
+}
+
+/** A file as it was when it was copied. Whoever uses a path must check its components. */
+export interface PackedFile {
+  readonly path: string;
+  /** Its other paths. */
+  readonly links: readonly string[];
+  readonly ino: number;
+  /** The data_version, in decimal. */
+  readonly version: string;
+  readonly size: number;
+  readonly mode: number;
+  readonly uid: number;
+  readonly gid: number;
+  readonly mtime: Time;
+  readonly xattrs: readonly (readonly [name: string, value: string])[];
+}
+
+export interface ManifestEntry extends PackedFile {
+  readonly piece: Piece;
+}
+
+export interface Trailer {
+  /** Bytes and SHA-256 of the lines before it. */
+  readonly length: number;
+  readonly sha256: string;
+  readonly seal: string;
+}
+
+export interface Manifest {
+  readonly head: PackHead;
+  readonly entries: readonly ManifestEntry[];
+  readonly trailer: Trailer;
+}
+
+export const sha256Of = (bytes: Uint8Array): string =>
+  createHash("sha256").update(bytes).digest("hex");
+
+/** What the keys of all copies of a pack begin with. */
+export const packPrefix = (pack: string): string => `packs/${pack.slice(0, 2)}/${pack}.`;
+/** A copy that replaces a bad one has the next `generation`. */
+export const packKey = (pack: string, generation = 0): string =>
+  `${packPrefix(pack)}${generation === 0 ? "" : `${generation}.`}tar`;
+export const packOfKey = (key: string): string | null =>
+  /^packs\/..\/([0-9a-f]{16})\.(\d+\.)?tar$/.exec(key)?.[1] ?? null;
+/** A cold target has each manifest once more, where it can be read at once. */
+export const manifestKey = (pack: string): string => `manifests/${pack.slice(0, 2)}/${pack}.jsonl`;
+
+/** Our own members, in the one directory of which no file is ever packed. */
+export const headPath = (pack: string): string => `.archive/pack-${pack}.json`;
+export const manifestPath = (pack: string): string => `.archive/manifest-${pack}.jsonl`;
+
+// Checked by hand: a schema library takes longer for an entry than hashing its file does.
+const isCount = (n: unknown): boolean => Number.isSafeInteger(n) && n as number >= 0;
+const isText = (s: unknown): s is string => typeof s === "string";
+const isTexts = (list: unknown): boolean => Array.isArray(list) && list.every(isText);
+const isSum = (s: unknown): boolean => isText(s) && /^[0-9a-f]{64}$/.test(s);
+
+const isHead = (h: PackHead): boolean =>
+  isTexts([h.archive, h.volume, h.pack]) && isCount(h.created) && isTexts(h.targets);
+const isTrailer = (t: Trailer): boolean =>
+  isCount(t.length) && t.length <= MAX_MANIFEST_BYTES && isSum(t.sha256) && isSum(t.seal);
+
+function isPiece({ offset, bytes, at, length, sha256, map }: Piece, size: number): boolean {
+  const fitsMap = map === undefined ? length === bytes : isCount(map?.length) &&
+    map.length <= Math.min(at, MAX_MAP_BYTES) && isSum(map.sha256) && length <= bytes;
+  return [offset, bytes, at, length].every(isCount) && offset + bytes <= size && isSum(sha256) &&
+    fitsMap;
+}
+
+const isEntry = (e: ManifestEntry, pack: string): boolean =>
+  isText(e.path) && isTexts(e.links) && isText(e.version) && /^\d{1,20}$/.test(e.version) &&
+  [e.ino, e.size, e.mode, e.uid, e.gid, e.mtime?.nsec].every(isCount) &&
+  Number.isInteger(e.mtime.sec) && Array.isArray(e.xattrs) &&
+  e.xattrs.every((pair) => isTexts(pair) && pair.length === 2) &&
+  e.piece?.pack === pack && isPiece(e.piece, e.size);
+
+function parseLine<T>(line: string, what: string, isSound: (value: T) => boolean): T {
+  try {
+    const value = JSON.parse(line);
+    if (value !== null && isSound(value)) return value;
+  } catch (e) {
+    if (!(e instanceof SyntaxError)) throw e;
+  }
+  throw new DamageError(`the manifest's ${what} is damaged`);
+}
+
+/** The last line of `bytes`, and where it begins and ends. */
+function trailerIn(bytes: Uint8Array): { trailer: Trailer; from: number; to: number } {
+  const to = bytes.lastIndexOf(NEWLINE) + 1, from = bytes.lastIndexOf(NEWLINE, to - 2) + 1;
+  return { trailer: parseLine(textOfBytes(bytes.subarray(from, to)), "end", isTrailer), from, to };
+}
+
+export function parseManifest(bytes: Uint8Array, pack: string): Manifest {
+  const { trailer, from, to } = trailerIn(bytes), body = bytes.subarray(0, from);
+  if (to !== bytes.length || from !== trailer.length || sha256Of(body) !== trailer.sha256) {
+    throw new DamageError("the manifest has a wrong checksum");
+  }
+  const [first, ...lines] = textOfBytes(body).slice(0, -1).split("\n");
+  const { format } = parseLine(first, "head", (h: PackHead) => isCount(h.format));
+  if (format !== PACK_FORMAT) {
+    throw new FsError(EOPNOTSUPP, `pack ${pack} has format ${format}: it needs a newer scoutfs`);
+  }
+  const head = parseLine(first, "head", isHead);
+  if (head.pack !== pack) throw new DamageError("it holds another pack");
+  const isSound = (entry: ManifestEntry) => isEntry(entry, pack);
+  return { head, entries: lines.map((line) => parseLine(line, "list", isSound)), trailer };
+}
+
+/** The manifest of the pack at a key of `packKey`, without reading or thawing its files. */
+export async function readManifest(target: Target, packAt: string): Promise<Manifest> {
+  const pack = packOfKey(packAt)!, key = target.isCold ? manifestKey(pack) : packAt;
+  const size = await target.sizeOf(key), tailAt = Math.max(0, size - TAIL_BYTES);
+  const tail = await readRange(target, key, { offset: tailAt, length: size - tailAt });
+  const { trailer, from, to } = trailerIn(tail);
+  const offset = Math.max(0, tailAt + from - trailer.length);
+  return parseManifest(
+    await readRange(target, key, { offset, length: tailAt + to - offset }),
+    pack,
+  );
+}

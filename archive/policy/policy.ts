@@ -1,0 +1,56 @@
+/** What the configuration asks of the agent, and which rule a file falls under. */
+
+export interface RuleSubject {
+  /** From the volume's root, without a leading slash. */
+  readonly path: string;
+  readonly size: number;
+  readonly uid: number;
+  readonly project: bigint;
+}
+
+export interface Rule {
+  matches(file: RuleSubject): boolean;
+  /** Names of targets, in the order in which they are read. */
+  readonly copies: readonly string[];
+  /** False: watermarks leave such files online. */
+  readonly release: boolean;
+}
+
+export interface Policy {
+  readonly settleMs: number;
+  /** Used shares of the data device, 0 to 1. */
+  readonly release: { readonly above: number; readonly downTo: number };
+  readonly catalog: {
+    readonly targets: readonly string[];
+    readonly everyMs: number;
+    readonly keepMs: number;
+  };
+  /** A pack is closed at this size. */
+  readonly packBytes: number;
+  /** The first that matches counts. A file that matches none gets no copies. */
+  readonly rules: readonly Rule[];
+}
+
+export interface Verdict extends Pick<Rule, "copies" | "release"> {
+  /** Counted from 1. */
+  readonly rules: readonly number[];
+}
+
+/** A file with several names gets what any of them asks for: a link must not cost it its copies. */
+export function judge(
+  policy: Policy,
+  { size, uid, project }: Omit<RuleSubject, "path">,
+  paths: readonly string[],
+): Verdict {
+  const rules: number[] = [], copies: string[] = [];
+  let release = true;
+  for (const path of paths) {
+    const nr = policy.rules.findIndex((rule) => rule.matches({ path, size, uid, project })) + 1;
+    if (nr === 0 || rules.includes(nr)) continue;
+    const rule = policy.rules[nr - 1]!;
+    rules.push(nr);
+    copies.push(...rule.copies.filter((name) => !copies.includes(name)));
+    release &&= rule.release;
+  }
+  return { rules, copies, release };
+}

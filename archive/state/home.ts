@@ -1,0 +1,85 @@
+/**
+ * `.archive` in the volume's root, where the archive keeps what it knows: as hidden attributes of
+ * empty files, which the volume commits with everything else and only root can set.
+ *
+ * Invariant: these files are under retention, so that `rm -r` and `rsync --delete` leave them.
+ */
+
+import { ROOT_INO } from "../../format/constants.ts";
+import { EINVAL, EPERM } from "../../format/errno.ts";
+import { S_IFDIR, S_IFREG } from "../../format/linux.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import type { Link, Volume } from "../../fs/live/volume.ts";
+import type { ArchiveEnv } from "../env.ts";
+import { changeOne, describeOne, ensure, isDirectory } from "./inodes.ts";
+
+export const HOME_NAME = ".archive";
+/** Of the names of all attributes of ours that have no other tag. */
+export const PREFIX = "scoutfs.hide.archive.";
+export const PRIVATE_DIRECTORY = S_IFDIR | 0o700;
+const HOME: Link = { parent: ROOT_INO, name: HOME_NAME };
+
+/** A volume that has an archive. */
+export interface Archive extends ArchiveEnv {
+  readonly id: string;
+  readonly home: Home;
+}
+
+export const isInHome = (path: string): boolean => `${path}/`.startsWith(`${HOME_NAME}/`);
+
+export async function ensureRecordFile(volume: Volume, link: Link): Promise<number> {
+  const ino = await ensure(volume, link, S_IFREG | 0o600);
+  if (!(await describeOne(volume, ino)).retention) await volume.setFields(ino, { retention: true });
+  return ino;
+}
+
+/** Values as JSON, by key: `id`, `target.NAME` (the id on its label), cursors. */
+export class Home {
+  private constructor(
+    private readonly volume: Volume,
+    readonly ino: number,
+    readonly stateIno: number,
+  ) {}
+
+  static async find(volume: Volume): Promise<Home | null> {
+    const ino = await volume.lookup(HOME);
+    if (ino === null) return null;
+    await requirePrivate(volume, ino);
+    const state = await volume.lookup({ parent: ino, name: "state" });
+    return state === null ? null : new Home(volume, ino, state);
+  }
+
+  static async make(volume: Volume): Promise<Home> {
+    if (volume.formatVersion < 2) {
+      throw new FsError(EINVAL, "archiving needs format version 2: see change-format-version");
+    }
+    const ino = await ensure(volume, HOME, PRIVATE_DIRECTORY);
+    await requirePrivate(volume, ino);
+    return new Home(volume, ino, await ensureRecordFile(volume, { parent: ino, name: "state" }));
+  }
+
+  /** Read anew each time: other processes change it. */
+  async get<T>(key: string): Promise<T | null> {
+    const text = (await describeOne(this.volume, this.stateIno)).xattrs.get(PREFIX + key);
+    return text === undefined ? null : JSON.parse(text) as T;
+  }
+
+  /** Durable with the volume's next commit, never before earlier changes on this node. */
+  set(key: string, value: unknown): Promise<void> {
+    const set = [[PREFIX + key, JSON.stringify(value)]] as const;
+    return changeOne(this.volume, { ino: this.stateIno, set });
+  }
+}
+
+/** Where users may write to the root, one of them could have made the directory. */
+async function requirePrivate(volume: Volume, ino: number): Promise<void> {
+  const info = await describeOne(volume, ino);
+  if (isDirectory(info) && info.uid === 0 && (info.mode & 0o022) === 0) return;
+  throw new FsError(EPERM, `${HOME_NAME} must be a directory that only root can write to`);
+}
+
+export async function openArchive(env: ArchiveEnv): Promise<Archive> {
+  const home = await Home.find(env.volume), id = await home?.get<string>("id") ?? null;
+  if (home !== null && id !== null) return { ...env, id, home };
+  throw new FsError(EINVAL, "this volume has no archive: run `scoutfs archive init`, or `adopt`");
+}

@@ -1,0 +1,39 @@
+/** Single inodes of a volume, where a batch is not worth it, and their times and types. */
+
+import { EEXIST, ENOENT } from "../../format/errno.ts";
+import { S_IFDIR, S_IFMT, S_IFREG } from "../../format/linux.ts";
+import { errnoOf, FsError } from "../../fs/io/errors.ts";
+import type { InodeChange, InodeInfo, Link, Time, Volume } from "../../fs/live/volume.ts";
+
+export const isFile = ({ mode }: { mode: number }): boolean => (mode & S_IFMT) === S_IFREG;
+export const isDirectory = ({ mode }: { mode: number }): boolean => (mode & S_IFMT) === S_IFDIR;
+export const millisecondsOf = ({ sec, nsec }: Time): number => sec * 1000 + Math.floor(nsec / 1e6);
+
+export async function describeOne(volume: Volume, ino: number): Promise<InodeInfo> {
+  const [info] = await volume.describe([ino]);
+  if (info instanceof FsError) throw info;
+  return info!;
+}
+
+/** Throws the first failure, unless its inode is gone. */
+export async function changeAll(volume: Volume, changes: readonly InodeChange[]): Promise<void> {
+  if (changes.length === 0) return;
+  const failure = (await volume.change(changes)).find((e) => e !== null && e.errno !== ENOENT);
+  if (failure) throw failure;
+}
+
+export async function changeOne(volume: Volume, change: InodeChange): Promise<void> {
+  const [failure] = await volume.change([change]);
+  if (failure) throw failure;
+}
+
+/** The inode at `link`, made if there is none. */
+export async function ensure(volume: Volume, link: Link, mode: number): Promise<number> {
+  for (;;) {
+    try {
+      return await volume.lookup(link) ?? await volume.create(link, { mode });
+    } catch (e) {
+      if (errnoOf(e) !== EEXIST) throw e;
+    }
+  }
+}

@@ -1,0 +1,39 @@
+/** Queues of inodes, ordered by a time: `indx` attributes, which the volume sorts for us. */
+
+import type { InodeInfo, Position, Volume } from "../../fs/live/volume.ts";
+
+export const START: Position = { seq: 0, ino: 0 };
+export const FOREVER = Number.MAX_SAFE_INTEGER;
+
+export class Queue {
+  readonly #prefix: string;
+
+  constructor(private readonly major: number) {
+    this.#prefix = `scoutfs.hide.indx.archive.${major}.`;
+  }
+
+  /** The attribute that puts an inode at `time`, in milliseconds. */
+  entry(time: number): readonly [name: string, value: string] {
+    return [`${this.#prefix}${Math.max(0, Math.floor(time))}`, ""];
+  }
+
+  /** The names of an inode's entries. */
+  entriesOf({ xattrs }: Pick<InodeInfo, "xattrs">): string[] {
+    if (xattrs.size === 0) return [];
+    return [...xattrs.keys()].filter((name) => name.startsWith(this.#prefix));
+  }
+
+  /** Batches, oldest first; `seq` is the time. */
+  walk(volume: Volume, until: number, from = START): AsyncIterable<Position[]> {
+    return volume.walkXattrIndex(this.major, from, until);
+  }
+}
+
+/** Files that are copied and online, by their last use. */
+export const RELEASABLE = new Queue(160);
+/** Files that the copy cursor has passed, by when to look at them again. */
+export const TO_COPY = new Queue(161);
+/** Records of packs that lack a copy. */
+export const INCOMPLETE = new Queue(162);
+/** Files that somebody wants staged, and does not wait for. */
+export const TO_STAGE = new Queue(163);

@@ -1,0 +1,53 @@
+/**
+ * A place that keeps objects by key: a directory, a bucket. Keys are relative paths of letters,
+ * digits and `._-`. Failures are `TargetError`s; those of a `Source` pass through.
+ *
+ * Invariant: an object is there whole and durably or not at all, and is never overwritten.
+ */
+
+import type { Range } from "../../fs/live/volume.ts";
+
+/** Bytes that can be read again and in any order. */
+export interface Source {
+  readonly size: number;
+  /** Fills all of `into`. */
+  read(into: Uint8Array, offset: number): Promise<void>;
+}
+
+export interface ReadOptions {
+  /** Without it, all. Where the object ends before it does, fewer bytes come. */
+  readonly range?: Range;
+  /** From the medium itself, past the caches of this host. */
+  readonly uncached?: boolean;
+}
+
+export interface Target extends Disposable {
+  readonly name: string;
+  /** Keys below `packs/` go to a class that must be thawed; the server checks their sums. */
+  readonly isCold: boolean;
+  /** For `init`: makes the place if need be, and proves that it keeps the promises above. */
+  prepare(): Promise<void>;
+  store(key: string, source: Source): Promise<void>;
+  sizeOf(key: string): Promise<number>;
+  /** Chunks of at most 4 MiB, each good until the next is asked for. Begins to thaw what is cold. */
+  read(key: string, options?: ReadOptions): AsyncIterable<Uint8Array>;
+  /** The keys that begin with `prefix`, sorted. */
+  list(prefix: string): AsyncIterable<string>;
+}
+
+export const sourceOf = (bytes: Uint8Array): Source => ({
+  size: bytes.length,
+  read: (into, offset) => Promise.resolve(into.set(bytes.subarray(offset, offset + into.length))),
+});
+
+/** The bytes of a range; fewer where the object ends. */
+export async function readRange(target: Target, key: string, range: Range): Promise<Uint8Array> {
+  const bytes = new Uint8Array(range.length);
+  let at = 0;
+  for await (const chunk of target.read(key, { range })) {
+    const part = chunk.subarray(0, bytes.length - at);
+    bytes.set(part, at);
+    at += part.length;
+  }
+  return bytes.subarray(0, at);
+}

@@ -1,0 +1,177 @@
+/**
+ * A mounted volume as an archive agent needs it: inodes by number, many at a time.
+ *
+ * Invariants:
+ * - One `Volume` is one mount. Once that has ended every call fails (`isMountLost`), also when the
+ *   volume is mounted again.
+ * - No call stops the caller's event loop for long, waits behind a program that waits for offline
+ *   data, moves an access time or follows a symbolic link.
+ * - Names, link targets and attribute values are strings of format/text.ts: any bytes, exactly.
+ * - Failures are `FsError`s with the errno of the call.
+ */
+
+import { ECONNABORTED, ENOLINK, ENOTCONN } from "../../format/errno.ts";
+import { FsError } from "../io/errors.ts";
+
+export interface Time {
+  readonly sec: number;
+  readonly nsec: number;
+}
+
+/** Bytes of a file. */
+export interface Range {
+  readonly offset: number;
+  readonly length: number;
+}
+
+/** One name of an inode. */
+export interface Link {
+  readonly parent: number;
+  readonly name: string;
+}
+
+export interface InodeInfo {
+  readonly ino: number;
+  /** With the type. */
+  readonly mode: number;
+  readonly uid: number;
+  readonly gid: number;
+  /** As stat(2) gives it. */
+  readonly rdev: number;
+  readonly size: number;
+  readonly atime: Time;
+  readonly mtime: Time;
+  readonly ctime: Time;
+  readonly crtime: Time;
+  readonly metaSeq: number;
+  /** This, `dataVersion` and `size` are of one moment. */
+  readonly dataSeq: number;
+  readonly dataVersion: bigint;
+  readonly onlineBlocks: number;
+  readonly offlineBlocks: number;
+  readonly project: bigint;
+  readonly retention: boolean;
+  /** None for the root, and for a file that was removed and is still in use. */
+  readonly links: readonly Link[];
+  /** All of them, hidden ones and ACLs too. */
+  readonly xattrs: ReadonlyMap<string, string>;
+  /** Of a symbolic link. */
+  readonly target: string | null;
+}
+
+/** Certain contents of a file. */
+export type FileVersion = Pick<InodeInfo, "ino" | "dataVersion" | "size">;
+
+/** Steps that are taken in the order of these fields, up to the first that fails. */
+export interface InodeChange {
+  readonly ino: number;
+  /** Releases all of the file, if this is its version after stores to mappings were written out. */
+  readonly release?: bigint;
+  readonly set?: readonly (readonly [name: string, value: string])[];
+  /** An attribute that is not there is no error. */
+  readonly remove?: readonly string[];
+}
+
+/** Applied in this order; what is absent stays. */
+export interface InodeFields {
+  /** Makes a new, empty file wholly offline. */
+  readonly offline?: { readonly size: number; readonly dataVersion: bigint };
+  readonly owner?: { readonly uid: number; readonly gid: number };
+  /** Without the type. */
+  readonly mode?: number;
+  readonly times?: { readonly atime: Time; readonly mtime: Time };
+  /** These three are left out where a mount cannot set them: for what cannot be opened. */
+  readonly project?: bigint;
+  readonly crtime?: Time;
+  readonly ctime?: Time;
+  readonly retention?: boolean;
+}
+
+export interface NewInode {
+  /** With the type. */
+  readonly mode: number;
+  readonly rdev?: number;
+  readonly target?: string;
+}
+
+/** A place in an index: `seq` is a sequence number, or the minor number of an `indx` attribute. */
+export interface Position {
+  readonly seq: number;
+  readonly ino: number;
+}
+
+export interface VolumeFile extends AsyncDisposable {
+  /** Fills `into`, up to the end of the file; returns the bytes read. */
+  read(into: Uint8Array, offset: number): Promise<number>;
+  /** The data_version now, which counts every change that `read` has shown. */
+  version(): Promise<bigint>;
+  /** Of a file that is online: what is no hole, in whole blocks but for the file's end. */
+  dataRanges(): AsyncIterable<Range>;
+  /** The offline blocks within whole blocks of the file. */
+  offlineRanges(within: Range): Promise<Range[]>;
+  /** Stages all of `data`. ESTALE, ENOSPC; ETXTBSY where only `stageFrom` works. */
+  stage(dataVersion: bigint, offset: number, data: Uint8Array): Promise<void>;
+  /** Stages by moving blocks into `range`, all of which must be offline (else EINVAL). */
+  stageFrom(
+    dataVersion: bigint,
+    range: Range,
+    from: ScratchFile,
+    fromOffset: number,
+  ): Promise<void>;
+  /** Turns offline blocks into holes. EPERM under retention, EINVAL for blocks that have space. */
+  punch(dataVersion: bigint, range: Range): Promise<void>;
+}
+
+/** A file of the volume without a name, which only root can reach. */
+export interface ScratchFile extends AsyncDisposable {
+  write(data: Uint8Array, offset: number): Promise<void>;
+}
+
+export interface Volume {
+  /** 16 hexadecimal digits. */
+  readonly fsid: string;
+  readonly formatVersion: number;
+
+  /** No node has an open transaction at or below it. */
+  committedSeq(): Promise<number>;
+  /** Bytes of the data device. Freed space counts after `sync`. */
+  dataSpace(): Promise<{ total: number; free: number }>;
+  /** Commits all changes that were made on this node. */
+  sync(): Promise<void>;
+
+  /** Batches of at most 1,024 entries, from `first` up to and with `lastSeq`. */
+  walk(index: "meta_seq" | "data_seq", first: Position, lastSeq: number): AsyncIterable<Position[]>;
+  /** The same of the `indx` attributes with a major number, this node's latest changes included. */
+  walkXattrIndex(major: number, first: Position, lastMinor: number): AsyncIterable<Position[]>;
+  /** Batches of inodes that probably have a `srch` attribute. */
+  search(name: string): AsyncIterable<number[]>;
+
+  // One result for each element. ENOENT there: the inode does not exist. A lost mount rejects.
+  describe(inos: readonly number[]): Promise<(InodeInfo | FsError)[]>;
+  /** All bytes of small files. ESTALE for another version, ENODATA if any are offline. */
+  readWhole(files: readonly FileVersion[]): Promise<(Uint8Array | FsError)[]>;
+  /** Null: done. Hidden attributes leave ctime alone where the mount can do that. */
+  change(changes: readonly InodeChange[]): Promise<(FsError | null)[]>;
+
+  open(ino: number): Promise<VolumeFile>;
+  scratchFile(dir: number): Promise<ScratchFile>;
+
+  /** What programs on this node wait for: each file once, with the first byte of a block. */
+  waiters(): Promise<{ ino: number; offset: number }[]>;
+  /** All that wait for the file get `errno`; none is no error. */
+  failWaiters(ino: number, errno: number): Promise<void>;
+
+  // Names. None of these replaces one (EEXIST), or takes `.`, `..` or a slash (EINVAL).
+  lookup(link: Link): Promise<number | null>;
+  list(dir: number): AsyncIterable<{ name: string; ino: number }[]>;
+  create(link: Link, inode: NewInode): Promise<number>;
+  link(ino: number, to: Link): Promise<void>;
+  rename(from: Link, to: Link): Promise<void>;
+  /** Also an empty directory. */
+  remove(link: Link): Promise<void>;
+  setFields(ino: number, fields: InodeFields): Promise<void>;
+}
+
+/** Whether an error of a `Volume` means that its mount has ended. */
+export const isMountLost = (e: unknown): boolean =>
+  e instanceof FsError && [ENOTCONN, ECONNABORTED, ENOLINK].includes(e.errno);
