@@ -1,0 +1,108 @@
+/**
+ * The points on one target, each of which adds to the one before it.
+ *
+ * Invariant: a chain has its own cursor, which moves only when a point was read back from its target.
+ * So each target suffices alone, and one that was away catches up from the volume.
+ */
+
+import { DamageError } from "../errors.ts";
+import type { Archive } from "../state/home.ts";
+import { beginPoint, requireOwned } from "../state/ownership.ts";
+import type { Target } from "../targets/target.ts";
+import { type PointHead, POINTS } from "./documents.ts";
+import { InodeSet } from "./inode_set.ts";
+import { isLost, readSegment } from "./objects.ts";
+
+/** A chain's newest point, as Home has it under `chain.ID`. */
+interface Tip {
+  readonly era: number;
+  readonly nr: number;
+  readonly serial: number;
+  readonly partial: boolean;
+  /** Changes up to this meta_seq are recorded. */
+  readonly seq: number;
+}
+
+export class Chain {
+  private constructor(
+    private readonly archive: Archive,
+    readonly target: Target,
+    private readonly homeKey: string,
+    /** Null: the next point is a base. */
+    public tip: Tip | null,
+  ) {}
+
+  static async open(archive: Archive, name: string): Promise<Chain> {
+    const key = `chain.${await requireOwned(archive, name)}`;
+    const tip = await archive.home.get<Tip>(key), era = await archive.home.get<number>("era");
+    const chain = new Chain(
+      archive,
+      archive.targets.get(name)!,
+      key,
+      tip?.era === era ? tip : null,
+    );
+    await chain.#endIfDamaged(() => chain.#heads().next());
+    return chain;
+  }
+
+  /** The inodes that the chain takes to exist. */
+  async inodes(): Promise<InodeSet> {
+    const inodes = new InodeSet();
+    await this.#endIfDamaged(async () => {
+      for await (const head of this.#heads()) {
+        for (const part of head.inodes) inodes.addEncoded(await readSegment(this.target, part));
+        if (head.census) return;
+      }
+    });
+    return inodes;
+  }
+
+  /** Reads all that the newest point needs. */
+  verify(): Promise<void> {
+    return this.#endIfDamaged(async () => {
+      for await (const head of this.#heads()) {
+        for (const part of [...head.records, ...head.inodes]) await readSegment(this.target, part);
+      }
+    });
+  }
+
+  /** Makes a point count whose segments the target has. */
+  async append(head: Omit<PointHead, "previous">, seq: number): Promise<void> {
+    const previous = this.tip && { nr: this.tip.nr, serial: this.tip.serial };
+    const nr = await beginPoint(this.archive, this.target, head.id);
+    await POINTS.store(this.target, nr, { ...head, previous });
+    await this.#setTip({ era: head.era, nr, serial: head.serial, partial: head.partial, seq });
+  }
+
+  /** An interrupted attempt may have left a head behind the tip, which only a new point overrules. */
+  isAt(serial: number, partial: boolean): boolean {
+    return this.tip?.serial === serial && this.tip.partial === partial;
+  }
+
+  /** From the newest back to the base. */
+  async *#heads(): AsyncGenerator<PointHead> {
+    for (let wanted: PointHead["previous"] = this.tip; wanted !== null;) {
+      const head: PointHead = await POINTS.read(this.target, wanted.nr);
+      if (head.serial !== wanted.serial) {
+        throw new DamageError(`target ${this.target.name}: ${POINTS.key(wanted.nr)} was replaced`);
+      }
+      yield head;
+      wanted = head.previous;
+    }
+  }
+
+  async #endIfDamaged(read: () => Promise<unknown>): Promise<void> {
+    try {
+      await read();
+    } catch (e) {
+      if (!isLost(e)) throw e;
+      this.archive.monitor.log(`warning: ${(e as Error).message}; the catalog is written anew`);
+      await this.#setTip(null);
+    }
+  }
+
+  #setTip(tip: Tip | null): Promise<void> {
+    this.tip = tip;
+    return this.archive.home.set(this.homeKey, tip);
+  }
+}

@@ -1,0 +1,84 @@
+/** Labels and the heads of points (docs/archive-format.md). */
+
+import type { Target } from "../targets/target.ts";
+import {
+  isCount,
+  isId,
+  isListOf,
+  isText,
+  MAX_OBJECT_BYTES,
+  type Segment,
+  Series,
+} from "./objects.ts";
+
+export interface Owner {
+  readonly archive: string;
+  /** The fsid. */
+  readonly volume: string;
+  /** When the volume began or adopted the archive. An inode number means one inode within an era. */
+  readonly era: number;
+}
+
+export interface Label extends Owner {
+  /** The same on all labels of a target. */
+  readonly target: string;
+  /** Random: tells a volume from its snapshot, which has the same fsid. */
+  readonly claim: string;
+}
+
+export interface PointHead extends Owner {
+  readonly id: string;
+  /** Orders the points of an era; the same on all targets. */
+  readonly serial: number;
+  readonly time: number;
+  /** The point on this target that it adds to. Null: it is a base, with all inodes. */
+  readonly previous: { readonly nr: number; readonly serial: number } | null;
+  /** The volume has adopted the archive without restoring all of it. */
+  readonly partial: boolean;
+  readonly targets: readonly (readonly [name: string, id: string])[];
+  readonly records: readonly Segment[];
+  /** Whether `inodes` holds all that exist, or only those of `records`. */
+  readonly census: boolean;
+  readonly inodes: readonly Segment[];
+}
+
+export const segmentKey = (point: string, nr: number): string =>
+  `catalog/segments/${point.slice(0, 2)}/${point}.${nr}.zst`;
+
+const isSegment = ({ key, length, sha256 }: Segment): boolean =>
+  isText(key) && /^catalog\/segments\/[0-9a-f]{2}\/[0-9a-f]{16}\.\d+\.zst$/.test(key) &&
+  isCount(length) && length <= MAX_OBJECT_BYTES && isText(sha256);
+
+const isOwner = (o: Owner): boolean => isId(o.archive) && isId(o.volume) && isCount(o.era);
+
+const isHead = (h: PointHead): boolean =>
+  isOwner(h) && isId(h.id) && isCount(h.serial) && isCount(h.time) &&
+  (h.previous === null ||
+    isCount(h.previous?.nr) && isCount(h.previous.serial) && h.previous.serial < h.serial) &&
+  typeof h.partial === "boolean" && typeof h.census === "boolean" &&
+  isListOf(h.targets, (pair) => Array.isArray(pair) && isText(pair[0]) && isId(pair[1])) &&
+  isListOf(h.records, isSegment) && isListOf(h.inodes, isSegment);
+
+export const LABELS = new Series<Label>(
+  "labels/",
+  (label) => isOwner(label) && isId(label.target) && isId(label.claim),
+);
+export const POINTS = new Series<PointHead>("catalog/points/", isHead);
+
+export interface Labelling {
+  /** Of the newest label; 0 if there is none. */
+  readonly nr: number;
+  /** The newest that can be read. */
+  readonly label: Label | null;
+  /** The newest cannot be read. */
+  readonly isDamaged: boolean;
+}
+
+export async function readLabelling(target: Target): Promise<Labelling> {
+  const numbers = await LABELS.numbers(target), nr = numbers.at(-1) ?? 0;
+  for (const candidate of numbers.toReversed()) {
+    const label = await LABELS.find(target, candidate);
+    if (label !== null) return { nr, label, isDamaged: candidate !== nr };
+  }
+  return { nr, label: null, isDamaged: nr > 0 };
+}

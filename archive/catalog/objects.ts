@@ -1,0 +1,147 @@
+/**
+ * The two kinds of objects that labels and catalog consist of (docs/archive-format.md): documents,
+ * which carry their own sum, and compressed segments, whose sum is in a document.
+ *
+ * Invariant: no byte is parsed or decompressed before its sum was checked. The runtime's zstd returns
+ * half of a cut frame without an error.
+ */
+
+import { zstdCompressSync, zstdDecompressSync } from "node:zlib";
+import { EOPNOTSUPP } from "../../format/errno.ts";
+import { bytesOfText, textOfBytes } from "../../format/text.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { DamageError, isTargetFailure } from "../errors.ts";
+import { sha256Of } from "../pack/manifest.ts";
+import { sourceOf, type Target } from "../targets/target.ts";
+
+export const CATALOG_FORMAT = 1;
+/** Of any object, stored or decompressed. */
+export const MAX_OBJECT_BYTES = 256 << 20;
+const SUM_LINE_BYTES = 65;
+
+export interface Segment {
+  readonly key: string;
+  readonly length: number;
+  readonly sha256: string;
+}
+
+export const isCount = (n: unknown): boolean => Number.isSafeInteger(n) && n as number >= 0;
+export const isText = (s: unknown): s is string => typeof s === "string";
+export const isId = (s: unknown): boolean => isText(s) && /^[0-9a-f]{16}$/.test(s);
+export const isListOf = <T>(list: readonly T[], isSound: (item: T) => boolean): boolean =>
+  Array.isArray(list) && list.every((item) => item !== null && isSound(item));
+
+/** The target answered, and the object is damaged or not there. */
+export const isLost = (e: unknown): boolean =>
+  e instanceof DamageError || isTargetFailure(e, "missing");
+
+const damage = (target: Target, key: string, what: string): DamageError =>
+  new DamageError(`target ${target.name}: ${key} ${what}`);
+
+/** Null unless the text is JSON of that shape. */
+export function parseJson<T>(text: string, isSound: (value: T) => boolean): T | null {
+  try {
+    const value = JSON.parse(text);
+    return value !== null && isSound(value) ? value : null;
+  } catch (e) {
+    if (e instanceof SyntaxError) return null;
+    throw e;
+  }
+}
+
+async function readObject(target: Target, key: string, most: number): Promise<Uint8Array> {
+  const chunks: [Uint8Array, at: number][] = [];
+  let length = 0;
+  for await (const chunk of target.read(key, { uncached: true })) {
+    chunks.push([new Uint8Array(chunk), length]);
+    length += chunk.length;
+    if (length > most) throw damage(target, key, "is too long");
+  }
+  const bytes = new Uint8Array(length);
+  for (const [chunk, at] of chunks) bytes.set(chunk, at);
+  return bytes;
+}
+
+export async function hasObject(target: Target, key: string): Promise<boolean> {
+  try {
+    await target.sizeOf(key);
+    return true;
+  } catch (e) {
+    if (isTargetFailure(e, "missing")) return false;
+    throw e;
+  }
+}
+
+export async function storeVerified(target: Target, key: string, bytes: Uint8Array): Promise<void> {
+  await target.store(key, sourceOf(bytes));
+  if (sha256Of(await readObject(target, key, bytes.length)) === sha256Of(bytes)) return;
+  throw damage(target, key, "does not read back as it was stored");
+}
+
+export function encodeDocument(fields: object): Uint8Array {
+  const line = `${JSON.stringify({ format: CATALOG_FORMAT, ...fields })}\n`;
+  return bytesOfText(`${line}${sha256Of(bytesOfText(line))}\n`);
+}
+
+export async function readDocument<T>(
+  target: Target,
+  key: string,
+  isSound: (value: T) => boolean,
+): Promise<T> {
+  const bytes = await readObject(target, key, MAX_OBJECT_BYTES);
+  const line = bytes.subarray(0, -SUM_LINE_BYTES);
+  if (textOfBytes(bytes.subarray(line.length)) !== `${sha256Of(line)}\n`) {
+    throw damage(target, key, "has a wrong checksum");
+  }
+  const value = parseJson<T & { format: number }>(textOfBytes(line), (v) => isCount(v.format));
+  if (value !== null && value.format > CATALOG_FORMAT) {
+    const what = `${key} has format ${value.format}: it needs a newer scoutfs`;
+    throw new FsError(EOPNOTSUPP, `target ${target.name}: ${what}`);
+  }
+  if (value === null || !isSound(value)) throw damage(target, key, "is damaged");
+  return value;
+}
+
+export function encodeSegment(key: string, plain: Uint8Array): [Segment, Uint8Array] {
+  const bytes = zstdCompressSync(plain);
+  return [{ key, length: bytes.length, sha256: sha256Of(bytes) }, bytes];
+}
+
+export async function readSegment(target: Target, segment: Segment): Promise<Uint8Array> {
+  const { key, length, sha256 } = segment, bytes = await readObject(target, key, length);
+  if (sha256Of(bytes) !== sha256) throw damage(target, key, "has a wrong checksum");
+  try {
+    return zstdDecompressSync(bytes, { maxOutputLength: MAX_OBJECT_BYTES });
+  } catch (e) {
+    throw damage(target, key, `cannot be decompressed: ${(e as Error).message}`);
+  }
+}
+
+/** Documents that are numbered from 1 on each target. */
+export class Series<T> {
+  constructor(private readonly folder: string, private readonly isSound: (value: T) => boolean) {}
+
+  key(nr: number): string {
+    return `${this.folder}${`${nr}`.padStart(10, "0")}`;
+  }
+
+  /** Ascending. */
+  async numbers(target: Target): Promise<number[]> {
+    const keys = await Array.fromAsync(target.list(this.folder));
+    return keys.map((key) => key.slice(this.folder.length)).filter((nr) => /^\d{10}$/.test(nr))
+      .map(Number);
+  }
+
+  read(target: Target, nr: number): Promise<T> {
+    return readDocument(target, this.key(nr), this.isSound);
+  }
+
+  /** Null if it is damaged or missing. */
+  find(target: Target, nr: number): Promise<T | null> {
+    return this.read(target, nr).catch((e) => isLost(e) ? null : Promise.reject(e));
+  }
+
+  store(target: Target, nr: number, value: T & object): Promise<void> {
+    return storeVerified(target, this.key(nr), encodeDocument(value));
+  }
+}

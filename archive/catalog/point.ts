@@ -1,0 +1,228 @@
+/**
+ * Writes a point: one walk of meta_seq, from the cursor of the chain that is furthest behind, whose
+ * segments go to all catalog targets.
+ *
+ * Invariants:
+ * - A head is stored after its segments were read back and all that they show was committed.
+ * - An inode counts as deleted only when the volume says so: walks leave out what is being changed.
+ */
+
+import { ROOT_INO } from "../../format/constants.ts";
+import type { InodeInfo } from "../../fs/live/volume.ts";
+import { newId } from "../env.ts";
+import { survivable } from "../errors.ts";
+import type { Archive } from "../state/home.ts";
+import { FOREVER, START } from "../state/queues.ts";
+import { Chain } from "./chain.ts";
+import { segmentKey } from "./documents.ts";
+import { batchesOf, InodeSet } from "./inode_set.ts";
+import { encodeSegment, type Segment, storeVerified } from "./objects.ts";
+import { Recorder } from "./recorder.ts";
+
+export interface PointOptions {
+  /** Gets each batch of the walk. An inode can come more than once. */
+  readonly onInodes?: ((infos: InodeInfo[]) => Promise<void>) | undefined;
+  /** Whether to look for deleted inodes. Without it: when that is cheap or due. */
+  readonly census?: boolean | undefined;
+}
+
+export interface PointResult {
+  readonly time: number;
+  /** False: nothing had changed. */
+  readonly isWritten: boolean;
+  /** The catalog targets that are current. The others have an alert. */
+  readonly targets: readonly string[];
+}
+
+interface LastCensus {
+  readonly at: number;
+  readonly tookMs: number;
+  readonly inodes: number;
+}
+
+const CHEAP_CENSUS_INODES = 20_000;
+/** A census gets a tenth of the time at most. */
+const CENSUS_PAUSE = 9;
+const BATCH = 1024;
+
+const subjectOf = (name: string): string => `catalog on ${name}`;
+
+/** When the catalog was last known to be current on some target. */
+export const newestPointTime = (archive: Archive): Promise<number | null> =>
+  archive.home.get<number>("catalog.time");
+
+/** Fails if no target takes the point. */
+export async function writePoint(
+  archive: Archive,
+  options: PointOptions = {},
+): Promise<PointResult> {
+  using _lock = await archive.spool.lock("catalog");
+  return await new PointWriter(archive, options).write();
+}
+
+/**
+ * Reads the whole chain on a catalog target. False if there is none or it is damaged: the next point
+ * there is then a base.
+ */
+export async function verifyCatalog(archive: Archive, name: string): Promise<boolean> {
+  using _lock = await archive.spool.lock("catalog");
+  const chain = await Chain.open(archive, name);
+  await chain.verify();
+  return chain.tip !== null;
+}
+
+class PointWriter {
+  readonly #id: string;
+  /** The targets that have not failed. */
+  readonly #names: Set<string>;
+  readonly #chains = new Map<string, Chain>();
+  readonly #recorder: Recorder;
+  #segments = 0;
+
+  constructor(private readonly archive: Archive, private readonly options: PointOptions) {
+    this.#id = newId(archive.random);
+    this.#names = new Set(archive.policy.catalog.targets);
+    this.#recorder = new Recorder(archive, (plain) => this.#store(plain));
+  }
+
+  async write(): Promise<PointResult> {
+    const { home, clock, volume, monitor } = this.archive;
+    await this.#eachTarget(async (name) => {
+      this.#chains.set(name, await Chain.open(this.archive, name));
+    });
+    const partial = await home.get<boolean>("partial") ?? false, time = clock.now();
+    const known = await this.#wantsCensus() ? await this.#knownInodes() : null;
+    // The second walk finds what was being changed during the first.
+    const seq = await this.#walkAfter(await this.#walkAfter(this.#cursor));
+    await this.#recorder.record(await home.get<number[]>("catalog.failed") ?? []);
+    const alive = known && await this.#census(known);
+    await this.#keepFailures();
+    const serial = await home.get<number>("catalog.serial") ?? 0;
+    const isWritten = !this.#recorder.recorded.isEmpty ||
+      alive !== null && !known!.without(alive).next().done ||
+      this.#chains.values().some((chain) => !chain.isAt(serial, partial));
+    if (isWritten) await this.#finish({ serial: serial + 1, time, partial }, alive, seq);
+    await home.set("catalog.time", time);
+    await volume.sync();
+    monitor.since.newestPoint = time;
+    for (const name of this.#names) monitor.clear(subjectOf(name));
+    return { time, isWritten, targets: [...this.#names] };
+  }
+
+  /** -1: some chain needs a base. */
+  get #cursor(): number {
+    return Math.min(...this.#chains.values().map((chain) => chain.tip?.seq ?? -1));
+  }
+
+  /** Returns the new cursor. */
+  async #walkAfter(cursor: number): Promise<number> {
+    const { volume } = this.archive;
+    if (cursor < 0) await this.#recorder.record([ROOT_INO]);
+    await volume.sync();
+    const last = await volume.committedSeq();
+    if (last <= cursor) return cursor;
+    for await (const batch of volume.walk("meta_seq", { seq: cursor + 1, ino: 0 }, last)) {
+      const infos = await this.#recorder.record(batch.map(({ ino }) => ino));
+      if (infos.length > 0) await this.options.onInodes?.(infos);
+    }
+    return last;
+  }
+
+  async #wantsCensus(): Promise<boolean> {
+    if (this.#cursor < 0) return true;
+    if (this.options.census !== undefined) return this.options.census;
+    const { home, clock, policy } = this.archive,
+      last = await home.get<LastCensus>("catalog.census");
+    return last === null || last.inodes <= CHEAP_CENSUS_INODES ||
+      Math.abs(clock.now() - last.at) >=
+        Math.max(CENSUS_PAUSE * last.tookMs, policy.catalog.everyMs);
+  }
+
+  async #knownInodes(): Promise<InodeSet> {
+    const known = new InodeSet();
+    await this.#eachTarget(async (name) => known.addAll(await this.#chains.get(name)!.inodes()));
+    return known;
+  }
+
+  /** Returns all inodes that exist, having recorded those on which index and catalog disagree. */
+  async #census(known: InodeSet): Promise<InodeSet> {
+    const { volume, clock, home, signal } = this.archive, recorder = this.#recorder;
+    const alive = new InodeSet(), began = clock.now();
+    let inodes = 0;
+    for await (const batch of volume.walk("meta_seq", START, FOREVER)) {
+      signal.throwIfAborted();
+      const unknown: number[] = [];
+      for (const { ino } of batch) {
+        if (recorder.nameless.has(ino)) continue;
+        if (known.has(ino)) alive.add(ino);
+        else if (!recorder.recorded.has(ino)) unknown.push(ino);
+      }
+      const infos = await recorder.record(unknown);
+      if (infos.length > 0) await this.options.onInodes?.(infos);
+      inodes += batch.length;
+    }
+    for (const unlisted of batchesOf(known.without(alive), BATCH)) await recorder.record(unlisted);
+    alive.addAll(recorder.recorded);
+    for (const ino of recorder.failures.keys()) alive.add(ino);
+    await home.set("catalog.census", { at: clock.now(), tookMs: clock.now() - began, inodes });
+    return alive;
+  }
+
+  /** One damaged inode must not stop the catalog: each later point tries it again. */
+  async #keepFailures(): Promise<void> {
+    const { home, monitor } = this.archive, { failures } = this.#recorder, [first] = failures;
+    if (first === undefined) monitor.clear("catalog");
+    else monitor.raise("catalog", `inode ${first[0]} is missing from the catalog: ${first[1]}`);
+    // Those that could be read now stay listed until every chain has them.
+    const before = await home.get<number[]>("catalog.failed") ?? [];
+    const all = [...new Set([...failures.keys(), ...before])].slice(0, 2 * BATCH);
+    if (first !== undefined) await home.set("catalog.failed", all);
+  }
+
+  async #finish(
+    fields: { serial: number; time: number; partial: boolean },
+    alive: InodeSet | null,
+    seq: number,
+  ): Promise<void> {
+    const { home, volume, policy } = this.archive, recorder = this.#recorder;
+    const records = await recorder.finish(), inodes: Segment[] = [];
+    for (const plain of (alive ?? recorder.recorded).encode()) {
+      inodes.push(await this.#store(plain));
+    }
+    const targets: [string, string][] = [];
+    for (const name of this.archive.targets.keys()) {
+      const id = await home.get<string>(`target.${name}`);
+      if (id !== null) targets.push([name, id]);
+    }
+    const era = (await home.get<number>("era"))!, census = alive !== null;
+    const owner = { archive: this.archive.id, volume: volume.fsid, era };
+    const head = { ...owner, id: this.#id, ...fields, targets, records, census, inodes };
+    await home.set("catalog.serial", fields.serial);
+    await this.#eachTarget((name) => this.#chains.get(name)!.append(head, seq));
+    if (policy.catalog.targets.every((name) => this.#names.has(name))) {
+      await home.set("catalog.failed", [...recorder.failures.keys()]);
+    }
+  }
+
+  async #store(plain: Uint8Array): Promise<Segment> {
+    const [segment, bytes] = encodeSegment(segmentKey(this.#id, this.#segments++), plain);
+    await this.#eachTarget((name) =>
+      storeVerified(this.archive.targets.get(name)!, segment.key, bytes)
+    );
+    return segment;
+  }
+
+  /** A target that fails gets an alert and no more of this point. */
+  async #eachTarget(work: (name: string) => Promise<void>): Promise<void> {
+    for (const name of this.#names) {
+      try {
+        await work(name);
+      } catch (e) {
+        this.archive.monitor.raise(subjectOf(name), `no catalog point: ${survivable(e).message}`);
+        this.#names.delete(name);
+        this.#chains.delete(name);
+        if (this.#names.size === 0) throw e;
+      }
+    }
+  }
+}

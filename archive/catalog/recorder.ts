@@ -1,0 +1,93 @@
+/**
+ * Turns inodes into the segments of one point. It holds one segment and a bit for each inode.
+ *
+ * Invariant: the ancestors of a record are recorded with it, since no walk lists a busy directory.
+ */
+
+import { ROOT_INO } from "../../format/constants.ts";
+import { EIO, ENOENT } from "../../format/errno.ts";
+import { bytesOfText } from "../../format/text.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import type { InodeInfo } from "../../fs/live/volume.ts";
+import type { Archive } from "../state/home.ts";
+import { InodeSet } from "./inode_set.ts";
+import { MAX_OBJECT_BYTES, type Segment } from "./objects.ts";
+import { inodeRecord } from "./record.ts";
+
+/** Their numbers must fit into one attribute. */
+const MAX_FAILURES = 1000;
+const SEGMENT_CHARS = 2 << 20;
+/** A character takes up to three bytes. */
+const MAX_LINE_CHARS = MAX_OBJECT_BYTES / 4;
+
+export class Recorder {
+  readonly recorded = new InodeSet();
+  /** Removed, but in the index for as long as they are in use. */
+  readonly nameless = new InodeSet();
+  /** Inodes that exist and could not be recorded, with the reason. */
+  readonly failures = new Map<number, string>();
+  readonly #segments: Segment[] = [];
+  #lines: string[] = [];
+  #chars = 0;
+
+  constructor(
+    private readonly archive: Archive,
+    private readonly store: (plain: Uint8Array) => Promise<Segment>,
+  ) {}
+
+  /** Returns those that exist. */
+  async record(inos: readonly number[]): Promise<InodeInfo[]> {
+    // The state changes with every point, and is of no use to another volume.
+    const found = await this.#add(inos.filter((ino) => ino !== this.archive.home.stateIno));
+    for (let infos = found; infos.length > 0;) {
+      const parents = new Set<number>();
+      for (const { links } of infos) {
+        for (const { parent } of links) if (!this.recorded.has(parent)) parents.add(parent);
+      }
+      infos = await this.#add([...parents]);
+    }
+    return found;
+  }
+
+  async finish(): Promise<Segment[]> {
+    if (this.#lines.length > 0) await this.#flush();
+    return this.#segments;
+  }
+
+  async #add(inos: readonly number[]): Promise<InodeInfo[]> {
+    this.archive.signal.throwIfAborted();
+    if (inos.length === 0) return [];
+    const found: InodeInfo[] = [];
+    for (const [i, info] of (await this.archive.volume.describe(inos)).entries()) {
+      if (info instanceof FsError) {
+        if (info.errno === ENOENT) this.nameless.add(inos[i]);
+        else this.#fail(inos[i], info.message);
+      } else if (info.links.length > 0 || info.ino === ROOT_INO) {
+        found.push(info);
+        this.#keep(info);
+        if (this.#chars >= SEGMENT_CHARS) await this.#flush();
+      } else this.nameless.add(info.ino);
+    }
+    return found;
+  }
+
+  #keep(info: InodeInfo): void {
+    const line = JSON.stringify(inodeRecord(info));
+    if (line.length > MAX_LINE_CHARS) return this.#fail(info.ino, "its attributes are too large");
+    this.#lines.push(line);
+    this.#chars += line.length;
+    this.recorded.add(info.ino);
+  }
+
+  #fail(ino: number, why: string): void {
+    if (this.failures.set(ino, why).size <= MAX_FAILURES) return;
+    throw new FsError(EIO, `over ${MAX_FAILURES} inodes cannot be read, such as ${ino}: ${why}`);
+  }
+
+  async #flush(): Promise<void> {
+    const plain = bytesOfText(`${this.#lines.join("\n")}\n`);
+    this.#lines = [];
+    this.#chars = 0;
+    this.#segments.push(await this.store(plain));
+  }
+}

@@ -1,0 +1,83 @@
+/** What restoring is asked and answers, as plain data. Paths begin at the volume's root. */
+
+export interface RestoreRequest {
+  readonly paths?: readonly string[] | undefined;
+  readonly all?: boolean | undefined;
+  /** Milliseconds since 1970. Without it: each path as it last existed. */
+  readonly at?: number | undefined;
+  /** A directory that takes the place of the root: `a/b` comes back as `TO/a/b`. */
+  readonly to?: string | undefined;
+  readonly dryRun?: boolean | undefined;
+  /** The only target that catalog and manifests are read from. */
+  readonly from?: string | undefined;
+}
+
+/**
+ * - `restored`: made, or would be in a dry run.
+ * - `note`: worth a line, but nothing is missing, such as a target that is away.
+ *
+ * The others are problems:
+ * - `differs`: something else has the name, and stays.
+ * - `outdated`: restored with earlier contents, since the last ones have no copy.
+ * - `no-copy`: not restored, since no contents of it have a copy.
+ * - `damage`: a part of the archive cannot be read.
+ * - `failed`: the archive does not know the path, or the volume refused it.
+ */
+export type Outcome =
+  | "restored"
+  | "note"
+  | "differs"
+  | "outdated"
+  | "no-copy"
+  | "damage"
+  | "failed";
+
+export interface RestoreEvent {
+  readonly kind: Outcome;
+  /** Null where it is about the archive. */
+  readonly path: string | null;
+  /** Without the path. */
+  readonly message: string;
+}
+
+export type Tell = (event: RestoreEvent) => void;
+
+export interface RestoreResult {
+  /** Of the newest point that was used; null: packs alone. */
+  readonly pointTime: number | null;
+  /** Names of any type that were made, and the size of their files. */
+  readonly restored: number;
+  readonly bytes: number;
+  /** Names that were there already. */
+  readonly present: number;
+  /** Unless it is 0, the command fails. */
+  readonly problems: number;
+  /** The targets are another volume's, and are only read until `adopt`. */
+  readonly needsAdopt: boolean;
+}
+
+export interface Version {
+  /** When the archive first had it: as `at` it restores this version. */
+  readonly time: number;
+  /** When it was found changed or gone; null: it is in the newest point. */
+  readonly until: number | null;
+  readonly type: "file" | "directory" | "symlink" | "special";
+  readonly size: number;
+  /** Milliseconds. */
+  readonly mtime: number;
+  readonly uid: number;
+  /** False for a file whose contents were never copied. */
+  readonly restorable: boolean;
+  readonly packs: readonly string[];
+}
+
+export interface Adoption {
+  readonly archive: string;
+  readonly targets: readonly {
+    readonly name: string;
+    /** `owned`: it was this volume's already. If one has `failed`, so does the command. */
+    readonly outcome: "adopted" | "owned" | "failed";
+    /** A whole line, with the target's name. */
+    readonly message: string;
+  }[];
+}

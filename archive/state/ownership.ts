@@ -1,0 +1,174 @@
+/**
+ * Which targets a volume may write to. Home has `era`, `target.NAME` (the target's id), and by that id
+ * `claim.ID` and `begun.ID`.
+ *
+ * Invariants:
+ * - A target has one owner: the volume that made its newest label and began its newest point.
+ * - The volume has committed a label's claim or a point's id before the target gets it. So no crash
+ *   makes a volume a stranger to its own target.
+ */
+
+import { type Label, type Labelling, LABELS, POINTS, readLabelling } from "../catalog/documents.ts";
+import { hasObject } from "../catalog/objects.ts";
+import { type ArchiveEnv, newId } from "../env.ts";
+import { isTargetFailure, TargetError } from "../errors.ts";
+import type { Target } from "../targets/target.ts";
+import { type Archive, Home } from "./home.ts";
+
+/** The highest number that the volume has tried to give a point on a target. */
+interface Begun {
+  readonly nr: number;
+  /** Of the last attempts: a request that timed out can still arrive. */
+  readonly ids: readonly string[];
+}
+
+const KEPT_ATTEMPTS = 16;
+const ADOPT = "if this volume is to replace it, run `scoutfs archive adopt`";
+
+const foreign = (target: Target, why: string) => new TargetError(target.name, "foreign", why);
+
+const begunOn = async (home: Home, id: string): Promise<Begun> =>
+  await home.get<Begun>(`begun.${id}`) ?? { nr: 0, ids: [] };
+
+async function requireOwnLabel(archive: Archive, target: Target, label: Label): Promise<void> {
+  if (label.archive !== archive.id) {
+    const advice =
+      "name an empty place; to recover that volume, run `scoutfs archive restore --all`";
+    throw foreign(target, `it holds the archive of another volume (${label.volume}): ${advice}`);
+  }
+  if (label.volume !== archive.volume.fsid) {
+    throw foreign(target, `it belongs to another volume (${label.volume}): ${ADOPT}`);
+  }
+  if (label.claim !== await archive.home.get(`claim.${label.target}`)) {
+    throw foreign(target, `it belongs to another copy of this volume: ${ADOPT}`);
+  }
+}
+
+async function requireOwnPoints({ home }: Archive, target: Target, id: string): Promise<void> {
+  for (let begun = await begunOn(home, id);;) {
+    const head = begun.ids.length === 0 ? null : await POINTS.find(target, begun.nr);
+    const isOurs = head === null || begun.ids.includes(head.id);
+    if (isOurs && !await hasObject(target, POINTS.key(begun.nr + 1))) return;
+    // Another process of this volume may have written a point meanwhile.
+    const before = begun;
+    begun = await begunOn(home, id);
+    if (begun.ids.at(-1) !== before.ids.at(-1)) continue;
+    const why = "another copy of this volume has written to its catalog (is one a snapshot?)";
+    throw foreign(target, `${why}: ${ADOPT}`);
+  }
+}
+
+/** A target without points cannot tell a snapshot, so one that has them is asked, if any answers. */
+async function requireOwnCatalog(archive: Archive): Promise<void> {
+  for (const name of archive.policy.catalog.targets) {
+    const id = await archive.home.get<string>(`target.${name}`);
+    if (id === null || await archive.home.get(`claim.${id}`) === null) continue;
+    try {
+      const target = archive.targets.get(name)!;
+      if ((await readLabelling(target)).label?.target !== id) continue;
+      return await requireOwnPoints(archive, target, id);
+    } catch (e) {
+      if (!(e instanceof TargetError) || e.kind === "foreign") throw e;
+    }
+  }
+}
+
+const damagedLabel = (target: Target): TargetError =>
+  foreign(target, "its label is damaged: if it is this volume's, run `scoutfs archive adopt`");
+
+/** The id of a target that this volume may write to and rely on. Four small requests to it. */
+export async function requireOwned(archive: Archive, name: string): Promise<string> {
+  const target = archive.targets.get(name);
+  if (target === undefined) throw new TargetError(name, "unavailable", "it is not configured");
+  const { label, isDamaged } = await readLabelling(target);
+  if (isDamaged) throw damagedLabel(target);
+  if (label === null) {
+    throw foreign(
+      target,
+      "it has no label: is it mounted? If it is new, run `scoutfs archive init`",
+    );
+  }
+  await requireOwnLabel(archive, target, label);
+  if (label.target !== await archive.home.get(`target.${name}`)) {
+    const advice = "if that is intended, run `scoutfs archive init`";
+    throw foreign(target, `it is not the place that had this name: ${advice}`);
+  }
+  await requireOwnPoints(archive, target, label.target);
+  if (!archive.policy.catalog.targets.includes(name)) await requireOwnCatalog(archive);
+  return label.target;
+}
+
+/** The number under which the point may be stored. Numbers leave no gaps. */
+export async function beginPoint(archive: Archive, target: Target, point: string): Promise<number> {
+  const id = await requireOwned(archive, target.name),
+    { nr, ids } = await begunOn(archive.home, id);
+  const begun = ids.length === 0 || await hasObject(target, POINTS.key(nr))
+    ? { nr: nr + 1, ids: [point] }
+    : { nr, ids: [...ids, point].slice(-KEPT_ATTEMPTS) };
+  await archive.home.set(`begun.${id}`, begun);
+  await archive.volume.sync();
+  return begun.nr;
+}
+
+/** Makes the target this volume's, whoever had it. Returns its id. */
+export async function claim(archive: Archive, target: Target, found: Labelling): Promise<string> {
+  const { home, volume, random } = archive, id = found.label?.target ?? newId(random);
+  const era = (await home.get<number>("era"))!;
+  const label = { archive: archive.id, volume: volume.fsid, era, target: id, claim: newId(random) };
+  await home.set(`claim.${id}`, label.claim);
+  await home.set(`begun.${id}`, { nr: (await POINTS.numbers(target)).at(-1) ?? 0, ids: [] });
+  await home.set(`target.${target.name}`, id);
+  await volume.sync();
+  await LABELS.store(target, found.nr + 1, label);
+  return id;
+}
+
+/** `names`: by the ids that were seen so far. Two copies in one place would be one. */
+export function requireDistinct(names: Map<string, string>, target: Target, id: string): void {
+  if (names.has(id)) {
+    throw foreign(target, `it is the same place as target ${names.get(id)}, or a copy of it`);
+  }
+  names.set(id, target.name);
+}
+
+async function requireOursOrEmpty(archive: Archive, target: Target): Promise<Labelling> {
+  const found = await readLabelling(target);
+  if (found.label !== null) {
+    await requireOwnLabel(archive, target, found.label);
+    if (found.isDamaged) throw damagedLabel(target);
+    await requireOwnPoints(archive, target, found.label.target);
+    return found;
+  }
+  for (const folder of ["packs/", "catalog/"]) {
+    for await (const _ of target.list(folder)) throw damagedLabel(target);
+  }
+  return found;
+}
+
+/** Can be repeated, also to add or replace a target. */
+export async function initArchive(env: ArchiveEnv): Promise<Archive> {
+  const home = await Home.make(env.volume), known = await home.get<string>("id");
+  const archive = { ...env, home, id: known ?? newId(env.random) };
+  // All are tried first: a volume that is refused must stay free to restore their archive.
+  for (const target of env.targets.values()) {
+    await requireOursOrEmpty(archive, target).catch((e) => {
+      // A place that is not there yet is made next.
+      if (!isTargetFailure(e, "missing") && !isTargetFailure(e, "unavailable")) throw e;
+    });
+    await target.prepare();
+    await requireOursOrEmpty(archive, target);
+  }
+  if (known === null) {
+    await home.set("era", env.clock.now());
+    await home.set("id", archive.id);
+  }
+  const names = new Map<string, string>();
+  for (const target of env.targets.values()) {
+    const found = await requireOursOrEmpty(archive, target);
+    const id = found.label?.target ?? await claim(archive, target, found);
+    requireDistinct(names, target, id);
+    await home.set(`target.${target.name}`, id);
+  }
+  await env.volume.sync();
+  return archive;
+}
