@@ -5,7 +5,7 @@ import {
   FIEMAP_EXTENT_LAST,
   FIEMAP_EXTENT_UNKNOWN,
   FIEMAP_EXTENT_UNWRITTEN,
-} from "../fs/ops/seek.ts";
+} from "../format/linux.ts";
 import { JSON_LINES } from "./terminal/arguments.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { jsonNumber } from "./terminal/fields.ts";

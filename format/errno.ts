@@ -156,3 +156,6 @@ export const strerror = (nr: number): string => messages.get(nr) ?? `Unknown err
 
 /** The number of a symbolic name, undefined for unknown ones. */
 export const errnoNumber = (name: string): number | undefined => numbers.get(name);
+
+/** Usual words for errors: `No such file or directory (2)`. */
+export const errnoText = (nr: number): string => `${strerror(nr)} (${nr})`;

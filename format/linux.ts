@@ -14,8 +14,30 @@ export const S_IFSOCK = 0o140000;
 export const O_ACCMODE = 3;
 export const O_WRONLY = 1;
 export const O_RDWR = 2;
+export const O_CREAT = 0o100;
 export const O_TRUNC = 0o1000;
 export const O_APPEND = 0o2000;
+export const O_NOATIME = 0o1000000;
+export const O_PATH = 0o10000000;
 
-/** The flag of open(2), which depends on the processor. */
-export const O_DIRECT = Deno.build.arch === "aarch64" ? 0o200000 : 0o40000;
+// These depend on the processor.
+const isArm = Deno.build.arch === "aarch64";
+export const O_DIRECT = isArm ? 0o200000 : 0o40000;
+export const O_DIRECTORY = isArm ? 0o40000 : 0o200000;
+export const O_NOFOLLOW = isArm ? 0o100000 : 0o400000;
+export const O_TMPFILE = 0o20000000 | O_DIRECTORY;
+
+// For calls that take a directory's descriptor.
+export const AT_FDCWD = -100;
+export const AT_SYMLINK_NOFOLLOW = 0x100;
+export const AT_REMOVEDIR = 0x200;
+export const AT_EMPTY_PATH = 0x1000;
+
+export const SEEK_DATA = 3;
+export const SEEK_HOLE = 4;
+
+/** Flags of a listed extent, as in linux/fiemap.h. */
+export const FIEMAP_EXTENT_LAST = 0x1;
+export const FIEMAP_EXTENT_UNKNOWN = 0x2;
+export const FIEMAP_EXTENT_DELALLOC = 0x4;
+export const FIEMAP_EXTENT_UNWRITTEN = 0x800;

@@ -4,6 +4,14 @@
  */
 
 import { SEF_UNWRITTEN, SM_SIZE } from "../../format/constants.ts";
+import {
+  FIEMAP_EXTENT_DELALLOC,
+  FIEMAP_EXTENT_LAST,
+  FIEMAP_EXTENT_UNKNOWN,
+  FIEMAP_EXTENT_UNWRITTEN,
+  SEEK_DATA,
+  SEEK_HOLE,
+} from "../../format/linux.ts";
 import { LOCK_READ } from "../../format/wire.ts";
 import { EINVAL, ENXIO, EOVERFLOW } from "../../format/errno.ts";
 import { errnoError } from "../io/errors.ts";
@@ -12,15 +20,6 @@ import type { Op } from "../engine/op.ts";
 import { nextExtent } from "./extent_items.ts";
 import { isOffline, seekData, seekHole } from "./extents.ts";
 import { blocksOf, getFile } from "./file.ts";
-
-export const SEEK_DATA = 3;
-export const SEEK_HOLE = 4;
-
-/** Flags of a listed extent, as in linux/fiemap.h. */
-export const FIEMAP_EXTENT_LAST = 0x1;
-export const FIEMAP_EXTENT_UNKNOWN = 0x2;
-export const FIEMAP_EXTENT_DELALLOC = 0x4;
-export const FIEMAP_EXTENT_UNWRITTEN = 0x800;
 
 /** One extent as FIEMAP reports it; bytes. */
 export interface FiemapExtent {

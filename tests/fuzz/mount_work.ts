@@ -45,7 +45,8 @@ import {
 } from "../../fs/ops/names.ts";
 import { readdir } from "../../fs/ops/readdir.ts";
 import { rename } from "../../fs/ops/rename.ts";
-import { lseek, SEEK_DATA, SEEK_HOLE } from "../../fs/ops/seek.ts";
+import { lseek } from "../../fs/ops/seek.ts";
+import { SEEK_DATA, SEEK_HOLE } from "../../format/linux.ts";
 import { setattrJob } from "../../fs/ops/setattr.ts";
 import { statfs } from "../../fs/ops/statfs.ts";
 import { getXattr, listXattr, removeXattr, setXattr } from "../../fs/ops/xattr.ts";

@@ -1,0 +1,115 @@
+/**
+ * Opening inodes by number: in `.scoutfs/agent`, on older mounts of ours in `.scoutfs/ino`, on the
+ * kernel module's by file handles (interfaces §10).
+ *
+ * Invariants:
+ * - All goes through the descriptor of the root, so nothing reaches a later mount at the same path.
+ * - An inode is first opened with O_PATH and checked: opening a device or FIFO has effects.
+ * - ENOENT means that the inode is gone, and nothing else.
+ */
+
+import { ROOT_INO } from "../../format/constants.ts";
+import { EINVAL, ENOENT, ENOSYS, ENOTTY, EOPNOTSUPP, ESTALE } from "../../format/errno.ts";
+import { IOC_STAT_MORE, IocStatMore } from "../../format/ioctl.ts";
+import { O_DIRECTORY, O_NOFOLLOW, O_PATH, S_IFDIR, S_IFMT, S_IFREG } from "../../format/linux.ts";
+import { printable } from "../../format/text.ts";
+import { errnoOf, FsError } from "../io/errors.ts";
+import { type Descriptor, nullFor } from "./descriptor.ts";
+import { LiveFile } from "./file.ts";
+import { referringEntries } from "./finding.ts";
+import type { Stat } from "./stat.ts";
+import { isMountLost } from "./volume.ts";
+
+const FUSE_SUPER_MAGIC = 0x65735546;
+const HANDLE_TYPE = 0x81;
+
+/** An inode that is open with O_PATH. */
+export interface Located extends AsyncDisposable {
+  readonly file: LiveFile;
+  readonly stat: Stat;
+}
+
+/** Only these take ioctls. */
+export const canOpen = ({ mode }: Stat): boolean => [S_IFREG, S_IFDIR].includes(mode & S_IFMT);
+
+export const noInode = (ino: number): FsError => new FsError(ENOENT, `there is no inode ${ino}`);
+
+export class InodeOpener {
+  private constructor(
+    readonly root: Descriptor,
+    readonly device: number,
+    readonly way: "agent" | "ino" | "handle",
+  ) {}
+
+  static async of(root: Descriptor): Promise<InodeOpener> {
+    const { ino, device } = await root.stat();
+    const isRoot = ino === ROOT_INO &&
+      await root.ioctl(IOC_STAT_MORE, [IocStatMore.alloc().bytes]).catch(
+          nullFor(ENOTTY, EINVAL, ENOSYS, EOPNOTSUPP),
+        ) !== null;
+    if (!isRoot) {
+      throw new FsError(EINVAL, `'${printable(root.path)}' is not the root of a ScoutFS mount`);
+    }
+    const statfs = new Uint32Array(30);
+    await root.call("fstatfs", root.fd, new Uint8Array(statfs.buffer));
+    // There `.scoutfs` is a name like any other, which a user may have made.
+    if (statfs[0] !== FUSE_SUPER_MAGIC) return new InodeOpener(root, device, "handle");
+    const agent = await root.stat(".scoutfs/agent").catch(nullFor(ENOENT));
+    return new InodeOpener(root, device, agent === null ? "ino" : "agent");
+  }
+
+  async open(ino: number, flags: number): Promise<LiveFile> {
+    await using found = await this.locate(ino);
+    if (!canOpen(found.stat)) throw new FsError(EINVAL, `inode ${ino} is no file or directory`);
+    return await found.file.reopen(flags);
+  }
+
+  async locate(ino: number): Promise<Located> {
+    if (this.way === "handle") return this.#byHandle(ino);
+    return await this.#try(ino, `.scoutfs/${this.way}/${ino}`, O_NOFOLLOW) ?? this.directory(ino);
+  }
+
+  /** Faster for what should be a directory. */
+  async directory(ino: number): Promise<Located> {
+    if (this.way === "handle") return this.#byHandle(ino);
+    // Its entry is a link to its path, which may be too long, renamed by now or under another mount.
+    // A handle has none of these limits, but the kernel searches its parents for its name.
+    const path = ino === ROOT_INO ? "." : `.scoutfs/${this.way}/${ino}`;
+    const found = await this.#try(ino, path, O_DIRECTORY).catch((e) => {
+      if (isMountLost(e) || !(e instanceof FsError)) throw e;
+    });
+    return found ?? this.#byHandle(ino);
+  }
+
+  async #byHandle(ino: number): Promise<Located> {
+    const high = Math.floor(ino / 2 ** 32), low = ino >>> 0;
+    // FUSE's has the node's number and a generation.
+    const words = this.way === "handle" ? [low, high] : [high, low, 0];
+    const handle = new Uint8Array(Uint32Array.of(4 * words.length, HANDLE_TYPE, ...words).buffer);
+    const found = await this.#try(ino, handle, 0).catch(nullFor(ESTALE, ENOENT));
+    if (found !== null) return found;
+    // The kernel says ESTALE whatever went wrong.
+    if (ino !== ROOT_INO && (await referringEntries(this.root, ino).next()).done) {
+      throw noInode(ino);
+    }
+    throw new FsError(ESTALE, `inode ${ino} has a name but cannot be opened`);
+  }
+
+  /** Null if another inode is there. */
+  async #try(ino: number, where: string | Uint8Array, flags: number): Promise<Located | null> {
+    let file: LiveFile | undefined;
+    try {
+      const opened = file = new LiveFile(
+        await this.root.openAt(where, O_PATH | flags, `inode ${ino}`),
+      );
+      const stat = await file.stat();
+      if (stat.ino !== ino || stat.device !== this.device) return null;
+      file = undefined;
+      return { file: opened, stat, [Symbol.asyncDispose]: () => opened.close() };
+    } catch (e) {
+      throw errnoOf(e) === ENOENT ? noInode(ino) : e;
+    } finally {
+      await file?.close();
+    }
+  }
+}

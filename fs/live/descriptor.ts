@@ -1,0 +1,218 @@
+/**
+ * An open inode of a mount, with the system calls that every filesystem has.
+ *
+ * Invariants:
+ * - Failures are `FsError`s with the errno of the call.
+ * - Closing waits for the calls under way and refuses later ones: none reaches a reused number.
+ */
+
+import {
+  EBADF,
+  EFAULT,
+  EINTR,
+  EINVAL,
+  ENODATA,
+  EOPNOTSUPP,
+  EPERM,
+  EROFS,
+  errnoText,
+  ESRCH,
+} from "../../format/errno.ts";
+import { IOCTL_XATTR_PREFIX } from "../../format/ioctl.ts";
+import { AT_EMPTY_PATH, AT_FDCWD, AT_SYMLINK_NOFOLLOW } from "../../format/linux.ts";
+import { bytesOfText, printable, textOfBytes } from "../../format/text.ts";
+import { FsError } from "../io/errors.ts";
+import { O_CLOEXEC, O_RDONLY } from "../sys/libc.ts";
+import {
+  type CallArgument,
+  callHere,
+  type CallName,
+  type SystemCalls,
+} from "../sys/system_calls.ts";
+import { decodeStatx, type Stat, STATX_BYTES, STATX_FIELDS } from "./stat.ts";
+
+const XATTR_REPLACE = 2;
+const AT_STATX_FORCE_SYNC = 0x2000;
+/** The kernel's limit for a value, and for a list of names. */
+const XATTR_BYTES = 65536;
+
+/** Numbers that can use all of 64 bits. */
+export type U64 = number | bigint;
+export const U64_MAX = 0xffff_ffff_ffff_ffffn;
+
+/** A failed ioctl: `ioctl failed: STRERROR (ERRNO)`, or whatever failed in the reference's words. */
+export class IoctlError extends FsError {
+  constructor(errno: number, what = "ioctl", path?: string) {
+    const where = path === undefined ? "" : ` on '${printable(path)}'`;
+    super(errno, `${what} failed${where}: ${errnoText(errno)}`);
+  }
+}
+
+/** For `catch`: null for these errors. */
+export const nullFor = (...errnos: number[]) => (e: unknown): null => {
+  if (e instanceof FsError && errnos.includes(e.errno)) return null;
+  throw e;
+};
+
+export interface OpenOptions {
+  /** Of open(2); default: O_RDONLY. */
+  readonly flags?: number;
+  /** Makes calls in the caller's thread: faster, but the event loop stops meanwhile. */
+  readonly blocking?: boolean;
+  /** Gets a line that explains a failure, where the errno alone misleads. */
+  readonly onHint?: (line: string) => void;
+}
+
+export interface Opened {
+  readonly fd: number;
+  /** For messages. */
+  readonly path: string;
+  readonly calls: SystemCalls;
+  readonly onHint: OpenOptions["onHint"] | undefined;
+}
+
+/** C would take a text with a NUL for its beginning, which names something else. */
+const hasNul = (arg: CallArgument): boolean => typeof arg === "string" && arg.includes("\0");
+
+function checked(opened: Opened): Opened {
+  const { fd, path } = opened;
+  if (fd < 0) throw new FsError(-fd, `failed to open '${printable(path)}': ${errnoText(-fd)}`);
+  return opened;
+}
+
+export async function openPath(path: string, options: OpenOptions): Promise<Opened> {
+  const { flags = O_RDONLY, blocking, onHint } = options;
+  const calls = blocking ? callHere : (await import("../sys/call_threads.ts")).callInThread;
+  const fd = hasNul(path)
+    ? -EINVAL
+    : await calls("openat", [AT_FDCWD, path, flags | O_CLOEXEC, 0o600]);
+  return checked({ fd, path, calls, onHint });
+}
+
+export class Descriptor implements AsyncDisposable {
+  readonly fd: number;
+  readonly path: string;
+  readonly #opened: Opened;
+  readonly #pending = new Set<Promise<number>>();
+  #isClosed = false;
+
+  constructor(opened: Opened) {
+    this.#opened = opened;
+    this.fd = opened.fd;
+    this.path = opened.path;
+  }
+
+  /** Leads to this very inode, also a symbolic link: for calls that refuse O_PATH descriptors. */
+  get procPath(): string {
+    return `/proc/self/fd/${this.fd}`;
+  }
+
+  async #try(name: CallName, args: readonly CallArgument[]): Promise<number> {
+    if (this.#isClosed) return -EBADF;
+    if (args.some(hasNul)) return -EINVAL;
+    const pending = this.#opened.calls(name, args);
+    this.#pending.add(pending);
+    const result = await pending.finally(() => this.#pending.delete(pending));
+    return result === -EINTR ? this.#try(name, args) : result;
+  }
+
+  /** A system call whose arguments name this descriptor. */
+  async call(name: CallName, ...args: CallArgument[]): Promise<number> {
+    const result = await this.#try(name, args);
+    if (result >= 0) return result;
+    const text = args.findLast((arg) => typeof arg === "string" && arg !== this.procPath);
+    const what = `${name}${text ? ` of '${text}'` : ""} failed on '${this.path}'`;
+    throw new FsError(-result, `${printable(what)}: ${errnoText(-result)}`);
+  }
+
+  /** Opens a path relative to this directory, or a file handle of its mount. */
+  async openAt(where: string | Uint8Array, flags: number, path: string): Promise<Opened> {
+    const name = typeof where === "string" ? "openat" : "open_by_handle_at";
+    const fd = await this.#try(name, [this.fd, where, flags | O_CLOEXEC, 0o600]);
+    return checked({ ...this.#opened, fd, path });
+  }
+
+  /**
+   * What ioctl(2) returns. `buffers` are the argument and all that it points to. An IoctlError says
+   * that `what` failed, on `path` where the reference names it.
+   */
+  async ioctl(
+    command: number,
+    buffers: readonly Uint8Array[],
+    what?: string,
+    path?: string,
+  ): Promise<number> {
+    const result = await this.#try("ioctl", [this.fd, command, ...buffers]);
+    if (result >= 0) return result;
+    let code = -result;
+    // What a mount says that cannot see our capabilities, memory or descriptors.
+    if ([EPERM, EFAULT, EBADF].includes(code)) {
+      code = await this.#fromOutside(command, buffers[0]) ?? code;
+    }
+    // Our pointers are good. A caller without CAP_SYS_ADMIN gets no better answer from the mount.
+    if (code === EFAULT) {
+      const hint = "the mount cannot reach this process; is it served from another pid namespace?";
+      this.#opened.onHint?.(`${printable(this.path)}: ${hint}`);
+    }
+    if (code !== 0) throw new IoctlError(code, what, path);
+    return 0;
+  }
+
+  /** The errno of the same call by fs/fuse/outside_ioctl.ts, or 0; null where it does not apply. */
+  async #fromOutside(command: number, bytes: Uint8Array): Promise<number | null> {
+    const name = `${IOCTL_XATTR_PREFIX}${command}`;
+    const code = -await this.#try("fsetxattr", [this.fd, name, bytes, bytes.length, XATTR_REPLACE]);
+    if (code !== ESRCH) return [ENODATA, EOPNOTSUPP, EPERM, EROFS].includes(code) ? null : code;
+    const advice = "served from another pid namespace; run this command there (nsenter -p)";
+    throw new FsError(EPERM, `${printable(this.path)}: ${advice}`);
+  }
+
+  /** Of this inode, or of an entry of this directory; never from a cache. */
+  async stat(name = ""): Promise<Stat> {
+    const bytes = new Uint8Array(STATX_BYTES);
+    const flags = AT_EMPTY_PATH | AT_SYMLINK_NOFOLLOW | AT_STATX_FORCE_SYNC;
+    await this.call("statx", this.fd, name, flags, STATX_FIELDS, bytes);
+    return decodeStatx(bytes);
+  }
+
+  /** Commits all changes that were made on this node. */
+  async sync(): Promise<void> {
+    await this.call("fsync", this.fd);
+  }
+
+  /** Without the hidden ones. E2BIG for more than 64 KiB of names. */
+  async xattrNames(): Promise<string[]> {
+    return (await this.#xattrText("listxattr")).split("\0").slice(0, -1);
+  }
+
+  getXattr(name: string): Promise<string | null> {
+    return this.#xattrText("getxattr", name).catch(nullFor(ENODATA));
+  }
+
+  async #xattrText(call: CallName, ...name: string[]): Promise<string> {
+    const bytes = new Uint8Array(XATTR_BYTES);
+    const length = await this.call(call, this.procPath, ...name, bytes, bytes.length);
+    return textOfBytes(bytes.subarray(0, length));
+  }
+
+  async setXattr(name: string, value: string): Promise<void> {
+    const bytes = bytesOfText(value);
+    await this.call("setxattr", this.procPath, name, bytes, bytes.length, 0);
+  }
+
+  /** False if it was not there. */
+  async removeXattr(name: string): Promise<boolean> {
+    return await this.call("removexattr", this.procPath, name).catch(nullFor(ENODATA)) !== null;
+  }
+
+  async close(): Promise<void> {
+    if (this.#isClosed) return;
+    this.#isClosed = true;
+    await Promise.allSettled(this.#pending);
+    await this.#opened.calls("close", [this.fd]);
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+}

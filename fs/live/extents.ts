@@ -1,0 +1,67 @@
+/** A file's extents: by our ioctl, or on the kernel module's mounts by FIEMAP (interfaces §10). */
+
+import { ENOTTY } from "../../format/errno.ts";
+import * as ioc from "../../format/ioctl.ts";
+import { FIEMAP_EXTENT_UNKNOWN, FIEMAP_EXTENT_UNWRITTEN } from "../../format/linux.ts";
+import { addressOf } from "../sys/libc.ts";
+import { type Descriptor, nullFor } from "./descriptor.ts";
+
+const FS_IOC_FIEMAP = 0xc020660b;
+const EXTENTS = 1024;
+const WHAT = "fiemap ioctl";
+
+/** In bytes. */
+export interface Extent {
+  readonly logical: bigint;
+  readonly physical: bigint;
+  readonly length: bigint;
+  readonly offline: boolean;
+  readonly unwritten: boolean;
+}
+
+const extentAt = (words: BigUint64Array, at: number, flagsWord: number): Extent => ({
+  logical: words[at],
+  physical: words[at + 1],
+  length: words[at + 2],
+  offline: (words[at + flagsWord] & BigInt(FIEMAP_EXTENT_UNKNOWN)) !== 0n,
+  unwritten: (words[at + flagsWord] & BigInt(FIEMAP_EXTENT_UNWRITTEN)) !== 0n,
+});
+
+async function privateFiemap(file: Descriptor, start: bigint, length: bigint): Promise<Extent[]> {
+  const words = new BigUint64Array(EXTENTS * 4), bytes = new Uint8Array(words.buffer);
+  const fields = { start, length, extentsPtr: addressOf(bytes), nr: BigInt(EXTENTS) };
+  const arg = Object.assign(ioc.PrivateFiemap.alloc(), fields);
+  const count = await file.ioctl(ioc.IOC_PRIVATE_FIEMAP, [arg.bytes, bytes], WHAT);
+  return Array.from({ length: count }, (_, i) => extentAt(words, i * 4, 3));
+}
+
+/** struct fiemap has four words, each extent behind it seven. */
+export async function kernelFiemap(
+  file: Descriptor,
+  start: bigint,
+  length: bigint,
+): Promise<Extent[]> {
+  const words = new BigUint64Array(4 + EXTENTS * 7);
+  words.set([start, length, 0n, BigInt(EXTENTS)]);
+  await file.ioctl(FS_IOC_FIEMAP, [new Uint8Array(words.buffer)], WHAT);
+  return Array.from({ length: Number(words[2] >> 32n) }, (_, i) => extentAt(words, 4 + i * 7, 5));
+}
+
+/** Batches of the extents that touch the bytes from `start` up to `end`. */
+export async function* extentsOf(
+  file: Descriptor,
+  start: bigint,
+  end: bigint,
+): AsyncGenerator<Extent[]> {
+  while (start < end) {
+    let found = await privateFiemap(file, start, end - start).catch(nullFor(ENOTTY));
+    if (found === null) {
+      // Refuses other filesystems, where the flag for offline data means something else.
+      await file.ioctl(ioc.IOC_STAT_MORE, [ioc.IocStatMore.alloc().bytes], WHAT);
+      found = await kernelFiemap(file, start, end - start);
+    }
+    const last = found[EXTENTS - 1];
+    if (found.length > 0) yield found;
+    start = last === undefined ? end : last.logical + last.length;
+  }
+}

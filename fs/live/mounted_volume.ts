@@ -1,0 +1,149 @@
+/** The `Volume` of a running mount: ours, or the kernel module's. It keeps the mount busy. */
+
+import { ROOT_INO, SM_SIZE } from "../../format/constants.ts";
+import { EINVAL, EOPNOTSUPP, EPERM, ESTALE, EXDEV } from "../../format/errno.ts";
+import { O_DIRECTORY, O_NOATIME, O_NOFOLLOW, O_PATH } from "../../format/linux.ts";
+import { printable } from "../../format/text.ts";
+import { FsError } from "../io/errors.ts";
+import { InodeOpener } from "./by_number.ts";
+import { IoctlError, nullFor, U64_MAX } from "./descriptor.ts";
+import { openFile } from "./file.ts";
+import type { InodeIndex } from "./finding.ts";
+import { type LiveMount, openMount } from "./mount.ts";
+import { VolumeNames } from "./names.ts";
+import { type InodeCalls, setFields, singleCalls } from "./single_calls.ts";
+import type { InodeFields, Position, ScratchFile, Volume, VolumeFile } from "./volume.ts";
+import { MountedFile, openScratchFile } from "./volume_file.ts";
+
+export interface MountedVolumeOptions {
+  /** Uses only the reference's ioctls, also where the mount has our faster ones. */
+  readonly referenceCalls?: boolean;
+}
+
+export async function openMountedVolume(
+  mountPath: string,
+  _options: MountedVolumeOptions = {},
+): Promise<MountedVolume> {
+  const mount = await openMount(mountPath, { flags: O_DIRECTORY });
+  try {
+    const inodes = await InodeOpener.of(mount);
+    await requireAdmin(mount);
+    const fsid = (await mount.statfsMore()).fsid.toString(16).padStart(16, "0");
+    await using root = await inodes.open(ROOT_INO, O_NOATIME);
+    const version = await root.attributes(["project"]).catch(nullFor(EOPNOTSUPP)) === null ? 1 : 2;
+    return new MountedVolume(mount, inodes, fsid, version, null);
+  } catch (e) {
+    await mount.close();
+    throw e;
+  }
+}
+
+/** Asks the mount, by a call that does nothing: uid 0 proves no capability. */
+async function requireAdmin(mount: LiveMount): Promise<void> {
+  try {
+    await mount.failWaiters({ ino: ROOT_INO, length: 0, errno: EINVAL });
+  } catch (e) {
+    if (!(e instanceof IoctlError) || e.errno !== EPERM) throw e;
+    throw new FsError(EPERM, `'${printable(mount.path)}': only root can do this (CAP_SYS_ADMIN)`);
+  }
+}
+
+export class MountedVolume extends VolumeNames implements Volume, AsyncDisposable {
+  /** Whether `describe`, `readWhole` and `change` go by the reference's calls, inode by inode. */
+  readonly referenceCalls: boolean;
+  readonly describe: Volume["describe"];
+  readonly readWhole: Volume["readWhole"];
+  readonly change: Volume["change"];
+
+  constructor(
+    readonly mount: LiveMount,
+    inodes: InodeOpener,
+    readonly fsid: string,
+    readonly formatVersion: number,
+    batches: InodeCalls | null,
+  ) {
+    super(inodes);
+    const calls = batches ?? singleCalls(inodes, formatVersion);
+    this.referenceCalls = batches === null;
+    this.describe = calls.describe;
+    this.readWhole = calls.readWhole;
+    this.change = calls.change;
+  }
+
+  /** A symbolic link at the end of `path` is not followed. */
+  async inodeOf(path: string): Promise<number> {
+    await using file = await openFile(path, { flags: O_PATH | O_NOFOLLOW });
+    const { ino, device } = await file.stat();
+    if (device === this.inodes.device) return ino;
+    // Fails if the reason is that the mount has ended.
+    await this.mount.stat();
+    throw new FsError(EXDEV, printable(`'${path}' is not in the volume at '${this.mount.path}'`));
+  }
+
+  async committedSeq(): Promise<number> {
+    return (await this.mount.statfsMore()).committedSeq;
+  }
+
+  async dataSpace(): Promise<{ total: number; free: number }> {
+    const total = (await this.mount.statfsMore()).totalDataBlocks * SM_SIZE;
+    return { total, free: (await this.mount.freeBlocks()).data * SM_SIZE };
+  }
+
+  sync(): Promise<void> {
+    return this.mount.sync();
+  }
+
+  walk(index: InodeIndex, first: Position, lastSeq: number): AsyncIterable<Position[]> {
+    return this.mount.walk(index, first, lastSeq);
+  }
+
+  async *walkXattrIndex(
+    major: number,
+    first: Position,
+    lastMinor: number,
+  ): AsyncIterable<Position[]> {
+    if (lastMinor < first.seq) return;
+    // Our mounts commit by themselves.
+    if (this.inodes.way === "handle") await this.sync();
+    const from = { major, minor: BigInt(first.seq), ino: BigInt(first.ino) };
+    const last = { major, minor: BigInt(Math.floor(lastMinor)), ino: U64_MAX };
+    for await (const entries of this.mount.xattrIndex(from, last)) {
+      yield entries.map(({ minor, ino }) => ({ seq: Number(minor), ino: Number(ino) }));
+    }
+  }
+
+  search(name: string): AsyncIterable<number[]> {
+    return this.mount.search(name);
+  }
+
+  open(ino: number): Promise<VolumeFile> {
+    return MountedFile.open(this.inodes, ino);
+  }
+
+  async scratchFile(dir: number): Promise<ScratchFile> {
+    await using found = await this.inodes.directory(dir);
+    return await openScratchFile(found.file);
+  }
+
+  async waiters(): Promise<{ ino: number; offset: number }[]> {
+    const found: { ino: number; offset: number }[] = [];
+    for await (const waiters of this.mount.waiters()) {
+      for (const { ino, iblock } of waiters) {
+        if (found.at(-1)?.ino !== ino) found.push({ ino, offset: iblock * SM_SIZE });
+      }
+    }
+    return found;
+  }
+
+  async failWaiters(ino: number, errno: number): Promise<void> {
+    await this.mount.failWaiters({ ino, errno }).catch(nullFor(ESTALE));
+  }
+
+  setFields(ino: number, fields: InodeFields): Promise<void> {
+    return setFields(this.inodes, ino, fields);
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.mount.close();
+  }
+}

@@ -1,0 +1,37 @@
+/** struct statx, which is the same on all processors. */
+
+import type { InodeInfo, Time } from "./volume.ts";
+
+export const STATX_BYTES = 256;
+/** STATX_BASIC_STATS and STATX_BTIME. */
+export const STATX_FIELDS = 0xfff;
+
+type Shared = "ino" | "mode" | "uid" | "gid" | "rdev" | "size" | "atime" | "mtime" | "ctime";
+
+export interface Stat extends Pick<InodeInfo, Shared> {
+  /** Of the filesystem. */
+  readonly device: number;
+  /** Zero where the kernel does not tell it. */
+  readonly crtime: Time;
+}
+
+export function decodeStatx(bytes: Uint8Array): Stat {
+  const v = new DataView(bytes.buffer, bytes.byteOffset);
+  const u32 = (o: number) => v.getUint32(o, true),
+    i64 = (o: number) => Number(v.getBigInt64(o, true));
+  const time = (o: number) => ({ sec: i64(o), nsec: u32(o + 8) });
+  const device = (o: number) => (u32(o) << 8 | u32(o + 4) & 0xff | u32(o + 4) >>> 8 << 20) >>> 0;
+  return {
+    uid: u32(20),
+    gid: u32(24),
+    mode: v.getUint16(28, true),
+    ino: i64(32),
+    size: i64(40),
+    atime: time(64),
+    crtime: time(80),
+    ctime: time(96),
+    mtime: time(112),
+    rdev: device(128),
+    device: device(136),
+  };
+}

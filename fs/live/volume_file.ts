@@ -1,0 +1,140 @@
+/** The open files of a mounted `Volume`. */
+
+import { SM_SIZE } from "../../format/constants.ts";
+import { EINVAL, ENXIO, EOPNOTSUPP, ESTALE } from "../../format/errno.ts";
+import {
+  O_CREAT,
+  O_NOATIME,
+  O_TMPFILE,
+  O_WRONLY,
+  SEEK_DATA,
+  SEEK_HOLE,
+} from "../../format/linux.ts";
+import { assert, FsError } from "../io/errors.ts";
+import { O_EXCL } from "../sys/libc.ts";
+import type { InodeOpener } from "./by_number.ts";
+import { nullFor } from "./descriptor.ts";
+import { LiveFile } from "./file.ts";
+import type { Range, ScratchFile, VolumeFile } from "./volume.ts";
+
+/** SYNC_FILE_RANGE_WAIT_BEFORE, _WRITE and _WAIT_AFTER. */
+const WRITE_AND_WAIT = 7;
+
+const wholeBlocks = (bytes: number): number => Math.ceil(bytes / SM_SIZE) * SM_SIZE;
+
+export class MountedFile implements VolumeFile {
+  /** Opened when needed: it breaks leases, and can fail where reading works. */
+  #writer: Promise<LiveFile> | null = null;
+
+  private constructor(readonly reader: LiveFile, private readonly readsPages: boolean) {}
+
+  static async open(inodes: InodeOpener, ino: number): Promise<MountedFile> {
+    return new MountedFile(await inodes.open(ino, O_NOATIME), inodes.way !== "agent");
+  }
+
+  #writable(): Promise<LiveFile> {
+    return this.#writer ??= this.reader.reopen(O_WRONLY).catch((e) => {
+      this.#writer = null;
+      throw e;
+    });
+  }
+
+  read(into: Uint8Array, offset: number): Promise<number> {
+    return this.reader.read(into, offset);
+  }
+
+  async version(): Promise<bigint> {
+    const { reader } = this;
+    // Pages show stores to mappings, which count only once they are written out.
+    if (this.readsPages) await reader.call("sync_file_range", reader.fd, 0, 0, WRITE_AND_WAIT);
+    return (await reader.statMore()).dataVersion;
+  }
+
+  async *dataRanges(): AsyncGenerator<Range> {
+    const seek = (from: number, whence: number) =>
+      this.reader.call("lseek", this.reader.fd, from, whence).catch(nullFor(ENXIO));
+    for (let from = 0;;) {
+      const offset = await seek(from, SEEK_DATA);
+      const end = offset === null ? null : await seek(offset, SEEK_HOLE);
+      if (offset === null || end === null) return;
+      if (end > offset) yield { offset, length: end - offset };
+      from = wholeBlocks(end);
+    }
+  }
+
+  /** One range for each extent. */
+  async offlineRanges(within: Range): Promise<Range[]> {
+    const end = wholeBlocks(within.offset + within.length), found: Range[] = [];
+    for await (const extents of this.reader.extents(within.offset, end)) {
+      for (const e of extents) {
+        const offset = Math.max(within.offset, Number(e.logical));
+        const length = Math.min(end, Number(e.logical + e.length)) - offset;
+        if (e.offline && length > 0) found.push({ offset, length });
+      }
+    }
+    return found;
+  }
+
+  async stage(dataVersion: bigint, offset: number, data: Uint8Array): Promise<void> {
+    await (await this.#writable()).stage({ dataVersion, offset, data });
+  }
+
+  async stageFrom(
+    stage: bigint,
+    range: Range,
+    from: ScratchFile,
+    fromOffset: number,
+  ): Promise<void> {
+    assert(from instanceof LiveFile, "a scratch file of another kind of volume");
+    const { reader } = this, shift = fromOffset - range.offset;
+    const refusal = (errno: number, why: string) =>
+      new FsError(errno, `cannot stage at byte ${range.offset} of ${reader.path}: ${why}`);
+    const { size, dataVersion } = await reader.attributes(["size", "dataVersion"]);
+    if (dataVersion !== stage) throw refusal(ESTALE, "its contents have changed");
+    // A move cannot cross the end of an extent of its target.
+    const parts = await this.offlineRanges(range), length = wholeBlocks(range.length);
+    if (parts.reduce((sum, part) => sum + part.length, 0) !== length) {
+      throw refusal(EINVAL, "not all of the range is offline");
+    }
+    // What the source has behind the file's end would make the file longer.
+    if (range.offset + length > size && (await from.stat()).size > Number(size) + shift) {
+      await from.call("ftruncate", from.fd, Number(size) + shift);
+    }
+    for (const { offset, length } of parts) {
+      await reader.moveBlocks({
+        from,
+        fromOffset: offset + shift,
+        length,
+        toOffset: offset,
+        stage,
+      });
+    }
+    // Holes of the source are passed over without an error.
+    if ((await this.offlineRanges(range)).length > 0) throw refusal(EINVAL, "data is missing");
+  }
+
+  async punch(dataVersion: bigint, range: Range): Promise<void> {
+    await (await this.#writable()).punchOffline({ dataVersion, ...range });
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.reader.close();
+    await (await this.#writer)?.close();
+  }
+}
+
+export async function openScratchFile(dir: LiveFile): Promise<ScratchFile> {
+  const path = `scratch file in ${dir.path}`;
+  const unnamed = await dir.openAt(".", O_TMPFILE | O_WRONLY, path).catch(nullFor(EOPNOTSUPP));
+  if (unnamed !== null) return new LiveFile(unnamed);
+  // FUSE has O_TMPFILE from Linux 6.1 on.
+  const name = `.scratch-${crypto.randomUUID()}`;
+  const file = new LiveFile(await dir.openAt(name, O_CREAT | O_EXCL | O_WRONLY, path));
+  try {
+    await dir.call("unlinkat", dir.fd, name, 0);
+  } catch (e) {
+    await file.close();
+    throw e;
+  }
+  return file;
+}

@@ -1,0 +1,72 @@
+/** System calls by name, for code that leaves to its caller which thread makes them. */
+
+import { addressOf, cString, errno } from "./libc.ts";
+
+/** On x86-64 and on arm64. */
+const NUMBERS = {
+  close: [3, 57],
+  fchmodat: [268, 53],
+  fchownat: [260, 54],
+  fsetxattr: [190, 7],
+  fstatfs: [138, 44],
+  fsync: [74, 82],
+  ftruncate: [77, 46],
+  getdents64: [217, 61],
+  getxattr: [191, 8],
+  ioctl: [16, 29],
+  linkat: [265, 37],
+  listxattr: [194, 11],
+  lseek: [8, 62],
+  mkdirat: [258, 34],
+  mknodat: [259, 33],
+  open_by_handle_at: [304, 265],
+  openat: [257, 56],
+  pread: [17, 67],
+  pwrite: [18, 68],
+  readlinkat: [267, 78],
+  removexattr: [197, 14],
+  renameat2: [316, 276],
+  setxattr: [188, 5],
+  statx: [332, 291],
+  symlinkat: [266, 36],
+  sync_file_range: [277, 84],
+  unlinkat: [263, 35],
+  utimensat: [280, 88],
+} as const;
+const PROCESSOR = Deno.build.arch === "aarch64" ? 1 : 0;
+
+export type CallName = keyof typeof NUMBERS;
+/** A string is one of format/text.ts. */
+export type CallArgument = number | string | Uint8Array;
+
+/**
+ * Gives the result or a negated errno. Buffers stay referenced until then, so one that a structure
+ * points to is passed as a further argument.
+ */
+export type SystemCalls = (name: CallName, args: readonly CallArgument[]) => Promise<number>;
+
+/** Fills `words` with the number and six arguments; returns what must stay referenced. */
+export function encodeCall(
+  words: BigInt64Array,
+  name: CallName,
+  args: readonly CallArgument[],
+): unknown {
+  const held = args.map((arg) => typeof arg === "string" ? cString(arg) : arg);
+  words.fill(0n)[0] = BigInt(NUMBERS[name][PROCESSOR]);
+  held.forEach((arg, i) => words[1 + i] = typeof arg === "number" ? BigInt(arg) : addressOf(arg));
+  return held;
+}
+
+const { symbols: { syscall } } = Deno.dlopen("libc.so.6", {
+  syscall: { parameters: ["i64", "i64", "i64", "i64", "i64", "i64", "i64"], result: "i64" },
+});
+const current = { words: new BigInt64Array(7), held: null as unknown };
+
+/** In the calling thread, which stops meanwhile: for programs that do one thing at a time. */
+export const callHere: SystemCalls = (name, args) => {
+  const w = current.words;
+  current.held = encodeCall(w, name, args);
+  const result = Number(syscall(w[0], w[1], w[2], w[3], w[4], w[5], w[6]));
+  current.held = null;
+  return Promise.resolve(result < 0 ? -errno() : result);
+};
