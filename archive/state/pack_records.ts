@@ -49,9 +49,6 @@ export function recordOf({ ino, xattrs }: Pick<InodeInfo, "ino" | "xattrs">): Pa
   return { ...JSON.parse(facts) as PackFacts, ino, copies };
 }
 
-export const hasGoodCopy = (record: PackRecord): boolean =>
-  record.copies.values().some((copy) => copy.state === "verified");
-
 /** Remembers what it has read: make one for each batch of work. */
 export class PackRecords {
   readonly #volume: Volume;

@@ -17,10 +17,24 @@ export class Queue {
     return [`${this.#prefix}${Math.max(0, Math.floor(time))}`, ""];
   }
 
+  isEntry(name: string): boolean {
+    return name.startsWith(this.#prefix);
+  }
+
   /** The names of an inode's entries. */
   entriesOf({ xattrs }: Pick<InodeInfo, "xattrs">): string[] {
-    if (xattrs.size === 0) return [];
-    return [...xattrs.keys()].filter((name) => name.startsWith(this.#prefix));
+    return [...xattrs.keys()].filter((name) => this.isEntry(name));
+  }
+
+  has({ xattrs }: Pick<InodeInfo, "xattrs">): boolean {
+    for (const name of xattrs.keys()) if (this.isEntry(name)) return true;
+    return false;
+  }
+
+  /** The first batch of `walk`. */
+  async head(volume: Volume, until: number, from: Position): Promise<Position[]> {
+    for await (const entries of this.walk(volume, until, from)) return entries;
+    return [];
   }
 
   /** Batches, oldest first; `seq` is the time. */

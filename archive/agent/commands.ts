@@ -1,0 +1,163 @@
+/**
+ * Copying, releasing and staging given files now, in the caller's process: safe beside a running
+ * agent. `roots` are inodes; of a directory all below it is meant.
+ */
+
+import { SM_SIZE } from "../../format/constants.ts";
+import type { Archive } from "../state/home.ts";
+import { FOREVER, START } from "../state/queues.ts";
+import { Copier } from "./copier.ts";
+import { Copies } from "./copies.ts";
+import { catchUp, requeue } from "./copy_pass.ts";
+import { type Agent, agentOf } from "./destinations.ts";
+import { releaseBatch } from "./release.ts";
+import { Stager } from "./stager.ts";
+import {
+  outcome,
+  type Subject,
+  survey,
+  surveyTrees,
+  type Tell,
+  unreadableOutcome,
+} from "./survey.ts";
+import { mendIncomplete } from "./verify.ts";
+
+const FIRST_PAUSE_MS = 500;
+const MAX_PAUSE_MS = 30_000;
+
+export interface CommandOptions {
+  /** Goes on until no file is left for `later`. */
+  readonly wait: boolean;
+  /** Changes nothing, and tells `done` of what would be. */
+  readonly dryRun: boolean;
+}
+
+type Command = (
+  archive: Archive,
+  roots: readonly number[],
+  options: CommandOptions,
+  tell: Tell,
+) => Promise<void>;
+
+type Round = (
+  agent: Agent,
+  roots: readonly number[],
+  options: CommandOptions,
+  tell: Tell,
+) => Promise<void>;
+
+async function* filesOf(agent: Agent, roots: readonly number[], tell: Tell = () => {}) {
+  for await (const { files, unreadable } of surveyTrees(agent, roots)) {
+    for (const inode of unreadable) tell(unreadableOutcome(inode));
+    yield files;
+  }
+}
+
+/** `blocksOf`: the work that a file means, for the progress line. */
+const command =
+  (blocksOf: (file: Subject) => number, round: Round): Command =>
+  async (archive, roots, options, tell) => {
+    const agent = agentOf(archive), { monitor, clock } = agent, expected = { files: 0, bytes: 0 };
+    for await (const files of filesOf(agent, options.dryRun ? [] : roots)) {
+      for (const file of files.filter((file) => blocksOf(file) > 0)) {
+        expected.files++;
+        expected.bytes += Math.min(file.info.size, blocksOf(file) * SM_SIZE);
+      }
+    }
+    monitor.expected = expected;
+    for (let pause = FIRST_PAUSE_MS;; pause = Math.min(2 * pause, MAX_PAUSE_MS)) {
+      const later: number[] = [];
+      await round(agent, roots, options, (result) => {
+        if (result.result !== "later" || !options.wait || options.dryRun) return tell(result);
+        const isFirst = later.push(result.ino) === 1 && pause === FIRST_PAUSE_MS;
+        if (isFirst) monitor.log(`waiting for ${result.path}: ${result.reason}`);
+      });
+      await agent.volume.sync();
+      if ((roots = later).length === 0) return;
+      await clock.sleep(pause);
+    }
+  };
+
+async function copyNow(agent: Agent, roots: readonly number[], tell: Tell): Promise<void> {
+  await catchUp(agent);
+  await mendIncomplete(agent);
+  const committedSeq = await agent.volume.committedSeq();
+  using copier = new Copier(agent, tell);
+  for await (const files of filesOf(agent, roots, tell)) {
+    await copier.add(files, await Copies.of(agent), committedSeq);
+  }
+  await copier.packs.closeAll();
+}
+
+/** The files that have a stamp but not yet all of their copies. */
+async function tellIncomplete(agent: Agent, roots: readonly number[], tell: Tell): Promise<void> {
+  for await (const files of filesOf(agent, roots)) {
+    const copies = await Copies.of(agent);
+    for (const file of files) {
+      if (file.stamp === null || await copies.needsPacking(file)) continue;
+      const packs = await copies.packsOf(file.stamp);
+      const name = file.verdict!.copies.find((n) => packs.some((p) => !copies.isVerified(n, p)));
+      if (name !== undefined) tell(outcome(file, "later", `it has no verified copy on ${name}`));
+    }
+  }
+}
+
+/** Without waiting for files to settle. One that got only some copies is told of twice. */
+export const copyFiles: Command = command(
+  ({ info, stamp, verdict }) => stamp === null && verdict?.copies.length ? info.onlineBlocks : 0,
+  async (agent, roots, { dryRun }, tell) => {
+    if (!dryRun) {
+      await copyNow(agent, roots, tell);
+      return await tellIncomplete(agent, roots, tell);
+    }
+    for await (const files of filesOf(agent, roots, tell)) {
+      const copies = await Copies.of(agent);
+      for (const file of files) {
+        if (file.verdict?.copies.length === 0) {
+          tell(outcome(file, "excluded", "no rule asks for a copy"));
+        } else tell(outcome(file, await copies.needsPacking(file) ? "done" : "already"));
+      }
+    }
+  },
+);
+
+/** With `wait`, files that lack a copy get it first. */
+export const releaseFiles: Command = command(
+  ({ info }) => info.onlineBlocks,
+  async (agent, roots, { wait, dryRun }, tell) => {
+    const failed = new Set<number>();
+    const tellFailure: Tell = (result) => {
+      if (result.result === "failed" && failed.add(result.ino)) tell(result);
+    };
+    if (wait && !dryRun) await copyNow(agent, roots, tellFailure);
+    for await (const files of filesOf(agent, roots, tell)) {
+      await releaseBatch(agent, files.filter(({ info }) => !failed.has(info.ino)), tell, {
+        dryRun,
+      });
+    }
+  },
+);
+
+/** What is left for `later` is queued for the agent. */
+export const stageFiles: Command = command(
+  ({ info }) => info.offlineBlocks,
+  async (agent, roots, { dryRun }, tell) => {
+    const stager = new Stager(agent);
+    for await (const files of filesOf(agent, roots, tell)) {
+      if (!dryRun) await stager.request(files, tell);
+      else for (const f of files) tell(outcome(f, f.info.offlineBlocks > 0 ? "done" : "already"));
+    }
+  },
+);
+
+/** Applies the rules to all files anew, and tells of those that it queues for the agent to copy. */
+export async function rescan(archive: Archive, { dryRun }: { dryRun: boolean }, tell: Tell) {
+  if (!dryRun) await catchUp(archive);
+  for await (const entries of archive.volume.walk("data_seq", START, FOREVER)) {
+    const { files, unreadable } = await survey(archive, entries);
+    for (const inode of unreadable) tell(unreadableOutcome(inode));
+    const queued = await requeue(archive, files.map(({ info }) => info), dryRun);
+    for (const file of queued) tell(outcome(file, "done"));
+  }
+  await archive.volume.sync();
+}

@@ -1,0 +1,196 @@
+/**
+ * Puts files into packs. Each ends stamped, in the queue of retries, changed (so that the index has it
+ * again), or blocked, which `OpenPacks.stampedUpTo` tells.
+ *
+ * Invariant: only committed contents are copied, and the version is the same after the read. A crash
+ * takes an uncommitted version back, and its number comes again with other bytes.
+ */
+
+import { SM_SIZE } from "../../format/constants.ts";
+import { ENOENT, ESTALE } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import type { InodeChange } from "../../fs/live/volume.ts";
+import { SpoolError, survivable, TargetError } from "../errors.ts";
+import type { PackedFile, Piece } from "../pack/manifest.ts";
+import { lengthOf } from "../pack/sparse_map.ts";
+import { changeAll } from "../state/inodes.ts";
+import { TO_COPY } from "../state/queues.ts";
+import type { Copies } from "./copies.ts";
+import { CutReader, cutsOf, wholeCut } from "./cuts.ts";
+import type { Agent } from "./destinations.ts";
+import { Fetcher } from "./fetch.ts";
+import { Blocked, type OpenPack, OpenPacks } from "./open_packs.ts";
+import { placeForReleasing } from "./release.ts";
+import { retryNames, tryingAgain } from "./retries.ts";
+import { stageFile } from "./stage_file.ts";
+import { outcome, type Subject, type Tell } from "./survey.ts";
+
+/** Files up to this size are read many at a time, and so many bytes of them. */
+const SMALL_BYTES = 256 << 10;
+const GROUP_BYTES = 8 << 20;
+/** Of a file's further names, and of its attributes, in a pack. The catalog has them all. */
+const MAX_EXTRA_CHARS = 128 << 10;
+
+const byPath = (a: Subject, b: Subject): number => a.paths[0] < b.paths[0] ? -1 : 1;
+
+export class Copier implements Disposable {
+  readonly packs: OpenPacks;
+  readonly #reader = new CutReader();
+  #changes: InodeChange[] = [];
+
+  constructor(private readonly agent: Agent, private readonly tell: Tell) {
+    this.packs = new OpenPacks(agent, tell);
+  }
+
+  /** `committedSeq`: of a moment before the files were surveyed. */
+  async add(files: readonly Subject[], copies: Copies, committedSeq: number): Promise<void> {
+    const due: Subject[] = [];
+    for (const file of files) {
+      if (!await copies.needsPacking(file)) this.#pass(file);
+      else if (file.verdict === null) this.#postpone(file, "its directory is being moved");
+      else if (file.info.dataSeq > committedSeq) this.#changed(file);
+      else due.push(file);
+    }
+    for (const group of this.#groups(due.sort(byPath))) {
+      const small = group.filter((file) => this.#isSmall(file));
+      const contents = await this.agent.volume.readWhole(small.map((file) => file.info));
+      let i = 0;
+      for (const file of group) {
+        await this.#copy(file, copies, file === small[i] ? contents[i++] : null);
+      }
+    }
+    await changeAll(this.agent.volume, this.#changes.splice(0));
+    await this.packs.closeOld();
+  }
+
+  [Symbol.dispose](): void {
+    this.packs[Symbol.dispose]();
+  }
+
+  #isSmall({ info, verdict }: Subject): boolean {
+    const { size, offlineBlocks, onlineBlocks } = info;
+    return offlineBlocks === 0 && onlineBlocks * SM_SIZE >= size &&
+      size <= Math.min(SMALL_BYTES, this.packs.pieceLimit(verdict!.copies));
+  }
+
+  *#groups(files: readonly Subject[]): Iterable<Subject[]> {
+    for (let from = 0, to = 0; from < files.length; from = to) {
+      for (let bytes = 0; to < files.length && bytes < GROUP_BYTES;) bytes += files[to++].info.size;
+      yield files.slice(from, to);
+    }
+  }
+
+  async #copy(file: Subject, copies: Copies, contents: Uint8Array | FsError | null): Promise<void> {
+    this.agent.signal.throwIfAborted();
+    try {
+      if (contents instanceof FsError) throw contents;
+      if (contents !== null) await this.#copySmall(file, contents);
+      else if (file.info.offlineBlocks > 0 && file.stamp !== null) await this.#repack(file, copies);
+      else await this.#copyLarge(file, copies);
+    } catch (e) {
+      if (e instanceof SpoolError) throw e;
+      this.#failed(file, survivable(e));
+    }
+  }
+
+  async #copySmall(file: Subject, contents: Uint8Array): Promise<void> {
+    const pack = await this.packs.roomFor(file.verdict!.copies, contents.length);
+    const piece = await pack.writer.add(packedFile(file), wholeCut(contents.length), contents);
+    this.agent.monitor.done.copied.bytes += contents.length;
+    this.#packed(file, pack, [piece]);
+  }
+
+  async #copyLarge(file: Subject, copies: Copies): Promise<void> {
+    const { info } = file, names = file.verdict!.copies, pieces: Piece[] = [];
+    // It was grown while it was offline (`stampForStaging`), or released without a copy.
+    if (info.offlineBlocks > 0) await stageFile(this.agent, file, copies);
+    await using open = await this.agent.volume.open(info.ino);
+    for await (const cut of cutsOf(open.dataRanges(), info.size, this.packs.pieceLimit(names))) {
+      const pack = await this.packs.roomFor(names, lengthOf(cut.ranges));
+      const data = this.#counted(this.#reader.read(open, info, cut));
+      pieces.push(await pack.writer.add(packedFile(file), cut, data));
+      if (cut.offset + cut.bytes === info.size) this.#packed(file, pack, pieces);
+    }
+  }
+
+  /** From its old packs, without staging it. */
+  async #repack(file: Subject, copies: Copies): Promise<void> {
+    const names = file.verdict!.copies, pieces: Piece[] = [], old = file.stamp!.pieces;
+    const fetcher = new Fetcher(this.agent, copies, names);
+    for (const piece of old) {
+      const pack = await this.packs.roomFor(names, piece.length);
+      const cut = { offset: piece.offset, bytes: piece.bytes, nr: pieces.length + 1 };
+      await fetcher.fetch(piece, async ({ ranges, data }) => {
+        pieces.push(
+          await pack.writer.add(packedFile(file), { ...cut, ranges }, this.#counted(data)),
+        );
+      });
+      if (pieces.length === old.length) this.#packed(file, pack, pieces);
+    }
+  }
+
+  async *#counted(data: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
+    for await (const chunk of data) {
+      this.agent.signal.throwIfAborted();
+      this.agent.monitor.done.copied.bytes += chunk.length;
+      yield chunk;
+    }
+  }
+
+  #packed(file: Subject, pack: OpenPack, pieces: readonly Piece[]): void {
+    const { dataVersion, dataSeq, size, xattrs } = file.info;
+    pack.files.push({
+      outcome: outcome(file, "done"),
+      stamp: { dataVersion, dataSeq, size, pieces },
+      had: [...xattrs.keys()],
+      lastUse: placeForReleasing(file, this.agent.clock.now()),
+    });
+  }
+
+  // ---- files that go into no pack ----
+
+  #pass(file: Subject): void {
+    this.#dequeue(file);
+    const isExcluded = file.verdict!.copies.length === 0;
+    this.tell(
+      isExcluded ? outcome(file, "excluded", "no rule asks for a copy") : outcome(file, "already"),
+    );
+  }
+
+  #changed(file: Subject): void {
+    this.#dequeue(file);
+    this.tell(outcome(file, "later", "it is being changed"));
+  }
+
+  #dequeue({ info }: Subject): void {
+    const remove = retryNames([...info.xattrs.keys()]);
+    if (remove.length > 0) this.#changes.push({ ino: info.ino, remove });
+  }
+
+  #postpone(file: Subject, reason: string): void {
+    this.#changes.push({ ino: file.info.ino, set: [TO_COPY.entry(0)] });
+    this.tell(outcome(file, "later", reason));
+  }
+
+  #failed(file: Subject, e: FsError): void {
+    if (e instanceof Blocked) return this.tell(outcome(file, "later", e.message));
+    if (e.errno === ESTALE || e.errno === ENOENT) return this.#changed(file);
+    this.agent.monitor.failures.copy++;
+    this.#changes.push(tryingAgain(file.info, e.message, this.agent.clock.now()));
+    this.tell(outcome(file, e instanceof TargetError ? "later" : "failed", e.message));
+  }
+}
+
+function packedFile({ info, paths }: Subject): PackedFile {
+  const { ino, size, mode, uid, gid, mtime } = info, version = `${info.dataVersion}`;
+  const visible = [...info.xattrs].filter(([name]) => !name.startsWith("scoutfs."));
+  // Sorted, ACLs come before users' attributes, and so are not the ones left out.
+  const xattrs = within(visible.sort(), ([name, value]) => name.length + value.length);
+  const links = within(paths.slice(1), (path) => path.length);
+  return { path: paths[0], links, ino, version, size, mode, uid, gid, mtime, xattrs };
+}
+
+function within<T>(all: T[], charsOf: (element: T) => number): T[] {
+  let chars = 0;
+  return all.filter((element) => (chars += charsOf(element) + 32) <= MAX_EXTRA_CHARS);
+}

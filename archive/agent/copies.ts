@@ -1,0 +1,54 @@
+/** What the records of packs say of a file's copies, in the configuration's names of targets. */
+
+import type { Archive } from "../state/home.ts";
+import { type Copy, type PackRecord, PackRecords } from "../state/pack_records.ts";
+import type { Stamp } from "../state/stamp.ts";
+import type { Subject } from "./survey.ts";
+
+/** Remembers what it has read: make one for each batch of work. */
+export class Copies {
+  private constructor(
+    readonly records: PackRecords,
+    /** Of the targets that this volume has labelled. */
+    readonly ids: ReadonlyMap<string, string>,
+  ) {}
+
+  static async of(archive: Archive): Promise<Copies> {
+    const ids = new Map<string, string>();
+    for (const name of archive.targets.keys()) {
+      const id = await archive.home.get<string>(`target.${name}`);
+      if (id !== null) ids.set(name, id);
+    }
+    return new Copies(new PackRecords(archive), ids);
+  }
+
+  on(name: string, record: PackRecord | null): Copy | undefined {
+    return record?.copies.get(this.ids.get(name) ?? "");
+  }
+
+  isVerified(name: string, record: PackRecord | null): boolean {
+    return this.on(name, record)?.state === "verified";
+  }
+
+  /** Whether the pack has a copy there, or is to get one. */
+  belongs(name: string, record: PackRecord): boolean {
+    return record.targets.includes(name) || this.on(name, record) !== undefined;
+  }
+
+  packsOf({ pieces }: Stamp): Promise<(PackRecord | null)[]> {
+    return Promise.all(pieces.map((piece) => this.records.get(piece.pack)));
+  }
+
+  /**
+   * Whether the file has to go into a new pack. A pack never gets further targets: its other files
+   * may be meant to stay away from them.
+   */
+  async needsPacking({ verdict, stamp }: Subject): Promise<boolean> {
+    if (verdict?.copies.length === 0) return false;
+    if (verdict === null || stamp === null) return true;
+    return (await this.packsOf(stamp)).some((record) =>
+      record === null || !verdict.copies.every((name) => this.belongs(name, record)) ||
+      !this.ids.keys().some((name) => this.isVerified(name, record))
+    );
+  }
+}

@@ -1,0 +1,190 @@
+/**
+ * One pass over what is to be copied: the queue of retries, then the data_seq index from the cursor.
+ *
+ * Invariant: the cursor passes only files that are stamped, queued, changed again or excluded. It lives
+ * in the volume, so that a crash which takes a change back takes the cursor back too.
+ */
+
+import type { InodeChange, InodeInfo, Position } from "../../fs/live/volume.ts";
+import type { Archive } from "../state/home.ts";
+import { changeAll, describeOne, millisecondsOf } from "../state/inodes.ts";
+import { FOREVER, RELEASABLE, START, TO_COPY } from "../state/queues.ts";
+import { Copier } from "./copier.ts";
+import { Copies } from "./copies.ts";
+import type { Agent } from "./destinations.ts";
+import { placeForReleasing } from "./release.ts";
+import { failureOf } from "./retries.ts";
+import { nameOf, type Outcome, type Subject, subjectsOf, survey } from "./survey.ts";
+
+/** Other nodes commit every ten seconds. */
+const CATCH_UP_TRIES = 150;
+const CATCH_UP_MS = 200;
+
+/** At the time `at`, all up to `seq` had been written. */
+interface Mark {
+  readonly at: number;
+  readonly seq: number;
+}
+
+export const copyCursor = async ({ home }: Archive): Promise<Position> =>
+  await home.get<Position>("copy.cursor") ?? START;
+
+const isBefore = (a: Position, b: Position): boolean =>
+  a.seq < b.seq || (a.seq === b.seq && a.ino < b.ino);
+
+/** Waits until the indexes have what any node has changed up to now. */
+export async function catchUp({ home, volume, clock, monitor }: Archive): Promise<void> {
+  // A transaction that begins now is younger than all that are open.
+  for (const round of [0, 1]) {
+    await home.set("copy.tick", round);
+    await volume.sync();
+  }
+  const { metaSeq } = await describeOne(volume, home.stateIno);
+  for (let tries = 0; await volume.committedSeq() < metaSeq; tries++) {
+    if (tries === CATCH_UP_TRIES) {
+      return monitor.log("warning: another node does not commit: the latest changes are left out");
+    }
+    await clock.sleep(CATCH_UP_MS);
+  }
+}
+
+export interface PassOptions {
+  readonly settleMs: number;
+  /** Files that failed are tried whether or not their pause is over. */
+  readonly retriesAll: boolean;
+}
+
+/** Returns whether files are left that have not settled. */
+export async function copyPass(agent: Agent, options: PassOptions): Promise<boolean> {
+  using _lock = await agent.spool.lock(`copy-${agent.id}`);
+  await copyQueued(agent, options.retriesAll ? FOREVER : agent.clock.now());
+  const hasUnsettled = await copyChanged(agent, options.settleMs);
+  await watchFailures(agent);
+  return hasUnsettled;
+}
+
+const logFailure = ({ monitor }: Archive) => ({ result, path, reason }: Outcome): void => {
+  if (result === "failed") monitor.log(`error: cannot copy ${path}: ${reason}`);
+};
+
+export async function copyQueued(agent: Agent, until: number): Promise<void> {
+  const failed = new Set<number>(), log = logFailure(agent);
+  using copier = new Copier(agent, (outcome) => {
+    // Those that fail are queued again, ahead of this walk.
+    if (outcome.reason !== null && until === FOREVER) failed.add(outcome.ino);
+    log(outcome);
+  });
+  for await (const entries of TO_COPY.walk(agent.volume, until)) {
+    const committedSeq = await agent.volume.committedSeq();
+    const { files } = await survey(agent, entries.filter(({ ino }) => !failed.has(ino)));
+    await copier.add(files, await Copies.of(agent), committedSeq);
+    if (copier.packs.areAllBlocked) break;
+  }
+  await copier.packs.closeAll();
+}
+
+/** Moves the stored cursor forward, until it is held. */
+class Cursor {
+  isHeld = false;
+
+  constructor(private readonly archive: Archive, public saved: Position) {}
+
+  async moveTo(position: Position | null): Promise<void> {
+    this.isHeld ||= position === null;
+    if (this.isHeld || !isBefore(this.saved, position!)) return;
+    await this.archive.home.set("copy.cursor", this.saved = position!);
+  }
+}
+
+async function copyChanged(agent: Agent, settleMs: number): Promise<boolean> {
+  const { volume, monitor } = agent, committedSeq = await volume.committedSeq();
+  const cursor = new Cursor(agent, await copyCursor(agent));
+  using copier = new Copier(agent, logFailure(agent));
+  const { packs } = copier;
+  let unsettled: Subject | undefined, oldest: number | null = null, trouble: string | null = null;
+  for await (const entries of volume.walk("data_seq", cursor.saved, committedSeq)) {
+    const { files, unreadable: [broken] } = await survey(agent, entries);
+    const copies = await Copies.of(agent), needy: Subject[] = [];
+    for (const file of files) {
+      if (file.info.dataSeq <= committedSeq && await copies.needsPacking(file)) needy.push(file);
+    }
+    if (needy.length > 0 && (oldest === null || !cursor.isHeld)) {
+      monitor.since.oldestUncopied = oldest = millisecondsOf(needy[0].info.ctime);
+    }
+    // It cannot be queued either: the next pass comes by again.
+    if (broken) trouble ??= `cannot copy inode ${broken.ino}: ${broken.error.message}`;
+    const settled = await settledOf(agent, needy, settleMs, committedSeq), last = entries.at(-1)!;
+    packs.position = entries[0];
+    await copier.add(settled, copies, committedSeq);
+    unsettled = needy[settled.length];
+    packs.position = entries.find(({ ino }) => ino === unsettled?.info.ino) ??
+      { seq: last.seq, ino: last.ino + 1 };
+    await cursor.moveTo(broken ? null : packs.stampedUpTo);
+    if (unsettled || packs.areAllBlocked) break;
+  }
+  await packs.closeAll();
+  await cursor.moveTo(packs.stampedUpTo);
+  if (trouble === null) monitor.clear("reading inodes");
+  else monitor.raise("reading inodes", trouble);
+  if (!cursor.isHeld) oldest = unsettled ? millisecondsOf(unsettled.info.ctime) : null;
+  monitor.since.oldestUncopied = oldest;
+  return unsettled !== undefined;
+}
+
+/**
+ * The files before the first that has not rested for `settleMs`. ctime tells, but chmod moves it too
+ * and clocks jump: so a mark bounds the time for which one file holds up the others.
+ */
+async function settledOf(archive: Archive, files: Subject[], settleMs: number, seq: number) {
+  if (settleMs === 0 || files.length === 0) return files;
+  const now = archive.clock.now(), mark = await archive.home.get<Mark>("copy.mark");
+  const isMarked = (info: InodeInfo) => mark !== null && info.dataSeq <= mark.seq;
+  const first = files.findIndex(({ info }) =>
+    now - millisecondsOf(info.ctime) < settleMs &&
+    !(isMarked(info) && Math.abs(now - mark!.at) >= settleMs)
+  );
+  if (first < 0) return files;
+  if (!isMarked(files[first].info)) await archive.home.set("copy.mark", { at: now, seq });
+  return files.slice(0, first);
+}
+
+/** An alert stands while files fail. */
+async function watchFailures(archive: Archive): Promise<void> {
+  const { monitor, volume } = archive;
+  for await (const entries of TO_COPY.walk(volume, FOREVER, { seq: 1, ino: 0 })) {
+    const failing = (await survey(archive, entries)).files.filter(({ info }) => failureOf(info));
+    if (failing.length === 0) break;
+    const times = failing.map(({ info }) => failureOf(info)!.since);
+    monitor.since.oldestUncopied = Math.min(monitor.since.oldestUncopied ?? Infinity, ...times);
+    const line = `files cannot be copied, such as ${
+      nameOf(failing[0])
+    }: see \`scoutfs archive status\``;
+    return monitor.raise("copying files", line);
+  }
+  monitor.clear("copying files");
+}
+
+/**
+ * Queues what the cursor has passed and needs a copy after all, having got another name, owner or
+ * rule; and what is missing from the queue for releasing. Returns the former.
+ */
+export async function requeue(
+  archive: Archive,
+  infos: readonly InodeInfo[],
+  dryRun = false,
+): Promise<Subject[]> {
+  const cursor = await copyCursor(archive), copies = await Copies.of(archive);
+  const changes: InodeChange[] = [], queued: Subject[] = [], now = archive.clock.now();
+  for (const file of await subjectsOf(archive, infos)) {
+    const { ino, dataSeq } = file.info;
+    if (!await copies.needsPacking(file)) {
+      const place = file.stamp === null ? null : placeForReleasing(file, now);
+      if (place !== null) changes.push({ ino, set: [RELEASABLE.entry(place)] });
+    } else if (isBefore({ seq: dataSeq, ino }, cursor) && !TO_COPY.has(file.info)) {
+      changes.push({ ino, set: [TO_COPY.entry(0)] });
+      queued.push(file);
+    }
+  }
+  if (!dryRun) await changeAll(archive.volume, changes);
+  return queued;
+}

@@ -1,0 +1,60 @@
+/** Cutting a file into the pieces that packs hold, and reading them. */
+
+import { ESTALE } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import type { FileVersion, Range, VolumeFile } from "../../fs/live/volume.ts";
+import { endOf, lengthOf, MAX_RANGES } from "../pack/sparse_map.ts";
+import type { Cut } from "../pack/writer.ts";
+
+const CHUNK_BYTES = 4 << 20;
+
+export const wholeCut = (size: number): Cut => (
+  { offset: 0, bytes: size, ranges: [{ offset: 0, length: size }], nr: 1 }
+);
+
+/** Cuts with at most `limit` bytes of data each, a multiple of the block size. They cover the file. */
+export async function* cutsOf(data: AsyncIterable<Range>, size: number, limit: number) {
+  let offset = 0, nr = 1, room = limit, ranges: Range[] = [];
+  for await (const range of data) {
+    for (let at = range.offset, end = Math.min(endOf(range), size); at < end;) {
+      if (room <= 0 || ranges.length === MAX_RANGES) {
+        yield { offset, bytes: at - offset, ranges, nr: nr++ } satisfies Cut;
+        [offset, room, ranges] = [at, limit, []];
+      }
+      const length = Math.min(end - at, room);
+      ranges.push({ offset: at - offset, length });
+      at += length;
+      room -= length;
+    }
+  }
+  yield { offset, bytes: size - offset, ranges, nr } satisfies Cut;
+}
+
+const changed = (): FsError => new FsError(ESTALE, "it changed while it was read");
+
+/** Two buffers, so that a chunk is read while the one before it is used. One cut at a time. */
+export class CutReader {
+  #buffers = [new Uint8Array(0), new Uint8Array(0)];
+
+  /** The cut's data. Ends with ESTALE unless all of it was of that version. */
+  async *read(file: VolumeFile, { dataVersion }: FileVersion, cut: Cut) {
+    const most = Math.min(CHUNK_BYTES, lengthOf(cut.ranges));
+    if (this.#buffers[0].length < most) this.#buffers = [0, 1].map(() => new Uint8Array(most));
+    let ready: Uint8Array | null = null;
+    for (const range of cut.ranges) {
+      for (let at = range.offset; at < endOf(range); at += most) {
+        const chunk = this.#buffers.reverse()[0].subarray(0, Math.min(most, endOf(range) - at));
+        const reading = file.read(chunk, cut.offset + at), ended = Promise.allSettled([reading]);
+        try {
+          if (ready !== null) yield ready;
+        } finally {
+          await ended;
+        }
+        if (await reading !== chunk.length) throw changed();
+        ready = chunk;
+      }
+    }
+    if (ready !== null) yield ready;
+    if (await file.version() !== dataVersion) throw changed();
+  }
+}

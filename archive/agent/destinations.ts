@@ -1,0 +1,130 @@
+/**
+ * Storing packs on targets, and leaving alone those that fail.
+ *
+ * Invariants:
+ * - Nothing is stored on a target that is not this volume's at that moment.
+ * - A copy is *verified* when it was read back whole, past the caches. A cold one cannot be read: the
+ *   pack is checked before, the server checks what it gets, and the size must be right.
+ */
+
+import { FsError } from "../../fs/io/errors.ts";
+import { DamageError, isTargetFailure, SpoolError, survivable, TargetError } from "../errors.ts";
+import { checkPack } from "../pack/check.ts";
+import { manifestKey, packKey, packPrefix, readManifest } from "../pack/manifest.ts";
+import type { SealedPack } from "../pack/writer.ts";
+import type { Archive } from "../state/home.ts";
+import { requireOwned } from "../state/ownership.ts";
+import type { Copy, PackFacts } from "../state/pack_records.ts";
+import { type Source, sourceOf, type Target } from "../targets/target.ts";
+
+const FIRST_PAUSE_MS = 2000;
+/** A target that lies keeps a useless pack of each try; one that refuses keeps nothing. */
+const MAX_PAUSE_MS = { refusing: 30_000, lying: 3_600_000 };
+const CHUNK_BYTES = 1 << 20;
+
+/** The archive, with what only one process knows of it. */
+export interface Agent extends Archive {
+  readonly destinations: Destinations;
+  /** Inodes that are being staged: releasing them would make no room. */
+  readonly staging: Set<number>;
+}
+
+export const agentOf = (archive: Archive): Agent => (
+  { ...archive, destinations: new Destinations(archive), staging: new Set() }
+);
+
+interface Trouble {
+  readonly error: FsError;
+  readonly at: number;
+  readonly pauseMs: number;
+}
+
+export class Destinations {
+  /** Of targets whose last store failed. */
+  readonly #troubles = new Map<string, Trouble>();
+
+  constructor(private readonly archive: Archive) {}
+
+  /** The id of a target that is there and ours; otherwise why not, which is an alert too. */
+  async reach(name: string): Promise<string | FsError> {
+    const { monitor } = this.archive, id = await requireOwned(this.archive, name).catch(survivable);
+    if (id instanceof FsError) monitor.raise(`target ${name}`, id.message);
+    else if (!this.#troubles.has(name)) monitor.clear(`target ${name}`);
+    return id;
+  }
+
+  /** As `reach`, but not during the pause after a store that failed. */
+  async writable(name: string): Promise<string | FsError> {
+    const trouble = this.#troubles.get(name);
+    const pauses = trouble && Math.abs(this.archive.clock.now() - trouble.at) < trouble.pauseMs;
+    return pauses ? trouble.error : await this.reach(name);
+  }
+
+  /** A verified copy, for the caller to record; or why there is none. */
+  async store(name: string, pack: SealedPack): Promise<{ id: string; copy: Copy } | FsError> {
+    const { targets, clock, monitor } = this.archive, id = await this.writable(name);
+    if (id instanceof FsError) return id;
+    try {
+      const key = await storeVerified(targets.get(name)!, pack);
+      this.#troubles.delete(name);
+      monitor.clear(`target ${name}`);
+      return { id, copy: { key, state: "verified", at: clock.now() } };
+    } catch (e) {
+      if (e instanceof SpoolError) throw e;
+      return this.#failed(name, pack, survivable(e));
+    }
+  }
+
+  #failed(name: string, pack: SealedPack, cause: FsError): FsError {
+    const lies = cause instanceof DamageError, { clock, monitor } = this.archive;
+    const line = `pack ${pack.id} does not read back as it was written: ${cause.message}`;
+    const error = lies ? new TargetError(name, "unavailable", line) : cause;
+    const doubled = 2 * (this.#troubles.get(name)?.pauseMs ?? FIRST_PAUSE_MS / 2);
+    const pauseMs = Math.min(doubled, MAX_PAUSE_MS[lies ? "lying" : "refusing"]);
+    this.#troubles.set(name, { error, at: clock.now(), pauseMs });
+    monitor.raise(`target ${name}`, error.message);
+    return error;
+  }
+}
+
+/** Returns the key. Keys that are taken belong to bad copies, or to tries that were interrupted. */
+async function storeVerified(target: Target, pack: SealedPack): Promise<string> {
+  const taken = await Array.fromAsync(target.list(packPrefix(pack.id)));
+  let generation = 0;
+  while (taken.includes(packKey(pack.id, generation))) generation++;
+  const key = packKey(pack.id, generation);
+  if (target.isCold) await storeManifest(target, pack, key);
+  await target.store(key, pack);
+  await checkCopy(target, key, pack);
+  return key;
+}
+
+async function storeManifest(target: Target, pack: SealedPack, key: string): Promise<void> {
+  const manifest = await checkPack(chunksOf(pack), pack);
+  try {
+    await target.store(manifestKey(pack.id), sourceOf(manifest));
+    await readManifest(target, key);
+  } catch (e) {
+    if (!isTargetFailure(e, "exists")) throw e;
+  }
+}
+
+/** DamageError for a copy that is not the pack. */
+export async function checkCopy(target: Target, key: string, pack: Omit<PackFacts, "targets">) {
+  if (target.isCold) await checkSize(target, key, pack.size);
+  else await checkPack(target.read(key, { uncached: true }), pack);
+}
+
+export async function checkSize(target: Target, key: string, size: number): Promise<void> {
+  const found = await target.sizeOf(key);
+  if (found !== size) throw new DamageError(`it has ${found} bytes instead of ${size}`);
+}
+
+async function* chunksOf(source: Source): AsyncIterable<Uint8Array> {
+  const buffer = new Uint8Array(Math.min(CHUNK_BYTES, source.size));
+  for (let at = 0; at < source.size; at += buffer.length) {
+    const chunk = buffer.subarray(0, source.size - at);
+    await source.read(chunk, at);
+    yield chunk;
+  }
+}

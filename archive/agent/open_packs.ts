@@ -1,0 +1,209 @@
+/**
+ * The packs that are being filled, one for each set of targets, and what happens when one is closed.
+ *
+ * Invariant: a file is stamped after all of its packs have a verified copy and a record of it.
+ */
+
+import { SM_SIZE } from "../../format/constants.ts";
+import { ENOENT, ENOSPC } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import type { InodeChange, Position } from "../../fs/live/volume.ts";
+import { newId } from "../env.ts";
+import { SpoolError } from "../errors.ts";
+import { PACK_FORMAT } from "../pack/manifest.ts";
+import { MAX_PIECE_BYTES, PackWriter } from "../pack/writer.ts";
+import { PackRecords } from "../state/pack_records.ts";
+import { RELEASABLE, START } from "../state/queues.ts";
+import { type Stamp, stamping } from "../state/stamp.ts";
+import type { Agent } from "./destinations.ts";
+import { retryNames } from "./retries.ts";
+import type { Outcome, Tell } from "./survey.ts";
+
+/** A cold pack is thawed as a whole. */
+const COLD_PACK_BYTES = 512 << 20;
+/** They bound the agent's memory. */
+const MAX_OPEN_PIECES = 16_384;
+const MAX_OPEN_MS = 300_000;
+const LEAST_SPOOL_BYTES = 2 << 20;
+const STAMP_BATCH = 1024;
+
+/** A file whose last piece is in an open pack. */
+export interface Packed {
+  readonly outcome: Outcome;
+  readonly stamp: Stamp;
+  /** The names of its attributes. */
+  readonly had: readonly string[];
+  /** Its place in the queue for releasing, if it is to get one. */
+  readonly lastUse: number | null;
+}
+
+export interface OpenPack {
+  readonly writer: PackWriter;
+  readonly files: Packed[];
+  /** `OpenPacks.position` when it was opened. */
+  readonly since: Position;
+}
+
+/** None of a set of targets takes a pack now. */
+export class Blocked extends FsError {}
+
+const keyOf = (names: readonly string[]): string => names.toSorted().join("\n");
+
+export class OpenPacks implements Disposable {
+  /** Where in an index the caller is. */
+  position = START;
+  /** Oldest first. */
+  readonly #open = new Map<string, OpenPack>();
+  /** A set of targets that failed is not tried again by this object. */
+  readonly #blocked = new Map<string, Blocked>();
+  #spoolBytes: number | null = null;
+
+  constructor(private readonly agent: Agent, private readonly tell: Tell) {}
+
+  /** All files before this are stamped; null once some could not be. */
+  get stampedUpTo(): Position | null {
+    const [oldest] = this.#open.values();
+    return this.#blocked.size > 0 ? null : oldest?.since ?? this.position;
+  }
+
+  /** Whether no rule has a target left. */
+  get areAllBlocked(): boolean {
+    return this.#blocked.size > 0 &&
+      this.agent.policy.rules.every((r) =>
+        r.copies.length === 0 || this.#blocked.has(keyOf(r.copies))
+      );
+  }
+
+  /** The most data that a piece for these targets may have. */
+  pieceLimit(names: readonly string[]): number {
+    const { policy, targets } = this.agent;
+    const most = names.some((name) => targets.get(name)!.isCold)
+      ? COLD_PACK_BYTES
+      : MAX_PIECE_BYTES;
+    const limit = Math.min(most, policy.packBytes, this.#spoolRoom());
+    return limit - limit % SM_SIZE;
+  }
+
+  /** Half of what is free: headers, manifests and other processes need some too. */
+  #spoolRoom(): number {
+    const free = this.#spoolBytes ??= this.agent.spool.freeBytes();
+    if (free < LEAST_SPOOL_BYTES) {
+      throw new SpoolError(ENOSPC, "the spool is full: nothing is copied");
+    }
+    return Math.floor(free / 2);
+  }
+
+  /** The pack that takes `length` more bytes for these targets. Throws `Blocked`. */
+  async roomFor(names: readonly string[], length: number): Promise<OpenPack> {
+    const key = keyOf(names);
+    let bytes = length, pieces = 0;
+    for (const { writer } of this.#open.values()) {
+      bytes += writer.size;
+      pieces += writer.pieces;
+    }
+    if (bytes > this.#spoolRoom() || pieces >= MAX_OPEN_PIECES) await this.closeAll();
+    const writer = this.#open.get(key)?.writer;
+    if (writer && (writer.isFull || writer.size + length > this.pieceLimit(names))) {
+      await this.#close(key);
+    }
+    return this.#open.get(key) ?? await this.#begin(key, names);
+  }
+
+  async #begin(key: string, names: readonly string[]): Promise<OpenPack> {
+    const { destinations, spool, random, clock, id, volume } = this.agent;
+    if (!this.#blocked.has(key)) {
+      this.#blockIfNone(key, await Promise.all(names.map((name) => destinations.writable(name))));
+    }
+    if (this.#blocked.has(key)) throw this.#blocked.get(key);
+    const writer = new PackWriter(spool.create(), {
+      format: PACK_FORMAT,
+      archive: id,
+      volume: volume.fsid,
+      pack: newId(random),
+      created: clock.now(),
+      targets: names,
+    });
+    const pack = { writer, files: [], since: this.position };
+    this.#open.set(key, pack);
+    return pack;
+  }
+
+  #blockIfNone(key: string, results: readonly unknown[]): void {
+    if (!results.every((result) => result instanceof FsError)) return;
+    this.#blocked.set(key, new Blocked(results[0].errno, results[0].message));
+  }
+
+  async closeAll(): Promise<void> {
+    for (const key of this.#open.keys()) await this.#close(key);
+  }
+
+  async closeOld(): Promise<void> {
+    for (const [key, { writer }] of this.#open) {
+      if (this.agent.clock.now() - writer.head.created >= MAX_OPEN_MS) await this.#close(key);
+    }
+  }
+
+  async #close(key: string): Promise<void> {
+    const { files, writer } = this.#open.get(key)!;
+    try {
+      if (writer.pieces > 0) await this.#store(key, writer);
+      const reason = this.#blocked.get(key)?.message;
+      if (reason === undefined) await this.#stamp(files);
+      else for (const { outcome } of files) this.tell({ ...outcome, result: "later", reason });
+    } catch (e) {
+      // Its files are not stamped, whatever the caller makes of the error.
+      if (e instanceof FsError) this.#blockIfNone(key, [e]);
+      throw e;
+    } finally {
+      this.#open.delete(key);
+      writer[Symbol.dispose]();
+    }
+  }
+
+  async #store(key: string, writer: PackWriter): Promise<void> {
+    const pack = await writer.finish(), { targets } = writer.head;
+    const stores = targets.map((name) => this.agent.destinations.store(name, pack));
+    // All must have ended before the spool's file is closed.
+    await Promise.allSettled(stores);
+    const results = await Promise.all(stores);
+    this.#blockIfNone(key, results);
+    if (this.#blocked.has(key)) return;
+    const records = new PackRecords(this.agent), record = await records.add({ ...pack, targets });
+    for (const result of results) {
+      if (!(result instanceof FsError)) await records.setCopy(record, result.id, result.copy);
+    }
+    if (record.copies.size === targets.length) await records.setComplete(record);
+  }
+
+  /** Also a file that has changed since: a restore gives it its last copied contents. */
+  async #stamp(files: Packed[]): Promise<void> {
+    const { volume, monitor } = this.agent;
+    files.sort((a, b) => a.outcome.ino - b.outcome.ino);
+    for (let i = 0; i < files.length; i += STAMP_BATCH) {
+      const batch = files.slice(i, i + STAMP_BATCH);
+      (await volume.change(batch.map(changeOf))).forEach((failure, k) => {
+        if (failure?.errno === ENOENT) return;
+        const { outcome } = batch[k];
+        if (failure) {
+          throw new FsError(failure.errno, `stamping ${outcome.path}: ${failure.message}`);
+        }
+        monitor.done.copied.files++;
+        this.tell(outcome);
+      });
+    }
+    await volume.sync();
+  }
+
+  [Symbol.dispose](): void {
+    for (const { writer } of this.#open.values()) writer[Symbol.dispose]();
+  }
+}
+
+function changeOf({ outcome, stamp, had, lastUse }: Packed): InodeChange {
+  const { set, remove } = stamping(stamp, had);
+  return {
+    ino: outcome.ino,
+    set: lastUse === null ? set : [...set, RELEASABLE.entry(lastUse)],
+    remove: [...remove, ...retryNames(had)],
+  };
+}

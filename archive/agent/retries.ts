@@ -1,0 +1,32 @@
+/** Files whose copying failed: they wait in a queue of their own, so that they hold up no other. */
+
+import type { InodeChange, InodeInfo } from "../../fs/live/volume.ts";
+import { PREFIX } from "../state/home.ts";
+import { TO_COPY } from "../state/queues.ts";
+
+const FAILURE = `${PREFIX}failure`;
+const LEAST_PAUSE_MS = 60_000;
+const MAX_PAUSE_MS = 6 * 3_600_000;
+
+export interface Failure {
+  readonly since: number;
+  readonly reason: string;
+}
+
+export const failureOf = ({ xattrs }: InodeInfo): Failure | null =>
+  JSON.parse(xattrs.get(FAILURE) ?? "null");
+
+/** Those of a file's attributes that go when it needs no further try. */
+export const retryNames = (names: readonly string[]): string[] =>
+  names.filter((name) => name === FAILURE || TO_COPY.isEntry(name));
+
+/** The pause is as long as the file has been failing. */
+export function tryingAgain(info: InodeInfo, reason: string, now: number): InodeChange {
+  const since = failureOf(info)?.since ?? now;
+  const entry = TO_COPY.entry(now + Math.min(Math.max(now - since, LEAST_PAUSE_MS), MAX_PAUSE_MS));
+  return {
+    ino: info.ino,
+    set: [entry, [FAILURE, JSON.stringify({ since, reason })]],
+    remove: TO_COPY.entriesOf(info).filter((name) => name !== entry[0]),
+  };
+}

@@ -1,0 +1,185 @@
+/**
+ * Brings the offline data of one file back.
+ *
+ * Invariant: no byte is staged before its piece's sum was checked, since readers get it at once. A
+ * small piece waits for that in memory, a large one in a scratch file whose blocks are then moved.
+ */
+
+import { SM_SIZE } from "../../format/constants.ts";
+import { EINVAL, ENOSPC, EPERM, ETXTBSY } from "../../format/errno.ts";
+import { errnoOf, FsError } from "../../fs/io/errors.ts";
+import type { FileVersion, Range, VolumeFile } from "../../fs/live/volume.ts";
+import { DamageError } from "../errors.ts";
+import type { Piece } from "../pack/manifest.ts";
+import { endOf } from "../pack/sparse_map.ts";
+import type { Archive } from "../state/home.ts";
+import { FOREVER, RELEASABLE } from "../state/queues.ts";
+import { type Stamp, stampForStaging } from "../state/stamp.ts";
+import { Copies } from "./copies.ts";
+import type { Agent } from "./destinations.ts";
+import { type Fetched, Fetcher } from "./fetch.ts";
+import { releaseOldest } from "./release.ts";
+import type { Subject } from "./survey.ts";
+
+export const IN_MEMORY_BYTES = 4 << 20;
+/** For so long watermarks spare a staged file, so that its reader gets to read it. */
+const GRACE_MS = 60_000;
+/** Beyond a piece's own bytes, so that not each small file has to make room. */
+const SPARE_BYTES = 8 << 20;
+const TRIES = 4;
+const ZEROS = new Uint8Array(1 << 20);
+
+const roundUp = (bytes: number): number => Math.ceil(bytes / SM_SIZE) * SM_SIZE;
+const blocksOf = (piece: Piece): Range => ({ offset: piece.offset, length: roundUp(piece.bytes) });
+
+/** `wanted`: the byte that somebody waits for; its piece comes first. DamageError: no good copy. */
+export async function stageFile(agent: Agent, file: Subject, copies: Copies, wanted = 0) {
+  const { info, verdict } = file, { ino } = info, stamp = stampForStaging(info);
+  if (stamp === null) throw new DamageError("it is offline, and the archive has no copy of it");
+  const first = Math.max(0, stamp.pieces.findLastIndex((piece) => piece.offset <= wanted));
+  await using open = await agent.volume.open(ino);
+  const staging = new Staging(agent, open, info, new Fetcher(agent, copies, verdict?.copies));
+  agent.staging.add(ino);
+  try {
+    for (const piece of [...stamp.pieces.slice(first), ...stamp.pieces.slice(0, first)]) {
+      await withRoom(agent, piece, () => staging.stage(piece));
+    }
+    const end = roundUp(stamp.size);
+    if (info.size > end) await staging.clear({ offset: end, length: roundUp(info.size) - end });
+  } finally {
+    agent.staging.delete(ino);
+  }
+  agent.monitor.done.staged.files++;
+  // Should this fail, the catalog's next walk queues the file (`requeue`).
+  const entry = RELEASABLE.entry(agent.clock.now() + GRACE_MS);
+  const remove = RELEASABLE.entriesOf(info).filter((name) => name !== entry[0]);
+  await agent.volume.change([{ ino, set: [entry], remove }]);
+}
+
+/** Also tries again after EINVAL: another process has staged some of the blocks. */
+async function withRoom(agent: Agent, { length }: Piece, stage: () => Promise<void>) {
+  if (length > IN_MEMORY_BYTES) await makeRoom(agent, length);
+  for (let tries = 1;; tries++) {
+    try {
+      return await stage();
+    } catch (e) {
+      if (tries === TRIES || ![ENOSPC, EINVAL].includes(errnoOf(e))) throw e;
+      if (errnoOf(e) === ENOSPC) await makeRoom(agent, length);
+    }
+  }
+}
+
+async function makeRoom(agent: Agent, bytes: number): Promise<void> {
+  const { total, free } = await agent.volume.dataSpace();
+  await releaseOldest(agent, bytes + Math.min(SPARE_BYTES, total / 8) - free, FOREVER);
+}
+
+/** Gives a restored file its holes, which cannot be punched once it is under retention. */
+export async function punchHoles(archive: Archive, ino: number, stamp: Stamp): Promise<void> {
+  const fetcher = new Fetcher(archive, await Copies.of(archive));
+  await using open = await archive.volume.open(ino);
+  const staging = new Staging(archive, open, { ino, ...stamp }, fetcher);
+  for (const piece of stamp.pieces.filter(({ map }) => map !== undefined)) {
+    await fetcher.fetch(piece, ({ ranges }) => staging.clearHoles(piece, ranges));
+  }
+}
+
+/** Stages `range` of the file from the byte `from` of a piece's checked data. */
+type Put = (range: Range, from: number) => Promise<void>;
+
+class Staging {
+  constructor(
+    private readonly archive: Archive,
+    private readonly open: VolumeFile,
+    private readonly file: FileVersion,
+    private readonly fetcher: Fetcher,
+  ) {}
+
+  async stage(piece: Piece): Promise<void> {
+    if (piece.bytes === 0 || (await this.open.offlineRanges(blocksOf(piece))).length === 0) return;
+    try {
+      if (piece.length <= IN_MEMORY_BYTES) {
+        return await this.fetcher.fetch(piece, (fetched) => this.#throughMemory(piece, fetched));
+      }
+    } catch (e) {
+      if (errnoOf(e) !== ETXTBSY) throw e;
+    }
+    await this.fetcher.fetch(piece, (fetched) => this.#throughScratch(piece, fetched));
+  }
+
+  async #throughMemory(piece: Piece, { ranges, data }: Fetched): Promise<void> {
+    const all = new Uint8Array(roundUp(piece.length)), { dataVersion } = this.file;
+    await this.#receive(data, (chunk, at) => all.set(chunk, at));
+    const put: Put = ({ offset, length }, from) =>
+      this.open.stage(dataVersion, offset, all.subarray(from, from + length));
+    await this.#place(piece, ranges, put);
+  }
+
+  async #throughScratch(piece: Piece, { ranges, data }: Fetched): Promise<void> {
+    const { volume, home } = this.archive, { dataVersion, size } = this.file;
+    await using scratch = await volume.scratchFile(home.ino);
+    await this.#receive(data, (chunk, at) => scratch.write(chunk, at));
+    // A file that has grown needs its old last block filled.
+    const filler = Math.min(
+      roundUp(piece.length) - piece.length,
+      size - piece.offset - piece.bytes,
+    );
+    if (filler > 0) await scratch.write(ZEROS.subarray(0, filler), piece.length);
+    const put: Put = (range, from) => this.open.stageFrom(dataVersion, range, scratch, from);
+    await this.#place(piece, ranges, put);
+  }
+
+  async #receive(data: Fetched["data"], keep: (chunk: Uint8Array, at: number) => unknown) {
+    let at = 0;
+    for await (const chunk of data) {
+      this.archive.signal.throwIfAborted();
+      await keep(chunk, at);
+      at += chunk.length;
+      this.archive.monitor.done.staged.bytes += chunk.length;
+    }
+  }
+
+  /** Holes first: staging reserves space ahead, and blocks with space cannot be punched. */
+  async #place(piece: Piece, ranges: readonly Range[], put: Put): Promise<void> {
+    await this.clearHoles(piece, ranges);
+    let from = 0;
+    for (const { offset, length } of ranges) {
+      const blocks = { offset: piece.offset + offset, length: roundUp(length) };
+      for (const offline of await this.open.offlineRanges(blocks)) {
+        await put(this.#withinFile(offline), from + offline.offset - blocks.offset);
+      }
+      from += length;
+    }
+  }
+
+  async clearHoles(piece: Piece, ranges: readonly Range[]): Promise<void> {
+    let at = 0;
+    for (const range of [...ranges, { offset: roundUp(piece.bytes), length: 0 }]) {
+      if (range.offset % SM_SIZE !== 0) throw new DamageError("a hole ends within a block");
+      if (range.offset > at) {
+        await this.clear({ offset: piece.offset + at, length: range.offset - at });
+      }
+      at = roundUp(endOf(range));
+    }
+  }
+
+  /** Makes the offline blocks of a range read as zeros: by a hole where the volume allows one. */
+  async clear(range: Range): Promise<void> {
+    const { open, file: { dataVersion } } = this;
+    for (const offline of await open.offlineRanges(range)) {
+      try {
+        await open.punch(dataVersion, offline);
+      } catch (e) {
+        if (!(e instanceof FsError) || ![EPERM, EINVAL].includes(e.errno)) throw e;
+        const end = endOf(this.#withinFile(offline));
+        for (let at = offline.offset; at < end; at += ZEROS.length) {
+          await open.stage(dataVersion, at, ZEROS.subarray(0, end - at));
+        }
+      }
+    }
+  }
+
+  #withinFile({ offset, length }: Range): Range {
+    return { offset, length: Math.min(length, this.file.size - offset) };
+  }
+}

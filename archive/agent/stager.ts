@@ -1,0 +1,151 @@
+/**
+ * Serves the programs of this node that wait for offline data, and then the queue of requests.
+ *
+ * Invariant: a waiter gets an error only when no copy can ever serve it. For a target that is away, a
+ * pack that thaws or a full device it goes on waiting.
+ */
+
+import { SM_SIZE } from "../../format/constants.ts";
+import { EIO, ENOENT, ENOSPC, ESTALE } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { DamageError, isTargetFailure, survivable, TargetError } from "../errors.ts";
+import { changeAll } from "../state/inodes.ts";
+import { TO_STAGE } from "../state/queues.ts";
+import { Copies } from "./copies.ts";
+import type { Agent } from "./destinations.ts";
+import { Slots } from "./slots.ts";
+import { IN_MEMORY_BYTES, stageFile } from "./stage_file.ts";
+import { type Outcome, outcome, type Subject, survey, type Tell } from "./survey.ts";
+
+const POLL_MS = 10;
+/** Files that are staged at once. Small ones have slots of their own, never behind a large one. */
+const SMALL_AT_ONCE = 16;
+const LARGE_AT_ONCE = 3;
+const LEAST_PAUSE_MS = 250;
+const MAX_PAUSE_MS = 30_000;
+
+/** A file that programs wait for. */
+interface Wait {
+  readonly since: number;
+  /** Not before this is it tried again; null while it is being staged. */
+  nextTry: number | null;
+}
+
+export class Stager {
+  readonly #small = new Slots(SMALL_AT_ONCE);
+  readonly #large = new Slots(LARGE_AT_ONCE);
+  readonly #waits = new Map<number, Wait>();
+
+  constructor(private readonly agent: Agent) {}
+
+  /** Ends only by throwing, when the agent stops or the mount is lost, and after its work has. */
+  async serveWaiters(): Promise<never> {
+    const working = new Set<Promise<void>>(), thrown: unknown[] = [];
+    try {
+      while (thrown.length === 0) {
+        for (const { ino, offset } of await this.#due()) {
+          const work = this.#serve(ino, offset).catch((e: unknown) => void thrown.push(e));
+          working.add(work);
+          work.then(() => working.delete(work));
+        }
+        await this.agent.clock.sleep(POLL_MS);
+      }
+      throw thrown[0];
+    } finally {
+      await Promise.all(working);
+    }
+  }
+
+  async #due(): Promise<{ ino: number; offset: number }[]> {
+    const { volume, clock, monitor } = this.agent, waits = this.#waits;
+    const waiters = await volume.waiters(), now = clock.now();
+    const listed = new Set(waiters.map(({ ino }) => ino));
+    for (const [ino, wait] of waits) {
+      if (wait.nextTry !== null && !listed.has(ino)) waits.delete(ino);
+    }
+    for (const ino of listed) if (!waits.has(ino)) waits.set(ino, { since: now, nextTry: now });
+    monitor.since.oldestWaiter = waits.entries().find(([ino]) => listed.has(ino))?.[1].since ??
+      null;
+    if (waits.size === 0) monitor.clear("staging");
+    return waiters.filter(({ ino }) => {
+      const { nextTry } = waits.get(ino)!;
+      return nextTry !== null && (nextTry <= now || nextTry > now + MAX_PAUSE_MS);
+    });
+  }
+
+  async #serve(ino: number, offset: number): Promise<void> {
+    const { agent } = this, { volume, clock, monitor } = agent, wait = this.#waits.get(ino)!;
+    wait.nextTry = null;
+    let isDone = false;
+    try {
+      const [{ files: [file], unreadable: [broken] }, copies] = await this.#small.run(
+        async () => [await survey(agent, [{ ino }]), await Copies.of(agent)] as const,
+        true,
+      );
+      if (broken) throw broken.error;
+      const { result, path, reason } = file
+        ? await this.#stage(file, copies, offset)
+        : { result: "failed", path: `inode ${ino}`, reason: "it was removed" };
+      isDone = result === "done" || result === "failed";
+      if (result !== "failed") return;
+      monitor.log(`error: cannot stage ${path}: ${reason}`);
+      await volume.failWaiters(ino, EIO);
+    } catch (e) {
+      monitor.raise("staging", `cannot stage inode ${ino}: ${survivable(e).message}`);
+    } finally {
+      const pause = Math.max(LEAST_PAUSE_MS, (clock.now() - wait.since) / 4);
+      wait.nextTry = clock.now() + (isDone ? 0 : Math.min(pause, MAX_PAUSE_MS));
+    }
+  }
+
+  /** `wanted`: the byte that a program waits for, who goes first; null for a request. */
+  async #stage(file: Subject, copies: Copies, wanted: number | null): Promise<Outcome> {
+    const { agent } = this, bytes = file.info.offlineBlocks * SM_SIZE;
+    if (bytes === 0) return outcome(file, "already");
+    const failure = await (bytes > IN_MEMORY_BYTES ? this.#large : this.#small).run(() => {
+      agent.signal.throwIfAborted();
+      return stageFile(agent, file, copies, wanted ?? 0).catch(survivable);
+    }, wanted !== null);
+    if (!(failure instanceof FsError)) return outcome(file, "done");
+    // A writer went on as soon as it had what it needed.
+    if (failure.errno === ESTALE || failure.errno === ENOENT) return outcome(file, "already");
+    const passes = failure instanceof TargetError || failure.errno === ENOSPC;
+    const isFinal = failure instanceof DamageError || (wanted === null && !passes);
+    const result = outcome(file, isFinal ? "failed" : "later", failure.message);
+    if (isFinal) agent.monitor.failures.stage++;
+    else if (wanted !== null && !isTargetFailure(failure, "thawing")) {
+      agent.monitor.raise("staging", `${result.path} waits: ${failure.message}`);
+    }
+    return result;
+  }
+
+  /** Stages a batch in the order of the packs. What has to wait is queued, the rest leaves the queue. */
+  async request(files: readonly Subject[], tell: Tell): Promise<void> {
+    const { agent } = this, copies = await Copies.of(agent);
+    const work = files.toSorted(byPlace).map(async (file) => {
+      const result = await this.#stage(file, copies, null);
+      tell(result);
+      const set = result.result === "later"
+        ? [TO_STAGE.entry(agent.clock.now() + MAX_PAUSE_MS)]
+        : [];
+      const remove = TO_STAGE.entriesOf(file.info).filter((name) => name !== set[0]?.[0]);
+      return set.length + remove.length > 0 ? [{ ino: file.info.ino, set, remove }] : [];
+    });
+    await Promise.allSettled(work);
+    await changeAll(agent.volume, (await Promise.all(work)).flat());
+  }
+
+  async serveRequests(): Promise<void> {
+    const { agent } = this;
+    for await (const entries of TO_STAGE.walk(agent.volume, agent.clock.now())) {
+      await this.request((await survey(agent, entries)).files, ({ result, path, reason }) => {
+        if (result === "failed") agent.monitor.log(`error: cannot stage ${path}: ${reason}`);
+      });
+    }
+  }
+}
+
+function byPlace(a: Subject, b: Subject): number {
+  const [p, q] = [a, b].map(({ stamp }) => stamp?.pieces[0] ?? { pack: "", at: 0 });
+  return p.pack === q.pack ? p.at - q.at : p.pack < q.pack ? -1 : 1;
+}

@@ -1,0 +1,145 @@
+/** How the archive and single files stand, read from the volume and the targets: no agent is asked. */
+
+import { FsError } from "../../fs/io/errors.ts";
+import type { Position } from "../../fs/live/volume.ts";
+import { newestPointTime } from "../catalog/point.ts";
+import { survivable } from "../errors.ts";
+import type { Piece } from "../pack/manifest.ts";
+import type { Archive } from "../state/home.ts";
+import { millisecondsOf } from "../state/inodes.ts";
+import { requireOwned } from "../state/ownership.ts";
+import { FOREVER, INCOMPLETE, TO_COPY, TO_STAGE } from "../state/queues.ts";
+import { stampForStaging } from "../state/stamp.ts";
+import { Copies } from "./copies.ts";
+import { copyCursor } from "./copy_pass.ts";
+import { type Failure, failureOf } from "./retries.ts";
+import { nameOf, type Subject, survey, surveyTrees } from "./survey.ts";
+
+/** Entries of an index that are looked at, and files that are named. */
+const MAX_COUNTED = 100_000;
+const MAX_NAMED = 100;
+
+/** Times are milliseconds since 1970. */
+export interface ArchiveStatus {
+  readonly archive: string;
+  readonly space: { total: number; free: number };
+  readonly targets: { name: string; problem: string | null }[];
+  /** Files that lack a copy. `isPartial`: there may be more than were counted. */
+  readonly backlog: { files: number; bytes: number; oldest: number | null; isPartial: boolean };
+  readonly failures: (Failure & { path: string })[];
+  /** Files that programs on this node wait for. */
+  readonly waiters: string[];
+  readonly stageRequests: number;
+  readonly incompletePacks: number;
+  readonly newestPoint: number | null;
+}
+
+export interface FileStatus {
+  readonly ino: number;
+  readonly path: string;
+  readonly size: number;
+  readonly data: "online" | "offline" | "partly offline";
+  /** Counted from 1. */
+  readonly rules: readonly number[];
+  /** Those that it has or should have, of its present contents. */
+  readonly copies: { target: string; state: "verified" | "bad" | "missing" }[];
+  /** Of the whole file; null where it has no copy, holes or several pieces. */
+  readonly sha256: string | null;
+  readonly pieces: readonly Piece[];
+  readonly failure: Failure | null;
+}
+
+/** Returns whether it stopped at the limit. */
+async function visit(
+  archive: Archive,
+  index: AsyncIterable<Position[]>,
+  use: (file: Subject) => unknown,
+): Promise<boolean> {
+  let seen = 0;
+  for await (const entries of index) {
+    for (const file of (await survey(archive, entries)).files) await use(file);
+    if ((seen += entries.length) >= MAX_COUNTED) return true;
+  }
+  return false;
+}
+
+async function uncopied(archive: Archive): Promise<Pick<ArchiveStatus, "backlog" | "failures">> {
+  const { volume } = archive, copies = await Copies.of(archive), counted = new Set<number>();
+  const failures: ArchiveStatus["failures"] = [];
+  let bytes = 0, oldest: number | null = null;
+  const count = async (file: Subject) => {
+    const { info } = file, failure = failureOf(info);
+    if (counted.has(info.ino) || !await copies.needsPacking(file)) return;
+    counted.add(info.ino);
+    bytes += info.size;
+    oldest = Math.min(oldest ?? Infinity, failure?.since ?? millisecondsOf(info.ctime));
+    if (failure && failures.length < MAX_NAMED) failures.push({ path: nameOf(file), ...failure });
+  };
+  const stops = [
+    await visit(archive, TO_COPY.walk(volume, FOREVER), count),
+    await visit(archive, volume.walk("data_seq", await copyCursor(archive), FOREVER), count),
+  ];
+  return {
+    backlog: { files: counted.size, bytes, oldest, isPartial: stops.includes(true) },
+    failures,
+  };
+}
+
+export async function archiveStatus(archive: Archive): Promise<ArchiveStatus> {
+  const { volume } = archive;
+  await volume.sync();
+  const targets = await Promise.all(
+    archive.targets.keys().map(async (name) => {
+      const id = await requireOwned(archive, name).catch(survivable);
+      return { name, problem: id instanceof FsError ? id.message : null };
+    }),
+  );
+  let stageRequests = 0, incompletePacks = 0;
+  await visit(archive, TO_STAGE.walk(volume, FOREVER), () => stageRequests++);
+  await visit(archive, INCOMPLETE.walk(volume, FOREVER), () => incompletePacks++);
+  return {
+    archive: archive.id,
+    space: await volume.dataSpace(),
+    targets,
+    ...await uncopied(archive),
+    waiters: (await survey(archive, await volume.waiters())).files.map(nameOf),
+    stageRequests,
+    incompletePacks,
+    newestPoint: await newestPointTime(archive),
+  };
+}
+
+async function statusOf(archive: Archive, file: Subject, copies: Copies): Promise<FileStatus> {
+  const { info, verdict } = file, stamp = stampForStaging(info), pieces = stamp?.pieces ?? [];
+  const packs = stamp === null ? [null] : await copies.packsOf(stamp);
+  const had = archive.targets.keys().filter((name) => packs.some((p) => copies.on(name, p)));
+  const stateOn = (name: string) =>
+    packs.map((p) => copies.on(name, p)?.state ?? "missing" as const).find((s) => s !== "verified");
+  return {
+    ino: info.ino,
+    path: nameOf(file),
+    size: info.size,
+    data: info.offlineBlocks === 0
+      ? "online"
+      : info.onlineBlocks === 0
+      ? "offline"
+      : "partly offline",
+    rules: verdict?.rules ?? [],
+    copies: [...new Set([...verdict?.copies ?? [], ...had])]
+      .map((target) => ({ target, state: stateOn(target) ?? "verified" })),
+    sha256: pieces[0]?.length === info.size ? pieces[0].sha256 : null,
+    pieces,
+    failure: failureOf(info),
+  };
+}
+
+/** Of the regular files among `roots` and below them. */
+export async function* fileStatuses(archive: Archive, roots: readonly number[]) {
+  for await (const { files, unreadable: [broken] } of surveyTrees(archive, roots)) {
+    const copies = await Copies.of(archive);
+    for (const file of files) yield await statusOf(archive, file, copies);
+    if (broken) {
+      throw new FsError(broken.error.errno, `inode ${broken.ino}: ${broken.error.message}`);
+    }
+  }
+}

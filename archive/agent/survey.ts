@@ -1,0 +1,127 @@
+/** From inode numbers to what the agent decides by: fields, paths, rule and stamp, a batch at a time. */
+
+import { ROOT_INO } from "../../format/constants.ts";
+import { ENOENT } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import type { InodeInfo, Link, Volume } from "../../fs/live/volume.ts";
+import { judge, type Verdict } from "../policy/policy.ts";
+import { type Archive, isInHome } from "../state/home.ts";
+import { isDirectory, isFile } from "../state/inodes.ts";
+import { currentStamp, type Stamp } from "../state/stamp.ts";
+
+const BATCH = 1024;
+
+/** A regular file. */
+export interface Subject {
+  readonly info: InodeInfo;
+  /** From the root. None for a file that has no name, or is the archive's own. */
+  readonly paths: readonly string[];
+  /** Null while a directory above it cannot be traced to the root: it was just moved. */
+  readonly verdict: Verdict | null;
+  readonly stamp: Stamp | null;
+}
+
+export interface Survey {
+  readonly files: Subject[];
+  readonly unreadable: { ino: number; error: FsError }[];
+}
+
+/** What became of a file. `later`: it will work without anybody's help, or once a target is back. */
+export interface Outcome {
+  readonly ino: number;
+  readonly path: string;
+  readonly bytes: number;
+  readonly result: "done" | "already" | "excluded" | "later" | "failed";
+  readonly reason: string | null;
+}
+
+export type Tell = (outcome: Outcome) => void;
+
+export const nameOf = ({ paths, info }: Subject): string => paths[0] ?? `inode ${info.ino}`;
+
+export function outcome(file: Subject, result: Outcome["result"], reason?: string): Outcome {
+  const { ino, size } = file.info;
+  return { ino, path: nameOf(file), bytes: size, result, reason: reason ?? null };
+}
+
+export const unreadableOutcome = ({ ino, error }: Survey["unreadable"][number]): Outcome => (
+  { ino, path: `inode ${ino}`, bytes: 0, result: "failed", reason: error.message }
+);
+
+/** The names of all directories above the files, one call for each level. */
+async function ancestorsOf(volume: Volume, files: readonly InodeInfo[]) {
+  const names = new Map<number, Link | undefined>([[ROOT_INO, undefined]]);
+  for (let links = files.flatMap((file) => file.links);;) {
+    const dirs = [...new Set(links.map((link) => link.parent))].filter((ino) => !names.has(ino));
+    if (dirs.length === 0) return names;
+    links = (await volume.describe(dirs)).flatMap((dir, i) => {
+      const own = dir instanceof FsError ? [] : dir.links;
+      names.set(dirs[i], own[0]);
+      return own;
+    });
+  }
+}
+
+/** Null where the way up breaks off or goes in a circle: the names were read at different times. */
+function pathOf(first: Link, names: ReadonlyMap<number, Link | undefined>): string | null {
+  let path = first.name, parent = first.parent;
+  for (let depth = 0; parent !== ROOT_INO; depth++) {
+    const link = names.get(parent);
+    if (link === undefined || depth > names.size) return null;
+    path = `${link.name}/${path}`;
+    parent = link.parent;
+  }
+  return path;
+}
+
+export async function subjectsOf(
+  archive: Archive,
+  infos: readonly InodeInfo[],
+): Promise<Subject[]> {
+  const files = infos.filter(isFile), names = await ancestorsOf(archive.volume, files);
+  return files.map((info) => {
+    const all = info.links.map((link) => pathOf(link, names));
+    const paths = all.filter((path): path is string => path !== null && !isInHome(path));
+    const verdict = all.includes(null) ? null : judge(archive.policy, info, paths);
+    return { info, paths, verdict, stamp: currentStamp(info) };
+  });
+}
+
+async function sorted(archive: Archive, inos: readonly number[]) {
+  const infos: InodeInfo[] = [], unreadable: Survey["unreadable"] = [];
+  archive.signal.throwIfAborted();
+  (await archive.volume.describe(inos)).forEach((found, i) => {
+    if (!(found instanceof FsError)) infos.push(found);
+    else if (found.errno !== ENOENT) unreadable.push({ ino: inos[i], error: found });
+  });
+  return { files: await subjectsOf(archive, infos), unreadable, dirs: infos.filter(isDirectory) };
+}
+
+/** In the order given, each once; what is gone or no regular file is left out. */
+export const survey = (archive: Archive, entries: readonly { ino: number }[]): Promise<Survey> =>
+  sorted(archive, [...new Set(entries.map((entry) => entry.ino))]);
+
+/** The given inodes and all below them. */
+export async function* surveyTrees(archive: Archive, roots: readonly number[]) {
+  const dirs: number[] = [], inos = [...roots];
+  const next = async (): Promise<Survey> => {
+    const found = await sorted(archive, [...new Set(inos.splice(0, BATCH))]);
+    for (const { ino } of found.dirs) if (ino !== archive.home.ino) dirs.push(ino);
+    return found;
+  };
+  while (inos.length + dirs.length > 0) {
+    if (dirs.length === 0) yield await next();
+    for await (const entries of listing(archive.volume, dirs.pop())) {
+      inos.push(...entries.map((entry) => entry.ino));
+      if (inos.length >= BATCH) yield await next();
+    }
+  }
+}
+
+async function* listing(volume: Volume, dir: number | undefined) {
+  try {
+    if (dir !== undefined) yield* volume.list(dir);
+  } catch (e) {
+    if (!(e instanceof FsError && e.errno === ENOENT)) throw e;
+  }
+}
