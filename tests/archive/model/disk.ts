@@ -1,0 +1,252 @@
+/**
+ * A volume's inodes in memory, with transactions: what users do to it, commits and crashes. As on a
+ * real one, a crash takes versions back, so that their numbers come again.
+ */
+
+import {
+  EEXIST,
+  EINVAL,
+  ENODATA,
+  ENOENT,
+  ENOSPC,
+  ENOTDIR,
+  ENOTEMPTY,
+  EPERM,
+} from "../../../format/errno.ts";
+import { S_IFDIR, S_IFREG } from "../../../format/linux.ts";
+import { errnoError } from "../../../fs/io/errors.ts";
+import type { InodeInfo, Link, NewInode, Time } from "../../../fs/live/volume.ts";
+import { isDirectory, isFile } from "../../../archive/state/inodes.ts";
+
+export const BLOCK = 4096;
+export const OFFLINE = null;
+
+type Writable<T> = { -readonly [K in keyof T]: T[K] };
+
+export interface Node extends Writable<Omit<InodeInfo, "onlineBlocks" | "offlineBlocks">> {
+  xattrs: Map<string, string>;
+  /** Holes are absent. Blocks are replaced, never changed. */
+  blocks: Map<number, Uint8Array | typeof OFFLINE>;
+  entries: Map<string, number>;
+}
+
+export const onlineBlocks = (node: Node) => node.blocks.values().reduce((n, b) => b ? n + 1 : n, 0);
+export const offlineBlocks = (node: Node) => node.blocks.size - onlineBlocks(node);
+
+export class ModelDisk {
+  nodes = new Map<number, Node>();
+  /** The open transaction. */
+  seq = 1;
+  /** Counts crashes: mounts of an earlier life are lost. */
+  life = 0;
+  capacity = 2 ** 40;
+  /** Files that a program waits for, and the errors that such programs got. */
+  readonly waiting = new Set<number>();
+  readonly failed: number[] = [];
+  /** Called with what each commit makes durable. */
+  onCommit: (changed: Node[]) => void = () => {};
+  #nextIno = 1;
+  /** What the inodes that the open transaction changed were before. */
+  readonly #before = new Map<number, Node | undefined>();
+
+  constructor(readonly fsid: string, private readonly now: () => number) {
+    this.#newNode({ mode: S_IFDIR | 0o755 });
+    this.commit();
+  }
+
+  get time(): Time {
+    return { sec: Math.floor(this.now() / 1000), nsec: this.now() % 1000 * 1e6 };
+  }
+
+  get usedBytes(): number {
+    return this.nodes.values().reduce((n, node) => n + onlineBlocks(node), 0) * BLOCK;
+  }
+
+  commit(): void {
+    if (this.#before.size === 0) return;
+    this.onCommit([...this.#before.keys()].flatMap((ino) => this.nodes.get(ino) ?? []));
+    this.#before.clear();
+    this.seq++;
+  }
+
+  crash(): void {
+    for (const [ino, node] of this.#before) {
+      if (node) this.nodes.set(ino, node);
+      else this.nodes.delete(ino);
+    }
+    this.#before.clear();
+    this.waiting.clear();
+    this.seq++;
+    this.life++;
+  }
+
+  /** A copy of both devices, with the same fsid. */
+  snapshot(): ModelDisk {
+    this.commit();
+    const copy = new ModelDisk(this.fsid, this.now);
+    [copy.nodes, copy.seq, copy.#nextIno] = [new Map(this.nodes), this.seq, this.#nextIno];
+    return copy;
+  }
+
+  get(ino: number): Node {
+    const node = this.nodes.get(ino);
+    if (node === undefined) throw errnoError(ENOENT);
+    return node;
+  }
+
+  /** The inode, to be changed in the open transaction. */
+  edit(ino: number): Node {
+    const node = this.get(ino);
+    if (this.#before.has(ino)) return node;
+    this.#before.set(ino, node);
+    const { xattrs, blocks, entries } = node;
+    const maps = { xattrs: new Map(xattrs), blocks: new Map(blocks), entries: new Map(entries) };
+    this.nodes.set(ino, { ...node, ...maps, metaSeq: this.seq });
+    return this.get(ino);
+  }
+
+  editUnretained(ino: number): Node {
+    if (this.get(ino).retention) throw errnoError(EPERM);
+    return Object.assign(this.edit(ino), { ctime: this.time });
+  }
+
+  // ---- names ----
+
+  #newNode({ mode, rdev = 0, target }: NewInode): number {
+    const ino = this.#nextIno++, { time, seq } = this;
+    this.#before.set(ino, undefined);
+    this.nodes.set(ino, {
+      ...{ ino, mode, rdev, uid: 0, gid: 0, size: target?.length ?? 0, target: target ?? null },
+      ...{ atime: time, mtime: time, ctime: time, crtime: time, metaSeq: seq, dataSeq: seq },
+      ...{ dataVersion: 0n, project: 0n, retention: false, links: [] },
+      ...{ xattrs: new Map(), blocks: new Map(), entries: new Map() },
+    });
+    return ino;
+  }
+
+  lookup({ parent, name }: Link): number | null {
+    if (/^\.{0,2}$|[/\0]/.test(name)) throw errnoError(EINVAL);
+    if (!isDirectory(this.get(parent))) throw errnoError(ENOTDIR);
+    return this.get(parent).entries.get(name) ?? null;
+  }
+
+  create(link: Link, inode: NewInode): number {
+    if (this.lookup(link) !== null) throw errnoError(EEXIST);
+    const ino = this.#newNode(inode);
+    this.link(ino, link);
+    return ino;
+  }
+
+  link(ino: number, { parent, name }: Link): void {
+    if (this.lookup({ parent, name }) !== null) throw errnoError(EEXIST);
+    const node = this.editUnretained(ino);
+    node.links = [...node.links, { parent, name }];
+    Object.assign(this.edit(parent), { mtime: this.time }).entries.set(name, ino);
+  }
+
+  #unlink(ino: number, { parent, name }: Link): void {
+    const node = this.editUnretained(ino);
+    node.links = node.links.filter((link) => link.parent !== parent || link.name !== name);
+    Object.assign(this.edit(parent), { mtime: this.time }).entries.delete(name);
+    if (node.links.length === 0) this.nodes.delete(ino);
+  }
+
+  remove(link: Link): void {
+    const { ino, entries } = this.get(this.lookup(link) ?? 0);
+    if (entries.size > 0) throw errnoError(ENOTEMPTY);
+    this.#unlink(ino, link);
+  }
+
+  rename(from: Link, to: Link): void {
+    const { ino } = this.get(this.lookup(from) ?? 0);
+    for (let up = to.parent; up !== 1; up = this.get(up).links[0].parent) {
+      if (up === ino) throw errnoError(EINVAL);
+    }
+    this.link(ino, to);
+    this.#unlink(ino, from);
+  }
+
+  /** The place of a path; directories above it are made. */
+  at(path: string): Link {
+    return path.split("/").reduce<Link | null>((above, name) => ({
+      parent: above ? this.lookup(above) ?? this.create(above, { mode: S_IFDIR | 0o755 }) : 1,
+      name,
+    }), null)!;
+  }
+
+  /** Every path but the archive's own, sorted. */
+  tree(dir = 1, prefix = "", found = new Map<string, Node>()): Map<string, Node> {
+    for (const [name, ino] of [...this.get(dir).entries].sort()) {
+      if (prefix + name === ".archive") continue;
+      found.set(prefix + name, this.get(ino));
+      this.tree(ino, `${prefix}${name}/`, found);
+    }
+    return found;
+  }
+
+  // ---- contents ----
+
+  requireRoom(bytes: number): void {
+    if (this.capacity < 2 ** 40 && this.usedBytes + bytes > this.capacity) throw errnoError(ENOSPC);
+  }
+
+  /** Replaces or makes the file. */
+  put(path: string, data: Uint8Array): number {
+    const link = this.at(path),
+      ino = this.lookup(link) ?? this.create(link, { mode: S_IFREG | 0o644 });
+    if (this.get(ino).size > 0) this.truncate(ino, 0);
+    if (data.length > 0) this.write(ino, 0, data);
+    return ino;
+  }
+
+  #editData(ino: number): Node {
+    const node = this.editUnretained(ino);
+    node.dataVersion++;
+    return Object.assign(node, { dataSeq: this.seq, mtime: this.time });
+  }
+
+  /** ENODATA where a real call would wait. */
+  write(ino: number, offset: number, data: Uint8Array): void {
+    if (offlineBlocks(this.get(ino)) > 0) throw errnoError(ENODATA);
+    this.requireRoom(data.length);
+    const node = this.#editData(ino);
+    store(node.blocks, offset, data);
+    node.size = Math.max(node.size, offset + data.length);
+  }
+
+  truncate(ino: number, size: number): void {
+    if (size > 0 && offlineBlocks(this.get(ino)) > 0) throw errnoError(ENODATA);
+    const { blocks } = Object.assign(this.#editData(ino), { size });
+    for (const [nr, block] of blocks) {
+      if (nr * BLOCK >= size) blocks.delete(nr);
+      else if ((nr + 1) * BLOCK > size) blocks.set(nr, block!.slice().fill(0, size % BLOCK));
+    }
+  }
+
+  /** The reference's fallocate: also of an offline file, and without moving data_seq. */
+  growSilently(ino: number, by: number): void {
+    const node = this.editUnretained(ino);
+    node.size += by;
+    node.dataVersion++;
+  }
+
+  read(ino: number, offset = 0, length = Infinity): Uint8Array {
+    const node = this.get(ino), end = Math.min(node.size, offset + length);
+    if (!isFile(node)) throw errnoError(EINVAL);
+    const bytes = new Uint8Array(Math.max(0, end - offset));
+    for (let at = offset; at < end; at += BLOCK - at % BLOCK) {
+      const block = node.blocks.get(Math.floor(at / BLOCK));
+      if (block === OFFLINE) throw errnoError(ENODATA);
+      if (block) bytes.set(block.subarray(at % BLOCK, at % BLOCK + end - at), at - offset);
+    }
+    return bytes;
+  }
+}
+
+export function store(blocks: Node["blocks"], offset: number, data: Uint8Array): void {
+  for (let at = offset; at < offset + data.length; at += BLOCK - at % BLOCK) {
+    const nr = Math.floor(at / BLOCK), block = blocks.get(nr)?.slice() ?? new Uint8Array(BLOCK);
+    block.set(data.subarray(at - offset, at - offset + BLOCK - at % BLOCK), at % BLOCK);
+    blocks.set(nr, block);
+  }
+}

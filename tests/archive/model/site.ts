@@ -1,0 +1,124 @@
+/** A volume, its targets, a spool and virtual time: all that processes of the archive run on. */
+
+import { DatabaseSync } from "node:sqlite";
+import { setImmediate } from "node:timers";
+import { ENOSPC } from "../../../format/errno.ts";
+import { type ArchiveEnv, newId, type Spool, type SpoolFile } from "../../../archive/env.ts";
+import { SpoolError } from "../../../archive/errors.ts";
+import { Monitor } from "../../../archive/monitor.ts";
+import type { Policy, Rule } from "../../../archive/policy/policy.ts";
+import { SeededRandom } from "../../helpers/sim_reactor.ts";
+import { ModelDisk } from "./disk.ts";
+import { ModelPlace, modelTarget } from "./target.ts";
+import { modelVolume, type Step } from "./volume.ts";
+
+export const rule = (prefix: string, copies: string[], release = true): Rule => (
+  { matches: ({ path }) => path.startsWith(prefix), copies, release }
+);
+
+/** What every step of a process throws once it was killed. */
+export const KILLED = new Error("killed");
+
+export class Site {
+  now = 1_800_000_000_000;
+  readonly random: SeededRandom;
+  readonly places: Record<string, ModelPlace>;
+  readonly log: string[] = [];
+  disk: ModelDisk;
+  policy: Policy;
+  spoolBytes = 2 ** 30;
+  /** Entries of a walk at a time. */
+  batch = 1024;
+  /** No sleep is shorter, so that polling costs little. */
+  leastSleepMs = 0;
+  readonly #sleepers: { at: number; wake: () => void }[] = [];
+
+  constructor(names = ["a"], seed = 1) {
+    this.random = new SeededRandom(seed);
+    this.places = Object.fromEntries(names.map((name) => [name, new ModelPlace()]));
+    this.disk = this.newDisk();
+    this.policy = {
+      settleMs: 0,
+      release: { above: 0.85, downTo: 0.7 },
+      catalog: { targets: names, everyMs: 60_000, keepMs: 2 ** 40 },
+      packBytes: 1 << 20,
+      rules: [rule("", names)],
+    };
+  }
+
+  newDisk(): ModelDisk {
+    return new ModelDisk(newId(this.random), () => this.now);
+  }
+
+  bytes(length: number): Uint8Array {
+    const words = new Uint32Array(Math.ceil(length / 4));
+    for (let i = 0, x = this.random.u32(); i < words.length; i++) {
+      words[i] = x = Math.imul(x, 1664525) + 1013904223;
+    }
+    return new Uint8Array(words.buffer, 0, length);
+  }
+
+  /** A new process. After `kill` none of its steps has any effect. */
+  env({ disk = this.disk, targets = Object.keys(this.places), step = (() => {}) as Step } = {}) {
+    const stop = new AbortController(), { signal } = stop;
+    const guarded: Step = async (what) => {
+      signal.throwIfAborted();
+      await step(what);
+      signal.throwIfAborted();
+    };
+    const env: ArchiveEnv = {
+      policy: this.policy,
+      volume: modelVolume(disk, guarded, this.batch),
+      targets: new Map(
+        targets.map((name) => [name, modelTarget(name, this.places[name], guarded)]),
+      ),
+      spool: this.#spool(),
+      clock: {
+        now: () => this.now,
+        sleep: (ms) => this.sleep(ms).then(() => signal.throwIfAborted()),
+      },
+      random: this.random,
+      monitor: new Monitor((line) => void this.log.push(line)),
+      signal,
+    };
+    return { ...env, kill: () => stop.abort(KILLED) };
+  }
+
+  /** Time passes when nothing else can go on. */
+  sleep(ms: number): Promise<void> {
+    return new Promise((wake) => {
+      this.#sleepers.push({ at: this.now + Math.max(ms, this.leastSleepMs), wake });
+      setImmediate(() => {
+        const next = this.#sleepers.sort((a, b) => a.at - b.at).shift()!;
+        this.now = Math.max(this.now, next.at);
+        next.wake();
+      });
+    });
+  }
+
+  /** Its locks exclude nobody, as on different hosts. */
+  #spool(): Spool {
+    return {
+      freeBytes: () => this.spoolBytes,
+      create: () => memoryFile(() => this.spoolBytes),
+      database: () => new DatabaseSync(":memory:"),
+      lock: () => Promise.resolve({ [Symbol.dispose]() {} }),
+    };
+  }
+}
+
+export function memoryFile(limit = () => Infinity): SpoolFile {
+  let bytes = new Uint8Array(0);
+  return {
+    write(data, offset) {
+      const end = offset + data.length;
+      if (end > limit()) return Promise.reject(new SpoolError(ENOSPC, "the spool is full"));
+      if (end > bytes.length) {
+        bytes = new Uint8Array(bytes.buffer.transfer(Math.max(end, 2 * bytes.length)));
+      }
+      return Promise.resolve(bytes.set(data, offset));
+    },
+    read: (into, offset) => Promise.resolve(into.set(bytes.subarray(offset, offset + into.length))),
+    [Symbol.dispose]: () => void (bytes = new Uint8Array(0)),
+  };
+}

@@ -1,0 +1,87 @@
+/** A target in memory, with the faults of real ones. */
+
+import { TargetError } from "../../../archive/errors.ts";
+import type { Target } from "../../../archive/targets/target.ts";
+import type { Step } from "./volume.ts";
+
+export const FAULTS = [
+  "away",
+  "unmounted",
+  "full",
+  /** Stores, and says that it failed. */
+  "timeout",
+  // These say that all went well.
+  "drops",
+  "cuts",
+  "spoils",
+  "misreads",
+] as const;
+
+/** No multiple of a block. */
+const CHUNK = 10_000;
+
+export class ModelPlace {
+  readonly objects = new Map<string, Uint8Array>();
+  fault: typeof FAULTS[number] | null = null;
+  isCold = false;
+  /** Cold objects that were asked for; true once they can be read. */
+  readonly thawed = new Map<string, boolean>();
+
+  packs(): string[] {
+    return [...this.objects.keys()].filter((key) => key.startsWith("packs/"));
+  }
+
+  /** Changes one bit. */
+  spoil(key: string, at?: number): void {
+    this.objects.set(key, spoilt(this.objects.get(key)!, at));
+  }
+}
+
+const spoilt = (bytes: Uint8Array, at = bytes.length >> 1) => bytes.with(at, bytes[at] ^ 4);
+
+export function modelTarget(name: string, place: ModelPlace, step: Step): Target {
+  const objects = async (what: string) => {
+    await step(`${name}: ${what}`);
+    if (place.fault === "away") throw new TargetError(name, "unavailable", "it is away");
+    return place.fault === "unmounted" ? new Map<string, Uint8Array>() : place.objects;
+  };
+  const get = async (what: string, key: string) => {
+    const bytes = (await objects(`${what} ${key}`)).get(key);
+    if (bytes === undefined) throw new TargetError(name, "missing", `${key} is missing`);
+    return bytes;
+  };
+  return {
+    name,
+    isCold: place.isCold,
+    prepare: async () => void await objects("prepare"),
+    async store(key, source) {
+      const bytes = new Uint8Array(source.size);
+      await source.read(bytes, 0);
+      const all = await objects(`store ${key}`), { fault } = place;
+      if (all.has(key)) throw new TargetError(name, "exists", `${key} exists`);
+      if (fault === "full") throw new TargetError(name, "unavailable", "it is full");
+      if (fault === "cuts") all.set(key, bytes.subarray(0, -1));
+      else if (fault !== "drops") all.set(key, fault === "spoils" ? spoilt(bytes) : bytes);
+      if (fault === "timeout") throw new TargetError(name, "unavailable", "no answer");
+    },
+    sizeOf: async (key) => (await get("size", key)).length,
+    async *read(key, { range = { offset: 0, length: Infinity } } = {}) {
+      let bytes = (await get("read", key)).subarray(range.offset, range.offset + range.length);
+      if (place.isCold && key.startsWith("packs/") && !place.thawed.get(key)) {
+        place.thawed.set(key, false);
+        throw new TargetError(name, "thawing", `${key} is being thawed`);
+      }
+      if (place.fault === "misreads" && bytes.length > 0) bytes = spoilt(bytes);
+      for (let at = 0; at < bytes.length; at += CHUNK) {
+        const chunk = bytes.slice(at, at + CHUNK);
+        yield chunk;
+        chunk.fill(0xee);
+      }
+    },
+    async *list(prefix) {
+      yield* [...(await objects(`list ${prefix}`)).keys()].filter((k) => k.startsWith(prefix))
+        .sort();
+    },
+    [Symbol.dispose]() {},
+  };
+}

@@ -1,0 +1,243 @@
+/**
+ * A `Volume` over a model disk. It is as weak as the interface allows: batches are many steps, and
+ * before each one the world can move, or end.
+ */
+
+import { EINVAL, ENOTCONN, EPERM, ESTALE, ETXTBSY } from "../../../format/errno.ts";
+import { S_IFMT } from "../../../format/linux.ts";
+import { errnoError } from "../../../fs/io/errors.ts";
+import type {
+  InodeChange,
+  InodeFields,
+  InodeInfo,
+  Position,
+  Range,
+  ScratchFile,
+  Volume,
+  VolumeFile,
+} from "../../../fs/live/volume.ts";
+import { survivable } from "../../../archive/errors.ts";
+import { isFile } from "../../../archive/state/inodes.ts";
+import {
+  BLOCK,
+  type ModelDisk,
+  type Node,
+  OFFLINE,
+  offlineBlocks,
+  onlineBlocks,
+  store,
+} from "./disk.ts";
+
+/** Called before each step of a process, with what it is; may change the world, wait or throw. */
+export type Step = (what: string) => void | Promise<void>;
+type Call = <T>(what: string, act: () => T) => Promise<T>;
+
+const compare = (a: Position, b: Position) => a.seq - b.seq || a.ino - b.ino;
+
+function infoOf(node: Node): InodeInfo {
+  const { blocks: _, entries: __, ...fields } = node;
+  const counts = { onlineBlocks: onlineBlocks(node), offlineBlocks: offlineBlocks(node) };
+  return { ...fields, ...counts, xattrs: new Map(node.xattrs) };
+}
+
+function rangesOf(blocks: number[]): Range[] {
+  const ranges: { offset: number; length: number }[] = [];
+  for (const nr of blocks.sort((a, b) => a - b)) {
+    const last = ranges.at(-1);
+    if (last && last.offset + last.length === nr * BLOCK) last.length += BLOCK;
+    else ranges.push({ offset: nr * BLOCK, length: BLOCK });
+  }
+  return ranges;
+}
+
+const blocksIn = ({ offset, length }: Range) =>
+  Array.from({ length: Math.ceil(length / BLOCK) }, (_, i) => offset / BLOCK + i);
+
+function ofVersion(disk: ModelDisk, ino: number, version: bigint): Node {
+  if (disk.get(ino).dataVersion !== version) throw errnoError(ESTALE);
+  return disk.get(ino);
+}
+
+interface Scratch extends ScratchFile {
+  readonly blocks: Node["blocks"];
+  size: number;
+}
+
+function fileOf(disk: ModelDisk, call: Call, ino: number): VolumeFile {
+  const offlineIn = ({ offset, length }: Range) =>
+    [...disk.get(ino).blocks].flatMap(([nr, block]) =>
+      block === OFFLINE && nr * BLOCK >= offset && nr * BLOCK < offset + length ? [nr] : []
+    );
+  const toStage = (version: bigint, { offset, length }: Range) => {
+    const { size } = ofVersion(disk, ino, version), end = offset + length;
+    if (offset % BLOCK !== 0 || end > size || (end % BLOCK !== 0 && end !== size)) {
+      throw errnoError(EINVAL);
+    }
+    disk.requireRoom(length);
+    return disk.edit(ino).blocks;
+  };
+  return {
+    read: (into, offset) =>
+      call("read", () => {
+        const bytes = disk.read(ino, offset, into.length);
+        into.set(bytes);
+        return bytes.length;
+      }),
+    version: () => call("version", () => disk.get(ino).dataVersion),
+    async *dataRanges() {
+      yield* await call("dataRanges", () => rangesOf([...disk.get(ino).blocks.keys()]));
+    },
+    offlineRanges: (within) => call("offlineRanges", () => rangesOf(offlineIn(within))),
+    stage: (version, offset, data) =>
+      call("stage", () => {
+        // Executable files stand for programs that are being started.
+        if ((disk.get(ino).mode & 1) !== 0 && data.some(Boolean)) throw errnoError(ETXTBSY);
+        store(toStage(version, { offset, length: data.length }), offset, data);
+      }),
+    stageFrom: (version, range, from, fromOffset) =>
+      call("stageFrom", () => {
+        const blocks = toStage(version, range), { size, blocks: source } = from as Scratch;
+        const end = fromOffset + range.length, wanted = blocksIn(range);
+        const isWhole = fromOffset % BLOCK === 0 &&
+          (end % BLOCK === 0 ? end <= size : end === size);
+        if (!isWhole || offlineIn(range).length < wanted.length) throw errnoError(EINVAL);
+        wanted.forEach((nr, i) => blocks.set(nr, source.get(fromOffset / BLOCK + i)!));
+      }),
+    punch: (version, range) =>
+      call("punch", () => {
+        if (ofVersion(disk, ino, version).retention) throw errnoError(EPERM);
+        for (const nr of offlineIn(range)) disk.edit(ino).blocks.delete(nr);
+      }),
+    [Symbol.asyncDispose]: async () => {},
+  };
+}
+
+async function change(disk: ModelDisk, call: Call, { ino, release, set, remove }: InodeChange) {
+  if (release !== undefined) {
+    await call("release", () => {
+      for (const nr of ofVersion(disk, ino, release).blocks.keys()) {
+        disk.edit(ino).blocks.set(nr, OFFLINE);
+      }
+    });
+  }
+  const xattrs = (name: string) =>
+    (name.startsWith("user.") ? disk.editUnretained(ino) : disk.edit(ino)).xattrs;
+  for (const [name, value] of set ?? []) {
+    await call(`set ${name}`, () => xattrs(name).set(name, value));
+  }
+  for (const name of remove ?? []) await call(`remove ${name}`, () => xattrs(name).delete(name));
+  return null;
+}
+
+function setFields(disk: ModelDisk, ino: number, fields: InodeFields): void {
+  const { offline, owner, mode, times, ...rest } = fields;
+  const node = rest.retention === false ? disk.edit(ino) : disk.editUnretained(ino);
+  if (offline) {
+    if (node.dataVersion !== 0n || !offline.dataVersion || !offline.size) throw errnoError(EINVAL);
+    Object.assign(node, offline, { dataSeq: disk.seq });
+    for (const nr of blocksIn({ offset: 0, length: offline.size })) node.blocks.set(nr, OFFLINE);
+  }
+  if (mode !== undefined) node.mode = node.mode & S_IFMT | mode;
+  Object.assign(node, owner, times, rest);
+}
+
+export function modelVolume(disk: ModelDisk, step: Step, batch = 1024): Volume {
+  const { life } = disk;
+  const call: Call = async (what, act) => {
+    await step(what);
+    if (disk.life !== life) throw errnoError(ENOTCONN);
+    return act();
+  };
+  async function each<T, R>(all: readonly T[], act: (one: T) => Promise<R>) {
+    const results = [];
+    for (const one of all) results.push(await act(one).catch(survivable));
+    return results;
+  }
+  async function* walk(first: Position, last: number, seqsOf: (node: Node) => number[]) {
+    for (;;) {
+      const found = await call(
+        "walk",
+        () =>
+          [...disk.nodes.values()].flatMap((node) =>
+            seqsOf(node).map((seq) => ({ seq, ino: node.ino }))
+          )
+            .filter((p) => compare(p, first) >= 0 && p.seq <= last).sort(compare).slice(0, batch),
+      );
+      if (found.length === 0) return;
+      first = { seq: found.at(-1)!.seq, ino: found.at(-1)!.ino + 1 };
+      yield found;
+    }
+  }
+  return {
+    fsid: disk.fsid,
+    formatVersion: 2,
+    committedSeq: () => call("committedSeq", () => disk.seq - 1),
+    dataSpace: () =>
+      call("dataSpace", () => ({ total: disk.capacity, free: disk.capacity - disk.usedBytes })),
+    sync: () => call("sync", () => disk.commit()),
+    walk: (index, first, last) =>
+      walk(
+        first,
+        last,
+        (node) =>
+          (index === "meta_seq" ? [node.metaSeq] : isFile(node) ? [node.dataSeq] : []).filter((
+            seq,
+          ) => seq < disk.seq),
+      ),
+    walkXattrIndex(major, first, last) {
+      const prefix = `scoutfs.hide.indx.archive.${major}.`;
+      return walk(
+        first,
+        last,
+        (node) =>
+          [...node.xattrs.keys()].flatMap((n) =>
+            n.startsWith(prefix) ? [+n.slice(prefix.length)] : []
+          ),
+      );
+    },
+    async *search(name) {
+      yield await call(
+        "search",
+        () => [...disk.nodes.keys()].filter((ino) => disk.get(ino).xattrs.has(name)),
+      );
+    },
+    describe: (inos) => each(inos, (ino) => call("describe", () => infoOf(disk.get(ino)))),
+    readWhole: (files) =>
+      each(
+        files,
+        (file) =>
+          call("readWhole", () => disk.read(ofVersion(disk, file.ino, file.dataVersion).ino)),
+      ),
+    change: (changes) => each(changes, (one) => change(disk, call, one)),
+    open: (ino) => call("open", () => fileOf(disk, call, disk.get(ino).ino)),
+    scratchFile: () =>
+      call("scratchFile", (): Scratch => ({
+        blocks: new Map(),
+        size: 0,
+        write(data, offset) {
+          this.size = Math.max(this.size, offset + data.length);
+          return call("write", () => store(this.blocks, offset, data));
+        },
+        [Symbol.asyncDispose]: async () => {},
+      })),
+    waiters: () =>
+      call("waiters", () => {
+        for (const ino of disk.waiting) {
+          if (!disk.nodes.has(ino) || offlineBlocks(disk.get(ino)) === 0) disk.waiting.delete(ino);
+        }
+        return [...disk.waiting].map((ino) => ({ ino, offset: disk.get(ino).size - 1 & -BLOCK }));
+      }),
+    failWaiters: (ino) =>
+      call("failWaiters", () => void (disk.waiting.delete(ino) && disk.failed.push(ino))),
+    lookup: (link) => call("lookup", () => disk.lookup(link)),
+    async *list(dir) {
+      const entries = await call("list", () => [...disk.get(dir).entries]);
+      if (entries.length > 0) yield entries.map(([name, ino]) => ({ name, ino }));
+    },
+    create: (link, inode) => call("create", () => disk.create(link, inode)),
+    link: (ino, to) => call("link", () => disk.link(ino, to)),
+    rename: (from, to) => call("rename", () => disk.rename(from, to)),
+    remove: (link) => call("unlink", () => disk.remove(link)),
+    setFields: (ino, fields) => call("setFields", () => setFields(disk, ino, fields)),
+  };
+}
