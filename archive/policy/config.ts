@@ -1,0 +1,162 @@
+/** The configuration file as the agent uses it, with the checks that span several keys. */
+
+import * as v from "valibot";
+import { type Place, suggestion, TomlDocument } from "./document.ts";
+import { globMatcher } from "./globs.ts";
+import type { Policy, Rule } from "./policy.ts";
+import {
+  DIRECTORY,
+  type DirectorySettings,
+  FILE,
+  misplaced,
+  type RuleSettings,
+  S3,
+  type S3Settings,
+} from "./schema.ts";
+
+export type TargetSettings = DirectorySettings | S3Settings;
+
+export interface Config {
+  readonly mount: string;
+  readonly spool: string;
+  /** `ADDR:PORT` */
+  readonly metrics: string | null;
+  readonly targets: ReadonlyMap<string, TargetSettings>;
+  readonly policy: Policy;
+}
+
+/** Null: there is no such user. */
+export type UserLookup = (name: string) => number | null;
+
+const TAPE_KEYS = ["changer", "drives", "barcodes"];
+/** From `above` to a `down_to` that is not given. */
+const WATERMARK_GAP = 0.15;
+export const IN_THE_VOLUME = "must not be inside the volume that is archived";
+
+const isWithin = (path: string, dir: string): boolean => `${path}/`.startsWith(`${dir}/`);
+
+function refuse(file: TomlDocument, place: Place, why: string): never {
+  throw file.mistake(place, `${place.filter((key) => typeof key === "string").join(".")}: ${why}`);
+}
+
+function checked<T>(
+  file: TomlDocument,
+  place: Place,
+  schema: v.GenericSchema<unknown, T>,
+  value: unknown,
+): T {
+  const { success, output, issues } = v.safeParse(schema, value);
+  if (success) return output;
+  // A misspelt key is also a missing one; the spelling is what helps.
+  const { path = [], message } = issues.find((issue) => issue.expected === "never") ?? issues[0];
+  const keys = path.map(({ key }) => key as string | number);
+  refuse(file, [...place, ...keys], message);
+}
+
+function targetOf(file: TomlDocument, name: string, value: unknown): TargetSettings {
+  const place = ["target", name], has = (key: string) => key in Object(value);
+  if (typeof value !== "object") {
+    refuse(file, place, misplaced(name) ?? 'expected NAME = { directory = "/PATH" }');
+  }
+  if (!/^[a-z][\w-]{0,31}$/i.test(name)) {
+    refuse(file, place, "a name is a letter and up to 31 more of A-Z, a-z, 0-9, _ and -");
+  }
+  if (TAPE_KEYS.some(has)) refuse(file, place, "tape is not supported; use a directory or S3");
+  if (has("s3") && has("directory")) refuse(file, place, "give either directory or s3");
+  const isS3 = !has("directory") && ["s3", "credentials", "credentials_command"].some(has);
+  if (!isS3) return checked(file, place, DIRECTORY, value);
+  const settings = checked(file, place, S3, value);
+  if (has("credentials") === has("credentials_command")) {
+    refuse(file, place, "give either credentials (a file) or credentials_command");
+  }
+  if (has("kms_key") && settings.encryption !== "aws:kms") {
+    refuse(file, [...place, "kms_key"], 'needs encryption = "aws:kms"');
+  }
+  if (has("ca") && !settings.s3.endpoint.startsWith("https:")) {
+    refuse(file, [...place, "ca"], "needs an https address");
+  }
+  return settings;
+}
+
+const locationOf = (target: TargetSettings): string =>
+  "directory" in target
+    ? target.directory
+    : `${target.s3.endpoint}/${target.s3.bucket}/${target.s3.prefix}`.slice(0, -1);
+
+function targetsOf(file: TomlDocument, table: object, mount: string): Config["targets"] {
+  const targets = new Map<string, TargetSettings>();
+  for (const [name, value] of Object.entries(table)) {
+    const target = targetOf(file, name, value), here = locationOf(target);
+    const place = ["target", name, "s3" in target ? "s3" : "directory"];
+    if (isWithin(here, mount)) refuse(file, place, IN_THE_VOLUME);
+    for (const [other, settings] of targets) {
+      const there = locationOf(settings);
+      if (isWithin(here, there) || isWithin(there, here)) {
+        refuse(file, place, `overlaps with target ${other}`);
+      }
+    }
+    targets.set(name, target);
+  }
+  if (targets.size > 0) return targets;
+  refuse(file, ["target"], 'one is required, as in target.nas = { directory = "/srv/archive" }');
+}
+
+interface Context extends Pick<Config, "mount" | "targets"> {
+  readonly file: TomlDocument;
+  readonly uidOf: UserLookup;
+}
+
+/** All targets where none are given. */
+function targetNames({ file, targets }: Context, place: Place, given?: string[]): string[] {
+  const all = [...targets.keys()];
+  given?.forEach((name, i) => {
+    if (given.indexOf(name) < i) refuse(file, [...place, i], `'${name}' is listed twice`);
+    if (targets.has(name)) return;
+    refuse(file, [...place, i], `unknown target '${name}'; ${suggestion(name, all)}`);
+  });
+  return given ?? all;
+}
+
+function ruleOf(context: Context, rule: RuleSettings, nr: number): Rule {
+  const { file, mount, uidOf } = context;
+  const globs = rule.path?.map((pattern, i) =>
+    pattern.startsWith("!")
+      ? refuse(file, ["rule", nr, "path", i], "'!' does not negate; use an earlier rule")
+      : globMatcher(pattern, mount)
+  );
+  const uids = rule.user?.map((user, i) =>
+    (/^\d+$/.test(user) ? Number(user) : uidOf(user)) ??
+      refuse(file, ["rule", nr, "user", i], `unknown user '${user}'`)
+  );
+  return {
+    copies: targetNames(context, ["rule", nr, "copies"], rule.copies),
+    release: rule.release,
+    matches: ({ path, size, uid, project }) =>
+      (uids?.includes(uid) ?? true) && (rule.project?.includes(project) ?? true) &&
+      (rule.size?.every((holds) => holds(size)) ?? true) &&
+      (globs?.some((matches) => matches(path)) ?? true),
+  };
+}
+
+/** Throws EINVAL for the first mistake, as `NAME:LINE: KEY: what is wrong`. */
+export function parseConfig(name: string, bytes: Uint8Array, uidOf: UserLookup): Config {
+  const file = new TomlDocument(name, bytes), given = checked(file, [], FILE, file.value);
+  const { mount, spool, catalog } = given;
+  if (isWithin(spool, mount)) refuse(file, ["spool"], IN_THE_VOLUME);
+  const { above, down_to: downTo = Math.max(0, above - WATERMARK_GAP) } = given.release;
+  if (downTo > above) refuse(file, ["release", "down_to"], "must not be more than release.above");
+  const targets = targetsOf(file, given.target, mount), context = { file, mount, targets, uidOf };
+  const rules = given.rule.length > 0 ? given.rule : [{ release: true }];
+  const policy: Policy = {
+    settleMs: given.settle,
+    packBytes: given.pack_size,
+    release: { above, downTo },
+    catalog: {
+      targets: targetNames(context, ["catalog", "targets"], catalog.targets),
+      everyMs: catalog.every,
+      keepMs: catalog.keep,
+    },
+    rules: rules.map((rule, nr) => ruleOf(context, rule, nr)),
+  };
+  return { mount, spool, metrics: given.metrics ?? null, targets, policy };
+}

@@ -1,0 +1,142 @@
+/** The keys of the configuration file, their kinds and defaults (docs/archive-config.md). */
+
+import { resolve } from "node:path";
+import * as v from "valibot";
+import { suggestion } from "./document.ts";
+import { parseBytes, parseDuration, parseShare } from "./units.ts";
+
+/** What `read` makes of a text or number. The message leaves the value out: it may be a secret. */
+const unquoted = <T>(expected: string | ((text: string) => string), read: Reader<T>) =>
+  v.pipe(
+    v.unknown(),
+    v.rawTransform(({ dataset: { value }, addIssue, NEVER }) => {
+      const text = typeof value === "object" ? null : String(value);
+      const result = text === null || /[\0\ufffd]/.test(text) ? null : read(text);
+      if (result !== null) return result;
+      addIssue({ message: typeof expected === "string" ? expected : expected(text ?? "…") });
+      return NEVER;
+    }),
+  );
+type Reader<T> = (text: string) => T | null;
+
+const scalar = <T>(what: string, read: Reader<T>) =>
+  unquoted((text) => `'${text}' is not ${what}`, read);
+
+const word = <const T extends string>(...words: T[]) =>
+  unquoted(
+    (text) => `unknown value '${text}'; ${suggestion(text, words)}`,
+    (text) => words.find((w) => w.toLowerCase() === text.toLowerCase()) ?? null,
+  );
+
+const within = (min: number, max: number, read: Reader<number>): Reader<number> => (text) => {
+  const value = read(text);
+  return value !== null && value >= min && value <= max ? value : null;
+};
+
+/** One value stands for a list of one. */
+const list = <T extends v.GenericSchema>(item: T) =>
+  v.pipe(v.unknown(), v.transform((value) => [value].flat()), v.array(item));
+const some = <T extends v.GenericSchema>(item: T) =>
+  v.pipe(list(item), v.nonEmpty("the list is empty"));
+
+const TOP_KEYS = ["mount", "spool", "settle", "pack_size", "metrics", "release", "catalog"];
+export const misplaced = (key: string): string | null =>
+  TOP_KEYS.includes(key) ? "move it above the first [table]" : null;
+
+const anyTable = v.custom<Record<string, unknown>>(
+  (value) => typeof value === "object" && !Array.isArray(value) && !(value instanceof Date),
+  "expected a table, as in { key = value }",
+);
+
+const table = <T extends v.ObjectEntries>(entries: T, keys = Object.keys(entries)) =>
+  v.pipe(
+    anyTable as v.GenericSchema<unknown>,
+    v.strictObject(
+      entries,
+      ({ expected, input }) =>
+        expected === "never"
+          ? `unknown key; ${misplaced(`${input}`) ?? suggestion(`${input}`, keys)}`
+          : "this key is required",
+    ),
+  );
+
+const text = scalar("a text in UTF-8", (text) => text || null);
+const path = unquoted("expected an absolute path", (t) => t.startsWith("/") ? resolve(t) : null);
+const duration = scalar('a duration such as "30s", "10m" or "90d"', parseDuration);
+const interval = scalar('a duration above 0, such as "15m"', within(1, Infinity, parseDuration));
+const share = scalar('a share such as "85%"', parseShare);
+const flag = v.boolean("expected true or false, without quotes");
+
+const address = scalar('an address such as "127.0.0.1:9470"', (text) => {
+  const port = Number(/^(?:\[[^\]]+\]|[^:]+):(\d+)$/.exec(text)?.[1]);
+  return port > 0 && port < 65536 ? text : null;
+});
+
+const sizeBound = scalar('a comparison such as ">= 1 GiB"', (text) => {
+  const [, sign, orEqual, rest = ""] = /^\s*([<>])(=?)(.*)$/.exec(text) ?? [];
+  const bound = parseBytes(rest);
+  if (bound === null) return null;
+  return (size: number) => size === bound ? orEqual === "=" : (size < bound) === (sign === "<");
+});
+
+const bucket = unquoted('expected "https://HOST/BUCKET[/PREFIX]", without keys', (text) => {
+  const url = URL.parse(text);
+  if (url === null || !/^https?:$/.test(url.protocol)) return null;
+  if (url.href !== url.origin + url.pathname || url.pathname.includes("%")) return null;
+  const [bucket, ...folders] = url.pathname.split("/").filter((part) => part !== "");
+  const prefix = folders.map((folder) => `${folder}/`).join("");
+  return bucket === undefined ? null : { endpoint: url.origin, bucket, prefix };
+});
+
+export const DIRECTORY = table({ directory: path }, ["directory", "s3"]);
+
+export const S3 = table({
+  s3: bucket,
+  credentials: v.optional(path),
+  credentials_command: v.optional(unquoted("expected a command in one text", (t) => t || null)),
+  region: v.optional(text),
+  ca: v.optional(path),
+  class: v.optional(text),
+  cold: v.optional(flag),
+  encryption: v.optional(word("AES256", "aws:kms")),
+  kms_key: v.optional(text),
+  checksum: v.optional(word("sha256", "md5"), "sha256"),
+  thaw_tier: v.optional(word("Standard", "Bulk", "Expedited"), "Standard"),
+  thaw_for: v.optional(interval, "3d"),
+  thaw_per_day: v.optional(scalar('a size such as "1 TiB"', parseBytes)),
+});
+
+const RULE = table({
+  path: v.optional(some(text)),
+  size: v.optional(some(sizeBound)),
+  user: v.optional(some(text)),
+  project: v.optional(some(scalar("a number", (text) => /^\d+$/.test(text) ? BigInt(text) : null))),
+  copies: v.optional(list(text)),
+  release: v.optional(flag, true),
+});
+
+export const FILE = table({
+  mount: path,
+  spool: v.optional(path, "/var/spool/scoutfs"),
+  settle: v.optional(duration, "10m"),
+  pack_size: v.optional(
+    scalar("a size from 1 MiB to 4 GiB", within(2 ** 20, 2 ** 32, parseBytes)),
+    "4 GiB",
+  ),
+  metrics: v.optional(address),
+  release: v.optional(table({ above: v.optional(share, "85%"), down_to: v.optional(share) }), {}),
+  catalog: v.optional(
+    table({
+      targets: v.optional(some(text)),
+      every: v.optional(interval, "15m"),
+      keep: v.optional(interval, "90d"),
+    }),
+    {},
+  ),
+  target: v.optional(anyTable, {}),
+  rule: v.optional(list(RULE), []),
+});
+
+export type DirectorySettings = v.InferOutput<typeof DIRECTORY>;
+export type S3Settings = v.InferOutput<typeof S3>;
+export type RuleSettings = v.InferOutput<typeof RULE>;

@@ -1,0 +1,251 @@
+/**
+ * A directory as a target, local or on a file server. An object is written below `.incoming`,
+ * synced, renamed without replacing, and its directories are synced.
+ *
+ * Invariants:
+ * - Only `prepare` creates the root: where it is missing, its filesystem may not be mounted.
+ * - No call stops the event loop. While one is overdue no other is made, so that a server that
+ *   hangs does not use up the runtime's threads.
+ */
+
+import { dirname } from "node:path";
+import { EEXIST, EINVAL, ENOENT } from "../../format/errno.ts";
+import { addressOf, cString, O_NONBLOCK, O_RDONLY } from "../../fs/sys/libc.ts";
+import { PAGE } from "../../fs/sys/memory.ts";
+import { TargetError } from "../errors.ts";
+import { DAY_MS } from "../policy/units.ts";
+import { CREATE_NEW, DiskFile, errnoOfCall, reasonOfCall } from "./disk_file.ts";
+import { checkedKey, isKey } from "./keys.ts";
+import { probeKey, proveTarget } from "./probe.ts";
+import type { ReadOptions, Source, Target } from "./target.ts";
+
+const CHUNK = 4 << 20;
+const SPARE_PAIRS = 3;
+const INCOMING = ".incoming";
+const AT_FDCWD = -100, RENAME_NOREPLACE = 1;
+
+const { symbols: { renameat2 } } = Deno.dlopen("libc.so.6", {
+  renameat2: {
+    parameters: ["i32", "buffer", "i32", "buffer", "u32"],
+    result: "i32",
+    nonblocking: true,
+    optional: true,
+  },
+});
+
+/** SMB may have no hard links, NFS has no such rename. */
+async function giveName(from: string, to: string): Promise<void> {
+  const result = await renameat2?.(
+    AT_FDCWD,
+    cString(from),
+    AT_FDCWD,
+    cString(to),
+    RENAME_NOREPLACE,
+  );
+  if (result !== 0) await Deno.link(from, to);
+}
+
+/** For `catch`: one errno is an answer. */
+const except = (errno: number) => (e: unknown): null => {
+  if (errnoOfCall(e) !== errno) throw e;
+  return null;
+};
+
+/** For a call that is awaited later, or never if its caller fails first. */
+function ahead<T>(call: Promise<T>): Promise<T> {
+  call.catch(() => {});
+  return call;
+}
+
+async function syncDirectory(path: string): Promise<void> {
+  using directory = await DiskFile.open(path, O_RDONLY);
+  // File servers that commit each change of a directory by themselves may not have the call.
+  await directory.sync().catch(except(EINVAL));
+}
+
+async function makeRoot(path: string): Promise<void> {
+  if (await Deno.stat(path).catch(except(ENOENT)) !== null) return;
+  await makeRoot(dirname(path));
+  await Deno.mkdir(path, { mode: 0o700 });
+  await syncDirectory(dirname(path));
+}
+
+const entriesOf = (path: string) => Array.fromAsync(Deno.readDir(path));
+
+/** Not `mapMemory`: the collector must know what buffers weigh that failed transfers drop. */
+function alignedChunk(): Uint8Array {
+  const bytes = new Uint8Array(CHUNK + PAGE), start = PAGE - Number(addressOf(bytes)) % PAGE;
+  return bytes.subarray(start, start + CHUNK);
+}
+
+export class DirectoryTarget implements Target {
+  readonly isCold = false;
+  /** One buffer is transferred while the caller has the other. */
+  readonly #sparePairs: Uint8Array[][] = [];
+  #overdue = 0;
+  #sweptAt = 0;
+
+  constructor(
+    readonly name: string,
+    private readonly root: string,
+    private readonly deadlineMs = 60_000,
+  ) {}
+
+  async prepare(): Promise<void> {
+    await this.#call("create", this.root, makeRoot);
+    const key = probeKey();
+    await proveTarget(this, key, () => this.#remove(this.#pathOf(key)));
+  }
+
+  async store(key: string, source: Source): Promise<void> {
+    const path = this.#pathOf(key), incoming = `${INCOMING}/${crypto.randomUUID()}`;
+    const temporary = `${this.root}/${incoming}`;
+    await this.#makeDirectories(incoming);
+    await this.#sweep();
+    try {
+      using file = await this.#call("write", path, () => DiskFile.open(temporary, CREATE_NEW));
+      await this.#fill(file, path, source);
+      const directories = await this.#makeDirectories(key);
+      const named = await this.#call(
+        "write",
+        path,
+        () => giveName(temporary, path).catch(except(EEXIST)),
+      );
+      // Also where it exists: whoever stored it may have died before this.
+      for (const directory of directories) await this.#call("sync", directory, syncDirectory);
+      if (named === null) throw new TargetError(this.name, "exists", `${path} exists already`);
+    } finally {
+      // What cannot be removed now is swept later.
+      await this.#remove(temporary).catch(() => {});
+    }
+  }
+
+  async #fill(file: DiskFile, path: string, source: Source): Promise<void> {
+    const pair = this.#takePair();
+    let writing = Promise.resolve();
+    for (let at = 0; at < source.size; pair.reverse()) {
+      const left = source.size - at, offset = at;
+      const chunk = pair[0].subarray(0, Math.min(CHUNK, left - left % PAGE || left));
+      await source.read(chunk, offset);
+      await writing;
+      // Direct writes leave the host's cache to its users, and little for fsync to wait for.
+      file.setDirect(chunk.length % PAGE === 0);
+      writing = ahead(this.#call("write", path, () => file.write(chunk, offset)));
+      at += chunk.length;
+    }
+    await writing;
+    this.#keepPair(pair);
+    await this.#call("write", path, () => file.sync().then(() => file.close()));
+  }
+
+  /** Returns the directories that lead to `key`, the root last. */
+  async #makeDirectories(key: string): Promise<string[]> {
+    const paths = [this.root];
+    for (const name of key.split("/").slice(0, -1)) {
+      const make = () => Deno.mkdir(`${paths[0]}/${name}`, { mode: 0o700 }).catch(except(EEXIST));
+      await this.#call("write to", paths[0], make);
+      paths.unshift(`${paths[0]}/${name}`);
+    }
+    return paths;
+  }
+
+  /** Removes what crashes left half written. */
+  async #sweep(): Promise<void> {
+    const before = Date.now() - DAY_MS, incoming = `${this.root}/${INCOMING}`;
+    if (this.#sweptAt > before) return;
+    this.#sweptAt = Date.now();
+    for (const { name } of await this.#call("list", incoming, entriesOf)) {
+      const path = `${incoming}/${name}`, info = await this.#find(path, Deno.lstat);
+      if (info?.isFile && Number(info.mtime) < before) await this.#remove(path);
+    }
+  }
+
+  async sizeOf(key: string): Promise<number> {
+    const path = this.#pathOf(key);
+    return (await this.#find(path, Deno.stat) ?? this.#missing(path)).size;
+  }
+
+  async *read(key: string, { range, uncached }: ReadOptions = {}): AsyncIterable<Uint8Array> {
+    const path = this.#pathOf(key), open = () => DiskFile.open(path, O_RDONLY | O_NONBLOCK);
+    using file = await this.#find(path, open) ?? this.#missing(path);
+    if (uncached) await this.#call("read", path, () => file.dropCache());
+    const unit = file.setDirect(uncached === true) ? PAGE : 1, pair = this.#takePair();
+    const start = range?.offset ?? 0, end = start + (range?.length ?? Infinity);
+    const fetch = (at: number) => {
+      const into = pair.reverse()[0].subarray(0, Math.ceil((end - at) / unit) * unit);
+      return ahead(
+        this.#call("read", path, async () => into.subarray(0, await file.read(into, at))),
+      );
+    };
+    let at = start - start % unit;
+    for (let next: Promise<Uint8Array> | null = fetch(at); next !== null; at += CHUNK) {
+      const chunk: Uint8Array = await next;
+      next = chunk.length === CHUNK && at + CHUNK < end ? fetch(at + CHUNK) : null;
+      const wanted = chunk.subarray(Math.max(0, start - at), end - at);
+      if (wanted.length > 0) yield wanted;
+    }
+    this.#keepPair(pair);
+  }
+
+  async *list(prefix: string, folder = ""): AsyncIterable<string> {
+    const entries = await this.#find(`${this.root}/${folder}`, entriesOf);
+    const keys = (entries ?? []).filter(({ name }) => isKey(name))
+      .map(({ name, isDirectory }) => folder + name + (isDirectory ? "/" : ""));
+    for (const key of keys.sort()) {
+      const isFolder = key.endsWith("/"), isWanted = key.startsWith(prefix);
+      if (isFolder && (isWanted || prefix.startsWith(key))) yield* this.list(prefix, key);
+      else if (isWanted) yield key;
+    }
+  }
+
+  #pathOf(key: string): string {
+    return `${this.root}/${checkedKey(this.name, key)}`;
+  }
+
+  #missing(path: string): never {
+    throw new TargetError(this.name, "missing", `${path} is missing`);
+  }
+
+  /** Null: the root is there, and `path` is not. */
+  async #find<T>(path: string, call: (path: string) => Promise<T>): Promise<T | null> {
+    const found = await this.#call("read", path, () => call(path).catch(except(ENOENT)));
+    if (found === null) await this.#call("read", this.root, Deno.stat);
+    return found;
+  }
+
+  #remove(path: string): Promise<unknown> {
+    return this.#call("remove", path, () => Deno.remove(path).catch(except(ENOENT)));
+  }
+
+  #call<T>(verb: string, path: string, call: (path: string) => Promise<T>): Promise<T> {
+    return new Promise((resolve, reject) => {
+      const fail = (why: string) =>
+        reject(new TargetError(this.name, "unavailable", `cannot ${verb} ${path}: ${why}`));
+      const silence = `no reply for ${this.deadlineMs / 1000} s`;
+      if (this.#overdue > 0) return fail(silence);
+      let isLate = false;
+      const timer = setTimeout(() => {
+        isLate = true;
+        this.#overdue++;
+        fail(silence);
+      }, this.deadlineMs);
+      const done = (result: T) =>
+        isLate && result instanceof DiskFile ? result.close() : resolve(result);
+      call(path).finally(() => isLate ? this.#overdue-- : clearTimeout(timer))
+        .then(done, (e) => fail(reasonOfCall(e)));
+    });
+  }
+
+  #takePair(): Uint8Array[] {
+    return this.#sparePairs.pop() ?? [alignedChunk(), alignedChunk()];
+  }
+
+  /** Never after a failure, when a call may still use it. */
+  #keepPair(pair: Uint8Array[]): void {
+    if (this.#sparePairs.length < SPARE_PAIRS) this.#sparePairs.push(pair);
+  }
+
+  [Symbol.dispose](): void {
+    this.#sparePairs.length = 0;
+  }
+}

@@ -1,0 +1,11 @@
+/** Keys can come from a damaged catalog: none may lead out of its target. */
+
+import { DamageError } from "../errors.ts";
+
+export const isKey = (key: string): boolean =>
+  key.split("/").every((part) => /^[\w-][\w.-]*$/.test(part));
+
+export function checkedKey(target: string, key: string): string {
+  if (isKey(key)) return key;
+  throw new DamageError(`target ${target}: '${key}' is not a valid key`);
+}

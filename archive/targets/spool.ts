@@ -1,0 +1,91 @@
+/** The spool in a directory of this host. Only its locks have names, so a crash leaves no data. */
+
+import { constants, statfsSync } from "node:fs";
+import type { DatabaseSync } from "node:sqlite";
+import process from "node:process";
+import { EAGAIN, EIO } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import {
+  closeFd,
+  cString,
+  errno,
+  libc,
+  LOCK_EX,
+  LOCK_NB,
+  O_CLOEXEC,
+  O_RDWR,
+} from "../../fs/sys/libc.ts";
+import type { Spool, SpoolFile, WallClock } from "../env.ts";
+import { SpoolError } from "../errors.ts";
+import { CREATE_NEW, DiskFile, errnoOfCall, reasonOfCall } from "./disk_file.ts";
+
+const LOCK_POLL_MS = 20;
+
+export class DirectorySpool implements Spool {
+  /** Volumes can share a spool: `fsid` keeps their locks apart. */
+  constructor(
+    private readonly path: string,
+    private readonly fsid: string,
+    private readonly clock: WallClock,
+  ) {}
+
+  freeBytes(): number {
+    const { bavail, bsize } = this.#inDirectory(() => statfsSync(this.path));
+    return bavail * bsize;
+  }
+
+  create(): SpoolFile {
+    const name = `pack-${crypto.randomUUID()}`, file = new DiskFile(this.#open(name, CREATE_NEW));
+    this.#inDirectory(() => Deno.removeSync(`${this.path}/${name}`));
+    return {
+      write: (data, offset) => file.write(data, offset).catch(this.#fail),
+      read: async (into, offset) => {
+        const count = await file.read(into, offset).catch(this.#fail);
+        if (count < into.length) this.#fail(new FsError(EIO));
+      },
+      [Symbol.dispose]: () => file[Symbol.dispose](),
+    };
+  }
+
+  database(): DatabaseSync {
+    return this.#inDirectory(() => {
+      // Without a name SQLite makes an unlinked file, where it also sorts.
+      const database = new (process.getBuiltinModule("node:sqlite").DatabaseSync)("");
+      database.exec(`PRAGMA temp_store_directory = '${this.path.replaceAll("'", "''")}'`);
+      return database;
+    });
+  }
+
+  async lock(name: string): Promise<Disposable> {
+    const flags = O_RDWR | constants.O_CREAT | constants.O_NOFOLLOW;
+    using held = new DisposableStack();
+    const fd = held.adopt(this.#open(`${this.fsid}.${name}.lock`, flags), closeFd);
+    while (libc.flock(fd, LOCK_EX | LOCK_NB) !== 0) {
+      if (errno() !== EAGAIN) this.#fail(new FsError(errno()));
+      await this.clock.sleep(LOCK_POLL_MS);
+    }
+    return held.move();
+  }
+
+  #open(name: string, flags: number): number {
+    return this.#inDirectory(() => {
+      const fd = libc.open(cString(`${this.path}/${name}`), flags | O_CLOEXEC, 0o600);
+      if (fd < 0) throw new FsError(errno());
+      return fd;
+    });
+  }
+
+  /** The directory may be removed at any time. */
+  #inDirectory<T>(call: () => T): T {
+    try {
+      Deno.mkdirSync(this.path, { recursive: true, mode: 0o700 });
+      return call();
+    } catch (e) {
+      return this.#fail(e);
+    }
+  }
+
+  readonly #fail = (e: unknown): never => {
+    throw new SpoolError(errnoOfCall(e), `spool ${this.path}: ${reasonOfCall(e)}`);
+  };
+}

@@ -1,0 +1,130 @@
+/** The configuration file: what it means, and what each mistake is answered with. */
+
+import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
+import { parseConfig } from "../../../archive/policy/config.ts";
+import { globMatcher } from "../../../archive/policy/globs.ts";
+import { judge } from "../../../archive/policy/policy.ts";
+import {
+  DAY_MS,
+  parseBytes,
+  parseDuration,
+  parseShare,
+  parseTime,
+} from "../../../archive/policy/units.ts";
+
+const parse = (text: string, encoding: "utf8" | "utf16le" = "utf8") =>
+  parseConfig("f", Buffer.from(text, encoding), (name) => name === "www" ? 33 : null);
+
+const LEAST = 'mount = "/mnt/vol"\ntarget.nas.directory = "/srv/archive"\n';
+const FULL = `mount = "/mnt/vol"
+spool = "/var/spool/scoutfs" # packs are put together here; losing it loses nothing
+settle = "10m"               # a file is copied when it has not changed for so long
+release = { above = "85%", down_to = "70%" }
+catalog = { targets = ["nas", "cloud"], every = "15m", keep = "90d" }
+[target]
+nas = { directory = "/srv/archive" }
+cloud = { s3 = "https://s3.example.org/vault", credentials = "/etc/scoutfs/key", class = "GLACIER" }
+[[rule]] # the first that matches counts: by path, size, user or project
+path = "scratch/**"
+copies = []
+[[rule]]
+copies = ["cloud", "nas"] # also the order in which they are read
+`;
+const FILE = { size: 1, uid: 0, project: 0n };
+
+Deno.test("a full file, with any line ends and byte order mark", () => {
+  const windows = `\ufeff${FULL.replaceAll("\n", "\r\n")}`;
+  for (const { policy } of [parse(FULL), parse(windows), parse(windows, "utf16le")]) {
+    assert.deepEqual({ ...policy, rules: [] }, {
+      settleMs: 600_000,
+      packBytes: 2 ** 32,
+      release: { above: 0.85, downTo: 0.7 },
+      catalog: { targets: ["nas", "cloud"], everyMs: 900_000, keepMs: 90 * DAY_MS },
+      rules: [],
+    });
+    assert.deepEqual(judge(policy, FILE, ["scratch/.a"]).copies, []);
+    assert.deepEqual(judge(policy, FILE, ["a"]).copies, ["cloud", "nas"]);
+  }
+});
+
+Deno.test("without rules, all goes to all targets", () => {
+  const { policy } = parse(LEAST);
+  assert.deepEqual(judge(policy, FILE, ["a"]), { rules: [1], copies: ["nas"], release: true });
+  assert.deepEqual(policy.catalog.targets, ["nas"]);
+});
+
+Deno.test("a rule matches when all its conditions hold", () => {
+  const rule = 'size = [">= 1K", "<2K"]\nuser = ["www", 7]\nproject = 5\nrelease = false';
+  const { policy } = parse(`${LEAST}[[rule]]\n${rule}`),
+    file = { size: 1024, uid: 33, project: 5n };
+  const isKept = (other: object) => !judge(policy, { ...file, ...other }, ["a"]).release;
+  assert.ok([{}, { uid: 7 }, { size: 2047 }].every(isKept));
+  assert.ok(![{ size: 1023 }, { size: 2048 }, { uid: 0 }, { project: 0n }].some(isKept));
+});
+
+Deno.test("a mistake is one line, with its place and the nearest right word", () => {
+  const cases: [string, string, RegExp][] = [
+    ["mount", "muont", /^f:1: muont: unknown key; did you mean 'mount'\?$/],
+    ["mount", "#", /^f: mount: this key is required/],
+    ["/mnt/vol", "vol", /^f:1: mount: expected an absolute path/],
+    ["/var/spool", "/mnt/x/../vol", /^f:2: spool: must not be inside/],
+    ['"10m"', "10m", /^f:3: .*need quotes/],
+    ['"10m"', "10", /^f:3: settle: '10' is not a duration/],
+    ['settle = "10m"', 'pack_size = "5G"', /^f:3: .*1 MiB to 4 GiB/],
+    ["down_to", "downto", /^f:4: .*'down_to'/],
+    ["70%", "90%", /^f:4: release.down_to: must not/],
+    ['["nas", "cloud"]', "[]", /^f:5: catalog.targets: the list is empty/],
+    ["[target]", "[targets]", /^f:6: .*'target'/],
+    ["directory", "dir", /^f:7: .*'directory'/],
+    ["/srv/archive", "/mnt/vol/", /^f:7: .*must not be inside/],
+    ["cloud =", 'b.directory = "/srv/archive/"\ncloud =', /^f:8: .*overlaps with target nas/],
+    ["cloud =", 'lto = { changer = "/dev/sg4" }\ncloud =', /^f:8: target.lto: tape is not supp/],
+    ["https://", "https://a:SECRET@", /^f:8: .*without keys/],
+    ["/etc/scoutfs/key", "a:SECRET", /^f:8: .*absolute path/],
+    ['class = "GLACIER"', 'secret = "SECRET"', /^f:8: .*unknown key/],
+    ['"GLACIER"', "SECRET", /^f:8: /],
+    ['class = "GLACIER"', 'encryption = "aes-256"', /^f:8: .*'AES256'/],
+    ["copies = []", 'settle = "1m"', /^f:11: .*move it above/],
+    ["copies = []", 'user = "wwx"', /^f:11: .*unknown user 'wwx'/],
+    ['["cloud", "nas"]', '[\n"nas",\n"clowd",\n]', /^f:15: .*did you mean 'cloud'/],
+    ['["cloud", "nas"]', '["nas", "nas"]', /^f:13: .*twice/],
+  ];
+  for (const [right, wrong, line] of cases) {
+    assert.throws(() => parse(FULL.replace(right, wrong)), ({ message }: Error) => {
+      assert.match(message, line);
+      return !/SECRET|\n/.test(message);
+    });
+  }
+  assert.throws(() => parse('mount = "/m"'), /target: one is required/);
+});
+
+Deno.test("globs match dot files and any bytes", () => {
+  const cases: [string, string[], string[]][] = [
+    ["s/**", ["s/a", "s/.a/.b", "s/\n/\udcff\n", "s/\\", "s/..."], ["s", "sx/a", "a/s/b"]],
+    ["**", ["a", ".a", "\n/\r"], []],
+    ["*.{o,tmp}", ["a.o", "\n/.tmp", "d.o/a"], ["a.out", "a.o\n"]],
+    ["/top", ["top", "top/a"], ["a/top"]],
+    ["/mnt/vol/a/", ["a/b"], ["a", "b/a/c"]],
+    ["c++ (old)/[!a]?", ["c++ (old)/b\udc80"], ["c++ old/bb", "c++ (old)/ab"]],
+  ];
+  for (const [pattern, yes, no] of cases) {
+    assert.deepEqual([...yes, ...no].filter(globMatcher(pattern, "/mnt/vol")), yes);
+  }
+});
+
+Deno.test("sizes, durations, shares and times as people write them", () => {
+  const all = (read: (text: string) => number | null, texts: string, value: number | null) =>
+    texts.split("|").forEach((text) => assert.equal(read(text), value, text));
+  all(parseBytes, "1.5M|1.5 MiB|1536kb|1.5Mi| 1572864 bytes", 1572864);
+  all(parseBytes, "|M|-1|1,5G|1 meter", null);
+  all(parseDuration, "90m|1h30m|1.5 Hours|1 hour, 30 min", 5_400_000);
+  all(parseDuration, "|5|3M|-1s|1h30|1,5h|2 moons", null);
+  all(parseShare, "85%|85 %|85|0.85", 0.85);
+  all(parseShare, "|101%|1|-5%", null);
+  const then = Date.UTC(2026, 2, 1, 9), time = (text: string) => parseTime(text, then + DAY_MS);
+  all(time, "2026-03-01T09:00:00.000Z|2026-03-01 9:00 UTC|2026-03-01 10:00:00 +0100", then);
+  all(time, `yesterday|1d|24 hours ago|@${then / 1000}`, then);
+  all(time, "2026-03-01|2026-03-01 00:00", new Date(2026, 2, 1).getTime());
+  all(time, "|soon|2026-02-30|25:00|03/01/2026|5", null);
+});
