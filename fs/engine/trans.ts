@@ -33,7 +33,7 @@ import {
   NetStatfs,
 } from "../../format/wire.ts";
 import { FormatError } from "../../format/bytes.ts";
-import { EIO, ENOLINK } from "../../format/errno.ts";
+import { EIO, ENOENT, ENOLINK } from "../../format/errno.ts";
 import { LogTrees } from "../../format/log_trees.ts";
 import { BlockWriter } from "../trees/block_cache.ts";
 import { DataAllocator, type DataPiece } from "../trees/data_alloc.ts";
@@ -572,7 +572,8 @@ export class Trans implements Transactions {
     if (promised !== null) flushPact?.promise();
     // On small devices a pool is flagged long before it runs out.
     const lacksData = lt.dataAvail.isLow && lt.dataAvail.totalLen < DATA_REFILL_BLOCKS / 4;
-    const paired = link.ownServer && !lt.metaAvail.isLow && !lacksData;
+    // A repetition stays paired, whoever leads now: it may need the second answer as its proof.
+    const paired = this.#nextAsked || (link.ownServer && !lt.metaAvail.isLow && !lacksData);
     const committed = link.request(CMD_COMMIT_LOG_TREES, lt.bytes);
     committed.catch(() => {}); // Looked at below.
     const opened = paired ? this.#getLogTrees() : null;
@@ -587,8 +588,8 @@ export class Trans implements Transactions {
     } catch (e) {
       // Sent again, it is refused once the transaction behind it was opened (transactions-and-logs
       // §15.3). The other answer then shows the tree as it is stable, or the one that follows it: a
-      // finalized tree hands its numbers on (§16.3).
-      if (errnoOf(e) !== EIO) throw e;
+      // finalized tree hands its numbers on (§16.3), and is gone once it is merged.
+      if (errnoOf(e) !== EIO && errnoOf(e) !== ENOENT) throw e;
       const next = await opened;
       if (next.nr < lt.nr || next.commitTransSeq !== lt.getTransSeq) throw e;
     }

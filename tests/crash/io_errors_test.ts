@@ -3,7 +3,7 @@
  * the mount and of the server. Whatever was asked for then ends, in an error or in success; when the
  * device works again so does the mount; and what it leaves is a valid volume.
  *
- * A sample of the calls of a few runs is tried; SCOUTFS_IO_ERRORS is how many.
+ * A sample of the calls of a few runs is tried; SCOUTFS_IO_ERRORS is how many are drawn.
  */
 
 import assert from "node:assert/strict";
@@ -75,6 +75,7 @@ async function run(
 
 Deno.test("a failing call of a device ends in an error or success, and in a valid volume", async () => {
   const random = new SeededRandom(5);
+  const tried = new Set<string>();
   let struck = 0;
   for (let trial = 0; trial < TRIALS; trial++) {
     const seed = 1 + trial % 5;
@@ -83,6 +84,9 @@ Deno.test("a failing call of a device ends in an error or success, and in a vali
     const kind = op !== "flush" && random.oneIn(3) ? "short" as const : "fail" as const;
     const nth = random.below(op === "flush" ? 20 : 60), sticky = random.oneIn(3);
     const what = `trial ${trial}: ${op} ${nth} of ${on}, ${kind}${sticky ? ", for a while" : ""}`;
+    const all = [trial % 10, on, op, kind, nth, sticky].join();
+    if (tried.has(all)) continue;
+    tried.add(all);
     try {
       let before = 0;
       const { cluster, errors } = await run(seed, trial % 2 === 1, (c) => {
@@ -97,5 +101,11 @@ Deno.test("a failing call of a device ends in an error or success, and in a vali
       throw new Error(what, { cause: e });
     }
   }
-  assert.ok(struck > TRIALS / 2, `only ${struck} of ${TRIALS} faults were met`);
+  assert.ok(struck > tried.size / 2, `only ${struck} of ${tried.size} faults were met`);
+});
+
+Deno.test("a commit is repeated after its log tree was merged away", async () => {
+  const fault = { op: "flush", kind: "fail", nth: 11, sticky: false } as const;
+  const { cluster } = await run(4, true, (c) => c.meta.inject(fault));
+  assert.deepEqual(checkVolume(cluster.meta, cluster.data, { clean: true }).problems, []);
 });
