@@ -51,7 +51,8 @@ for (const method of ["auto", "aio", "threads"]) {
     `
     up io_method=${method}
     seq 1000000 >whole; cp whole "$MNT/cold"; echo hot >"$MNT/hot"; mkdir "$MNT/dir"; sync "$MNT/hot"
-    hot() { dd if="$MNT/hot" iflag=direct status=none; }
+    # Open for writing too, it is read from our cache and not from the kernel's.
+    hot() { cat <>"$MNT/hot"; }
     is "$(hot)" hot
     kill -STOP $data_disk
     cmp whole "$MNT/cold" & reader=$!
