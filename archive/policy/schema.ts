@@ -140,3 +140,6 @@ export const FILE = table({
 export type DirectorySettings = v.InferOutput<typeof DIRECTORY>;
 export type S3Settings = v.InferOutput<typeof S3>;
 export type RuleSettings = v.InferOutput<typeof RULE>;
+
+export const isCold = (settings: S3Settings): boolean =>
+  settings.cold ?? /^(GLACIER|DEEP_ARCHIVE)$/i.test(settings.class ?? "");

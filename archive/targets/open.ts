@@ -1,0 +1,32 @@
+/** Targets from their settings. Opening one touches nothing, so it cannot fail. */
+
+import type { TargetSettings } from "../policy/config.ts";
+import { isCold, type S3Settings } from "../policy/schema.ts";
+import { DirectoryTarget } from "./directory.ts";
+import type { Target } from "./target.ts";
+
+export const openTarget = (name: string, settings: TargetSettings): Target =>
+  "s3" in settings ? lazyS3(name, settings) : new DirectoryTarget(name, settings.directory);
+
+/** The SDK takes longer to load than many commands take to run. */
+function lazyS3(name: string, settings: S3Settings): Target {
+  let target: Target | undefined;
+  const loaded = async (): Promise<Target> => {
+    const { S3Target } = await import("./s3/bucket.ts");
+    return target ??= new S3Target(name, settings);
+  };
+  return {
+    name,
+    isCold: isCold(settings),
+    prepare: async () => (await loaded()).prepare(),
+    store: async (key, source) => (await loaded()).store(key, source),
+    sizeOf: async (key) => (await loaded()).sizeOf(key),
+    async *read(key, options) {
+      yield* (await loaded()).read(key, options);
+    },
+    async *list(prefix) {
+      yield* (await loaded()).list(prefix);
+    },
+    [Symbol.dispose]: () => target?.[Symbol.dispose](),
+  };
+}

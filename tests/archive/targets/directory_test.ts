@@ -1,0 +1,96 @@
+/** The directory target and the spool. */
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { existsSync, readdirSync } from "node:fs";
+import { DirectoryTarget } from "../../../archive/targets/directory.ts";
+import { DirectorySpool } from "../../../archive/targets/spool.ts";
+import { sourceOf } from "../../../archive/targets/target.ts";
+import { systemWallClock } from "../../../cli/archive/wall_clock.ts";
+import { testUnless, whyNoExt4, whyNoTmpfs } from "../../helpers/needs.ts";
+import { assertReads, keysOf, LARGE, SMALL, targetSuite } from "./suite.ts";
+
+/** A temporary directory; `mount` mounts something on its `m`. */
+function place(mount?: string) {
+  const dir = Deno.makeTempDirSync({ prefix: "scoutfs-target-" });
+  const sh = (script: string) =>
+    execFileSync("sh", ["-ec", script], { cwd: dir, encoding: "utf8" });
+  if (mount) sh(`mkdir m; ${mount} m`);
+  const remove = () => {
+    if (mount) sh("umount -l m");
+    Deno.removeSync(dir, { recursive: true });
+  };
+  return { root: `${dir}/m/root`, sh, [Symbol.dispose]: remove };
+}
+
+const EXT4 = "truncate -s 128M image; mkfs.ext4 -q -b 4096 image; mount -o loop image";
+const small = sourceOf(SMALL);
+
+Deno.test("a directory", async (t) => {
+  using at = place(), target = new DirectoryTarget("t", at.root);
+  await assert.rejects(target.store("a/b", small), { kind: "unavailable" });
+  await assert.rejects(target.sizeOf("a"), { kind: "unavailable" });
+  await assert.rejects(keysOf(target), { kind: "unavailable" });
+  assert.ok(!existsSync(at.root));
+  await targetSuite(t, target);
+  assert.equal(at.sh("find m -perm /077; ls m/root/.incoming"), "");
+  at.sh("cd m/root/.incoming; touch new; touch -d '2 days ago' old");
+  await new DirectoryTarget("t", at.root).store("next", small);
+  assert.equal(at.sh("ls m/root/.incoming"), "new\n");
+});
+
+testUnless(whyNoTmpfs(), "a directory without direct I/O", async (t) => {
+  using at = place("mount -t ramfs none"), target = new DirectoryTarget("t", at.root);
+  await targetSuite(t, target);
+});
+
+testUnless(whyNoExt4(), "an uncached read sees the medium", async () => {
+  using at = place(EXT4), target = new DirectoryTarget("t", at.root);
+  const bytes = (text: string) => new TextEncoder().encode(text);
+  await target.prepare();
+  await target.store("a", sourceOf(bytes("good contents")));
+  at.sh(`offset=$(grep -abo 'good contents' image | cut -d: -f1)
+    printf evil | dd of=image bs=1 seek=$offset conv=notrunc status=none`);
+  await assertReads(target, "a", bytes("evil contents"), { uncached: true });
+});
+
+testUnless(whyNoExt4(), "a filesystem that hangs in a transfer is reported", async () => {
+  using at = place(EXT4), target = new DirectoryTarget("t", at.root, 3000);
+  await new DirectoryTarget("t", at.root).prepare();
+  const read = () => Promise.resolve(void at.sh("fsfreeze -f m"));
+  try {
+    await assert.rejects(target.store("a", { size: 1, read }), /cannot write .* no reply/);
+    await assert.rejects(target.sizeOf("a"), /no reply/);
+  } finally {
+    at.sh("fsfreeze -u m || true");
+  }
+  while (await target.sizeOf("a").catch((e) => e.kind) !== "missing") {
+    await new Promise((resolve) => setTimeout(resolve, 10));
+  }
+});
+
+testUnless(whyNoTmpfs(), "the spool's files and databases are in it, without names", async () => {
+  using at = place("mount -t tmpfs -o size=24M none");
+  const spool = new DirectorySpool(at.root, "0", systemWallClock(new AbortController().signal));
+  const free = spool.freeBytes();
+  using database = spool.database(), file = spool.create();
+  database.exec("CREATE TABLE t AS SELECT randomblob(16000000)");
+  assert.ok(spool.freeBytes() < free - 8e6);
+  await file.write(SMALL, 3);
+  const read = new Uint8Array(SMALL.length);
+  await file.read(read, 3);
+  assert.ok(SMALL.equals(read));
+  assert.deepEqual(readdirSync(at.root), []);
+  await assert.rejects(file.write(LARGE, 0), { name: "SpoolError", message: /No space left/ });
+});
+
+Deno.test("a lock of the spool has one holder for each volume", async () => {
+  using at = place();
+  const clock = systemWallClock(AbortSignal.abort(new Error("would wait")));
+  const lock = (fsid: string) => new DirectorySpool(at.root, fsid, clock).lock("copy");
+  {
+    using _a = await lock("a"), _b = await lock("b");
+    await assert.rejects(lock("a"), /would wait/);
+  }
+  using _again = await lock("a");
+});
