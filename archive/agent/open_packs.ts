@@ -115,10 +115,12 @@ export class OpenPacks implements Disposable {
       this.#blockIfNone(key, await Promise.all(names.map((name) => destinations.writable(name))));
     }
     if (this.#blocked.has(key)) throw this.#blocked.get(key);
+    const era = (await this.agent.home.get<number>("era"))!;
     const writer = new PackWriter(spool.create(), {
       format: PACK_FORMAT,
       archive: id,
       volume: volume.fsid,
+      era,
       pack: newId(random),
       created: clock.now(),
       targets: names,

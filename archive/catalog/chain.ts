@@ -14,14 +14,7 @@ import { InodeSet } from "./inode_set.ts";
 import { isLost, readSegment } from "./objects.ts";
 
 /** A chain's newest point, as Home has it under `chain.ID`. */
-interface Tip {
-  readonly era: number;
-  readonly nr: number;
-  readonly serial: number;
-  readonly partial: boolean;
-  /** Changes up to this meta_seq are recorded. */
-  readonly seq: number;
-}
+type Tip = Pick<PointHead, "era" | "id" | "seq" | "serial" | "partial"> & { readonly nr: number };
 
 export class Chain {
   private constructor(
@@ -67,11 +60,12 @@ export class Chain {
   }
 
   /** Makes a point count whose segments the target has. */
-  async append(head: Omit<PointHead, "previous">, seq: number): Promise<void> {
-    const previous = this.tip && { nr: this.tip.nr, serial: this.tip.serial };
+  async append(head: Omit<PointHead, "previous">): Promise<void> {
+    const previous = this.tip && { nr: this.tip.nr, id: this.tip.id };
     const nr = await beginPoint(this.archive, this.target, head.id);
     await POINTS.store(this.target, nr, { ...head, previous });
-    await this.#setTip({ era: head.era, nr, serial: head.serial, partial: head.partial, seq });
+    const { era, id, seq, serial, partial } = head;
+    await this.#setTip({ nr, era, id, seq, serial, partial });
   }
 
   /** An interrupted attempt may have left a head behind the tip, which only a new point overrules. */
@@ -83,7 +77,7 @@ export class Chain {
   async *#heads(): AsyncGenerator<PointHead> {
     for (let wanted: PointHead["previous"] = this.tip; wanted !== null;) {
       const head: PointHead = await POINTS.read(this.target, wanted.nr);
-      if (head.serial !== wanted.serial) {
+      if (head.id !== wanted.id || (head.previous?.nr ?? 0) >= wanted.nr) {
         throw new DamageError(`target ${this.target.name}: ${POINTS.key(wanted.nr)} was replaced`);
       }
       yield head;

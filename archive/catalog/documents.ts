@@ -28,11 +28,12 @@ export interface Label extends Owner {
 
 export interface PointHead extends Owner {
   readonly id: string;
-  /** Orders the points of an era; the same on all targets. */
+  /** Changes up to this meta_seq are recorded. It orders the points of an era, then `serial`. */
+  readonly seq: number;
   readonly serial: number;
   readonly time: number;
   /** The point on this target that it adds to. Null: it is a base, with all inodes. */
-  readonly previous: { readonly nr: number; readonly serial: number } | null;
+  readonly previous: { readonly nr: number; readonly id: string } | null;
   /** The volume has adopted the archive without restoring all of it. */
   readonly partial: boolean;
   readonly targets: readonly (readonly [name: string, id: string])[];
@@ -52,9 +53,9 @@ const isSegment = ({ key, length, sha256 }: Segment): boolean =>
 const isOwner = (o: Owner): boolean => isId(o.archive) && isId(o.volume) && isCount(o.era);
 
 const isHead = (h: PointHead): boolean =>
-  isOwner(h) && isId(h.id) && isCount(h.serial) && isCount(h.time) &&
+  isOwner(h) && isId(h.id) && isCount(h.seq) && isCount(h.serial) && isCount(h.time) &&
   (h.previous === null ||
-    isCount(h.previous?.nr) && isCount(h.previous.serial) && h.previous.serial < h.serial) &&
+    isCount(h.previous?.nr) && isId(h.previous.id)) &&
   typeof h.partial === "boolean" && typeof h.census === "boolean" &&
   isListOf(h.targets, (pair) => Array.isArray(pair) && isText(pair[0]) && isId(pair[1])) &&
   isListOf(h.records, isSegment) && isListOf(h.inodes, isSegment);

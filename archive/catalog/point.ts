@@ -101,7 +101,7 @@ class PointWriter {
     const isWritten = !this.#recorder.recorded.isEmpty ||
       alive !== null && !known!.without(alive).next().done ||
       this.#chains.values().some((chain) => !chain.isAt(serial, partial));
-    if (isWritten) await this.#finish({ serial: serial + 1, time, partial }, alive, seq);
+    if (isWritten) await this.#finish({ serial: serial + 1, seq, time, partial }, alive);
     await home.set("catalog.time", time);
     await volume.sync();
     monitor.since.newestPoint = time;
@@ -180,9 +180,8 @@ class PointWriter {
   }
 
   async #finish(
-    fields: { serial: number; time: number; partial: boolean },
+    fields: { serial: number; seq: number; time: number; partial: boolean },
     alive: InodeSet | null,
-    seq: number,
   ): Promise<void> {
     const { home, volume, policy } = this.archive, recorder = this.#recorder;
     const records = await recorder.finish(), inodes: Segment[] = [];
@@ -198,7 +197,7 @@ class PointWriter {
     const owner = { archive: this.archive.id, volume: volume.fsid, era };
     const head = { ...owner, id: this.#id, ...fields, targets, records, census, inodes };
     await home.set("catalog.serial", fields.serial);
-    await this.#eachTarget((name) => this.#chains.get(name)!.append(head, seq));
+    await this.#eachTarget((name) => this.#chains.get(name)!.append(head));
     if (policy.catalog.targets.every((name) => this.#names.has(name))) {
       await home.set("catalog.failed", [...recorder.failures.keys()]);
     }

@@ -38,8 +38,9 @@ export interface Piece {
 export interface PackHead {
   readonly format: number;
   readonly archive: string;
-  /** The fsid that inode numbers belong to. */
+  /** The fsid and the era that inode numbers belong to. */
   readonly volume: string;
+  readonly era: number;
   readonly pack: string;
   readonly created: number;
   readonly targets: readonly string[];
@@ -102,7 +103,8 @@ const isTexts = (list: unknown): boolean => Array.isArray(list) && list.every(is
 const isSum = (s: unknown): boolean => isText(s) && /^[0-9a-f]{64}$/.test(s);
 
 const isHead = (h: PackHead): boolean =>
-  isTexts([h.archive, h.volume, h.pack]) && isCount(h.created) && isTexts(h.targets);
+  isTexts([h.archive, h.volume, h.pack]) && isCount(h.era) && isCount(h.created) &&
+  isTexts(h.targets);
 const isTrailer = (t: Trailer): boolean =>
   isCount(t.length) && t.length <= MAX_MANIFEST_BYTES && isSum(t.sha256) && isSum(t.seal);
 

@@ -1,6 +1,6 @@
 /**
  * Which targets a volume may write to. Home has `era`, `target.NAME` (the target's id), and by that id
- * `claim.ID` and `begun.ID`.
+ * `claim.ID` and `begun.ID.NUMBER.POINT`.
  *
  * Invariants:
  * - A target has one owner: the volume that made its newest label and began its newest point.
@@ -13,22 +13,36 @@ import { hasObject } from "../catalog/objects.ts";
 import { type ArchiveEnv, newId } from "../env.ts";
 import { isTargetFailure, TargetError } from "../errors.ts";
 import type { Target } from "../targets/target.ts";
-import { type Archive, Home } from "./home.ts";
+import { type Archive, Home, PREFIX } from "./home.ts";
+import { changeOne, describeOne } from "./inodes.ts";
 
-/** The highest number that the volume has tried to give a point on a target. */
-interface Begun {
+/** To store a point. Each is an attribute of its own, so that two processes lose none. */
+interface Attempt {
+  readonly attribute: string;
   readonly nr: number;
-  /** Of the last attempts: a request that timed out can still arrive. */
-  readonly ids: readonly string[];
+  readonly point: string;
+  readonly time: number;
 }
 
+/** Stands for the last point that a target had when it was claimed. */
+const INHERITED = "inherited";
+/** With one number: a request that timed out can still arrive. */
 const KEPT_ATTEMPTS = 16;
 const ADOPT = "if this volume is to replace it, run `scoutfs archive adopt`";
 
 const foreign = (target: Target, why: string) => new TargetError(target.name, "foreign", why);
 
-const begunOn = async (home: Home, id: string): Promise<Begun> =>
-  await home.get<Begun>(`begun.${id}`) ?? { nr: 0, ids: [] };
+/** The last first. */
+async function attemptsOn({ volume, home }: Archive, id: string): Promise<Attempt[]> {
+  const prefix = `${PREFIX}begun.${id}.`, { xattrs } = await describeOne(volume, home.stateIno);
+  return [...xattrs].filter(([name]) => name.startsWith(prefix)).map(([attribute, time]) => {
+    const [nr, point] = attribute.slice(prefix.length).split(".");
+    return { attribute, nr: +nr, point, time: +time };
+  }).sort((a, b) => b.nr - a.nr || b.time - a.time);
+}
+
+const forget = ({ volume, home }: Archive, attempts: readonly Attempt[]): Promise<void> =>
+  changeOne(volume, { ino: home.stateIno, remove: attempts.map(({ attribute }) => attribute) });
 
 async function requireOwnLabel(archive: Archive, target: Target, label: Label): Promise<void> {
   if (label.archive !== archive.id) {
@@ -44,15 +58,16 @@ async function requireOwnLabel(archive: Archive, target: Target, label: Label): 
   }
 }
 
-async function requireOwnPoints({ home }: Archive, target: Target, id: string): Promise<void> {
-  for (let begun = await begunOn(home, id);;) {
-    const head = begun.ids.length === 0 ? null : await POINTS.find(target, begun.nr);
-    const isOurs = head === null || begun.ids.includes(head.id);
-    if (isOurs && !await hasObject(target, POINTS.key(begun.nr + 1))) return;
+async function requireOwnPoints(archive: Archive, target: Target, id: string): Promise<void> {
+  for (let attempts = await attemptsOn(archive, id);;) {
+    const { nr = 0, point = INHERITED } = attempts.at(0) ?? {};
+    const head = point === INHERITED ? null : await POINTS.find(target, nr);
+    const isOurs = head === null || attempts.some(({ point }) => point === head.id);
+    if (isOurs && !await hasObject(target, POINTS.key(nr + 1))) return;
     // Another process of this volume may have written a point meanwhile.
-    const before = begun;
-    begun = await begunOn(home, id);
-    if (begun.ids.at(-1) !== before.ids.at(-1)) continue;
+    const before = new Set(attempts.map(({ attribute }) => attribute));
+    attempts = await attemptsOn(archive, id);
+    if (attempts.some(({ attribute }) => !before.has(attribute))) continue;
     const why = "another copy of this volume has written to its catalog (is one a snapshot?)";
     throw foreign(target, `${why}: ${ADOPT}`);
   }
@@ -100,14 +115,13 @@ export async function requireOwned(archive: Archive, name: string): Promise<stri
 
 /** The number under which the point may be stored. Numbers leave no gaps. */
 export async function beginPoint(archive: Archive, target: Target, point: string): Promise<number> {
-  const id = await requireOwned(archive, target.name),
-    { nr, ids } = await begunOn(archive.home, id);
-  const begun = ids.length === 0 || await hasObject(target, POINTS.key(nr))
-    ? { nr: nr + 1, ids: [point] }
-    : { nr, ids: [...ids, point].slice(-KEPT_ATTEMPTS) };
-  await archive.home.set(`begun.${id}`, begun);
+  const id = await requireOwned(archive, target.name), attempts = await attemptsOn(archive, id);
+  const { nr: last = 0, point: lastPoint = INHERITED } = attempts.at(0) ?? {};
+  const nr = lastPoint === INHERITED || await hasObject(target, POINTS.key(last)) ? last + 1 : last;
+  await archive.home.set(`begun.${id}.${nr}.${point}`, archive.clock.now());
+  await forget(archive, attempts.filter((attempt, i) => attempt.nr < nr || i >= KEPT_ATTEMPTS));
   await archive.volume.sync();
-  return begun.nr;
+  return nr;
 }
 
 /** Makes the target this volume's, whoever had it. Returns its id. */
@@ -116,7 +130,9 @@ export async function claim(archive: Archive, target: Target, found: Labelling):
   const era = (await home.get<number>("era"))!;
   const label = { archive: archive.id, volume: volume.fsid, era, target: id, claim: newId(random) };
   await home.set(`claim.${id}`, label.claim);
-  await home.set(`begun.${id}`, { nr: (await POINTS.numbers(target)).at(-1) ?? 0, ids: [] });
+  const last = (await POINTS.numbers(target)).at(-1) ?? 0;
+  await forget(archive, await attemptsOn(archive, id));
+  await home.set(`begun.${id}.${last}.${INHERITED}`, archive.clock.now());
   await home.set(`target.${target.name}`, id);
   await volume.sync();
   await LABELS.store(target, found.nr + 1, label);

@@ -1,0 +1,67 @@
+/** Makes a volume the owner of an archive's targets. Their former owner can then only read them. */
+
+import { POINTS } from "../catalog/documents.ts";
+import type { ArchiveEnv } from "../env.ts";
+import { isTargetFailure } from "../errors.ts";
+import { type Archive, Home } from "../state/home.ts";
+import { claim, requireDistinct, requireOwned } from "../state/ownership.ts";
+import type { Adoption } from "./results.ts";
+import { attach, findSources, type Source, type Sources, unreadable } from "./sources.ts";
+
+/** Those of the usable targets that refuse this volume. */
+export async function foreignSources(env: ArchiveEnv, sources: Sources): Promise<Source[]> {
+  const home = await Home.find(env.volume), foreign: Source[] = [];
+  if (home === null) return [...sources.usable];
+  for (const source of sources.usable) {
+    await requireOwned({ ...env, home, id: sources.archive }, source.target.name).catch((e) => {
+      if (isTargetFailure(unreadable(e), "foreign")) foreign.push(source);
+    });
+  }
+  return foreign;
+}
+
+/** The new era follows all earlier ones, whatever the clock says. Its first point is a base. */
+async function beginEra(env: ArchiveEnv, sources: Sources): Promise<Archive> {
+  const archive = await attach(env, sources);
+  let newest = (await archive.home.get<number>("era"))!;
+  for (const { target, labelling } of sources.usable) {
+    const head = await POINTS.find(target, (await POINTS.numbers(target)).at(-1) ?? 0);
+    newest = Math.max(newest, labelling.label?.era ?? 0, head?.era ?? 0);
+  }
+  await archive.home.set("era", Math.max(newest + 1, env.clock.now()));
+  return archive;
+}
+
+/** Can be repeated for a target that was away. */
+export async function adopt(
+  env: ArchiveEnv,
+  { dryRun = false }: { dryRun?: boolean | undefined } = {},
+): Promise<Adoption> {
+  using _lock = await env.spool.lock("catalog");
+  const sources = await findSources(env), names = new Map<string, string>();
+  for (const { target, labelling: { label } } of sources.usable) {
+    if (label !== null) requireDistinct(names, target, label.target);
+  }
+  const foreign = await foreignSources(env, sources), targets: Adoption["targets"][number][] = [];
+  const archive = dryRun || foreign.length === 0 ? null : await beginEra(env, sources);
+  for (const source of sources.usable) {
+    const { name } = source.target, { label } = source.labelling;
+    if (!foreign.includes(source)) {
+      targets.push({ name, outcome: "owned", message: `target ${name}: already this volume's` });
+      continue;
+    }
+    try {
+      if (archive !== null) await claim(archive, source.target, source.labelling);
+      const what = `${dryRun ? "would be " : ""}adopted${
+        label ? ` from volume ${label.volume}` : ""
+      }`;
+      targets.push({ name, outcome: "adopted", message: `target ${name}: ${what}` });
+    } catch (e) {
+      targets.push({ name, outcome: "failed", message: unreadable(e).message });
+    }
+  }
+  for (const { target: name, message } of sources.unusable) {
+    targets.push({ name, outcome: "failed", message });
+  }
+  return { archive: sources.archive, targets };
+}

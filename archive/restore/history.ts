@@ -1,0 +1,265 @@
+/**
+ * The points of all targets as one history. They are numbered in their order; a record holds from the
+ * point `since` to before the point `until`.
+ *
+ * Invariant: what no target can supply is told, and the rest is used.
+ */
+
+import { ROOT_INO } from "../../format/constants.ts";
+import { textOfBytes } from "../../format/text.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { type PointHead, POINTS } from "../catalog/documents.ts";
+import { InodeSet } from "../catalog/inode_set.ts";
+import { parseJson, readSegment, type Segment } from "../catalog/objects.ts";
+import { type InodeRecord, isRecord } from "../catalog/record.ts";
+import { PREFIX } from "../state/home.ts";
+import { isDirectory } from "../state/inodes.ts";
+import type { Target } from "../targets/target.ts";
+import { inFlight } from "./in_flight.ts";
+import type { KnownPacks } from "./known_packs.ts";
+import { namesOf } from "./paths.ts";
+import type { Tell } from "./results.ts";
+import { firstReadable, type Sources, unreadable } from "./sources.ts";
+import { escaped, type Tables, unescaped } from "./tables.ts";
+
+/** The attribute of an inode that a restore has put in its place and not finished. */
+export const UNFINISHED = `${PREFIX}restoring`;
+export const STILL = 2 ** 31 - 1;
+
+export const isUnfinished = ({ xattrs }: InodeRecord): boolean =>
+  xattrs.some(([name]) => name === UNFINISHED);
+
+export interface Point extends PointHead {
+  nr: number;
+  readonly holders: Target[];
+  /** The ids of the points that it adds to, one for each holder. Any of them will do. */
+  readonly bases: (string | null)[];
+  /** Why records up to here may be missing. */
+  damage: string | null;
+}
+
+export interface Sighting {
+  readonly record: InodeRecord;
+  readonly since: number;
+  readonly until: number;
+}
+
+interface Span {
+  ino: number;
+  since: number;
+  until: number;
+}
+
+interface Row extends Span {
+  id: number;
+  line: string;
+}
+
+const NAMED = "FROM names JOIN records ON records.id = record WHERE names.era = ? AND parent = ?";
+const HOLDS = "since <= ? AND until > ?";
+
+export class History {
+  points: Point[] = [];
+  /** Why a point that is newer than all of `points` may be missing. */
+  lostEnd: string | null = null;
+  /** By era: the inodes of its newest point. */
+  readonly alive = new Map<number, InodeSet>();
+
+  constructor(
+    private readonly tables: Tables,
+    private readonly packs: KnownPacks,
+    private readonly tell: Tell,
+  ) {
+    tables.define(`
+      CREATE TABLE records (id INTEGER PRIMARY KEY, era INT, ino INT, since INT, until INT, line TEXT);
+      CREATE INDEX records_by_inode ON records (era, ino, until);
+      CREATE TABLE names (era INT, parent INT, name TEXT, record INT,
+        PRIMARY KEY (era, parent, name, record)) WITHOUT ROWID`);
+  }
+
+  async load(sources: Sources, signal: AbortSignal): Promise<void> {
+    const found = new Map<string, Point>();
+    let hasSoundEnd = false;
+    for (const { target } of sources.usable) {
+      hasSoundEnd = await this.#readHeads(target, sources.archive, found) || hasSoundEnd;
+    }
+    if (hasSoundEnd) this.lostEnd = null;
+    this.points = [...found.values()].sort((a, b) =>
+      a.era - b.era || a.seq - b.seq || a.serial - b.serial
+    );
+    const loaded = new Map<string, Point>();
+    for (const [nr, point] of this.points.entries()) {
+      const damages = point.bases.map((id) => {
+        const base = id === null ? { damage: null } : loaded.get(id);
+        return base === undefined ? `point ${id} of the catalog is lost` : base.damage;
+      });
+      point.nr = nr;
+      point.damage = damages.includes(null) ? null : damages[0];
+      await this.#apply(point, signal);
+      loaded.set(point.id, point);
+    }
+  }
+
+  recordAt(point: Point, ino: number): InodeRecord | null {
+    const sql = `SELECT line FROM records WHERE era = ? AND ino = ? AND ${HOLDS} LIMIT 1`;
+    const row = this.tables.one<Row>(sql, point.era, ino, point.nr, point.nr);
+    return row === undefined ? null : JSON.parse(row.line);
+  }
+
+  /** Oldest first. */
+  recordsOf(era: number, ino: number): InodeRecord[] {
+    const sql = "SELECT line FROM records WHERE era = ? AND ino = ? ORDER BY until, id";
+    return this.tables.all<Row>(sql, era, ino).map(({ line }) => JSON.parse(line));
+  }
+
+  inodesAt({ era, nr }: Point): Iterable<{ ino: number }> {
+    const sql = `SELECT id, ino FROM records NOT INDEXED WHERE era = ? AND ${HOLDS}`;
+    return this.tables.paged<Row>(sql, "id", era, nr, nr);
+  }
+
+  /** Whether a point up to `nr` has recorded the inode. */
+  knows(era: number, ino: number, nr = STILL): boolean {
+    const sql = "SELECT 1 FROM records WHERE era = ? AND ino = ? AND since <= ? LIMIT 1";
+    return this.tables.one(sql, era, ino, nr) !== undefined;
+  }
+
+  highestIno(era: number): number {
+    return this.tables.one<Row>("SELECT max(ino) AS ino FROM records WHERE era = ?", era)?.ino ?? 0;
+  }
+
+  /** A point is no snapshot: of several records with one name the newest counts. */
+  *children(point: Point, dir: number): Generator<[name: string, InodeRecord]> {
+    const sql = `SELECT name, line, max(record) ${NAMED} AND name > ? AND ${HOLDS}
+      GROUP BY name ORDER BY name LIMIT 512`;
+    for (let after = "";;) {
+      const rows = this.tables.all<Row & { name: string }>(
+        sql,
+        point.era,
+        dir,
+        after,
+        point.nr,
+        point.nr,
+      );
+      if (rows.length === 0) return;
+      for (const { name, line } of rows) yield [unescaped(name), JSON.parse(line)];
+      after = rows.at(-1)!.name;
+    }
+  }
+
+  /** What had the path during an era, in the order of recording. */
+  sightings(era: number, path: string): Sighting[] {
+    if (path === "") {
+      const sql =
+        "SELECT * FROM records WHERE era = ? AND ino = ? AND since < until ORDER BY until";
+      return this.tables.all<Row>(sql, era, ROOT_INO).map((row) => sightingOf(row, row));
+    }
+    let dirs: Span[] = [{ ino: ROOT_INO, since: 0, until: STILL }], found: Sighting[] = [];
+    for (const name of namesOf(path)) {
+      found = dirs.flatMap((dir) => {
+        const sql = `SELECT records.* ${NAMED} AND name = ? ORDER BY record`;
+        return this.tables.all<Row>(sql, era, dir.ino, escaped(name)).map((row) =>
+          sightingOf(row, dir)
+        );
+      }).filter(({ since, until, record }) => since < until && !isUnfinished(record));
+      dirs = spansOf(found.filter(({ record }) => isDirectory(record)));
+    }
+    return found;
+  }
+
+  /** Returns whether the target has points and the newest can be read. */
+  async #readHeads(target: Target, archive: string, found: Map<string, Point>): Promise<boolean> {
+    let hasSoundEnd = false;
+    const fail = (e: unknown, isEnd: boolean) => {
+      const { message } = unreadable(e);
+      this.tell({ kind: "note", path: null, message });
+      if (isEnd) this.lostEnd = message;
+    };
+    const numbers = await POINTS.numbers(target).catch((e) => fail(e, true)) ?? [];
+    await inFlight(8, numbers, async (nr) => {
+      const isEnd = nr === numbers.at(-1);
+      const head = await POINTS.read(target, nr).catch((e) => fail(e, isEnd));
+      if (head?.archive !== archive) return;
+      const point = found.get(head.id) ?? { ...head, nr: 0, holders: [], bases: [], damage: null };
+      point.holders.push(target);
+      point.bases.push(head.previous?.id ?? null);
+      found.set(head.id, point);
+      hasSoundEnd ||= isEnd;
+    });
+    return hasSoundEnd;
+  }
+
+  async #apply(point: Point, signal: AbortSignal): Promise<void> {
+    const alive = this.alive.get(point.era) ?? new InodeSet();
+    this.alive.set(point.era, alive);
+    for (const segment of point.records) {
+      signal.throwIfAborted();
+      await this.#use(point, segment, (bytes) => {
+        for (const line of textOfBytes(bytes).replace(/\n$/, "").split("\n")) {
+          const record = parseJson(line, isRecord);
+          if (record === null) point.damage = `${segment.key} has a damaged record`;
+          else this.#insert(point, record, line, alive);
+        }
+      });
+    }
+    if (!point.census) return;
+    const counted = new InodeSet();
+    for (const segment of point.inodes) {
+      if (!await this.#use(point, segment, (bytes) => counted.addEncoded(bytes))) return;
+    }
+    for (const ino of alive.without(counted)) this.#end(point, ino);
+    this.alive.set(point.era, counted);
+  }
+
+  async #use(point: Point, segment: Segment, use: (bytes: Uint8Array) => void): Promise<boolean> {
+    const read = (target: Target) => readSegment(target, segment).then(use);
+    const failure = await firstReadable(point.holders, read);
+    if (failure instanceof FsError) point.damage = failure.message;
+    return failure === undefined;
+  }
+
+  #insert(point: Point, record: InodeRecord, line: string, alive: InodeSet): void {
+    const { era, nr } = point, { ino } = record;
+    if (alive.has(ino)) this.#end(point, ino);
+    alive.add(ino);
+    const id = this.tables.run(
+      "INSERT INTO records VALUES (NULL, ?, ?, ?, ?, ?)",
+      era,
+      ino,
+      nr,
+      STILL,
+      line,
+    );
+    for (const [parent, name] of record.links) {
+      this.tables.run(
+        "INSERT OR IGNORE INTO names VALUES (?, ?, ?, ?)",
+        era,
+        parent,
+        escaped(name),
+        id,
+      );
+    }
+    this.packs.learnRecord(record, nr);
+  }
+
+  #end({ era, nr }: Point, ino: number): void {
+    const sql = "UPDATE records SET until = ? WHERE era = ? AND ino = ? AND until = ?";
+    this.tables.run(sql, nr, era, ino, STILL);
+  }
+}
+
+const sightingOf = (row: Row, within: Span): Sighting => ({
+  record: JSON.parse(row.line),
+  since: Math.max(row.since, within.since),
+  until: Math.min(row.until, within.until),
+});
+
+/** A directory is recorded with each change below it: its records become one span. */
+function spansOf(sightings: readonly Sighting[]): Span[] {
+  const spans: Span[] = [];
+  for (const { record: { ino }, since, until } of sightings) {
+    const last = spans.at(-1);
+    if (last?.ino === ino && last.until === since) last.until = until;
+    else spans.push({ ino, since, until });
+  }
+  return spans;
+}

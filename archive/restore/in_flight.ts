@@ -1,0 +1,19 @@
+/** Several calls at once, to hide the way to a mount or a server. */
+
+/** After a failure nothing more is begun, and it is thrown when all work has ended. */
+export async function inFlight<T>(
+  most: number,
+  items: Iterable<T>,
+  work: (item: T) => Promise<void>,
+): Promise<void> {
+  const iterator = items[Symbol.iterator](), failures: unknown[] = [];
+  async function drain(): Promise<void> {
+    while (failures.length === 0) {
+      const next = iterator.next();
+      if (next.done) return;
+      await work(next.value);
+    }
+  }
+  await Promise.all(Array.from({ length: most }, () => drain().catch((e) => failures.push(e))));
+  if (failures.length > 0) throw failures[0];
+}

@@ -1,0 +1,123 @@
+/** All that the targets say of an archive, and which contents it has for a file. */
+
+import { type InodeRecord, isRecord } from "../catalog/record.ts";
+import type { ArchiveEnv } from "../env.ts";
+import type { Piece } from "../pack/manifest.ts";
+import { isFile } from "../state/inodes.ts";
+import { newestStamp } from "../state/stamp.ts";
+import { History } from "./history.ts";
+import { type KnownPack, KnownPacks } from "./known_packs.ts";
+import { joined, PackedFiles, type PackedVersion } from "./packed_files.ts";
+import type { Tell } from "./results.ts";
+import type { Sources } from "./sources.ts";
+import type { Tables } from "./tables.ts";
+
+/** An inode as it can be restored. */
+export interface Item {
+  readonly record: InodeRecord;
+  /** Null: a file of which no contents have a copy. */
+  readonly pieces: readonly Piece[] | null;
+  /** What it was, if only earlier contents have a copy. */
+  readonly wanted?: InodeRecord;
+}
+
+const versionOf = (record: InodeRecord): bigint => BigInt(record.version);
+
+/** A record with what a manifest says of a later version. Rights never pass to other contents. */
+function updated(record: InodeRecord, later: InodeRecord): InodeRecord {
+  const { mode, uid, gid, size, version, mtime, ctime } = later;
+  const kept = record.xattrs.filter(([name]) => name.startsWith("scoutfs."));
+  const xattrs = [...new Map([...kept, ...later.xattrs])];
+  return { ...record, mode, uid, gid, size, version, mtime, ctime, xattrs };
+}
+
+/** A record with earlier contents, which get no privileges that they did not have. */
+function reverted(record: InodeRecord, earlier: InodeRecord): InodeRecord {
+  const { size, version, mtime } = earlier;
+  const hadSetId = earlier.uid === record.uid && earlier.gid === record.gid ? earlier.mode : 0;
+  const xattrs = record.xattrs.filter(([name]) => name !== "security.capability");
+  return { ...record, size, version, mtime, xattrs, mode: record.mode & (~0o6000 | hadSetId) };
+}
+
+export class Inventory {
+  readonly packs: KnownPacks;
+  readonly history: History;
+  readonly packed: PackedFiles;
+
+  private constructor(tables: Tables, tell: Tell) {
+    this.packs = new KnownPacks(tell);
+    this.history = new History(tables, this.packs, tell);
+    this.packed = new PackedFiles(tables, this.packs, tell);
+  }
+
+  static async load(env: ArchiveEnv, sources: Sources, tables: Tables, tell: Tell) {
+    const inventory = new Inventory(tables, tell), { history, packs, packed } = inventory;
+    for (const { message } of sources.unusable) tell({ kind: "note", path: null, message });
+    await history.load(sources, env.signal);
+    await packs.list(sources.usable, env.targets.size);
+    await packed.load(sources.archive, (pack: KnownPack) => pack.since === Infinity, env.signal);
+    return inventory;
+  }
+
+  /** Newest first. */
+  get eras(): number[] {
+    return [...new Set([...this.history.alive.keys(), ...this.packed.eras])].sort((a, b) => b - a);
+  }
+
+  /** The newest contents with a copy: the record's, earlier ones, or later ones that `accepts`. */
+  async itemOf(
+    era: number,
+    record: InodeRecord,
+    accepts: (later: PackedVersion) => boolean,
+  ): Promise<Item> {
+    if (!isFile(record)) return { record, pieces: [] };
+    const versions = this.packed.versions(era, record.ino), own = versionOf(record);
+    const later = versions.filter((v) => versionOf(v.record) > own && accepts(v));
+    const wanted = later.length === 0 ? record : updated(record, later[0].record);
+    let best = this.#stamped(era, record);
+    for (const version of [...later, ...versions.filter((v) => versionOf(v.record) <= own)]) {
+      if (best !== null && versionOf(version.record) <= versionOf(best.record)) break;
+      const pieces = await this.#soundPieces(version, versions);
+      if (pieces !== null) best = { record: version.record, pieces };
+    }
+    if (best === null) return { record: wanted, pieces: null };
+    const { pieces, record: { version, size } } = best;
+    if (version === wanted.version && size === wanted.size) return { record: wanted, pieces };
+    const earlier = versions.find((v) => v.record.version === version && v.record.size === size);
+    return { record: reverted(wanted, earlier?.record ?? best.record), pieces, wanted };
+  }
+
+  /** By the record's own stamp, or by one that the file got later for the same contents. */
+  #stamped(era: number, record: InodeRecord): Item | null {
+    if (record.size === 0) return { record, pieces: [] };
+    const own = versionOf(record);
+    let stamp = newestStamp(new Map(record.xattrs));
+    if (stamp?.dataVersion !== own) {
+      const stamps = this.history.recordsOf(era, record.ino).map((r) =>
+        newestStamp(new Map(r.xattrs))
+      );
+      stamp = stamps.findLast((other) => other !== null && other.dataVersion <= own) ?? null;
+    }
+    if (stamp === null) return null;
+    const mode = record.mode & ~0o6000;
+    const stamped = { ...record, mode, version: `${stamp.dataVersion}`, size: stamp.size };
+    return isRecord(stamped)
+      ? { record: stamped, pieces: stamp.size === 0 ? [] : stamp.pieces }
+      : null;
+  }
+
+  /**
+   * No stamp vouches for these: a pack may be what a failed attempt left. Without a catalog that holds
+   * of all packs, so one is read only if there is a choice; staging checks the sums in any case.
+   */
+  async #soundPieces(
+    version: PackedVersion,
+    all: readonly PackedVersion[],
+  ): Promise<Piece[] | null> {
+    const { size } = version.record, whole = joined(version.pieces, size), sound: Piece[] = [];
+    const hasChoice = all.length > 1 || whole?.length !== version.pieces.length;
+    if (whole === null || this.history.points.length === 0 && !hasChoice) return whole;
+    for (const piece of version.pieces) if (await this.packs.isSound(piece.pack)) sound.push(piece);
+    return joined(sound, size);
+  }
+}

@@ -1,0 +1,161 @@
+/**
+ * The files of all manifests: they have what was copied between two points or after the last one, and
+ * everything when the catalog is lost.
+ */
+
+import { S_IFREG } from "../../format/linux.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { type InodeRecord, isRecord, storedTime } from "../catalog/record.ts";
+import { type Manifest, type ManifestEntry, type Piece, readManifest } from "../pack/manifest.ts";
+import { millisecondsOf } from "../state/inodes.ts";
+import { inFlight } from "./in_flight.ts";
+import type { KnownPack, KnownPacks } from "./known_packs.ts";
+import { isUsersPath } from "./paths.ts";
+import type { Tell } from "./results.ts";
+import { firstReadable } from "./sources.ts";
+import { escaped, type Tables } from "./tables.ts";
+
+/** One version of a file, with the pieces that any pack has of it. */
+export interface PackedVersion {
+  /** A time at which it had been written. */
+  readonly time: number;
+  readonly record: InodeRecord;
+  readonly paths: readonly string[];
+  readonly pieces: Piece[];
+}
+
+/** A file can enter a pack for some time after the pack was begun. */
+const MAX_OPEN_MS = 600_000;
+
+function recordOf(
+  { ino, mode, uid, gid, size, version, xattrs, ...entry }: ManifestEntry,
+): InodeRecord {
+  const mtime = storedTime(entry.mtime),
+    times = { atime: mtime, mtime, ctime: mtime, crtime: mtime };
+  return {
+    ino,
+    mode: S_IFREG | mode & 0o7777,
+    uid,
+    gid,
+    size,
+    version,
+    ...times,
+    links: [],
+    xattrs,
+  };
+}
+
+/** Pieces that follow each other from 0 to `size`. Two attempts may have cut a file differently. */
+export function joined(pieces: readonly Piece[], size: number): Piece[] | null {
+  const leadsToEnd = new Map<number, Piece>(), chain: Piece[] = [];
+  for (const piece of pieces.toSorted((a, b) => b.offset - a.offset)) {
+    const end = piece.offset + piece.bytes;
+    if (piece.bytes > 0 && (end === size || leadsToEnd.has(end))) {
+      leadsToEnd.set(piece.offset, piece);
+    }
+  }
+  for (let offset = 0; offset < size; offset += chain.at(-1)!.bytes) {
+    if (!leadsToEnd.has(offset)) return null;
+    chain.push(leadsToEnd.get(offset)!);
+  }
+  return chain;
+}
+
+export class PackedFiles {
+  readonly eras = new Set<number>();
+
+  constructor(
+    private readonly tables: Tables,
+    private readonly packs: KnownPacks,
+    private readonly tell: Tell,
+  ) {
+    tables.define(`
+      CREATE TABLE entries (era INT, ino INT, time INT, line TEXT);
+      CREATE TABLE entry_paths (era INT, path TEXT, ino INT, time INT);
+      CREATE TABLE found (id INTEGER PRIMARY KEY, ino INT)`);
+  }
+
+  /** `isNeeded`: whether files may be missing if that manifest cannot be read. */
+  async load(archive: string, isNeeded: (pack: KnownPack) => boolean, signal: AbortSignal) {
+    await inFlight(4, this.packs.all().filter((pack) => pack.places.length > 0), async (pack) => {
+      signal.throwIfAborted();
+      const failure = await firstReadable(pack.places, async ({ target, key }) => {
+        const manifest = await readManifest(target, key), { head, trailer: { seal } } = manifest;
+        if (head.archive !== archive) return;
+        pack.facts ??= { id: pack.id, size: await target.sizeOf(key), seal, targets: head.targets };
+        this.#insert(manifest);
+      });
+      if (!(failure instanceof FsError)) return;
+      const message = `pack ${pack.id}: ${failure.message}`;
+      this.tell({ kind: isNeeded(pack) ? "damage" : "note", path: null, message });
+    });
+    this.tables.define(`
+      CREATE INDEX entries_by_inode ON entries (era, ino);
+      CREATE INDEX entries_by_path ON entry_paths (era, path)`);
+  }
+
+  /** Newest first. */
+  versions(era: number, ino: number): PackedVersion[] {
+    const versions = new Map<string, PackedVersion>();
+    const sql = "SELECT time, line FROM entries WHERE era = ? AND ino = ? ORDER BY time";
+    for (const { time, line } of this.tables.all<{ time: number; line: string }>(sql, era, ino)) {
+      const entry: ManifestEntry = JSON.parse(line), paths = [entry.path, ...entry.links];
+      const version = versions.get(entry.version) ??
+        { time, record: recordOf(entry), paths, pieces: [] };
+      version.pieces.push(entry.piece);
+      versions.set(entry.version, version);
+    }
+    return [...versions.values()]
+      .sort((a, b) => Number(BigInt(b.record.version) - BigInt(a.record.version)));
+  }
+
+  inodesAt(era: number, path: string): number[] {
+    const sql = "SELECT DISTINCT ino FROM entry_paths WHERE era = ? AND path = ?";
+    return this.tables.all<{ ino: number }>(sql, era, escaped(path)).map(({ ino }) => ino);
+  }
+
+  /** The inodes that were copied at or below a path, the last copied first. One search at a time. */
+  inodesWithin(era: number, path: string): Iterable<{ ino: number }> {
+    const insert = "INSERT INTO found SELECT NULL, ino FROM entry_paths WHERE era = ?";
+    const order = "GROUP BY ino ORDER BY max(time) DESC, ino DESC", key = escaped(path);
+    this.tables.run("DELETE FROM found");
+    if (path === "") this.tables.run(`${insert} ${order}`, era);
+    else {
+      // The character after the slash is 0.
+      const within = "path >= ? AND path < ? AND (path = ? OR path > ?)";
+      this.tables.run(`${insert} AND ${within} ${order}`, era, key, `${key}0`, key, `${key}/`);
+    }
+    return this.tables.paged<{ ino: number }>("SELECT id, ino FROM found WHERE TRUE", "id");
+  }
+
+  #insert({ head: { era, created, pack }, entries }: Manifest): void {
+    this.eras.add(era);
+    for (const entry of entries) {
+      const { ino } = entry, paths = [entry.path, ...entry.links];
+      if (!paths.every(isUsersPath) || !isRecord(recordOf(entry))) {
+        const message = `pack ${pack} lists a file that cannot be restored: ${entry.path}`;
+        this.tell({ kind: "damage", path: null, message });
+        continue;
+      }
+      const written = millisecondsOf(entry.mtime),
+        isLater = written > created && written < created + MAX_OPEN_MS;
+      const time = Math.min((isLater ? written : created) + 1, Number.MAX_SAFE_INTEGER);
+      this.tables.run(
+        "INSERT INTO entries VALUES (?, ?, ?, ?)",
+        era,
+        ino,
+        time,
+        JSON.stringify(entry),
+      );
+      for (const path of paths) {
+        this.tables.run(
+          "INSERT INTO entry_paths VALUES (?, ?, ?, ?)",
+          era,
+          escaped(path),
+          ino,
+          time,
+        );
+      }
+    }
+  }
+}

@@ -1,0 +1,191 @@
+/**
+ * Decides what a path was: from the newest era that knows it, and from earlier ones as far as that
+ * era's volume had not restored them (docs/archive-format.md).
+ */
+
+import { ROOT_INO } from "../../format/constants.ts";
+import { InodeSet } from "../catalog/inode_set.ts";
+import type { InodeRecord } from "../catalog/record.ts";
+import { isInHome } from "../state/home.ts";
+import { isDirectory } from "../state/inodes.ts";
+import { type History, isUnfinished, type Point } from "./history.ts";
+import type { Inventory, Item } from "./inventory.ts";
+import type { PackedVersion } from "./packed_files.ts";
+import { isWithin, join, nameOf, parentOf } from "./paths.ts";
+import type { Plan } from "./plan.ts";
+import type { Tell } from "./results.ts";
+
+const LOST = "lost+found";
+
+export interface Planning {
+  readonly inventory: Inventory;
+  readonly plan: Plan;
+  readonly at: number | undefined;
+  readonly tell: Tell;
+  /** Called between small steps. */
+  readonly pause: () => void | Promise<void>;
+}
+
+/** Returns the points that the answer rests on. */
+export async function planPath(planning: Planning, path: string): Promise<Point[]> {
+  const { inventory, plan, at } = planning, used: Point[] = [];
+  for (const era of inventory.eras) {
+    const points = inventory.history.points.filter((point) => point.era === era);
+    const newest = points.findLast((point) => point.time <= (at ?? Infinity));
+    const point = at === undefined ? lastWith(inventory.history, points, path) ?? newest : newest;
+    await new EraPlanner(planning, era, point, path).run();
+    if (point === undefined) continue;
+    used.push(point);
+    const type = plan.typeAt(path);
+    if (type === "other" || !point.partial && (type !== null || at !== undefined)) break;
+  }
+  return used;
+}
+
+function lastWith(history: History, points: readonly Point[], path: string): Point | undefined {
+  if (points.length === 0 || path === "") return undefined;
+  const until = history.sightings(points[0].era, path).reduce((n, s) => Math.max(n, s.until), 0);
+  return points.findLast((point) => point.nr < until);
+}
+
+class EraPlanner {
+  readonly #history: History;
+  readonly #seen = new InodeSet();
+
+  constructor(
+    private readonly planning: Planning,
+    private readonly era: number,
+    private readonly point: Point | undefined,
+    private readonly path: string,
+  ) {
+    this.#history = planning.inventory.history;
+  }
+
+  async run(): Promise<void> {
+    const { point, path } = this, { plan, at } = this.planning, top = this.#recordAt(path);
+    // Packs come first: what they add is newer than the point.
+    await this.#addPacked(top === null && path !== "" && at === undefined);
+    if (point === undefined) return;
+    if (path === "") {
+      plan.add("", this.era, top && { record: top, pieces: [] }, point.partial);
+      await this.#addBelow(point, ROOT_INO, "");
+      return await this.#addOrphans(point);
+    }
+    if (top !== null) await this.#addTree(point, top, path);
+    if (plan.typeAt(path) === null) return;
+    for (let dir = parentOf(path); dir !== ""; dir = parentOf(dir)) {
+      const record = this.#recordAt(dir) ?? this.#history.sightings(this.era, dir).at(-1)?.record;
+      if (record && isDirectory(record)) plan.add(dir, this.era, { record, pieces: [] }, false);
+    }
+  }
+
+  #recordAt(path: string): InodeRecord | null {
+    const nr = this.point?.nr ?? -1, sightings = this.#history.sightings(this.era, path);
+    const record = sightings.findLast(({ since, until }) => since <= nr && nr < until)?.record;
+    return record !== undefined && (path !== "" || isDirectory(record)) ? record : null;
+  }
+
+  /** Whether contents that are newer than their file's record count. */
+  readonly #accepts = ({ time }: PackedVersion): boolean => {
+    const { at } = this.planning;
+    return at === undefined || time <= at && time > (this.point?.time ?? 0);
+  };
+
+  /** Whether a file without a record was made after the point, rather than deleted before it. */
+  #isNew({ record: { ino }, pieces, time }: PackedVersion): boolean {
+    const { point, era } = this, { inventory, at } = this.planning;
+    if (point === undefined) return true;
+    if (point.damage !== null && (!point.census || this.#history.alive.get(era)!.has(ino))) {
+      return true;
+    }
+    return pieces.some(({ pack }) => inventory.packs.get(pack).since > point.nr) &&
+      (time > point.time || at === undefined && ino > this.#history.highestIno(era));
+  }
+
+  /** `isAll`: no point has the path, so whatever was copied under it is its last state. */
+  async #addPacked(isAll: boolean): Promise<void> {
+    const { inventory, at = Infinity, pause } = this.planning, { era } = this;
+    for (const { ino } of inventory.packed.inodesWithin(era, this.path)) {
+      await pause();
+      if (!isAll && this.#history.knows(era, ino, this.point?.nr ?? -1)) continue;
+      const isOurs = (path: string) => isWithin(path, this.path);
+      const version = inventory.packed.versions(era, ino).find((v) =>
+        v.time <= at && v.paths.some(isOurs)
+      );
+      if (version === undefined || !isAll && !this.#isNew(version)) continue;
+      const item = await inventory.itemOf(era, version.record, () => false);
+      for (const path of version.paths.filter(isOurs)) {
+        // Half a copy must not displace the file that had the name before.
+        this.#place(path, item, item.pieces === null);
+      }
+    }
+  }
+
+  async #addTree(point: Point, record: InodeRecord, path: string): Promise<void> {
+    const dir = await this.#add(record, path);
+    if (dir !== null) await this.#addBelow(point, record.ino, dir);
+  }
+
+  async #addBelow(point: Point, top: number, topPath: string): Promise<void> {
+    this.#seen.add(top);
+    const stack = [{ dir: topPath, children: this.#history.children(point, top) }];
+    while (stack.length > 0) {
+      const { dir, children } = stack.at(-1)!, next = children.next();
+      if (next.done) {
+        stack.pop();
+        continue;
+      }
+      const [name, record] = next.value, below = await this.#add(record, join(dir, name));
+      if (below !== null) {
+        stack.push({ dir: below, children: this.#history.children(point, record.ino) });
+      }
+    }
+  }
+
+  /** Returns where the children of a directory go. */
+  async #add(record: InodeRecord, path: string): Promise<string | null> {
+    await this.planning.pause();
+    const isDir = isDirectory(record);
+    if (isDir && this.#seen.has(record.ino)) return null;
+    this.#seen.add(record.ino);
+    if (isInHome(path)) return isDir ? path : null;
+    const item = await this.planning.inventory.itemOf(this.era, record, this.#accepts);
+    const placed = this.#place(path, item, isUnfinished(record));
+    return isDir ? placed : null;
+  }
+
+  #place(path: string, item: Item, isProvisional: boolean): string | null {
+    const { plan, tell } = this.planning, lost = `${LOST}/#${item.record.ino}/${nameOf(path)}`;
+    const planned = isProvisional && isDirectory(item.record) ? null : item;
+    if (plan.add(path, this.era, planned, isProvisional)) return path;
+    const isKept = this.path === "" && plan.add(lost, this.era, planned, isProvisional);
+    const outcome = isKept ? `goes to ${lost}` : "is left out";
+    tell({ kind: "note", path, message: `something newer has taken its place: it ${outcome}` });
+    return isKept ? lost : null;
+  }
+
+  /** What the root does not lead to, in a directory named after its parent's number. */
+  async #addOrphans(point: Point): Promise<void> {
+    for (const { ino } of this.#history.inodesAt(point)) {
+      if (this.#seen.has(ino)) continue;
+      const record = this.#history.recordAt(point, ino)!;
+      // It has lost its names to newer inodes: deleted, before a census could tell.
+      if (record.links.every(([parent]) => this.#seen.has(parent))) continue;
+      const top = this.#topAbove(point, record),
+        [parent, name] = top.links[0] ?? [0, `#${top.ino}`];
+      const path = `${LOST}/#${parent}/${name}`;
+      this.planning.tell({ kind: "note", path, message: "the catalog does not say where it was" });
+      await this.#addTree(point, top, path);
+    }
+  }
+
+  #topAbove(point: Point, record: InodeRecord): InodeRecord {
+    for (const passed = new Set([record.ino]);; passed.add(record.ino)) {
+      const parent = record.links[0]?.[0] ?? ROOT_INO;
+      if (this.#seen.has(parent) || passed.has(parent)) return record;
+      const above = this.#history.recordAt(point, parent);
+      if (above === null || !isDirectory(above)) return record;
+      record = above;
+    }
+  }
+}

@@ -1,0 +1,103 @@
+/** Brings back files, trees or a whole volume: offline, so that their data comes on demand. */
+
+import { EINVAL } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import type { ArchiveEnv } from "../env.ts";
+import type { Archive } from "../state/home.ts";
+import { foreignSources } from "./adopt.ts";
+import { Builder } from "./builder.ts";
+import type { Point } from "./history.ts";
+import { inFlight } from "./in_flight.ts";
+import { Inventory } from "./inventory.ts";
+import { normalized } from "./paths.ts";
+import { Plan } from "./plan.ts";
+import { type Planning, planPath } from "./planner.ts";
+import type { RestoreRequest, RestoreResult, Tell } from "./results.ts";
+import { attach, findSources, learnTarget } from "./sources.ts";
+import { Tables } from "./tables.ts";
+import { Workshop } from "./workshop.ts";
+
+const STEPS_PER_PAUSE = 4096;
+
+/** Returns the time of the newest point that was used. */
+async function planAll(planning: Planning, paths: readonly string[]): Promise<number | null> {
+  const { inventory: { history }, plan, at, tell } = planning, used = new Set<Point>();
+  for (const path of paths) {
+    for (const point of await planPath(planning, path)) used.add(point);
+    if (plan.typeAt(path) !== null) continue;
+    const message = `not in the archive${at === undefined ? "" : " at that time"}`;
+    tell({ kind: "failed", path, message });
+  }
+  const damages = new Set(used.values().map((point) => point.damage));
+  if ((at ?? Infinity) > (history.points.at(-1)?.time ?? 0)) damages.add(history.lostEnd);
+  for (const damage of damages) {
+    if (damage !== null) {
+      tell({ kind: "damage", path: null, message: `files may be missing or old: ${damage}` });
+    }
+  }
+  if (history.points.length === 0) {
+    tell({ kind: "note", path: null, message: "no catalog was found: only the packs are used" });
+  }
+  return history.points.findLast((point) => used.has(point))?.time ?? null;
+}
+
+/** The records come before the files, which can then be staged and released at once. */
+async function prepare(
+  archive: Archive,
+  { history, packs }: Inventory,
+  plan: Plan,
+  isAll: boolean,
+) {
+  for (const [name, id] of history.points.at(-1)?.targets ?? []) {
+    if (archive.targets.has(name)) await learnTarget(archive.home, name, id);
+  }
+  // Packs of earlier versions are verified and repaired like the others.
+  const kept = isAll ? packs.all().map(({ id }) => id).filter((id) => packs.wasVerified(id)) : [];
+  await inFlight(8, new Set([...plan.packs, ...kept]), (id) => packs.writeRecord(archive, id));
+  return await Workshop.open(archive);
+}
+
+/** Replaces nothing, and can be run again after an interruption. */
+export async function restore(
+  env: ArchiveEnv,
+  request: RestoreRequest,
+  listener: Tell,
+): Promise<RestoreResult> {
+  const paths = request.all ? [""] : (request.paths ?? []).map(normalized);
+  if (paths.length === 0) throw new FsError(EINVAL, "name what to restore, or --all");
+  const to = normalized(request.to ?? "");
+  let problems = 0, isIncomplete = false, steps = 0;
+  const tell: Tell = (event) => {
+    if (event.kind !== "restored" && event.kind !== "note") problems++;
+    isIncomplete ||= event.kind === "failed";
+    listener(event);
+  };
+  // Planning waits for nothing, and would keep signals and the progress line waiting.
+  const pause = () => ++steps % STEPS_PER_PAUSE === 0 ? env.clock.sleep(0) : undefined;
+
+  using _lock = await env.spool.lock("restore");
+  using tables = new Tables(env.spool);
+  const sources = await findSources(env, request.from);
+  const inventory = await Inventory.load(env, sources, tables, tell), plan = new Plan(tables);
+  const pointTime = await planAll({ inventory, plan, at: request.at, tell, pause }, paths);
+  env.monitor.expected = plan.amount;
+
+  const archive = request.dryRun || plan.typeAt("") === null ? null : await attach(env, sources);
+  const isNewVolume = paths.includes("") && to === "" &&
+    await archive?.home.get("partial") === true;
+  const workshop = archive && await prepare(archive, inventory, plan, isNewVolume);
+  const builder = new Builder(env, {
+    plan,
+    packs: inventory.packs,
+    workshop,
+    to,
+    isNewVolume,
+    tell,
+  });
+  await builder.run();
+  await workshop?.sweep();
+  if (isNewVolume && !isIncomplete) await archive?.home.set("partial", false);
+  await archive?.volume.sync();
+  const needsAdopt = (await foreignSources(env, sources)).length > 0;
+  return { pointTime, ...builder.counts, problems, needsAdopt };
+}

@@ -1,0 +1,113 @@
+/** The targets that an archive is read from, found with nothing but the configuration. */
+
+import { EINVAL, ENOENT } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { type Labelling, POINTS, readLabelling } from "../catalog/documents.ts";
+import { isLost } from "../catalog/objects.ts";
+import type { ArchiveEnv } from "../env.ts";
+import { TargetError } from "../errors.ts";
+import { packOfKey, readManifest } from "../pack/manifest.ts";
+import { type Archive, Home } from "../state/home.ts";
+import type { Target } from "../targets/target.ts";
+
+export interface Source {
+  readonly target: Target;
+  readonly labelling: Labelling;
+  readonly archive: string;
+}
+
+export interface Sources {
+  readonly archive: string;
+  readonly usable: readonly Source[];
+  readonly unusable: readonly TargetError[];
+}
+
+/** For a target that has lost its labels. */
+async function archiveByContents(target: Target): Promise<string> {
+  for (const nr of (await POINTS.numbers(target)).toReversed()) {
+    const head = await POINTS.find(target, nr);
+    if (head !== null) return head.archive;
+  }
+  for await (const key of target.list("packs/")) {
+    try {
+      if (packOfKey(key) !== null) return (await readManifest(target, key)).head.archive;
+    } catch (e) {
+      if (!isLost(e)) throw e;
+    }
+  }
+  throw new TargetError(target.name, "missing", "it holds no archive: is it mounted?");
+}
+
+/** At least one is usable. */
+export async function findSources(env: ArchiveEnv, only?: string): Promise<Sources> {
+  if (only !== undefined && !env.targets.has(only)) {
+    throw new FsError(EINVAL, `the configuration has no target ${only}`);
+  }
+  const own = await (await Home.find(env.volume))?.get<string>("id") ?? null;
+  const usable: Source[] = [], unusable: TargetError[] = [];
+  for (const target of env.targets.values()) {
+    if (only !== undefined && target.name !== only) continue;
+    try {
+      const labelling = await readLabelling(target);
+      const archive = labelling.label?.archive ?? await archiveByContents(target);
+      if (own !== null && archive !== own) {
+        throw new TargetError(
+          target.name,
+          "foreign",
+          "it holds another archive than this volume's",
+        );
+      }
+      usable.push({ target, labelling, archive });
+    } catch (e) {
+      if (!(e instanceof TargetError)) throw e;
+      unusable.push(e);
+    }
+  }
+  if (usable.length === 0) throw new FsError(ENOENT, unusable.map((e) => e.message).join("; "));
+  const [{ archive, target }] = usable, other = usable.find((source) => source.archive !== archive);
+  if (other === undefined) return { archive, usable, unusable };
+  throw new FsError(
+    EINVAL,
+    `targets ${target.name} and ${other.target.name} hold different archives`,
+  );
+}
+
+/** Gives a new volume the archive's id and its targets' ids, by which it stages. It owns nothing. */
+export async function attach(env: ArchiveEnv, sources: Sources): Promise<Archive> {
+  const home = await Home.make(env.volume);
+  if (await home.get("id") === null) {
+    await home.set("partial", true);
+    await home.set("era", env.clock.now());
+    await home.set("id", sources.archive);
+  }
+  for (const { target, labelling: { label } } of sources.usable) {
+    if (label !== null) await learnTarget(home, target.name, label.target);
+  }
+  return { ...env, home, id: sources.archive };
+}
+
+export async function learnTarget(home: Home, name: string, id: string): Promise<void> {
+  if (await home.get(`target.${name}`) === null) await home.set(`target.${name}`, id);
+}
+
+/** Returns an error after which another target may do. A newer format is none. */
+export function unreadable(e: unknown): FsError {
+  if (e instanceof TargetError || isLost(e)) return e as FsError;
+  throw e;
+}
+
+/** What the first place gives that can be read, or the last failure. */
+export async function firstReadable<P, T>(
+  places: readonly P[],
+  read: (place: P) => Promise<T>,
+): Promise<T | FsError> {
+  let failure: FsError | undefined;
+  for (const place of places) {
+    try {
+      return await read(place);
+    } catch (e) {
+      failure = unreadable(e);
+    }
+  }
+  return failure!;
+}
