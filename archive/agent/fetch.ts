@@ -100,7 +100,8 @@ export class Fetcher {
 
   /** Bad copies come last: most of their files are good. Without a record any target may have it. */
   #order(record: PackRecord | null): string[] {
-    const all = [...new Set([...this.preferred, ...this.archive.targets.keys()])];
+    const { targets } = this.archive;
+    const all = [...new Set([...this.preferred, ...targets.keys()])].filter((n) => targets.has(n));
     const known = all.filter((name) => record !== null && this.copies.belongs(name, record));
     const rank = (name: string) => this.copies.isVerified(name, record) ? 0 : 1;
     return known.length === 0 ? all : known.sort((a, b) => rank(a) - rank(b));

@@ -1,0 +1,177 @@
+/** What the agent does and when: rules, settling, watermarks, cold targets, repairs, status. */
+
+import assert from "node:assert/strict";
+import { EIO } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import { rescan } from "../../../archive/agent/commands.ts";
+import { archiveStatus, fileStatuses } from "../../../archive/agent/status.ts";
+import { sha256Of } from "../../../archive/pack/manifest.ts";
+import { onlineBlocks } from "../model/disk.ts";
+import { rule } from "../model/site.ts";
+import { Rig } from "./rig.ts";
+
+Deno.test("a file is copied once it has settled, and chmod delays it only once", async () => {
+  const rig = await Rig.make(["a"], { settleMs: 600_000 }), old = rig.file("old");
+  rig.now += 600_000;
+  const young = rig.file("young");
+  await rig.once();
+  assert.deepEqual([old.stamp() !== null, young.stamp()], [true, null]);
+  assert.equal((await archiveStatus(await rig.archive())).backlog.files, 1);
+  rig.now += 600_000;
+  rig.disk.editUnretained(young.ino);
+  await rig.once();
+  assert.notEqual(young.stamp(), null);
+});
+
+for (const batch of [2, 1024]) {
+  Deno.test(`what was not read for longest is released first, ${batch} at a time`, async () => {
+    const rig = await Rig.make(["a"], { rules: [rule("0", ["a"], false), rule("", ["a"])] });
+    const files = Array.from({ length: 10 }, (_, i) => rig.file(`${i}`, 4096));
+    const offline = () => files.flatMap((file, i) => file.isOffline() ? [i] : []);
+    rig.batch = batch;
+    await rig.once();
+    for (const i of [3, 1]) rig.disk.get(files[i].ino).atime = (rig.now++, rig.disk.time);
+    rig.disk.capacity = 41_000;
+    await rig.once();
+    assert.deepEqual(offline(), [2, 4, 5]);
+    rig.disk.capacity = 12_000;
+    await rig.once();
+    assert.deepEqual(offline(), [2, 3, 4, 5, 6, 7, 8, 9]);
+  });
+}
+
+Deno.test("five times the device is written and read back, whatever `settle` says", async () => {
+  const rig = await Rig.make(["a"], { settleMs: 3_600_000 });
+  rig.disk.capacity = 10 * 8192;
+  await rig.whileRunning(async () => {
+    const files = [];
+    for (let i = 0; i < 50; i++, await rig.sleep(2000)) files.push(rig.file(`${i}`));
+    for (const file of files) {
+      rig.disk.waiting.add(file.ino);
+      await rig.sleep(500);
+      file.reads();
+    }
+  });
+});
+
+Deno.test("a file that cannot be read holds up no other, and is tried again", async () => {
+  const rig = await Rig.make(), bad = rig.file("bad"), good = rig.file("good");
+  rig.before(/^readWhole/, () => Promise.reject(new FsError(EIO, "unreadable")));
+  assert.match(await rig.once(), /such as bad/);
+  assert.deepEqual([bad.stamp(), good.stamp() !== null], [null, true]);
+  const { failures } = await archiveStatus(await rig.archive());
+  assert.deepEqual(failures, [{ path: "bad", since: rig.now, reason: "unreadable" }]);
+  await rig.whileRunning(() => rig.sleep(65_000));
+  assert.notEqual(bad.stamp(), null);
+});
+
+Deno.test("a target that is away holds up no other rule, and gets its copies later", async () => {
+  const rig = await Rig.make(["a", "b"], { rules: [rule("only", ["b"]), rule("", ["a", "b"])] });
+  const only = rig.file("only"), both = rig.file("two");
+  rig.batch = 1;
+  rig.places.b.fault = "away";
+  assert.match(await rig.once(), /target b: it is away/);
+  assert.deepEqual([only.stamp(), both.stamp() !== null], [null, true]);
+  const [status] = await Array.fromAsync(fileStatuses(await rig.archive(), [both.ino]));
+  assert.deepEqual(status.copies.map((copy) => copy.state), ["verified", "missing"]);
+  assert.equal(status.sha256, sha256Of(both.data));
+  rig.places.b.fault = null;
+  assert.equal(await rig.once(), "");
+  assert.equal(await rig.release(), "only done\ntwo done");
+});
+
+Deno.test("a full spool is an alert; a small one cuts files into pieces", async () => {
+  const rig = await Rig.make(["a"], { packBytes: 2 ** 32 }), f = rig.file("f", 5 << 20);
+  rig.spoolBytes = 1000;
+  assert.match(await rig.once(), /^the spool is full/);
+  rig.spoolBytes = 2 << 20;
+  assert.equal(await rig.once(), "");
+  assert.equal(f.stamp()!.pieces.length, 5);
+  assert.equal(await rig.release() + await rig.stage(), "f donef done");
+  f.reads();
+});
+
+Deno.test("a file that is moved under another rule gets its copies", async () => {
+  const rig = await Rig.make(["a"], { rules: [rule("scratch/", []), rule("", ["a"])] });
+  const f = rig.file("scratch/f");
+  await rig.once();
+  assert.equal(f.stamp(), null);
+  rig.disk.rename(rig.disk.at("scratch/f"), rig.disk.at("f"));
+  await rig.once();
+  assert.notEqual(f.stamp(), null);
+});
+
+Deno.test("a new rule copies offline files without staging them, and not their neighbours", async () => {
+  const rig = await Rig.make(["a", "b"], { rules: [rule("", ["a"])] }), { a, b } = rig.places;
+  const open = rig.file("open");
+  rig.file("secret");
+  await rig.release({ wait: true });
+  await rig.once();
+  rig.set({ rules: [rule("open", ["b"]), rule("", ["a"])] });
+  await rescan(await rig.archive(), { dryRun: false }, () => {});
+  await rig.once();
+  assert.ok(open.isOffline());
+  assert.doesNotMatch(new TextDecoder().decode(b.objects.get(b.packs()[0])), /secret/);
+  a.fault = "away";
+  await rig.stage();
+  open.reads();
+});
+
+Deno.test("two copies that are bad in different files make a good one", async () => {
+  const rig = await Rig.make(["a", "b"]), files = [rig.file("f"), rig.file("g")];
+  await rig.release({ wait: true });
+  const [key] = rig.places.a.packs(), places = Object.values(rig.places);
+  places.forEach((place, i) => place.spoil(key, files[i].stamp()!.pieces[0].at));
+  assert.match(await rig.verify(), /a replaced, b replaced/);
+  for (const place of places) place.objects.delete(key);
+  await rig.stage();
+  for (const file of files) file.reads();
+});
+
+Deno.test("a reader of a file without a good copy gets an error, and verify says so", async () => {
+  const rig = await Rig.make(), f = rig.file("f"), { a } = rig.places;
+  await rig.release({ wait: true });
+  a.objects.delete(a.packs()[0]);
+  rig.disk.waiting.add(f.ino);
+  await rig.whileRunning(() => rig.sleep(1000));
+  assert.deepEqual(rig.disk.failed, [f.ino]);
+  assert.equal(await rig.verify(), "a bad");
+});
+
+Deno.test("a cold file is thawed on request, and staged by the agent when it is ready", async () => {
+  const rig = await Rig.make(), f = rig.file("f"), { a } = rig.places;
+  a.isCold = true;
+  await rig.release({ wait: true });
+  assert.equal(await rig.verify(), "a good");
+  assert.equal(a.thawed.size, 0);
+  assert.match(await rig.stage(), /^f later: .*thawed/);
+  a.thawed.set(a.packs()[0], true);
+  await rig.whileRunning(() => rig.sleep(45_000));
+  f.reads();
+  assert.equal((await archiveStatus(await rig.archive())).stageRequests, 0);
+});
+
+Deno.test("holes take no space in a pack, nor after staging", async () => {
+  const rig = await Rig.make(["a"], { packBytes: 8192 }), f = rig.file("f", 0);
+  for (const block of [3, 4, 5, 200]) rig.disk.write(f.ino, block * 4096, rig.bytes(4096));
+  rig.disk.truncate(f.ino, 1_000_001);
+  const data = rig.disk.read(f.ino);
+  await rig.release({ wait: true });
+  await rig.stage();
+  f.reads(data);
+  assert.deepEqual(f.stamp()!.pieces.map((piece) => piece.length), [8192, 8192]);
+  assert.equal(onlineBlocks(rig.disk.get(f.ino)), 4);
+});
+
+Deno.test("dry runs change nothing, and an idle agent stores nothing", async () => {
+  const rig = await Rig.make(),
+    f = rig.file("f"),
+    { objects } = rig.places.a,
+    dry = { dryRun: true };
+  assert.deepEqual([await rig.copy(dry), f.stamp()], ["f done", null]);
+  await rig.once();
+  assert.deepEqual([await rig.release(dry), f.isOffline()], ["f done", false]);
+  const before = objects.size;
+  await rig.whileRunning(() => rig.sleep(200_000));
+  assert.equal(objects.size, before);
+});

@@ -1,0 +1,179 @@
+/**
+ * One seeded life of a volume and its archive. Before any step of an agent or a command, users may
+ * change files, a target may begin to fail or lie, a copy may rot, and the process or the mount may
+ * crash. Storms alternate with calms, in which one `run --once` must catch up with everything.
+ *
+ * Demanded: no wrong byte is ever readable; no waiter gets an error; in the end every file reads right;
+ * each point of a calm restores exactly its tree, and each other point only contents that were written.
+ */
+
+import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
+import { FsError } from "../../../fs/io/errors.ts";
+import { runAgent, runOnce } from "../../../archive/agent/agent.ts";
+import { copyFiles, releaseFiles, rescan, stageFiles } from "../../../archive/agent/commands.ts";
+import { verify } from "../../../archive/agent/verify.ts";
+import { sha256Of } from "../../../archive/pack/manifest.ts";
+import { restore } from "../../../archive/restore/restore.ts";
+import { type Archive, openArchive } from "../../../archive/state/home.ts";
+import { isFile } from "../../../archive/state/inodes.ts";
+import { initArchive } from "../../../archive/state/ownership.ts";
+import type { ModelDisk, Node } from "../model/disk.ts";
+import { KILLED, rule, Site } from "../model/site.ts";
+import { FAULTS } from "../model/target.ts";
+import { Users } from "./users.ts";
+
+const NOW = { wait: false, dryRun: false };
+const STORMS = 2, PROCESSES = 5;
+const quiet = () => {};
+
+const COMMANDS: ((archive: Archive) => Promise<unknown>)[] = [
+  (archive) => copyFiles(archive, [1], NOW, quiet),
+  (archive) => releaseFiles(archive, [1], NOW, quiet),
+  (archive) => releaseFiles(archive, [1], NOW, quiet),
+  (archive) => stageFiles(archive, [1], NOW, quiet),
+  (archive) => verify(archive, NOW, quiet),
+];
+
+export const newTally = () => ({
+  steps: 0,
+  crashes: 0,
+  released: 0,
+  staged: 0,
+  badCopies: 0,
+  points: 0,
+});
+
+/** All that a restore must bring back. Files that no rule copies are not among it. */
+function picture(disk: ModelDisk, contents: (node: Node) => Uint8Array): string[] {
+  const tree = [...disk.tree()].filter(([path, node]) =>
+    !(path.startsWith("scratch/") && isFile(node))
+  );
+  return tree.map(([path, node]) => {
+    const { mode, mtime, retention, target, xattrs } = node,
+      sum = isFile(node) && sha256Of(contents(node));
+    const [firstName] = tree.find(([, other]) => other.ino === node.ino)!;
+    return JSON.stringify([
+      path,
+      firstName,
+      mode,
+      mtime,
+      retention,
+      target,
+      xattrs.get("trusted.x"),
+      sum,
+    ]);
+  });
+}
+
+export class Life {
+  readonly site: Site;
+  readonly #users: Users;
+  /** By the time of each point: the tree, where nothing changed meanwhile. */
+  readonly #points = new Map<number, string[] | null>();
+  #hasMisread = false;
+
+  constructor(seed: number, private readonly tally = newTally()) {
+    const site = this.site = new Site(["a", "b"], seed), users = this.#users = new Users(site);
+    site.batch = users.pick([2, 7, 1024]);
+    site.leastSleepMs = 250;
+    site.policy = {
+      ...site.policy,
+      settleMs: users.pick([0, 0, 3000]),
+      packBytes: users.pick([16 << 10, 64 << 10, 1 << 20]),
+      catalog: { ...site.policy.catalog, everyMs: 2000 },
+      rules: [rule("scratch/", []), rule("solo/", ["b"]), rule("", ["a", "b"])],
+    };
+    site.disk.onCommit = (changed) => changed.forEach((node) => users.check(node));
+  }
+
+  async run(): Promise<void> {
+    const { site } = this, users = this.#users;
+    await initArchive(site.env());
+    for (let storm = 0; storm < STORMS; storm++) {
+      for (let i = 0; i < 20; i++) users.act();
+      site.disk.capacity = site.disk.usedBytes + users.pick([20_000, 80_000, 2 ** 40]);
+      for (let i = 0; i < PROCESSES; i++) {
+        await Promise.all(
+          [users.pick([runAgent, runOnce]), users.pick(COMMANDS)].map((p) => this.#inStorm(p)),
+        );
+      }
+      await this.#calm();
+    }
+    if (!this.#hasMisread) assert.deepEqual(site.disk.failed, [], "waiters got errors");
+    await this.#stageAll(site.disk, ["a", "b"]);
+    for (const node of site.disk.tree().values()) users.check(node);
+    for (const [at, tree] of this.#points) await this.#restore(at, tree);
+  }
+
+  async #inStorm(program: (archive: Archive) => Promise<unknown>): Promise<void> {
+    const { site, tally } = this, { random } = site;
+    let left = random.below(1200);
+    const env = site.env({
+      step: (what) => {
+        this.#disturb(what);
+        if (left-- !== 0) return;
+        tally.crashes++;
+        if (random.oneIn(2)) site.disk.crash();
+        else env.kill();
+      },
+    });
+    await openArchive(env).then(program).catch((e) => {
+      if (e !== KILLED && !(e instanceof FsError)) throw e;
+    });
+    env.kill();
+    tally.released += env.monitor.done.released.files;
+    tally.staged += env.monitor.done.staged.files;
+    tally.badCopies += env.monitor.failures.badCopy;
+  }
+
+  #disturb(what: string): void {
+    const { site } = this, { random, places: { a, b } } = site, users = this.#users;
+    this.tally.steps++;
+    site.now++;
+    if (/^b: store .*points\//.test(what) && b.fault === null) this.#points.set(site.now, null);
+    if (random.oneIn(40)) users.act();
+    if (random.oneIn(30)) site.disk.commit();
+    if (random.oneIn(400)) users.pick([a, b]).fault = users.pick(FAULTS);
+    if (random.oneIn(50)) users.pick([a, b]).fault = null;
+    this.#hasMisread ||= b.fault === "misreads";
+    if (!random.oneIn(300)) return;
+    // Only what the other target has whole rots: nobody can help the loss of all copies.
+    const key = users.pick(a.packs()), [own, other] = [a, b].map((place) => place.objects.get(key));
+    if (!own || !other || Buffer.compare(own, other) !== 0) return;
+    if (random.oneIn(3)) a.objects.delete(key);
+    else a.spoil(key, random.below(own.length));
+  }
+
+  async #calm(): Promise<void> {
+    const { site } = this;
+    for (const place of Object.values(site.places)) place.fault = null;
+    site.disk.capacity = 2 ** 40;
+    site.now += 60_000;
+    const archive = await openArchive(site.env());
+    await rescan(archive, NOW, quiet);
+    assert.deepEqual(await runOnce(archive), { hasUnsettled: false });
+    assert.deepEqual([...archive.monitor.alerts], []);
+    this.#points.set(site.now++, picture(site.disk, (node) => this.#users.expected(node)));
+  }
+
+  async #stageAll(disk: ModelDisk, targets: string[]): Promise<void> {
+    await stageFiles(await openArchive(this.site.env({ disk, targets })), [1], NOW, (outcome) => {
+      assert.equal(outcome.reason, null, `${outcome.path}: ${outcome.reason}`);
+    });
+  }
+
+  /** A point of a storm may name packs that only one of the targets ever got. */
+  async #restore(at: number, tree: string[] | null): Promise<void> {
+    const disk = this.site.newDisk(), targets = tree ? ["b"] : ["a", "b"];
+    await restore(this.site.env({ disk, targets }), { all: true, at }, (event) => {
+      assert.notEqual(event.kind, "failed", `at ${at}: ${event.path}: ${event.message}`);
+    });
+    await this.#stageAll(disk, targets);
+    this.tally.points++;
+    if (tree) return assert.deepEqual(picture(disk, (node) => disk.read(node.ino)), tree);
+    for (const [path, node] of disk.tree()) {
+      assert.ok(!isFile(node) || this.#users.everWritten.has(sha256Of(disk.read(node.ino))), path);
+    }
+  }
+}

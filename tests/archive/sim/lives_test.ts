@@ -1,0 +1,22 @@
+/** Seeded lives (life.ts): SCOUTFS_LIVES of them, from the seed SCOUTFS_FIRST_LIFE on. */
+
+import assert from "node:assert/strict";
+import { Life, newTally } from "./life.ts";
+
+const LIVES = Number(Deno.env.get("SCOUTFS_LIVES") ?? 40);
+const FIRST = Number(Deno.env.get("SCOUTFS_FIRST_LIFE") ?? 1);
+
+Deno.test(`${LIVES} lives: every offline file reads right, every point restores`, async () => {
+  const tally = newTally(), failed: string[] = [];
+  for (let seed = FIRST; seed < FIRST + LIVES; seed++) {
+    const life = new Life(seed, tally);
+    await life.run().catch((e) => {
+      if (LIVES === 1) console.log(life.site.log.join("\n"), e);
+      failed.push(`seed ${seed}: ${e.message.slice(0, 200)}`);
+    });
+  }
+  console.log(tally);
+  assert.equal(failed.length, 0, failed.join("\n"));
+  if (LIVES < 20) return;
+  for (const [name, count] of Object.entries(tally)) assert.ok(count > LIVES / 2, `few ${name}`);
+});
