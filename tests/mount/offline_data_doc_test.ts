@@ -1,10 +1,10 @@
-/** The examples of docs/archiving.md, run as they stand there, on two volumes. */
+/** The examples of docs/offline-data.md, run as they stand there, on two volumes. */
 
 import assert from "node:assert/strict";
 import { mountTest, type Ran, run, TestVolume } from "../helpers/volume.ts";
 
 const root = new URL("../../", import.meta.url);
-const page = Deno.readTextFileSync(new URL("docs/archiving.md", root));
+const page = Deno.readTextFileSync(new URL("docs/offline-data.md", root));
 const [functions, copyAway, dump, release, read, restore, ...more] = [
   ...page.matchAll(/```sh\n([^]*?)```/g),
 ]
