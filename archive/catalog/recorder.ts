@@ -6,7 +6,6 @@
 
 import { ROOT_INO } from "../../format/constants.ts";
 import { EIO, ENOENT } from "../../format/errno.ts";
-import { bytesOfText } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { InodeInfo } from "../../fs/live/volume.ts";
 import type { Archive } from "../state/home.ts";
@@ -16,9 +15,9 @@ import { inodeRecord } from "./record.ts";
 
 /** Their numbers must fit into one attribute. */
 const MAX_FAILURES = 1000;
-const SEGMENT_CHARS = 2 << 20;
-/** A character takes up to three bytes. */
-const MAX_LINE_CHARS = MAX_OBJECT_BYTES / 4;
+const SEGMENT_BYTES = 1 << 20;
+const MAX_BYTES_PER_CHAR = 3;
+const encoder = new TextEncoder();
 
 export class Recorder {
   readonly recorded = new InodeSet();
@@ -27,8 +26,9 @@ export class Recorder {
   /** Inodes that exist and could not be recorded, with the reason. */
   readonly failures = new Map<number, string>();
   readonly #segments: Segment[] = [];
-  #lines: string[] = [];
-  #chars = 0;
+  /** Bytes, since lines that outlive their batch make the heap grow. */
+  #buffer = new Uint8Array(0);
+  #used = 0;
 
   constructor(
     private readonly archive: Archive,
@@ -50,7 +50,7 @@ export class Recorder {
   }
 
   async finish(): Promise<Segment[]> {
-    if (this.#lines.length > 0) await this.#flush();
+    if (this.#used > 0) await this.#flush();
     return this.#segments;
   }
 
@@ -65,17 +65,20 @@ export class Recorder {
       } else if (info.links.length > 0 || info.ino === ROOT_INO) {
         found.push(info);
         this.#keep(info);
-        if (this.#chars >= SEGMENT_CHARS) await this.#flush();
+        if (this.#used >= SEGMENT_BYTES) await this.#flush();
       } else this.nameless.add(info.ino);
     }
     return found;
   }
 
   #keep(info: InodeInfo): void {
-    const line = JSON.stringify(inodeRecord(info));
-    if (line.length > MAX_LINE_CHARS) return this.#fail(info.ino, "its attributes are too large");
-    this.#lines.push(line);
-    this.#chars += line.length;
+    const line = `${JSON.stringify(inodeRecord(info))}\n`;
+    const room = this.#used + MAX_BYTES_PER_CHAR * line.length;
+    if (room > MAX_OBJECT_BYTES) return this.#fail(info.ino, "its attributes are too large");
+    if (room > this.#buffer.length) {
+      this.#buffer = new Uint8Array(this.#buffer.buffer.transfer(2 * room));
+    }
+    this.#used += encoder.encodeInto(line, this.#buffer.subarray(this.#used)).written;
     this.recorded.add(info.ino);
   }
 
@@ -85,9 +88,7 @@ export class Recorder {
   }
 
   async #flush(): Promise<void> {
-    const plain = bytesOfText(`${this.#lines.join("\n")}\n`);
-    this.#lines = [];
-    this.#chars = 0;
-    this.#segments.push(await this.store(plain));
+    this.#segments.push(await this.store(this.#buffer.subarray(0, this.#used)));
+    this.#used = 0;
   }
 }

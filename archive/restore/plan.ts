@@ -68,6 +68,11 @@ export class Plan {
     const isDir = item === null || isDirectory(item.record), had = this.#find(path);
     if (had !== undefined && had.isDir !== +isDir) return false;
     if (had !== undefined && (!had.provisional || item === null)) return true;
+    if (had?.item && item !== null) {
+      // A file without a copy gives way to the one that had its name before, and is still reported.
+      const { record, pieces }: Item = JSON.parse(had.item);
+      if (pieces === null) item = { ...item, wanted: record };
+    }
     const up = path === "" ? 0 : this.#directory(parentOf(path)), depth = namesOf(path).length;
     if (up === null) return false;
     if (isDir) this.depth = Math.max(this.depth, depth);
@@ -120,7 +125,7 @@ export class Plan {
   }
 
   #find(path: string): Row | undefined {
-    return this.tables.one("SELECT id, isDir, provisional FROM plan WHERE path = ?", escaped(path));
+    return this.tables.one("SELECT * FROM plan WHERE path = ?", escaped(path));
   }
 
   /** Its row, added with those above it if need be. */

@@ -1,0 +1,144 @@
+/** Writing points: their cost, and what they hold after faults. */
+
+import assert from "node:assert/strict";
+import { EIO } from "../../../format/errno.ts";
+import { errnoError } from "../../../fs/io/errors.ts";
+import { newestPointTime, verifyCatalog, writePoint } from "../../../archive/catalog/point.ts";
+import { openArchive } from "../../../archive/state/home.ts";
+import { FAULTS } from "../model/target.ts";
+import { Scene } from "../restore/scene.ts";
+
+/** From each target alone, and from all. */
+async function assertRestores(s: Scene): Promise<void> {
+  const { disk } = s, wanted = await s.listing();
+  for (const from of [...Object.keys(s.places), undefined]) {
+    s.lose();
+    assert.deepEqual(await s.restore({ all: true, from }), []);
+    assert.deepEqual(await s.listing(), wanted);
+  }
+  s.disk = disk;
+}
+
+Deno.test("an idle volume adds no objects, and its catalog counts as current", async () => {
+  const s = await Scene.begin();
+  s.plantSample();
+  const first = await s.run(), keys = s.keys("");
+  for (let i = 0; i < 3; i++) await s.run();
+  assert.deepEqual(s.keys(""), keys);
+  assert.ok((await newestPointTime(await s.open()))! > first);
+});
+
+Deno.test("a point takes the same steps among few and many files", async () => {
+  async function stepsAmong(files: number): Promise<number> {
+    const s = await Scene.begin();
+    for (let i = 0; i < files; i++) s.put(`${i % 10}/${i}`, "");
+    await s.point();
+    for (let i = 0; i < 100; i++) s.edit(`${i % 10}/${i}`).uid = 1;
+    let steps = 0;
+    await writePoint(await s.open({ step: () => void steps++ }), { census: false });
+    return steps;
+  }
+  assert.equal(await stepsAmong(12_000), await stepsAmong(100));
+});
+
+Deno.test("inodes that are in no walk are neither missed nor taken for deleted", async () => {
+  const s = await Scene.begin();
+  s.put("log", "");
+  await s.point();
+  s.put("busy/file", "");
+  const step = () => ["log", "busy"].forEach((path) => s.edit(path).uid = 5);
+  await writePoint(await s.open({ step }));
+  await assertRestores(s);
+});
+
+for (const fault of FAULTS) {
+  Deno.test(`a target catches up, and has an alert meanwhile: ${fault}`, async () => {
+    for (const fromStep of ["", "b: store catalog/points"]) {
+      const s = await Scene.begin(["a", "b"]);
+      s.put("old", "");
+      await s.point();
+      s.remove("old");
+      s.put("new", "");
+      let isBroken = true;
+      const step = (what: string) => {
+        if (isBroken && what.startsWith(fromStep)) s.places.b.fault = fault;
+      };
+      const archive = await s.open({ step });
+      assert.deepEqual((await writePoint(archive)).targets, ["a"]);
+      assert.deepEqual([...archive.monitor.alerts.keys()], ["catalog on b"]);
+      [isBroken, s.places.b.fault] = [false, null];
+      await writePoint(archive);
+      assert.equal(archive.monitor.alerts.size, 0);
+      await assertRestores(s);
+    }
+  });
+}
+
+Deno.test("a point that no target takes fails, and the catalog ages", async () => {
+  const s = await Scene.begin();
+  s.places.a.fault = "spoils";
+  await assert.rejects(s.point(), /does not read back/);
+  assert.equal(await newestPointTime(await s.open()), null);
+});
+
+Deno.test("verifying finds damage in any object, and the next point is whole", async () => {
+  for (let nr = 0; nr < 6; nr++) {
+    const s = await Scene.begin();
+    for (const name of ["one", "two"]) {
+      s.put(name, name);
+      await s.run();
+    }
+    assert.equal(await verifyCatalog(await s.open(), "a"), true);
+    s.places.a.spoil(s.keys("catalog/")[nr]);
+    assert.equal(await verifyCatalog(await s.open(), "a"), false);
+    await s.point();
+    await assertRestores(s);
+  }
+});
+
+Deno.test("an inode that cannot be read has an alert and is tried again", async () => {
+  const s = await Scene.begin(), bad = s.put("bad", "");
+  await s.point();
+  s.edit("bad").uid = 9;
+  const archive = await s.open(), { volume } = archive;
+  const describe = async (inos: readonly number[]) =>
+    (await volume.describe(inos)).map((info, i) => inos[i] === bad ? errnoError(EIO) : info);
+  await writePoint({ ...archive, volume: { ...volume, describe } });
+  assert.match(archive.monitor.alerts.get("catalog")!, new RegExp(`inode ${bad} `));
+  await s.point();
+  await assertRestores(s);
+});
+
+async function changedScene(): Promise<Scene> {
+  const s = await Scene.begin(["a", "b"]);
+  s.put("old", "");
+  await s.point();
+  s.remove("old");
+  s.put("dir/new", "");
+  return s;
+}
+
+Deno.test("the next point is right after a crash at any step", async () => {
+  for (let nr = 0, wasCut = true; wasCut; nr++) {
+    const s = await changedScene();
+    wasCut = await s.interrupted(nr, async (env) => writePoint(await openArchive(env)));
+    await s.point();
+    await assertRestores(s);
+  }
+});
+
+Deno.test("the next point is right after another writer overtook at any step", async () => {
+  for (let nr = 0, left = -1; left < 0; nr++) {
+    const s = await changedScene();
+    const step = async () => {
+      if (left-- !== 0) return;
+      s.move("dir/new", "moved");
+      s.put("more", "");
+      await s.point();
+    };
+    left = nr;
+    await writePoint(await s.open({ step })).catch((e) => assert.match(e.message, /exists/));
+    await s.point();
+    await assertRestores(s);
+  }
+});

@@ -1,0 +1,229 @@
+/** Undeleting, going back in time, and restoring a lost volume. */
+
+import assert from "node:assert/strict";
+import { S_IFLNK } from "../../../format/linux.ts";
+import { releaseFiles } from "../../../archive/agent/commands.ts";
+import { adopt } from "../../../archive/restore/adopt.ts";
+import { restore } from "../../../archive/restore/restore.ts";
+import { versionsOf } from "../../../archive/restore/versions.ts";
+import { currentStamp } from "../../../archive/state/stamp.ts";
+import { Scene } from "./scene.ts";
+
+async function sample(names = ["a"]) {
+  const s = await Scene.begin(names);
+  s.plantSample();
+  await s.run();
+  return { s, wanted: await s.listing() };
+}
+
+Deno.test("a lost volume comes back offline from one target, and again after adopt", async () => {
+  const { s, wanted } = await sample(["a", "b"]),
+    stampOf = () => currentStamp(s.disk.tree().get("pieces")!)!;
+  const { pieces } = stampOf();
+  s.places.a.fault = "away";
+  for (let loss = 0; loss < 3; loss++) {
+    s.lose();
+    const env = s.env();
+    assert.deepEqual(await s.restore({ all: true }, env), []);
+    assert.deepEqual(env.monitor.done.restored, env.monitor.expected);
+    assert.equal(s.disk.usedBytes, 0);
+    const file = s.disk.tree().get("pieces")!;
+    assert.equal(stampOf().dataSeq, file.dataSeq);
+    assert.ok(!file.xattrs.keys().some((name) => name.includes(".indx.")));
+    assert.deepEqual(await s.listing(), wanted);
+    assert.deepEqual((await adopt(s.env())).targets.map((t) => t.outcome), ["adopted", "failed"]);
+    await s.run();
+  }
+  s.places.a.fault = null;
+  await adopt(s.env());
+  await releaseFiles(await s.open(), [1], { wait: false, dryRun: false }, () => {});
+  assert.equal(s.disk.usedBytes, 0);
+  assert.deepEqual(stampOf().pieces, pieces, "it was copied again");
+});
+
+Deno.test("points of a volume that adopted before restoring hide nothing", async () => {
+  const { s } = await sample(), texts = await s.texts();
+  s.lose();
+  await adopt(s.env());
+  s.put("home/early", "early");
+  await s.run();
+  for (let loss = 0; loss < 2; loss++) {
+    assert.deepEqual(await s.restore(), []);
+    assert.deepEqual(await s.texts(), { ...texts, "home/early": "early" });
+    assert.equal(s.disk.get(1).mode, 0o41777);
+    s.lose();
+  }
+});
+
+Deno.test("a restore goes on after a crash at any step", async () => {
+  const { s, wanted } = await sample();
+  for (let nr = 0, wasCut = true; wasCut; nr++) {
+    s.lose();
+    wasCut = await s.interrupted(nr, (env) => s.restore({ all: true }, env));
+    assert.deepEqual(await s.restore(), []);
+    assert.deepEqual(await s.listing(), wanted, `step ${nr}`);
+    assert.equal(s.edit(".archive/restore").entries.size, 0);
+  }
+});
+
+Deno.test("a point between the two halves of an undelete does not cut it short", async () => {
+  for (let nr = 0, wasCut = true; wasCut; nr += 2) {
+    const { s, wanted } = await sample();
+    s.remove("home/user/notes", "home/user", "home/link", "home/empty", "home");
+    await s.point();
+    wasCut = await s.interrupted(nr, (env) => s.restore({ paths: ["home"] }, env));
+    await s.run();
+    assert.deepEqual(await s.restore({ paths: ["home"] }), []);
+    assert.deepEqual((await s.listing()).slice(1), wanted.slice(1));
+  }
+});
+
+Deno.test("each version restores by its time and the last without one, also across adopt", async () => {
+  const s = await Scene.begin(), texts = ["1", "22", "333", "4444"];
+  for (const [i, text] of texts.entries()) {
+    s.put("dir/file", text);
+    // Every other version is in no point.
+    await (i % 2 === 0 ? s.run() : s.copy());
+  }
+  s.remove("dir/file", "dir");
+  await s.run();
+  s.lose();
+  await s.restore();
+  await adopt(s.env());
+  await s.run();
+  assert.deepEqual(await s.texts(), {});
+  const versions = await versionsOf(s.env(), "dir/file");
+  assert.deepEqual(versions.map((v) => v.restorable && v.until && v.size), [1, 2, 3, 4]);
+  for (const [i, at] of [...versions.map((v) => v.time), undefined].entries()) {
+    assert.deepEqual(await s.restore({ paths: ["./dir/file"], at, to: `v/${i}` }), []);
+    assert.equal((await s.texts())[`v/${i}/dir/file`], texts[i] ?? "4444");
+  }
+});
+
+Deno.test("a file that lived between two points can be undeleted, and is not part of all", async () => {
+  const s = await Scene.begin();
+  s.put("brief", "brief");
+  await s.copy();
+  s.remove("brief");
+  await s.run();
+  assert.deepEqual([await s.restore(), await s.texts()], [[], {}]);
+  assert.deepEqual(await s.restore({ paths: ["brief", "never"] }), ["failed never"]);
+  assert.deepEqual(await s.texts(), { brief: "brief" });
+});
+
+Deno.test("a tree at a time fills in what is missing and replaces nothing", async () => {
+  const s = await Scene.begin();
+  for (const name of ["same", "changed", "gone"]) s.put(`t/${name}`, name);
+  const at = await s.point();
+  await s.run();
+  s.put("t/changed", "CHANGED");
+  s.remove("t/gone");
+  await s.run();
+  assert.deepEqual(await s.restore({ paths: ["t"], at }), ["differs t/changed"]);
+  assert.deepEqual(await s.texts(), { "t/same": "same", "t/changed": "CHANGED", "t/gone": "gone" });
+  assert.deepEqual(await s.restore({ all: true, at: 5 }), ["failed"]);
+});
+
+Deno.test("a dry run counts the same and changes nothing", async () => {
+  const { s } = await sample();
+  s.lose();
+  const dry = await restore(s.env(), { all: true, dryRun: true }, () => {});
+  assert.equal(s.disk.nodes.size, 1);
+  assert.deepEqual(dry, await restore(s.env(), { all: true }, () => {}));
+  assert.equal(dry.restored, s.disk.tree().size);
+});
+
+Deno.test("files whose last contents have no copy are listed, also by a second run", async () => {
+  const s = await Scene.begin();
+  s.put("changed", "first");
+  await s.run();
+  s.put("changed", "second");
+  s.edit("changed").mode |= 0o4000;
+  s.put("new", "new");
+  await s.point();
+  assert.deepEqual(await s.restore(), []);
+  s.lose();
+  for (let run = 0; run < 2; run++) {
+    assert.deepEqual(await s.restore(), ["no-copy new", "outdated changed"]);
+    assert.deepEqual(await s.texts(), { changed: "first" });
+  }
+  assert.equal(s.edit("changed").mode, 0o100644);
+  s.drop("packs/");
+  s.lose();
+  assert.ok((await s.restore()).includes("damage changed"));
+});
+
+Deno.test("manifests add what was copied after the last point, if its pack is sound", async () => {
+  const s = await Scene.begin();
+  for (const name of ["changed", "replaced"]) s.put(name, "old");
+  await s.run();
+  s.remove("replaced");
+  for (const name of ["changed", "replaced", "dir/new"]) s.put(name, "new");
+  await s.copy();
+  s.lose();
+  assert.deepEqual(await s.restore(), []);
+  assert.deepEqual(await s.texts(), { changed: "new", replaced: "new", "dir/new": "new" });
+  s.places.a.spoil(s.places.a.packs()[1], 1536);
+  s.lose();
+  assert.deepEqual(await s.restore(), ["no-copy dir/new", "outdated changed", "outdated replaced"]);
+  assert.deepEqual(await s.texts(), { changed: "old", replaced: "old" });
+});
+
+Deno.test("packs alone restore the files", async () => {
+  const { s } = await sample();
+  s.put("home/link", "later");
+  s.put("home/empty", "no longer");
+  await s.run();
+  const texts = await s.texts();
+  s.drop("catalog/");
+  s.drop("labels/");
+  s.lose();
+  assert.deepEqual(await s.restore(), []);
+  assert.deepEqual(await s.texts(), texts);
+  assert.equal(s.edit("home/link").links.length, 2);
+  assert.equal(s.edit("home/user").mode, 0o40700);
+});
+
+Deno.test("without a census too much comes back, and the newer of two names wins", async () => {
+  const s = await Scene.begin();
+  for (const path of ["file", "gone", "dir/inner"]) s.put(path, "old");
+  await s.run();
+  s.remove("file", "gone", "dir/inner", "dir");
+  for (const path of ["file", "dir"]) s.put(path, "new");
+  await s.copy();
+  await s.point({ census: false });
+  s.lose();
+  await s.restore();
+  const orphan = "lost+found/#1/dir/inner";
+  assert.deepEqual(await s.texts(), { file: "new", dir: "new", gone: "old", [orphan]: "old" });
+});
+
+Deno.test("a snapshot that adopts gives inode numbers to other files", async () => {
+  const s = await Scene.begin(), snapshot = s.disk.snapshot(), ino = s.put("theirs", "a");
+  s.put("theirs", "theirs");
+  await s.run();
+  s.disk = snapshot;
+  s.now -= 60_000;
+  await adopt(s.env());
+  assert.equal(s.put("ours", "ours"), ino);
+  await s.run();
+  s.lose();
+  assert.deepEqual([await s.restore(), await s.texts()], [[], { ours: "ours" }]);
+});
+
+Deno.test("nothing goes through a link, into the archive's directory or to a stranger", async () => {
+  const { s } = await sample(), paths = ["home/user/notes"];
+  s.move("home/user", "elsewhere");
+  s.remove("elsewhere/notes");
+  s.disk.create(s.disk.at("home/user"), { mode: S_IFLNK | 0o777, target: "../elsewhere" });
+  assert.deepEqual(await s.restore({ paths }), ["differs home/user"]);
+  await assert.rejects(s.restore({ paths, to: "home/user/x" }), /not a directory/);
+  for (const to of ["..", ".archive/x"]) {
+    await assert.rejects(s.restore({ paths, to }), /not a path/);
+  }
+  s.remove("home/user");
+  s.move("elsewhere", "home/user");
+  s.edit("home/user").uid = 1001;
+  assert.deepEqual(await s.restore({ paths }), ["differs home/user"]);
+  assert.equal(s.edit("home/user").entries.size, 0);
+});
