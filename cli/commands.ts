@@ -56,6 +56,14 @@ export const COMMANDS: readonly CommandEntry[] = [
     load: () => import("./fsck.ts"),
   },
   {
+    name: "archive",
+    group: "Core admin",
+    synopsis: "SUBCOMMAND [-c FILE] …",
+    summary: "Copy files to directories and S3; release, stage and restore them",
+    example: "archive init --mount /mnt --directory /srv/archive && scoutfs archive run",
+    load: () => import("./archive.ts"),
+  },
+  {
     name: "change-format-version",
     group: "Core admin",
     synopsis: "-F [-V VERSION] META-DEVICE DATA-DEVICE",

@@ -86,10 +86,13 @@ async function runCommand(entry: CommandEntry, args: string[]): Promise<number> 
       .configureOutput({ writeErr: () => {}, writeOut: (text) => printLine(text.trimEnd()) });
     spec.setup(command as Command);
     command.addHelpText("after", `\nExample:\n  scoutfs ${entry.example}`);
-    const long = command.options.flatMap((o) => o.long === undefined ? [] : [o.long]);
+    const sub = command.commands.find((c) => c.name() === args[0]);
+    const long = [...command.options, ...sub?.options ?? []].flatMap((o) =>
+      o.long === undefined ? [] : [o.long]
+    );
     const expanded = expandPrefixes(args, [...long, "--help", "--usage"]);
     if (usageAsked(expanded)) {
-      printLine(`Usage: ${entry.name} ${command.usage()}`);
+      printLine(`Usage: ${entry.name} ${sub ? `${sub.name()} ${sub.usage()}` : command.usage()}`);
       return 0;
     }
     await command.parseAsync(expanded, { from: "user" });

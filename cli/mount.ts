@@ -14,7 +14,8 @@ import { exactCommand, inheritedDescriptors, openDescriptors } from "../fs/sys/p
 import { findDevices } from "./mount/by_uuid.ts";
 import { completeLine, type MountLine } from "./mount/last_mounts.ts";
 import { requestTimeoutWarning } from "../fs/fuse/connection_limits.ts";
-import { logText, MountLog } from "./mount/log.ts";
+import { logText } from "./daemon/log.ts";
+import { MountLog } from "./mount/log.ts";
 import { runMount } from "./mount/main.ts";
 import { optionHelp } from "./mount/option_help.ts";
 import { runtimeDir, stateDir } from "./mount/paths.ts";

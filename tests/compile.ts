@@ -11,7 +11,17 @@ import { createHash } from "node:crypto";
 import { existsSync } from "node:fs";
 
 const ROOT = new URL("..", import.meta.url).pathname.replace(/\/$/, "");
-const SOURCES = ["scoutfs.ts", "mod.ts", "cli", "fs", "format", "net", "deno.json", "deno.lock"];
+const SOURCES = [
+  "scoutfs.ts",
+  "mod.ts",
+  "archive",
+  "cli",
+  "fs",
+  "format",
+  "net",
+  "deno.json",
+  "deno.lock",
+];
 /** Modules that are loaded by name at run time, which a module graph does not show. */
 const ENTRIES = ["scoutfs.ts", ...commandModules(), ...workerModules()];
 

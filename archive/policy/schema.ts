@@ -115,9 +115,11 @@ const RULE = table({
   release: v.optional(flag, true),
 });
 
+export const DEFAULT_SPOOL = "/var/spool/scoutfs";
+
 export const FILE = table({
   mount: path,
-  spool: v.optional(path, "/var/spool/scoutfs"),
+  spool: v.optional(path, DEFAULT_SPOOL),
   settle: v.optional(duration, "10m"),
   pack_size: v.optional(
     scalar("a size from 1 MiB to 4 GiB", within(2 ** 20, 2 ** 32, parseBytes)),

@@ -10,7 +10,7 @@
 import { EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 
-const PROGRAM = ["cli", "format", "fs", "net", "scoutfs.ts", "mod.ts", "deno.json"];
+const PROGRAM = ["archive", "cli", "format", "fs", "net", "scoutfs.ts", "mod.ts", "deno.json"];
 const LAUNCHER = "packaging/launcher.sh";
 /** So that only what was made here is replaced or removed. */
 const MARK = "installed-by-scoutfs";

@@ -4,8 +4,9 @@
  */
 
 import { EIO, strerror } from "../../format/errno.ts";
-import { bytesOfText, printable } from "../../format/text.ts";
+import { bytesOfText } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { timed } from "../daemon/log.ts";
 import { errnoOfFailure } from "../terminal/output.ts";
 
 /** A log that has grown to this is kept once, as `mount.log.1`. */
@@ -14,9 +15,6 @@ const ROTATE_BYTES = 4 << 20;
 /** A line of the mount `name`; "error: " or "warning: " at its beginning joins the name. */
 export const namedLine = (name: string, line: string): string =>
   `scoutfs ${name}${/^(error|warning): /.test(line) ? "" : ":"} ${line}`;
-
-/** Harmless to a terminal; further lines are indented, so that none passes for an entry. */
-export const logText = (line: string): string => line.split("\n").map(printable).join("\n    ");
 
 export class MountLog {
   readonly path: string;
@@ -33,7 +31,7 @@ export class MountLog {
 
   /** Appends one line. A log that cannot be written must not end a mount. */
   write(line: string): void {
-    const text = `${new Date().toISOString()} ${logText(line)}\n`;
+    const text = `${timed(line)}\n`;
     try {
       Deno.writeFileSync(this.path, bytesOfText(text), { append: true, mode: 0o640 });
       if (Deno.statSync(this.path).size > ROTATE_BYTES) {

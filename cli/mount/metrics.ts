@@ -5,14 +5,11 @@
  */
 
 import { Counter, Gauge, Registry } from "prom-client";
-import { EIO, errnoNumber, strerror } from "../../format/errno.ts";
-import { FsError } from "../../fs/io/errors.ts";
+import { listenForScrapes } from "../daemon/metrics.ts";
 import { type Scrape, STATE_HELP, type StateName } from "./state.ts";
 
 /** What only grows while mounted, of the state. */
 const GROWING = new Set<StateName>(["requests", "corruptions"]);
-/** A scrape that the filesystem's thread does not answer ends then. */
-const ANSWER_MS = 5000;
 
 export interface MetricsParts {
   readonly labels: Readonly<Record<string, string>>;
@@ -89,31 +86,6 @@ function histogram(
   ].join("\n");
 }
 
-/** Listens; throws FsError where it cannot. Returns what stops it. */
-export function serveMetrics(address: string, parts: MetricsParts): () => void {
-  const { hostname, port } = parseAddress(address);
-  let server: Deno.HttpServer;
-  try {
-    server = Deno.serve({ hostname, port, onListen: () => {} }, async (request) => {
-      if (new URL(request.url).pathname !== "/metrics") {
-        return new Response("see /metrics\n", { status: 404 });
-      }
-      const gone = AbortSignal.timeout(ANSWER_MS);
-      const late = new Promise<null>((resolve) => gone.onabort = () => resolve(null));
-      const text = await Promise.race([metricsText(parts), late]);
-      return text === null
-        ? new Response("the filesystem does not answer\n", { status: 503 })
-        : new Response(text, { headers: { "content-type": Registry.PROMETHEUS_CONTENT_TYPE } });
-    });
-  } catch (e) {
-    const code = errnoNumber((e as { code?: string }).code ?? "") ?? EIO;
-    throw new FsError(code, `metrics=${address}: cannot listen: ${strerror(code)}`);
-  }
-  return () => void server.shutdown();
-}
-
-/** `ADDR:PORT`, of IPv6 as `[ADDR]:PORT`. */
-function parseAddress(address: string): { hostname: string; port: number } {
-  const [, ipv6, name, port] = /^(?:\[([^\]]+)\]|([^:]+)):(\d+)$/.exec(address) ?? [];
-  return { hostname: ipv6 ?? name ?? "", port: Number(port) };
-}
+/** Returns what stops it. */
+export const serveMetrics = (address: string, parts: MetricsParts): () => void =>
+  listenForScrapes(address, () => metricsText(parts));

@@ -30,7 +30,7 @@ import type { ToMain } from "./messages.ts";
 import { runtimeDir, stateDir } from "./paths.ts";
 import { pause } from "./pause.ts";
 import { Publication } from "./publication.ts";
-import { onRequestToEnd } from "./signals.ts";
+import { onRequestToEnd } from "../daemon/signals.ts";
 import { type CommonInit, type WorkerName, Workers } from "./workers.ts";
 
 export interface MountParams {

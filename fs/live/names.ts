@@ -14,7 +14,7 @@ import {
 import { printable, textOfBytes } from "../../format/text.ts";
 import { FsError } from "../io/errors.ts";
 import type { InodeOpener, Located } from "./by_number.ts";
-import { nullFor } from "./descriptor.ts";
+import { type Descriptor, nullFor } from "./descriptor.ts";
 import type { Link, NewInode } from "./volume.ts";
 
 const RENAME_NOREPLACE = 1;
@@ -22,6 +22,20 @@ const RENAME_NOREPLACE = 1;
 const DIRENT_LENGTH = 16, DIRENT_NAME = 19;
 
 const isName = (name: string): boolean => !/^\.{0,2}$|[/\0]/.test(name);
+
+/** Batches of the entries of an open directory. */
+export async function* entriesOf(dir: Descriptor): AsyncGenerator<{ name: string; ino: number }[]> {
+  const bytes = new Uint8Array(32768), v = new DataView(bytes.buffer);
+  for (let end; (end = await dir.call("getdents64", dir.fd, bytes, bytes.length)) > 0;) {
+    const entries = [];
+    for (let at = 0; at < end; at += v.getUint16(at + DIRENT_LENGTH, true)) {
+      const start = at + DIRENT_NAME;
+      const name = textOfBytes(bytes.subarray(start, bytes.indexOf(0, start)));
+      if (isName(name)) entries.push({ name, ino: getU64(v, at) });
+    }
+    if (entries.length > 0) yield entries;
+  }
+}
 
 export class VolumeNames {
   constructor(protected readonly inodes: InodeOpener) {}
@@ -45,16 +59,7 @@ export class VolumeNames {
 
   async *list(ino: number): AsyncGenerator<{ name: string; ino: number }[]> {
     await using dir = await this.inodes.open(ino, O_DIRECTORY | O_NOATIME);
-    const bytes = new Uint8Array(32768), v = new DataView(bytes.buffer);
-    for (let end; (end = await dir.call("getdents64", dir.fd, bytes, bytes.length)) > 0;) {
-      const entries = [];
-      for (let at = 0; at < end; at += v.getUint16(at + DIRENT_LENGTH, true)) {
-        const start = at + DIRENT_NAME;
-        const name = textOfBytes(bytes.subarray(start, bytes.indexOf(0, start)));
-        if (isName(name)) entries.push({ name, ino: getU64(v, at) });
-      }
-      if (entries.length > 0) yield entries;
-    }
+    yield* entriesOf(dir);
   }
 
   /** The umask or the directory's default ACL applies, as for any new file. */

@@ -26,6 +26,7 @@ const tests = [...Deno.readDirSync(new URL("tests/mount", root))]
 
 /** Ours alone, or older than the reference's. */
 const OURS = [
+  "archive",
   "mount",
   "fsck",
   "fenced",

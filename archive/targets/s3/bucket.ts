@@ -130,7 +130,8 @@ export class S3Target implements Target {
 
   async *list(wanted: string): AsyncIterable<string> {
     const { bucket: Bucket, prefix } = this.settings.s3;
-    for (let ContinuationToken: string | undefined;;) {
+    let ContinuationToken: string | undefined;
+    for (;;) {
       const input = { Bucket, Prefix: prefix + wanted, ContinuationToken };
       const page = await this.#connection.request("list", wanted, async (s3) => {
         const page = await s3.listObjectsV2(input), next = page.NextContinuationToken;

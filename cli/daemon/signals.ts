@@ -1,4 +1,4 @@
-/** The signals that a mount's process listens to. */
+/** The signals that a daemon listens to. */
 
 /**
  * Calls `obey` at SIGTERM and SIGINT, but not while an earlier one is being obeyed. Returns what ends

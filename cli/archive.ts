@@ -1,0 +1,108 @@
+/** `scoutfs archive SUBCOMMAND`: their arguments. Each loads its part of cli/archive/ when it runs. */
+
+import { EPERM } from "../format/errno.ts";
+import { FsError } from "../fs/io/errors.ts";
+import { type Common, Report } from "./archive/report.ts";
+import { type Command, type CommandSpec, UsageError } from "./terminal/command.ts";
+
+const DRY_RUN = ["-n, --dry-run", "show what would be done, and change nothing"] as const;
+const RECURSIVE = ["-r, --recursive", "take all files below directories"] as const;
+
+const FILE_COMMANDS = [
+  ["copy", "Copy files to their targets now", "wait for targets that are away"],
+  ["release", "Free the blocks of files whose copies are verified", "copy first what lacks a copy"],
+  ["stage", "Bring the data of files back", "wait for thawing, and for targets that are away"],
+] as const;
+
+/** Runs a subcommand; `asUser` for all but root. */
+type Perform = (asRoot: Work, asUser?: Work) => Promise<void>;
+type Work = (report: Report) => Promise<void>;
+
+function refuseUser(): never {
+  const allowed = "`scoutfs archive status PATH` and `scoutfs archive stage PATH`";
+  throw new FsError(EPERM, `only root can do this; other users can run ${allowed}`);
+}
+
+const performer = (common: () => Common): Perform => async (asRoot, asUser = refuseUser) => {
+  using report = new Report(common());
+  await report.attempt(() => (Deno.uid() === 0 ? asRoot : asUser)(report));
+};
+
+function agentCommands(c: Command, perform: Perform): void {
+  c.command("init").description("Check the configuration, then test and label the targets")
+    .option("--mount <path>", "first write a configuration for this mount")
+    .option("--directory <path>", "with --mount: the directory that gets the copies")
+    .option("--spool <path>", "with --mount: where packs are assembled")
+    .option(...DRY_RUN)
+    .action((o) => perform(async (r) => (await import("./archive/init.ts")).init(r, o)));
+  c.command("run").description("Run the agent in the foreground")
+    .option("--once", "copy what is due, release, write a catalog point and exit")
+    .option("--stage-only", "only stage for this node's readers: for the other nodes of a cluster")
+    .action(({ once, stageOnly = false }) => {
+      if (once && stageOnly) throw new UsageError("--once and --stage-only exclude each other");
+      return perform(async (r) => {
+        const { onePass, serve } = await import("./archive/run.ts");
+        await (once ? onePass(r) : serve(r.options.config, stageOnly));
+      });
+    });
+}
+
+function fileCommands(c: Command, perform: Perform): void {
+  const files = () => import("./archive/files.ts"), user = () => import("./archive/user.ts");
+  c.command("status").description("Show the state of the archive, or of files")
+    .argument("[path...]").option(RECURSIVE[0], "the default: take all files below directories")
+    .action((paths) =>
+      perform(
+        async (r) => (await import("./archive/status.ts")).status(r, paths),
+        paths.length === 0 ? refuseUser : async (r) => (await user()).status(r, paths),
+      )
+    );
+  for (const [verb, description, wait] of FILE_COMMANDS) {
+    c.command(verb).description(description).argument("<path...>")
+      .option(...RECURSIVE).option("-w, --wait", wait).option(...DRY_RUN)
+      .action((paths, o) =>
+        perform(
+          async (r) => (await files()).act(r, verb, paths, o),
+          verb === "stage" ? async (r) => (await user()).stage(r, paths, o) : refuseUser,
+        )
+      );
+  }
+  c.command("rescan").description("Apply changed rules to all files").option(...DRY_RUN)
+    .action((o) => perform(async (r) => (await files()).rescanAll(r, o)));
+  c.command("verify").description("Read all copies and repair the bad ones").option(...DRY_RUN)
+    .action((o) => perform(async (r) => (await import("./archive/verify.ts")).verifyAll(r, o)));
+}
+
+function catalogCommands(c: Command, perform: Perform): void {
+  const catalog = () => import("./archive/catalog.ts");
+  c.command("versions").description("List what the catalog has of a path").argument("<path>")
+    .action((path) => perform(async (r) => (await catalog()).versions(r, path)));
+  c.command("restore").description("Bring back files, trees or the volume; nothing is replaced")
+    .argument("[path...]")
+    .option("--all", "the whole volume")
+    .option("--at <time>", 'as it was then: "2026-03-01 14:00", "2h ago"')
+    .option("--to <directory>", "a directory of the volume that takes the place of its root")
+    .option("--from <target>", "read the catalog from this target only")
+    .option(...DRY_RUN)
+    .action((paths, o) => {
+      if (!o.all === (paths.length === 0)) throw new UsageError("give either paths or --all");
+      return perform(async (r) => (await catalog()).restorePaths(r, paths, o));
+    });
+  c.command("adopt").description("Make this volume the owner of the targets, after a restore")
+    .option(...DRY_RUN)
+    .action((o) => perform(async (r) => (await catalog()).adoptTargets(r, o)));
+}
+
+export const command: CommandSpec = {
+  setup(c) {
+    const common = c.configureHelp({ showGlobalOptions: true })
+      .option("-c, --config <file>", "the configuration", "/etc/scoutfs/archive.toml")
+      .option("--json", "print one JSON object a line");
+    const perform = performer(() => common.opts());
+    for (const add of [agentCommands, fileCommands, catalogCommands]) add(c, perform);
+    c.exitOverride((e) => {
+      if (e.code !== "commander.help" || e.exitCode === 0) throw e;
+      throw new UsageError(`must provide one of: ${c.commands.map((s) => s.name()).join(", ")}`);
+    });
+  },
+};

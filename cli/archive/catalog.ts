@@ -1,0 +1,100 @@
+/** `scoutfs archive versions`, `restore` and `adopt`. */
+
+import { suggestion } from "../../archive/policy/document.ts";
+import { parseTime } from "../../archive/policy/units.ts";
+import { adopt } from "../../archive/restore/adopt.ts";
+import { restore } from "../../archive/restore/restore.ts";
+import type { Tell, Version } from "../../archive/restore/results.ts";
+import { versionsOf } from "../../archive/restore/versions.ts";
+import { jsonText } from "../../format/text.ts";
+import { invalidValue, UsageError } from "../terminal/command.ts";
+import { envOf, type HostEnv } from "./env.ts";
+import { shownPath, volumePath } from "./paths.ts";
+import { amountText, counted, timeText } from "./progress.ts";
+import type { DryRun, Report } from "./report.ts";
+
+interface RestoreOptions extends DryRun {
+  readonly all?: boolean;
+  readonly at?: string;
+  readonly to?: string;
+  readonly from?: string;
+}
+
+const TIME_WIDTH = 26;
+
+/** Notes and problems. */
+const warner = (report: Report, env: HostEnv): Tell => ({ kind, path, message }) => {
+  const line = path === null ? message : `${shownPath(env, path)}: ${message}`;
+  if (kind === "note") report.note(line);
+  else if (kind !== "restored") report.problem(line);
+};
+
+const row = (times: (string | null)[], size: string, type: string): string =>
+  `${times.map((time) => (time ?? "-").padEnd(TIME_WIDTH)).join("")}${size.padStart(12)}  ${type}`;
+
+const versionRow = ({ time, until, mtime, size, type, restorable }: Version): string =>
+  row([time, until, mtime].map(timeText), `${size}`, restorable ? type : `${type}, never copied`);
+
+export async function versions(report: Report, path: string): Promise<void> {
+  await using env = await envOf(report);
+  const found = await versionsOf(env, volumePath(env, path), warner(report, env));
+  if (found.length === 0) return report.problem(`${path}: not in the archive`);
+  report.result(null, row(["FROM (for restore --at)", "UNTIL", "MODIFIED"], "BYTES", "TYPE"));
+  for (const version of found) {
+    report.result({ at: timeText(version.time), ...version }, versionRow(version));
+  }
+}
+
+function timeOf(text: string): number {
+  const time = parseTime(text, Date.now());
+  if (time !== null) return time;
+  throw new UsageError(`--at: '${text}' is not a time such as "2026-03-01 14:00" or "2h ago"`);
+}
+
+export async function restorePaths(
+  report: Report,
+  given: readonly string[],
+  options: RestoreOptions,
+): Promise<void> {
+  const { all, from, dryRun } = options,
+    at = options.at === undefined ? undefined : timeOf(options.at);
+  await using env = await envOf(report);
+  if (from !== undefined && !env.targets.has(from)) {
+    throw invalidValue(`unknown target '${from}'; ${suggestion(from, [...env.targets.keys()])}`);
+  }
+  const paths = given.map((path) => volumePath(env, path)), warn = warner(report, env);
+  const to = options.to === undefined
+    ? undefined
+    : volumePath(env, options.to, { orFromRoot: false });
+  if (!dryRun) report.showProgress("restored");
+  const result = await restore(env, { paths, all, at, to, from, dryRun }, (event) => {
+    if (event.kind === "restored" && !dryRun) return;
+    const path = event.path === null ? null : shownPath(env, event.path);
+    const lines = event.kind === "restored" ? [`would restore ${path}`] : [];
+    report.result({ ...event, ...path && jsonText("path", path) }, ...lines);
+    warn(event);
+  });
+  const { restored: files, bytes, present, problems, pointTime } = result;
+  const parts = [
+    `${dryRun ? "would restore" : "restored"} ${amountText({ files, bytes }, "path")}`,
+  ];
+  if (pointTime !== null) parts[0] += ` as of ${timeText(pointTime)}`;
+  if (present > 0) parts.push(`${present} already there`);
+  if (problems > 0) parts.push(counted(problems, "problem"));
+  report.result({ kind: "summary", ...result }, parts.join(", "));
+  if (result.needsAdopt && !dryRun) {
+    report.note(
+      "the targets are only read: if this volume replaces the old one, run `scoutfs archive adopt`",
+    );
+  }
+}
+
+export async function adoptTargets(report: Report, { dryRun = false }: DryRun): Promise<void> {
+  await using env = await envOf(report);
+  const adoption = await adopt(env, { dryRun });
+  report.result(adoption);
+  for (const { outcome, message } of adoption.targets) {
+    if (outcome === "failed") report.problem(message);
+    else report.result(null, message);
+  }
+}

@@ -1,0 +1,89 @@
+/** The archive's real surroundings, made from its configuration file. */
+
+import { dirname } from "node:path";
+import type { ArchiveEnv } from "../../archive/env.ts";
+import type { Monitor } from "../../archive/monitor.ts";
+import { type Config, IN_THE_VOLUME, parseConfig } from "../../archive/policy/config.ts";
+import { errnoOfCall } from "../../archive/targets/disk_file.ts";
+import { openTarget } from "../../archive/targets/open.ts";
+import { DirectorySpool } from "../../archive/targets/spool.ts";
+import { EINVAL, ENOENT, strerror } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { type MountedVolume, openMountedVolume } from "../../fs/live/mounted_volume.ts";
+import { SystemRandom } from "../../fs/sys/clock.ts";
+import { runtimePath } from "../../fs/sys/paths.ts";
+import type { Report } from "./report.ts";
+import { systemWallClock } from "./wall_clock.ts";
+
+export interface HostEnv extends ArchiveEnv, AsyncDisposable {
+  readonly config: Config;
+  readonly volume: MountedVolume;
+}
+
+/** A directory that is silent for so long, while the volume answers, is on another filesystem. */
+const PLACE_DEADLINE_MS = 3000;
+
+export function uidOf(name: string): number | null {
+  const { success, stdout } = new Deno.Command("id", { args: ["-u", "--", name] }).outputSync();
+  return success ? Number(new TextDecoder().decode(stdout)) : null;
+}
+
+export function readConfig(path: string): Config {
+  let bytes: Uint8Array;
+  try {
+    bytes = Deno.readFileSync(runtimePath(path));
+  } catch (e) {
+    const errno = errnoOfCall(e);
+    const hint = "; `scoutfs archive init --mount PATH --directory PATH` writes one";
+    throw new FsError(errno, `${path}: ${strerror(errno)}${errno === ENOENT ? hint : ""}`);
+  }
+  return parseConfig(path, bytes, uidOf);
+}
+
+/** Of the filesystem that has `path`, or would have it. */
+const deviceOf = (path: string): Promise<number> =>
+  Deno.stat(path).then(({ dev }) => dev, () => deviceOf(dirname(path)));
+
+/** The file's own check sees neither symbolic links nor bind mounts. */
+async function requireOutside({ spool, targets }: Config, device: number): Promise<void> {
+  const places = new Map([["spool", spool]]);
+  for (const [name, t] of targets) if ("directory" in t) places.set(`target ${name}`, t.directory);
+  const checks = places.entries().map(async ([what, path]) => {
+    if (await deviceOf(path) === device) {
+      throw new FsError(EINVAL, `${what}: ${path} ${IN_THE_VOLUME}`);
+    }
+  });
+  const late = Promise.withResolvers<void>(), timer = setTimeout(late.resolve, PLACE_DEADLINE_MS);
+  await Promise.race([Promise.all(checks), late.promise]).finally(() => clearTimeout(timer));
+}
+
+/** From a configuration or its path. The mount is busy until the result is disposed of. */
+export async function openEnv(
+  from: Config | string,
+  monitor: Monitor,
+  signal = new AbortController().signal,
+): Promise<HostEnv> {
+  const config = typeof from === "string" ? readConfig(from) : from,
+    clock = systemWallClock(signal);
+  await using opening = new AsyncDisposableStack();
+  const volume = opening.use(await openMountedVolume(config.mount));
+  await requireOutside(config, (await volume.mount.stat()).device);
+  const opened = opening.move();
+  return {
+    config,
+    policy: config.policy,
+    volume,
+    targets: new Map(
+      config.targets.entries().map(([name, t]) => [name, opened.use(openTarget(name, t))]),
+    ),
+    spool: new DirectorySpool(config.spool, volume.fsid, clock),
+    clock,
+    random: new SystemRandom(),
+    monitor,
+    signal,
+    [Symbol.asyncDispose]: () => opened.disposeAsync(),
+  };
+}
+
+export const envOf = ({ options, monitor }: Report): Promise<HostEnv> =>
+  openEnv(options.config, monitor);

@@ -1,0 +1,37 @@
+/** `scoutfs archive copy`, `release`, `stage` and `rescan`. */
+
+import { copyFiles, releaseFiles, rescan, stageFiles } from "../../archive/agent/commands.ts";
+import type { Outcome } from "../../archive/agent/survey.ts";
+import { openArchive } from "../../archive/state/home.ts";
+import { envOf, type HostEnv } from "./env.ts";
+import { DONE, type FileOptions, Outcomes } from "./outcomes.ts";
+import { namedInodes, shownPath } from "./paths.ts";
+import type { DryRun, Report } from "./report.ts";
+
+const COMMANDS = { copy: copyFiles, release: releaseFiles, stage: stageFiles };
+
+const shown = (env: HostEnv, file: Outcome): Outcome =>
+  file.path === `inode ${file.ino}` ? file : { ...file, path: shownPath(env, file.path) };
+
+export async function act(
+  report: Report,
+  verb: keyof typeof COMMANDS,
+  paths: readonly string[],
+  { recursive = false, wait = false, dryRun = false }: FileOptions,
+): Promise<void> {
+  await using env = await envOf(report);
+  const archive = await openArchive(env), roots = await namedInodes(report, env, paths, recursive);
+  if (roots.length === 0) return;
+  const outcomes = new Outcomes(report, verb, dryRun), named = new Set(roots);
+  if (!dryRun) report.showProgress(DONE[verb]);
+  const tell = (file: Outcome) => outcomes.add(shown(env, file), named.has(file.ino));
+  await COMMANDS[verb](archive, roots, { wait, dryRun }, tell);
+  outcomes.sumUp();
+}
+
+export async function rescanAll(report: Report, { dryRun = false }: DryRun): Promise<void> {
+  await using env = await envOf(report);
+  const outcomes = new Outcomes(report, "queue", dryRun);
+  await rescan(await openArchive(env), { dryRun }, (file) => outcomes.add(shown(env, file)));
+  outcomes.sumUp();
+}

@@ -1,0 +1,110 @@
+/** `scoutfs archive init`, and the configuration that it can write. */
+
+import { dirname, resolve } from "node:path";
+import { isTargetFailure } from "../../archive/errors.ts";
+import { parseConfig } from "../../archive/policy/config.ts";
+import { DEFAULT_SPOOL } from "../../archive/policy/schema.ts";
+import { initArchive } from "../../archive/state/ownership.ts";
+import { errnoOfCall, reasonOfCall } from "../../archive/targets/disk_file.ts";
+import { bytesOfText } from "../../format/text.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { exists, removeFile } from "../../fs/sys/paths.ts";
+import { invalidValue, UsageError } from "../terminal/command.ts";
+import { type HostEnv, openEnv, readConfig, uidOf } from "./env.ts";
+import type { DryRun, Report } from "./report.ts";
+
+interface InitOptions extends DryRun {
+  readonly mount?: string;
+  readonly directory?: string;
+  readonly spool?: string;
+}
+
+function quoted(path: string): string {
+  if (!path.isWellFormed()) {
+    throw invalidValue(`${path}: a path in the configuration must be UTF-8`);
+  }
+  return JSON.stringify(resolve(path));
+}
+
+const configText = (mount: string, directory: string, spool: string): string =>
+  `# The archive of one ScoutFS volume: see scoutfs-archive.toml(5).
+# Keep a copy elsewhere: this file and one target restore a lost volume.
+mount = ${quoted(mount)}
+
+# Packs are assembled here. Losing it loses nothing.
+spool = ${quoted(spool)}
+
+# A file is copied when it has not changed for this long.
+settle = "10m"
+
+# When the data device fills, the files that were not read for longest are released.
+release = { above = "85%", down_to = "70%" }
+
+# How often names and attributes are recorded, and how far back a restore can go.
+catalog = { every = "15m", keep = "90d" }
+
+# Prometheus metrics, at /metrics.
+# metrics = "127.0.0.1:9470"
+
+# After adding a target, run \`scoutfs archive init\` and \`scoutfs archive rescan\`.
+[target]
+main = { directory = ${quoted(directory)} }
+# cloud = { s3 = "https://s3.example.org/bucket", credentials = "/etc/scoutfs/s3.key" }
+
+# Without rules, every file goes to all targets. With rules, the first that matches counts,
+# and a file that matches none gets no copy.
+# [[rule]]
+# path = "scratch/**"
+# copies = []
+#
+# [[rule]]
+# copies = ["main"]
+`;
+
+/** False: the file has this text already. */
+function writeNew(path: string, text: string): boolean {
+  if (!path.isWellFormed()) {
+    throw invalidValue(`${path}: the name of a new configuration must be UTF-8`);
+  }
+  try {
+    if (!exists(path)) {
+      Deno.mkdirSync(dirname(path), { recursive: true });
+      Deno.writeTextFileSync(path, text, { createNew: true, mode: 0o644 });
+      return true;
+    }
+    if (Deno.readTextFileSync(path) === text) return false;
+  } catch (e) {
+    throw new FsError(errnoOfCall(e), `cannot write ${path}: ${reasonOfCall(e)}`);
+  }
+  throw invalidValue(`${path} exists: edit it, and run init without --mount and --directory`);
+}
+
+async function initialize(env: HostEnv): Promise<string> {
+  using trial = env.spool.create();
+  await trial.write(new Uint8Array(1), 0);
+  return (await initArchive(env)).id;
+}
+
+export async function init(
+  report: Report,
+  { mount, directory, spool, dryRun }: InitOptions,
+): Promise<void> {
+  const path = report.options.config;
+  const text = mount && directory ? configText(mount, directory, spool || DEFAULT_SPOOL) : null;
+  if (text === null && (mount ?? directory ?? spool) !== undefined) {
+    throw new UsageError("writing a configuration needs both --mount and --directory");
+  }
+  const config = text === null ? readConfig(path) : parseConfig(path, bytesOfText(text), uidOf);
+  await using env = await openEnv(config, report.monitor);
+  const facts = { config: path, mount: config.mount, targets: [...config.targets.keys()] };
+  if (dryRun) return report.result(facts, ...(text ?? `${path} is valid`).trimEnd().split("\n"));
+  const isNew = text !== null && writeNew(path, text);
+  const archive = await initialize(env).catch((e: unknown) => {
+    // The file is what a restore from another volume's target needs.
+    if (isNew && isTargetFailure(e, "foreign")) report.note(`wrote ${path}`);
+    else if (isNew) removeFile(path);
+    throw e;
+  });
+  const ready = `archive ${archive} of ${config.mount} is ready on: ${facts.targets.join(", ")}`;
+  report.result({ archive, ...facts }, ...isNew ? [`wrote ${path}`] : [], ready);
+}

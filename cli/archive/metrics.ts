@@ -1,0 +1,64 @@
+/** Prometheus metrics of the agent. A scrape only reads the monitor: it asks no mount and no target. */
+
+import { Counter, Gauge, Registry } from "prom-client";
+import type { Monitor } from "../../archive/monitor.ts";
+import type { Config } from "../../archive/policy/config.ts";
+import { listenForScrapes } from "../daemon/metrics.ts";
+
+const age = (since: number | null): number =>
+  since === null ? 0 : Math.max(0, Date.now() - since) / 1000;
+
+function metricsText(
+  { done, failures, since, alerts }: Monitor,
+  { mount, policy }: Config,
+  stageOnly: boolean,
+): Promise<string> {
+  const registry = new Registry();
+  registry.setDefaultLabels({ mountpoint: mount });
+  const named = (name: string, help: string, ...labelNames: string[]) => (
+    { name: `scoutfs_archive_${name}`, help, labelNames, registers: [registry] }
+  );
+  const gauge = (name: string, help: string, value: number) =>
+    new Gauge(named(name, help)).set(value);
+
+  for (const unit of ["files", "bytes"] as const) {
+    const total = new Counter(named(`${unit}_total`, `Work of this agent, in ${unit}`, "action"));
+    for (const action of ["copied", "released", "staged"] as const) {
+      total.inc({ action }, done[action][unit]);
+    }
+  }
+  const failed = new Counter(named("failures_total", "Files that failed, and bad copies", "kind"));
+  for (const [kind, count] of Object.entries(failures)) failed.inc({ kind }, count);
+  const standing = new Gauge(
+    named("alert", "1 while something fails; the log says why", "subject"),
+  );
+  for (const subject of alerts.keys()) standing.set({ subject }, 1);
+  gauge(
+    "oldest_waiter_seconds",
+    "Longest wait for offline data on this node",
+    age(since.oldestWaiter),
+  );
+  if (stageOnly) return registry.metrics();
+  gauge(
+    "oldest_uncopied_seconds",
+    "Age of the oldest file without a copy",
+    age(since.oldestUncopied),
+  );
+  // Without any point the age must still grow, or no alert would ever fire.
+  gauge(
+    "catalog_age_seconds",
+    "Age of the newest catalog point",
+    age(since.newestPoint ?? performance.timeOrigin),
+  );
+  gauge("settle_seconds", "The configured settle", policy.settleMs / 1000);
+  gauge("catalog_every_seconds", "The configured catalog.every", policy.catalog.everyMs / 1000);
+  return registry.metrics();
+}
+
+/** Returns what stops it. */
+export const serveMetrics = (
+  address: string,
+  monitor: Monitor,
+  config: Config,
+  stageOnly: boolean,
+): () => void => listenForScrapes(address, () => metricsText(monitor, config, stageOnly));

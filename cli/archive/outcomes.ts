@@ -1,0 +1,58 @@
+/** Prints what became of files: in JSON each one, as text the exceptions and a sum. */
+
+import type { Outcome } from "../../archive/agent/survey.ts";
+import { jsonText } from "../../format/text.ts";
+import { amountText } from "./progress.ts";
+import type { DryRun, Report } from "./report.ts";
+
+export interface FileOptions extends DryRun {
+  readonly recursive?: boolean;
+  readonly wait?: boolean;
+}
+
+export const DONE = {
+  copy: "copied",
+  release: "released",
+  stage: "staged",
+  queue: "queued",
+} as const;
+const ALREADY = { ...DONE, release: "offline", stage: "online" };
+/** A target that is away says the same of every file. */
+const MAX_WAITING_NAMED = 10;
+
+export class Outcomes {
+  readonly #counts = { done: 0, already: 0, excluded: 0, later: 0, failed: 0 };
+  #bytes = 0;
+
+  constructor(
+    private readonly report: Report,
+    private readonly verb: keyof typeof DONE,
+    private readonly dryRun: boolean,
+  ) {}
+
+  /** `isNamed`: on the command line, where a file that the rules exclude is a failure. */
+  add(outcome: Outcome, isNamed = false): void {
+    const { report, verb } = this, { path, result, reason } = outcome;
+    const count = ++this.#counts[result];
+    if (result === "done") this.#bytes += outcome.bytes;
+    const lines = result === "done" && this.dryRun ? [`would ${verb} ${path}`] : [];
+    report.result({ ...outcome, ...jsonText("path", path) }, ...lines);
+    if (result === "done" || result === "already" || (result === "excluded" && !isNamed)) return;
+    const isThawing = verb === "stage" && result === "later" && reason?.endsWith("being thawed");
+    if (!isThawing) Deno.exitCode = 1;
+    if (result === "later" && count > MAX_WAITING_NAMED) return;
+    if (isThawing) report.note(`${path} is queued for the agent: ${reason}`);
+    else report.problem(`cannot ${verb} ${path}${result === "later" ? " yet" : ""}: ${reason}`);
+  }
+
+  sumUp(): void {
+    const { verb } = this, { done, already, excluded, later, failed } = this.#counts;
+    const amount = amountText({ files: done, bytes: this.#bytes });
+    const parts = [`${this.dryRun ? `would ${verb}` : DONE[verb]} ${amount}`];
+    if (already > 0) parts.push(`${already} already ${ALREADY[verb]}`);
+    if (excluded > 0) parts.push(`${excluded} excluded`);
+    if (later > 0) parts.push(`${later} not yet (see --wait)`);
+    if (failed > 0) parts.push(`${failed} failed`);
+    this.report.result(null, parts.join(", "));
+  }
+}

@@ -1,0 +1,33 @@
+/** Amounts and times for people, and the text of the progress line. */
+
+import type { Amount } from "../../archive/monitor.ts";
+import { formatSize } from "../terminal/sizes.ts";
+
+export const counted = (count: number, one: string, many = `${one}s`): string =>
+  `${count} ${count === 1 ? one : many}`;
+
+export const amountText = ({ files, bytes }: Amount, noun = "file"): string =>
+  `${counted(files, noun)} (${formatSize(bytes, " ")})`;
+
+/** With its milliseconds, so that `restore --at` finds the same point. */
+export const timeText = (ms: number | null): string | null =>
+  ms === null ? null : new Date(ms).toJSON();
+
+export function durationText(ms: number): string {
+  const seconds = Math.max(0, ms / 1000);
+  const units = [[86_400, "days"], [3600, "h"], [60, "min"]] as const;
+  const [size, unit] = units.find(([size]) => seconds >= 2 * size) ?? [1, "s"];
+  return `${Math.round(seconds / size)} ${unit}`;
+}
+
+export function progressText(verb: string, done: Amount, all: Amount | null, ms: number): string {
+  const noun = verb === "verified" ? "pack" : "file";
+  const head = `${verb} ${amountText(done, noun)}`,
+    rate = `${formatSize(done.bytes * 1000 / ms)}/s`;
+  if (all === null) return `${head}, ${rate}`;
+  // These two move no data.
+  const measure = verb === "released" || verb === "restored" ? "files" : "bytes";
+  const share = Math.min(1, done[measure] / all[measure]) || 0;
+  const left = share > 0 ? `, ${durationText(ms / share - ms)} left` : "";
+  return `${head}, ${Math.floor(100 * share)}%, ${rate}${left}`;
+}

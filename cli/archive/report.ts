@@ -1,0 +1,85 @@
+/**
+ * What a subcommand says: results on standard output, as text or JSON; problems and progress on
+ * standard error. A problem, or an alert that stands at the end, makes the exit status 1.
+ */
+
+import { Monitor } from "../../archive/monitor.ts";
+import { printable } from "../../format/text.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { printLine, tryPrintError, tryWriteError } from "../terminal/output.ts";
+import { progressText } from "./progress.ts";
+
+export interface Common {
+  readonly config: string;
+  readonly json?: true;
+}
+
+export interface DryRun {
+  readonly dryRun?: boolean;
+}
+
+const PROGRESS_MS = 250;
+const CLEAR_LINE = "\r\x1b[K";
+
+export class Report implements Disposable {
+  readonly monitor = new Monitor((line) => this.note(line));
+  #timer: ReturnType<typeof setInterval> | undefined;
+  #showsProgress = false;
+
+  constructor(readonly options: Common) {}
+
+  /** `json` with --json, else `lines`. */
+  result(json: object | null, ...lines: string[]): void {
+    if (this.options.json) lines = json === null ? [] : [JSON.stringify(json)];
+    else lines = lines.map(printable);
+    if (lines.length === 0) return;
+    this.#clearProgress();
+    printLine(lines.join("\n"));
+  }
+
+  note(line: string): void {
+    this.#clearProgress();
+    tryPrintError(printable(line));
+  }
+
+  problem(line: string): void {
+    this.note(`error: ${line}`);
+    Deno.exitCode = 1;
+  }
+
+  /** A failure of `work` becomes a problem. */
+  async attempt(work: () => Promise<void>): Promise<void> {
+    try {
+      await work();
+    } catch (thrown) {
+      let e = thrown;
+      while (e instanceof SuppressedError) e = e.suppressed;
+      if (!(e instanceof FsError)) throw e;
+      this.problem(e.message);
+    }
+  }
+
+  /** On a terminal only. */
+  showProgress(verb: keyof Monitor["done"]): void {
+    if (!Deno.stderr.isTerminal()) return;
+    const began = performance.now();
+    this.#timer = setInterval(() => {
+      const { done, expected } = this.monitor;
+      tryWriteError(
+        CLEAR_LINE + progressText(verb, done[verb], expected, performance.now() - began),
+      );
+      this.#showsProgress = true;
+    }, PROGRESS_MS);
+  }
+
+  #clearProgress(): void {
+    if (this.#showsProgress) tryWriteError(CLEAR_LINE);
+    this.#showsProgress = false;
+  }
+
+  [Symbol.dispose](): void {
+    clearInterval(this.#timer);
+    this.#clearProgress();
+    if (this.monitor.alerts.size > 0) Deno.exitCode = 1;
+  }
+}

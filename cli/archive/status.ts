@@ -1,0 +1,66 @@
+/** `scoutfs archive status`, for root. */
+
+import {
+  type ArchiveStatus,
+  archiveStatus,
+  type FileStatus,
+  fileStatuses,
+} from "../../archive/agent/status.ts";
+import { openArchive } from "../../archive/state/home.ts";
+import { jsonText } from "../../format/text.ts";
+import { formatSize } from "../terminal/sizes.ts";
+import { envOf, type HostEnv } from "./env.ts";
+import { fileLines } from "./file_lines.ts";
+import { namedInodes, shownPath } from "./paths.ts";
+import { amountText, counted, durationText, timeText } from "./progress.ts";
+import type { Report } from "./report.ts";
+
+const ago = (time: number): string => `${durationText(Date.now() - time)} ago`;
+
+function rowsOf(env: HostEnv, status: ArchiveStatus): string[][] {
+  const { space: { total, free }, backlog, waiters, newestPoint } = status;
+  const oldest = backlog.oldest === null ? "" : `, the oldest changed ${ago(backlog.oldest)}`;
+  return [
+    ["archive", `${status.archive} of ${env.config.mount}`],
+    ["data device", `${Math.round(100 * (1 - free / total))}% of ${formatSize(total, " ")} used`],
+    ...status.targets.map(({ name, problem }) => [`target ${name}`, problem ? "failing" : "ok"]),
+    ["backlog", `${backlog.isPartial ? "at least " : ""}${amountText(backlog)}${oldest}`],
+    ["lacking a copy", counted(status.incompletePacks, "pack")],
+    ["stage requests", counted(status.stageRequests, "file")],
+    ["waiters", counted(waiters.length, "file")],
+    ...waiters.map((path) => ["", shownPath(env, path)]),
+    [
+      "catalog",
+      newestPoint === null ? "no point yet" : `${timeText(newestPoint)}, ${ago(newestPoint)}`,
+    ],
+  ];
+}
+
+function printArchive(report: Report, env: HostEnv, status: ArchiveStatus): void {
+  const named = (path: string) => jsonText("path", shownPath(env, path));
+  const failures = status.failures.map((failure) => ({ ...failure, ...named(failure.path) }));
+  const lines = rowsOf(env, status).map(([name, value]) => `${name.padEnd(15)} ${value}`);
+  report.result({ ...status, failures, waiters: status.waiters.map(named) }, ...lines);
+  for (const { problem } of status.targets) if (problem !== null) report.problem(problem);
+  for (const { path, reason } of status.failures) {
+    report.problem(`cannot copy ${shownPath(env, path)}: ${reason}`);
+  }
+}
+
+function printFile(report: Report, file: FileStatus): void {
+  const lines = fileLines(file, {
+    rule: file.rules.join(", ") || "none",
+    copies: file.copies.map(({ target, state }) => `${target} (${state})`).join(", ") || "none",
+    failure: file.failure?.reason ?? null,
+  });
+  report.result({ ...file, ...jsonText("path", file.path) }, ...lines);
+}
+
+export async function status(report: Report, paths: readonly string[]): Promise<void> {
+  await using env = await envOf(report);
+  const archive = await openArchive(env);
+  if (paths.length === 0) return printArchive(report, env, await archiveStatus(archive));
+  for await (const file of fileStatuses(archive, await namedInodes(report, env, paths, true))) {
+    printFile(report, { ...file, path: shownPath(env, file.path) });
+  }
+}

@@ -1,0 +1,28 @@
+# What the scripts of archive_test.ts begin with, after admin.sh.
+archive() { scoutfs archive "$1" -c "$TOML" "${@:2}"; }
+TOML=$PWD/archive.toml
+
+# configure TARGET...: directories of these names.
+configure() {
+  printf 'mount = "%s"\nspool = "%s"\nsettle = 0\n' "$MNT" "$PWD/spool"
+  for name; do echo "target.$name.directory = '$PWD/$name'"; done
+} >"$TOML"
+
+start_agent() {
+  scoutfs archive run -c "$TOML" "$@" 2>agent.log &
+  agent=$!
+  eventually 'grep -qs serving agent.log'
+}
+stop_agent() { kill "-${1-TERM}" $agent; wait $agent; }
+
+# refused PATTERN COMMAND...: status 1, and just one line on standard error.
+refused() {
+  local status=0
+  "${@:2}" >/dev/null 2>refusal || status=$?
+  has "$(<refusal)" "$1" && is "$(<refusal)" "$(head -1 refusal)" && is $status 1
+}
+is_online() { is "$(scoutfs stat -s offline_blocks "$1")" 0; }
+spoil() { printf spoilt | dd of="$1" bs=1 seek="$2" conv=notrunc status=none; }
+
+head -c 3000000 /dev/urandom >original
+up

@@ -1,0 +1,129 @@
+/** `scoutfs archive` as it is typed, on a real mount. */
+
+import assert from "node:assert/strict";
+import { progressText } from "../../cli/archive/progress.ts";
+import { adminTest } from "../helpers/admin.ts";
+import { freePort } from "../helpers/ports.ts";
+
+const WORDS = new URL("./archive.sh", import.meta.url).pathname;
+const archiveTest = (name: string, script: string) => adminTest(name, `. '${WORDS}'\n${script}`);
+
+archiveTest(
+  "the cycle, with the file that init writes and no agent",
+  String.raw`
+  has "$(archive init --mount $MNT --directory nas --spool spool)" 'wrote .*is ready'
+  mkdir $MNT/d; odd=$MNT/d/$'\xff\n'; cp original $MNT/d/f; echo odd >"$odd"
+  has "$(archive run --once)" 'copied 0 files.*10 min .settle'
+  has "$(archive status)" 'backlog +2 files'
+  refused 'cannot release .*/d/f' archive release $MNT/d/f
+  refused 'add -r' archive copy $MNT/d
+  has "$(archive copy -r --json $MNT/d)" '"path_hex":"[0-9a-f]*2fff0a"'
+  has "$(archive release --dry $MNT/d/f)" "would release $MNT/d/f"; is_online $MNT/d/f
+  has "$(archive release -r $MNT)" '^released 2 files'
+  has "$(archive status $MNT/d/f)" "offline.*main .verified.*$(sha256sum <original | cut -c-64)"
+  archive run --once; rm -r $MNT/d; archive run --once
+  at=$(archive versions d/f | tail -1 | cut -d' ' -f1)
+  has "$(archive restore -n $MNT/d)" "would restore $MNT/d/f"; test ! -e $MNT/d
+  (cd $MNT; archive restore d/f "$odd"; archive restore --at $at --to old d/f)
+  has "$(archive stage -r $MNT)" '^staged 3 files'
+  cmp original $MNT/d/f; cmp original $MNT/old/d/f; is "$(<"$odd")" odd
+  configure main second; mv nas main; archive init; archive rescan; archive run --once
+  has "$(archive status $MNT/d/f)" 'second .verified'
+  down`,
+);
+
+archiveTest(
+  "mistakes in the file and on the command line",
+  String.raw`
+  refused 'archive.toml: No such file.*init --mount' archive run
+  refused 'not the root of a ScoutFS mount' archive init --mount bin --directory nas
+  refused 'Not a directory' archive init --mount $MNT --directory original/x --spool spool
+  test ! -e $TOML
+  configure nas; echo 'pack_sice = 1' >>$TOML
+  refused "archive.toml:5: .*'pack_size'" archive init
+  refused 'exists: edit it' archive init --mount $MNT --directory nas
+  configure nas
+  for place in nas spool; do
+    ln -s $MNT $place; refused "$place must not be inside" archive init; rm $place
+  done
+  refused 'has no archive' archive run
+  archive init
+  refused 'not in the volume' archive copy original
+  refused 'none.*No such file' archive stage $MNT/none
+  refused 'not in the volume' archive restore $MNT/../x
+  refused 'not in the volume' archive restore ''
+  fails 1 'not in the archive' archive versions $MNT/none
+  fails 64 'not a time' archive restore --all --at soon
+  fails 64 'either paths or --all' archive restore
+  fails 64 'Did you mean restore' archive restor
+  fails 64 'one of: init, run' scoutfs archive
+  down`,
+);
+
+archiveTest(
+  "a target or spool that fails is one line, and nothing is released",
+  String.raw`
+  mkdir nas spool; mount -t tmpfs nas nas; mount -t tmpfs spool spool
+  configure nas; archive init; archive run --once; cp original $MNT/f
+  blocked() { refused "$1" archive run --once; fails 1 'cannot release' archive release $MNT/f; }
+  mount -o remount,size=1M nas; blocked 'target nas: .*No space left'
+  mount -o remount,size=50M,ro nas; blocked 'target nas: .*Read-only'
+  mount -o remount,rw nas; mount -t tmpfs empty nas; blocked 'target nas: .*is it mounted'
+  refused 'is it mounted' archive status
+  is "$(ls -A nas)" ''; umount nas
+  mount -o remount,size=4k spool; blocked 'spool'
+  is_online $MNT/f
+  mount -o remount,size=50M spool; archive run --once; archive release $MNT/f
+  down`,
+);
+
+archiveTest(
+  "damage is noticed and repaired; another volume only reads until it adopts",
+  String.raw`
+  configure a b; archive init; cp original $MNT/f; archive run --once; archive release $MNT/f
+  spoil $(find a -name '*.tar') 100000
+  has "$(archive stage $MNT/f 2>&1)" 'staged 1 file'; cmp original $MNT/f
+  fails 1 'on a: bad' archive verify -n
+  has "$(archive verify 2>&1)" 'on a: repaired'
+  find b/packs b/catalog -type f -size +0 ! -path '*/points/*' -exec truncate -s -9 {} +
+  has "$(archive verify 2>&1)" 'on b: repaired.*catalog on b: repaired'
+  down; scoutfs mkfs -f -A -Q 0,127.0.0.1,${freePort()} $META $DATA; up
+  configure b
+  refused 'another volume' archive init
+  has "$(archive restore --all 2>&1)" 'archive adopt'
+  archive adopt -n; refused 'another volume' archive run --once
+  archive adopt; archive run --once; archive stage $MNT/f; cmp original $MNT/f
+  down`,
+);
+
+archiveTest(
+  "the agent alerts, goes on, outlives its mount and ends on a signal",
+  String.raw`
+  port=${freePort()}
+  scrape() { { printf 'GET /metrics HTTP/1.0\r\n\r\n' >&3; cat <&3; } 3<>/dev/tcp/127.0.0.1/$port; }
+  configure nas; echo "metrics = '127.0.0.1:$port'" >>$TOML; archive init
+  cp original $MNT/f; archive release --wait $MNT/f
+  mv nas away; start_agent; cmp original $MNT/f & reader=$!
+  eventually 'scrape | grep -q "^scoutfs_archive_alert.*target nas"'
+  eventually 'scrape | grep -q "^scoutfs_archive_oldest_waiter.* [1-9]"'
+  for name in $(grep -oh 'scoutfs_archive_\w*' ${import.meta.dirname}/../../packaging/*.{yml,json}); do
+    has "$(scrape)" $'\n'$name'[{]'
+  done
+  mv away nas; wait $reader
+  archive release $MNT/f; umount -l $MNT; released; up; cmp original $MNT/f
+  archive release $MNT/f; kill -9 $(server); eventually 'umount $MNT'; up; cmp original $MNT/f
+  is $(grep -c 'to be mounted again' agent.log) 2
+  stop_agent; rm agent.log
+  archive release $MNT/f; start_agent --stage-only; cmp original $MNT/f; stop_agent INT
+  down`,
+);
+
+Deno.test("progress has rate and time left", () => {
+  const text = progressText(
+    "copied",
+    { files: 1, bytes: 2 ** 30 },
+    { files: 9, bytes: 2 ** 32 },
+    64_000,
+  );
+  assert.equal(text, "copied 1 file (1.00 GB), 25%, 16.00MB/s, 3 min left");
+});
