@@ -31,9 +31,10 @@ export class Monitor {
   /** `log` gets users' names as they are, and makes them printable. */
   constructor(readonly log: (line: string) => void) {}
 
-  /** Logged once, however long it lasts. */
+  /** Logged once, however long it lasts and whatever else fails because of it. */
   raise(subject: string, line: string): void {
-    if (!this.alerts.has(subject)) this.log(`error: ${line}`);
+    const isTold = this.alerts.values().some((cause) => line.endsWith(cause));
+    if (!this.alerts.has(subject) && !isTold) this.log(`error: ${line}`);
     this.alerts.set(subject, line);
   }
 
