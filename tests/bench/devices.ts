@@ -65,10 +65,12 @@ async function beside(
   return rate;
 }
 
+/** Of a file that the readers do not have open: the kernel keeps no names of open files. */
 function statRate(dir: string): number {
+  Deno.createSync(`${dir}/cached`).close();
   let count = 0;
   for (const end = performance.now() + 1500; performance.now() < end; count++) {
-    Deno.statSync(`${dir}/one.0.0`);
+    Deno.statSync(`${dir}/cached`);
   }
   return count;
 }
