@@ -38,6 +38,10 @@ export const IOC_READ_XATTR_INDEX = ioc(R, 23, 72);
 export const IOC_PUNCH_OFFLINE = ioc(W, 24, 32);
 export const IOC_INJECT_TOTL_DELTA = ioc(W, 25, 40);
 export const IOC_PRIVATE_FIEMAP = ioc(W, 128, 32);
+// Ours too: ioctl_batch.ts
+export const IOC_DESCRIBE_INODES = ioc(W, 129, 32);
+export const IOC_READ_FILES = ioc(W, 130, 32);
+export const IOC_CHANGE_INODES = ioc(W, 131, 32);
 
 // Mask bits of GET_ATTR_X and SET_ATTR_X
 export const IOC_IAX_META_SEQ = 1 << 0;

@@ -41,3 +41,13 @@ export const FIEMAP_EXTENT_LAST = 0x1;
 export const FIEMAP_EXTENT_UNKNOWN = 0x2;
 export const FIEMAP_EXTENT_DELALLOC = 0x4;
 export const FIEMAP_EXTENT_UNWRITTEN = 0x800;
+
+/** Device numbers: the kernel's own (major << 20 | minor) as FUSE and stat(2) carry them, and back. */
+export const encodeRdev = (rdev: number): number => {
+  const major = rdev >>> 20, minor = rdev & 0xfffff;
+  return ((minor & 0xff) | (major << 8) | ((minor & ~0xff) << 12)) >>> 0;
+};
+export const decodeRdev = (dev: number): number => {
+  const major = dev >>> 8 & 0xfff, minor = (dev & 0xff) | (dev >>> 12 & 0xfff00);
+  return (major << 20 | minor) >>> 0;
+};

@@ -54,6 +54,7 @@ export class MountedFs extends Fs {
   async stop(): Promise<void> {
     this.#bench.stop();
     await this.deferred.applied;
+    await this.beforeStop();
     await Promise.all([this.orphans.stop(), this.merging.stop(), this.compaction.stop()]);
     this.locks.fail(errnoError(ENOLINK));
     await this.trans.close();

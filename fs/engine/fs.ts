@@ -142,6 +142,8 @@ export abstract class Fs {
   onOrphanInUse: (ino: number) => void = () => {};
   /** A change of contents took set-id bits that the kernel still believes in; set by the front. */
   onSetIdLost: (ino: number) => void = () => {};
+  /** Makes the last changes of an unmount; set by the front. */
+  beforeStop: () => void | Promise<void> = () => {};
   /** Messages of I/O errors that the log has. */
   readonly #ioErrors = new Set<string>();
   /** Reports of corruption by source. */

@@ -9,7 +9,7 @@
 
 import { Inode } from "../../format/items.ts";
 import { setU64 } from "../../format/bytes.ts";
-import { S_IFLNK, S_IFMT } from "../../format/linux.ts";
+import { encodeRdev, S_IFLNK, S_IFMT } from "../../format/linux.ts";
 
 export const KERNEL_MAJOR = 7;
 export const KERNEL_MINOR = 45;
@@ -167,16 +167,6 @@ const ATTR_VALID_SEC = 86_400;
 
 /** Rounds the length of a directory record up to its alignment. */
 export const align8 = (n: number): number => (n + 7) & ~7;
-
-/** Device numbers: the kernel's own (major << 20 | minor) as FUSE carries them, and back. */
-export const encodeRdev = (rdev: number): number => {
-  const major = rdev >>> 20, minor = rdev & 0xfffff;
-  return ((minor & 0xff) | (major << 8) | ((minor & ~0xff) << 12)) >>> 0;
-};
-export const decodeRdev = (dev: number): number => {
-  const major = dev >>> 8 & 0xfff, minor = (dev & 0xff) | (dev >>> 12 & 0xfff00);
-  return (major << 20 | minor) >>> 0;
-};
 
 /** The time at byte `time` (`Inode.ATIME` …): seconds, two's complement, and nanoseconds. */
 function putTime(v: DataView, secAt: number, nsecAt: number, inode: Inode, time: number): void {

@@ -2,19 +2,20 @@
  * When reading moves an inode's access time, which the kernel leaves to a FUSE filesystem: by the
  * mount's relatime, strictatime, noatime and nodiratime, as the kernel's filesystems do.
  *
- * The new time is put into the cached inode and into no transaction (items-and-operations §22.2): it
- * is written when something else changes the inode, and reading makes nothing for an archive agent to
- * look at. A file is judged when it is opened, a directory or symbolic link when it is read.
+ * The new time is put into the cached inode, and stored later (stored_access_times.ts). A file is
+ * judged when it is opened, a directory or symbolic link when it is read.
  */
 
 import type { Timespec } from "../../format/block.ts";
 import { Inode } from "../../format/items.ts";
+import { O_ACCMODE, O_NOATIME, O_WRONLY } from "../../format/linux.ts";
+import type { Fs } from "../engine/fs.ts";
 import type { Timers } from "../io/env.ts";
+import type { KernelNotifier } from "./notify.ts";
+import type { Remounts } from "./remounts.ts";
+import { StoredAccessTimes } from "./stored_access_times.ts";
 
 const DAY_SEC = 86_400;
-const O_WRONLY = 1;
-const O_ACCMODE = 3;
-const O_NOATIME = 0o1000000;
 
 export type AtimeRule = "never" | "relative" | "always";
 
@@ -42,24 +43,29 @@ function rulesOf(options: readonly string[]): Rules {
 }
 
 const isAfter = (a: Timespec, b: Timespec): boolean =>
-  a.sec > b.sec || (a.sec === b.sec && a.nsec > b.nsec);
+  a.secBig > b.secBig || (a.secBig === b.secBig && a.nsec > b.nsec);
 
 export class AccessTimes {
   /** Files that were opened and not read since, whose time moves with the next read. */
   readonly #due = new Set<number>();
   readonly #clock: Pick<Timers, "realtime">;
   readonly #current: () => readonly string[];
+  readonly #stored: StoredAccessTimes;
   #rules: Rules;
 
-  /** `current` gives the generic mount options, another array than `options` after a remount. */
   constructor(
-    clock: Pick<Timers, "realtime">,
-    options: readonly string[],
-    current = () => options,
+    fs: Fs,
+    remounts: Pick<Remounts, "readOnly" | "options">,
+    notifier: Pick<KernelNotifier, "attributesGone">,
   ) {
-    this.#clock = clock;
-    this.#current = current;
-    this.#rules = rulesOf(options);
+    this.#clock = fs.clock;
+    this.#current = () => remounts.options();
+    this.#rules = rulesOf(remounts.options());
+    this.#stored = new StoredAccessTimes(fs, {
+      isReadOnly: () => remounts.readOnly,
+      isDue: (inode) => this.#isDue("files", inode),
+      onMoved: (ino) => notifier.attributesGone(ino),
+    });
   }
 
   /** A file is opened; true when its time moves with the next read, which has to reach us. */
@@ -76,14 +82,26 @@ export class AccessTimes {
   }
 
   /** A directory or symbolic link is read. */
-  visited(inode: Inode, isDirectory: boolean): void {
-    if (this.#isDue(isDirectory ? "directories" : "files", inode)) this.move(inode);
+  visited(ino: number, inode: Inode, isDirectory: boolean): void {
+    if (this.#isDue(isDirectory ? "directories" : "files", inode)) this.move(ino, inode);
   }
 
   /** The inode was read now. */
-  move(inode: Inode): void {
-    const { sec, nsec } = this.#clock.realtime();
-    inode.setTime(Inode.ATIME, sec, nsec);
+  move(ino: number, inode: Inode): void {
+    const now = this.#clock.realtime();
+    inode.setTime(Inode.ATIME, now.sec, now.nsec);
+    this.#stored.note(ino, inode, now);
+  }
+
+  /** For a copy of an inode: the cached one loses its time with its lock, or to make room. */
+  addUnstored(ino: number, copy: Inode): void {
+    const time = this.#stored.timeFor(ino, copy);
+    if (time !== null) copy.setTime(Inode.ATIME, time.sec, time.nsec);
+  }
+
+  /** Before the commit of a sync or an unmount. */
+  flush(): Promise<void> {
+    return this.#stored.flush();
   }
 
   /** The kernel does not know the inode any more. */
@@ -98,6 +116,6 @@ export class AccessTimes {
     if (rule !== "relative") return rule === "always";
     const { atime } = inode;
     return !isAfter(atime, inode.mtime) || !isAfter(atime, inode.ctime) ||
-      atime.sec + DAY_SEC <= this.#clock.realtime().sec;
+      Number(atime.secBig) + DAY_SEC <= this.#clock.realtime().sec;
   }
 }

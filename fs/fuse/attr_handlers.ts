@@ -1,10 +1,8 @@
-/** Requests on attributes, extended attributes, and ioctls. */
+/** Requests on attributes and extended attributes. */
 
-import { ENODATA, ENOTTY, ERANGE } from "../../format/errno.ts";
+import { ENODATA, ERANGE } from "../../format/errno.ts";
 import { assert, errnoError } from "../io/errors.ts";
 import { getattr, type Time } from "../ops/attr.ts";
-import type { CachedBytes } from "../ioctl/request.ts";
-import { ioctl, type IoctlReply } from "../ioctl/table.ts";
 import { setattrJob, type SetattrRequest } from "../ops/setattr.ts";
 import { getXattr, listXattr, removeXattr, setXattr } from "../ops/xattr.ts";
 import * as abi from "./abi.ts";
@@ -57,7 +55,7 @@ export function attrHandlers(context: ServeContext, table: HandlerTable): void {
     const name = req.name(at);
     const value = req.window(at + name.length + 1, size).slice();
     if (isOutsideIoctl(req, name, flags)) {
-      return outsideIoctl(context, req, name, { input: value, dropCached });
+      return outsideIoctl(context, req, name, value);
     }
     return run(fs, req, (op) => {
       setXattr(op, fs, ino, name, value, flags, killSgid);
@@ -70,45 +68,6 @@ export function attrHandlers(context: ServeContext, table: HandlerTable): void {
       removeXattr(op, fs, ino, name);
       return 0;
     });
-  };
-
-  const dropCached = (bytes: readonly CachedBytes[]): void | Promise<void> => {
-    const drops = bytes.map(({ ino, from, to }) => {
-      context.notifier.invalidateAttributes(ino);
-      return context.cache.changed(ino, from, to);
-    });
-    if (drops.some((d) => d !== null)) return Promise.all(drops).then(() => {});
-  };
-  table[abi.IOCTL] = (req) => {
-    const flags = req.u32(8), cmd = req.u32(12);
-    // A file's handle is the open's flags (file_handlers.ts); directories are only open for reading.
-    const openFlags = (flags & abi.IOCTL_DIR) !== 0 ? 0 : req.u32(0);
-    const inSize = req.u32(24), outSize = req.u32(28);
-    if ((flags & abi.IOCTL_COMPAT) !== 0 || outSize > OUT_BYTES - abi.IOCTL_OUT) {
-      throw errnoError(ENOTTY);
-    }
-    const answer = ioctl(fs, {
-      ino: req.ino,
-      cmd,
-      arg: req.big(16),
-      input: req.window(abi.IOCTL_IN, inSize).slice(),
-      syncArrives: context.syncArrives,
-      openFlags,
-      caller: req,
-      id: req.unique,
-      readOnly: context.readOnly,
-      takeBuffer: (bytes) => context.takeData(req, bytes),
-      dropCached,
-    });
-    const put = (r: IoctlReply): Answer => {
-      assert(r.output.length <= outSize, "an ioctl answers more than its command holds");
-      const v = req.out.view;
-      v.setInt32(0, r.result, true);
-      for (let o = 4; o < abi.IOCTL_OUT; o += 4) v.setUint32(o, 0, true);
-      req.out.bytes.set(r.output, abi.IOCTL_OUT);
-      return abi.IOCTL_OUT + r.output.length;
-    };
-    return answer instanceof Promise ? answer.then(put) : put(answer);
   };
 }
 

@@ -15,26 +15,21 @@ const MAKE_OFFLINE = [IOC_RELEASE, IOC_SETATTR_MORE, IOC_SET_ATTR_X];
 
 /** Puts itself before the handlers of `table`. */
 export function outlastKeptNames(
-  { cache, leases }: ServeContext,
+  { cache, freshOffline }: ServeContext,
   rules: AliasRules,
   table: HandlerTable,
 ): void {
   const open = table[abi.OPEN]!, ioctl = table[abi.IOCTL]!;
-  /** By inode. */
-  const expiries = new Map<number, Promise<void>>();
 
   table[abi.IOCTL] = (req) => {
     const { ino } = req, cmd = req.u32(12);
-    // The file is open, so it gets no further leases.
-    const expiry = MAKE_OFFLINE.includes(cmd) ? leases.expiry(ino) : null;
+    const expiry = MAKE_OFFLINE.includes(cmd) ? freshOffline.begin(ino) : null;
     if (expiry === null) return ioctl(req);
-    expiries.set(ino, expiry);
-    void expiry.then(() => expiries.get(ino) === expiry && expiries.delete(ino));
     const othersMayWrite = cmd === IOC_RELEASE && cache.writerCount(ino) > 1;
     return othersMayWrite ? expiry.then(req.postponed(() => ioctl(req))) : ioctl(req);
   };
   table[abi.OPEN] = (req) => {
-    const expiry = opensForWriting(req.u32(0)) ? expiries.get(req.ino) : undefined;
+    const expiry = opensForWriting(req.u32(0)) ? freshOffline.of(req.ino) : undefined;
     if (expiry === undefined || rules.isAgent(req.pid)) return open(req);
     return expiry.then(req.postponed(() => open(req)));
   };

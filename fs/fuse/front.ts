@@ -20,6 +20,7 @@ import { addHiddenTree, type HiddenDirectory } from "./hidden_tree.ts";
 import { IoctlMemory } from "./ioctl_memory.ts";
 import { KernelCache } from "./kernel_cache.ts";
 import { Listers } from "./listers.ts";
+import { LeaseExpiries } from "./name_leases.ts";
 import { PageFills } from "./page_fills.ts";
 import type { Remounts } from "./remounts.ts";
 import type { FuseRequest } from "./request.ts";
@@ -75,8 +76,9 @@ function contextOf(parts: FrontParts): ServeContext {
     notifier,
     cache: new KernelCache({ notifier, kernel, clock, refs, reopenLock }),
     leases: parts.leases,
+    freshOffline: new LeaseExpiries(parts.leases),
     listers: new Listers(),
-    times: new AccessTimes(clock, remounts.options(), () => remounts.options()),
+    times: new AccessTimes(fs, remounts, notifier),
     fills: new PageFills(fs.waiters, clock, parts.threads, kernel.pageBytes),
     get readOnly() {
       return remounts.readOnly;

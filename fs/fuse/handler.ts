@@ -5,7 +5,7 @@ import type { Op } from "../engine/op.ts";
 import type { AccessTimes } from "./access_times.ts";
 import type { KernelFeatures } from "./init.ts";
 import type { KernelCache } from "./kernel_cache.ts";
-import type { NameLeases } from "./name_leases.ts";
+import type { LeaseExpiries, NameLeases } from "./name_leases.ts";
 import type { KernelNotifier, NameNotifier } from "./notify.ts";
 import type { PageFills } from "./page_fills.ts";
 import type { FuseRequest } from "./request.ts";
@@ -17,6 +17,7 @@ export interface ServeContext {
   readonly fs: Fs;
   readonly cache: KernelCache;
   readonly leases: NameLeases;
+  readonly freshOffline: LeaseExpiries;
   readonly listers: Listers;
   readonly times: AccessTimes;
   readonly notifier: KernelNotifier & NameNotifier;

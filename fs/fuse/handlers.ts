@@ -12,11 +12,14 @@ import { attrHandlers } from "./attr_handlers.ts";
 import { fileHandlers } from "./file_handlers.ts";
 import { isHiddenNode } from "./hidden_tree.ts";
 import type { HandlerTable, ServeContext } from "./handler.ts";
+import { ioctlHandler } from "./ioctl_handler.ts";
 import { orphanEvictor } from "./kept_orphans.ts";
 import { KnownNames } from "./known_names.ts";
 import { listingHandlers } from "./listing_handlers.ts";
 import { nameHandlers } from "./name_handlers.ts";
 import { type Handler, NO_ANSWER } from "./session.ts";
+
+const FSYNC_FDATASYNC = 1;
 
 /** Everything but INIT and DESTROY; from now on losing a lock takes back what the kernel caches. */
 export function requestHandlers(context: ServeContext): HandlerTable {
@@ -31,6 +34,7 @@ export function requestHandlers(context: ServeContext): HandlerTable {
   listingHandlers(context, names, handlers);
   attrHandlers(context, handlers);
   fileHandlers(context, handlers);
+  handlers[abi.IOCTL] = ioctlHandler(context);
 
   handlers[abi.FORGET] = (req) => {
     forget(context, names, req.ino, req.u64(0));
@@ -51,8 +55,14 @@ export function requestHandlers(context: ServeContext): HandlerTable {
       () => 0,
     );
   handlers[abi.FSYNC] = synced;
-  handlers[abi.FSYNCDIR] = synced;
-  handlers[abi.SYNCFS] = synced;
+  const syncedAll: Handler = (req) => context.times.flush().then(() => synced(req));
+  // fsync(2) of the root stands in where sync(2) does not arrive; fdatasync(2) asks for no times.
+  handlers[abi.FSYNCDIR] = (req) =>
+    req.ino === abi.ROOT_NODE && (req.u32(8) & FSYNC_FDATASYNC) === 0
+      ? syncedAll(req)
+      : synced(req);
+  handlers[abi.SYNCFS] = syncedAll;
+  fs.beforeStop = () => context.times.flush();
   // Generic code in the kernel does without these (items-and-operations §22.4).
   handlers[abi.COPY_FILE_RANGE] = unsupported;
   handlers[abi.COPY_FILE_RANGE_64] = unsupported;

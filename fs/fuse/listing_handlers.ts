@@ -4,6 +4,7 @@
  */
 
 import { DIRENT_FIRST_POS } from "../../format/constants.ts";
+import { O_NOATIME } from "../../format/linux.ts";
 import type { Op } from "../engine/op.ts";
 import { dtOf } from "../ops/entries.ts";
 import { readInode } from "../ops/inode.ts";
@@ -48,6 +49,7 @@ function readdirHandler(context: ServeContext, known: KnownNames, listings: List
     const dir = req.ino, handle = req.u64(0), from = req.position(8);
     const room = Math.min(req.u32(16), OUT_BYTES), lead = abi.direntLead(req.opcode);
     const { view, bytes } = req.out;
+    const isAccess = from === 0 && (req.u32(32) & O_NOATIME) === 0;
     const wantsInodes = listers.lists(req.pid) && lead > 0;
     leases.returned(req.pid);
     return run(fs, req, (op) => {
@@ -66,7 +68,7 @@ function readdirHandler(context: ServeContext, known: KnownNames, listings: List
         at += abi.putDirent(view, bytes, at, ino, pos + 1, dtOf(type), names, off, nameLength);
         return true;
       });
-      if (from === 0) times.visited(inode, true);
+      if (isAccess) times.visited(dir, inode, true);
       if (listed.length > 0) addInodes(context, known, op, req, listed);
       return at;
     });

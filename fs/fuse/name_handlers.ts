@@ -15,7 +15,7 @@ import { lookupToOpen } from "./open_existing.ts";
 import type { FuseRequest } from "./request.ts";
 import { type HandlerTable, run, type ServeContext } from "./handler.ts";
 import type { Answer } from "./session.ts";
-import { O_TRUNC, S_IFDIR, S_IFREG } from "../../format/linux.ts";
+import { decodeRdev, O_TRUNC, S_IFDIR, S_IFREG } from "../../format/linux.ts";
 
 const O_EXCL = 0o200;
 
@@ -79,7 +79,7 @@ export function nameHandlers(context: ServeContext, known: KnownNames, table: Ha
     });
   };
   table[abi.MKNOD] = (req) => {
-    const dir = req.ino, mode = req.u32(0), rdev = abi.decodeRdev(req.u32(4));
+    const dir = req.ino, mode = req.u32(0), rdev = decodeRdev(req.u32(4));
     req.umask = req.u32(8);
     const name = req.name(16);
     return entry(req, dir, name, (op) => create(op, fs, dir, name, mode, rdev));
@@ -148,7 +148,7 @@ export function nameHandlers(context: ServeContext, known: KnownNames, table: Ha
     const ino = req.ino;
     return run(fs, req, (op) => {
       const target = readlink(op, fs, ino);
-      times.visited(readInode(op, fs, ino).inode, false);
+      times.visited(ino, readInode(op, fs, ino).inode, false);
       req.out.bytes.set(target);
       return target.length;
     });

@@ -146,3 +146,23 @@ export class NameLeases {
     this.#unstarted.delete(batch);
   }
 }
+
+/** When the kept names of files that go offline will have expired (fresh_offline.ts). */
+export class LeaseExpiries {
+  readonly #byInode = new Map<number, Promise<void>>();
+
+  constructor(private readonly leases: NameLeases) {}
+
+  /** For a file that is open, and so gets no further leases; null if it has none. */
+  begin(ino: number): Promise<void> | null {
+    const expiry = this.leases.expiry(ino);
+    if (expiry === null) return null;
+    this.#byInode.set(ino, expiry);
+    void expiry.then(() => this.of(ino) === expiry && this.#byInode.delete(ino));
+    return expiry;
+  }
+
+  of(ino: number): Promise<void> | undefined {
+    return this.#byInode.get(ino);
+  }
+}

@@ -18,9 +18,10 @@ import { O_RDWR } from "../../format/linux.ts";
 import { textOfBytes } from "../../format/text.ts";
 import { CAP_SYS_ADMIN } from "../engine/caller.ts";
 import { errnoError } from "../io/errors.ts";
-import { ioctl, type IoctlRequest } from "../ioctl/table.ts";
+import { ioctl } from "../ioctl/table.ts";
 import { XATTR_REPLACE } from "../ops/xattr.ts";
 import type { ServeContext } from "./handler.ts";
+import { cacheAccess } from "./ioctl_handler.ts";
 import type { FuseRequest } from "./request.ts";
 
 const COMMANDS = [
@@ -40,14 +41,15 @@ export async function outsideIoctl(
   context: ServeContext,
   req: FuseRequest,
   name: Uint8Array,
-  given: Pick<IoctlRequest, "input" | "dropCached">,
+  input: Uint8Array,
 ): Promise<number> {
   const cmd = Number(textOfBytes(name).slice(IOCTL_XATTR_PREFIX.length));
   if (!COMMANDS.includes(cmd)) throw errnoError(ESRCH);
   // The size that the number of a command encodes.
-  if (given.input.length !== (cmd >>> 16 & 0x3fff)) throw errnoError(EINVAL);
+  if (input.length !== (cmd >>> 16 & 0x3fff)) throw errnoError(EINVAL);
   await ioctl(context.fs, {
-    ...given,
+    ...cacheAccess(context),
+    input,
     ino: req.ino,
     cmd,
     arg: 0n,

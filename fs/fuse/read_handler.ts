@@ -38,7 +38,7 @@ const decode = (req: FuseRequest): ReadRequest => ({
 
 /** The time is of no weight: reading goes on where it cannot be had at once. */
 function accessed({ fs, times }: ServeContext, ino: number): void {
-  const moved = fs.runner.run((op) => times.move(getattr(op, fs, ino)));
+  const moved = fs.runner.run((op) => times.move(ino, getattr(op, fs, ino)));
   if (moved instanceof Promise) moved.catch(() => {});
 }
 

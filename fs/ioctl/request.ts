@@ -2,8 +2,10 @@
 
 import type { View, ViewClass } from "../../format/bytes.ts";
 import { EBADF, EFAULT, EPERM, EROFS } from "../../format/errno.ts";
+import type { Inode } from "../../format/items.ts";
 import { O_ACCMODE, O_RDWR, O_WRONLY } from "../../format/linux.ts";
 import type { Caller } from "../engine/caller.ts";
+import type { Cancel } from "../engine/op.ts";
 import { errnoError } from "../io/errors.ts";
 import type { Fs } from "../engine/fs.ts";
 import type { RequestId } from "../engine/data_waiters.ts";
@@ -23,6 +25,8 @@ export interface IoctlRequest {
   /** sync(2) reaches this mount: otherwise what promises committed state commits first. */
   syncArrives: boolean;
   caller: Caller;
+  /** Ends the waits of a batch, for a caller that is being killed. */
+  cancel?: Cancel;
   id: RequestId;
   /** Page-aligned memory of at least that size, until the request is answered; once. */
   takeBuffer(bytes: number): Uint8Array;
@@ -31,6 +35,17 @@ export interface IoctlRequest {
    * to mappings is written out first. Not under a claim or lock.
    */
   dropCached(bytes: readonly CachedBytes[]): void | Promise<void>;
+  inodes: UnopenedInodes;
+}
+
+/** What the front does for inodes that an ioctl names by number, without a descriptor. */
+export interface UnopenedInodes {
+  /** Gives a copy of the inode the time of a read that is not stored yet. */
+  addAccessTime(ino: number, copy: Inode): void;
+  /** Writes stores to mappings out; null where there can be none. */
+  writeOut(ino: number): Promise<void> | null;
+  /** Runs `release` by the rules for the kernel's pages and names that hold for RELEASE. */
+  releasing(ino: number, release: () => Promise<void>): Promise<void>;
 }
 
 /** Bytes of a file, up to `to`, of which the kernel may have pages. */

@@ -9,9 +9,11 @@
 import {
   IOC_ADD_QUOTA_RULE,
   IOC_ALLOC_DETAIL,
+  IOC_CHANGE_INODES,
   IOC_DATA_WAIT_ERR,
   IOC_DATA_WAITING,
   IOC_DEL_QUOTA_RULE,
+  IOC_DESCRIBE_INODES,
   IOC_GET_ALLOCATED_INOS,
   IOC_GET_ATTR_X,
   IOC_GET_QUOTA_RULES,
@@ -22,6 +24,7 @@ import {
   IOC_MOVE_BLOCKS,
   IOC_PRIVATE_FIEMAP,
   IOC_PUNCH_OFFLINE,
+  IOC_READ_FILES,
   IOC_READ_XATTR_INDEX,
   IOC_READ_XATTR_TOTALS,
   IOC_RELEASE,
@@ -46,6 +49,8 @@ import {
   releaseIoctl,
   stageIoctl,
 } from "./archive.ts";
+import { changeInodes } from "./change_inodes.ts";
+import { describeInodes } from "./describe_inodes.ts";
 import {
   getAttrX,
   getFiemap,
@@ -56,6 +61,7 @@ import {
 } from "./file.ts";
 import { readXattrIndex, readXattrTotals, searchXattrsIoctl } from "./finding.ts";
 import { addQuotaRule, deleteQuotaRule, getQuotaRules } from "./quota.ts";
+import { readFiles } from "./read_files.ts";
 import {
   allocDetail,
   getAllocatedInos,
@@ -97,6 +103,9 @@ const HANDLERS: ReadonlyMap<number, Handler> = new Map<number, Handler>([
   [IOC_DEL_QUOTA_RULE, deleteQuotaRule],
   [IOC_RESIZE_DEVICES, resizeDevices],
   [IOC_INJECT_TOTL_DELTA, injectTotlDelta],
+  [IOC_DESCRIBE_INODES, describeInodes],
+  [IOC_READ_FILES, readFiles],
+  [IOC_CHANGE_INODES, changeInodes],
 ]);
 
 /** Carries out one ioctl; throws or rejects FsError, ENOTTY for what is not known. */

@@ -177,7 +177,7 @@ export class Descriptor implements AsyncDisposable {
 
   /** Commits all changes that were made on this node. */
   async sync(): Promise<void> {
-    await this.call("fsync", this.fd);
+    await this.call("fdatasync", this.fd);
   }
 
   /** Without the hidden ones. E2BIG for more than 64 KiB of names. */

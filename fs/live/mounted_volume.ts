@@ -5,6 +5,7 @@ import { EINVAL, EOPNOTSUPP, EPERM, ESTALE, EXDEV } from "../../format/errno.ts"
 import { O_DIRECTORY, O_NOATIME, O_NOFOLLOW, O_PATH } from "../../format/linux.ts";
 import { printable } from "../../format/text.ts";
 import { FsError } from "../io/errors.ts";
+import { batchCalls } from "./batch_calls.ts";
 import { InodeOpener } from "./by_number.ts";
 import { IoctlError, nullFor, U64_MAX } from "./descriptor.ts";
 import { openFile } from "./file.ts";
@@ -22,7 +23,7 @@ export interface MountedVolumeOptions {
 
 export async function openMountedVolume(
   mountPath: string,
-  _options: MountedVolumeOptions = {},
+  { referenceCalls = false }: MountedVolumeOptions = {},
 ): Promise<MountedVolume> {
   const mount = await openMount(mountPath, { flags: O_DIRECTORY });
   try {
@@ -31,7 +32,11 @@ export async function openMountedVolume(
     const fsid = (await mount.statfsMore()).fsid.toString(16).padStart(16, "0");
     await using root = await inodes.open(ROOT_INO, O_NOATIME);
     const version = await root.attributes(["project"]).catch(nullFor(EOPNOTSUPP)) === null ? 1 : 2;
-    return new MountedVolume(mount, inodes, fsid, version, null);
+    const singles = singleCalls(inodes, version);
+    const batches = referenceCalls || inodes.way === "handle"
+      ? null
+      : await batchCalls(mount, singles);
+    return new MountedVolume(mount, inodes, fsid, version, batches);
   } catch (e) {
     await mount.close();
     throw e;

@@ -186,7 +186,7 @@ function readAgain(op: Op, fs: Fs, rq: ReadRequest, parts: ReadParts): boolean {
 }
 
 /** The blocks [first, end) of a file: from the dirty pages, the data device, or zeros. */
-function readBlocks(
+export function readBlocks(
   op: Op,
   fs: Fs,
   h: InodeHandle,

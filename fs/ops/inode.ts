@@ -5,7 +5,8 @@
  *
  * Invariants: every written inode item carries meta_seq = T and has exactly one meta_seq index item
  * at it; a regular file also has exactly one data_seq index item at its data_seq. The index values
- * that an inode's items have now are those of its item before the edit.
+ * that an inode's items have now are those of its item before the edit. Only an access time is
+ * stored without a new meta_seq (fs/fuse/stored_access_times.ts).
  */
 
 import { groupStart } from "../../format/lock_ranges.ts";

@@ -148,6 +148,21 @@ export function removeXattr(op: Op, fs: Fs, ino: number, name: Uint8Array): void
   else changeXattr(op, fs, ino, name, null, XATTR_REPLACE);
 }
 
+/**
+ * For an archive agent's hidden attributes: ctime stays, so that programs which are reading the file
+ * see no change. The value null removes the attribute if it is there.
+ */
+export function changeXattrQuietly(
+  op: Op,
+  fs: Fs,
+  ino: number,
+  name: Uint8Array,
+  value: Uint8Array | null,
+): void {
+  if (value === null && getRawXattr(op, fs, ino, name) === null) return;
+  changeXattr(op, fs, ino, name, value, 0, false);
+}
+
 function changeXattr(
   op: Op,
   fs: Fs,
@@ -155,6 +170,7 @@ function changeXattr(
   name: Uint8Array,
   value: Uint8Array | null,
   flags: number,
+  movesCtime = true,
 ): void {
   const tags = parseTags(name);
   if (tags < 0) throw errnoError(EINVAL);
@@ -208,7 +224,7 @@ function changeXattr(
   op.apply();
   h.edit();
   if (!nothing) {
-    items.apply(op, fs, fs.clock.realtime());
+    items.apply(op, fs, movesCtime ? fs.clock.realtime() : null);
     const appeared = found === null;
     const changed = appeared || value === null;
     if (total !== null) {

@@ -190,7 +190,7 @@ export class XattrItems {
   /**
    * Writes the items, and next_xattr_id, ctime and version of the inode, which is not yet stored.
    */
-  apply(op: Op, fs: Fs, now: { sec: number; nsec: number }): void {
+  apply(op: Op, fs: Fs, now: { sec: number; nsec: number } | null): void {
     const { h, hash, id, oldParts } = this;
     const inode = h.edit();
     const bytes = this.whole ?? EMPTY;
@@ -205,7 +205,7 @@ export class XattrItems {
       fs.items.delete(op, h.lock, xattrKey(h.ino, hash, id, part));
     }
     if (this.isNew) inode.nextXattrId = id + 1;
-    inode.ctime.set(now.sec, now.nsec);
+    if (now !== null) inode.ctime.set(now.sec, now.nsec);
     inode.bumpVersion();
   }
 }

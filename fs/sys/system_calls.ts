@@ -5,11 +5,12 @@ import { addressOf, cString, errno } from "./libc.ts";
 /** On x86-64 and on arm64. */
 const NUMBERS = {
   close: [3, 57],
+  faccessat: [269, 48],
   fchmodat: [268, 53],
   fchownat: [260, 54],
+  fdatasync: [75, 83],
   fsetxattr: [190, 7],
   fstatfs: [138, 44],
-  fsync: [74, 82],
   ftruncate: [77, 46],
   getdents64: [217, 61],
   getxattr: [191, 8],

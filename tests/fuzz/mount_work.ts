@@ -221,6 +221,7 @@ export class Work {
       caller: ROOT_CALLER,
       id,
       dropCached: () => {},
+      inodes: { addAccessTime() {}, writeOut: () => null, releasing: (_, release) => release() },
       takeBuffer: (bytes) => this.m.fs.data.allocBuffer(Math.ceil(bytes / 4096) * 4096),
     });
   }

@@ -67,6 +67,7 @@ function benchOn(m: LocalFs, memory: FakeMemory): Bench {
         caller: root,
         id: 1,
         dropCached: () => {},
+        inodes: { addAccessTime() {}, writeOut: () => null, releasing: (_, release) => release() },
         takeBuffer: (bytes) => m.fs.data.allocBuffer(Math.ceil(bytes / 4096) * 4096),
         ...how,
       }),

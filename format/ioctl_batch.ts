@@ -1,0 +1,118 @@
+/**
+ * Our ioctls on many inodes at once, made on a mount's root (docs/interfaces.md). The input is
+ * `count` requests, packed and little-endian; "bytes" are a u32 length and as many bytes.
+ *
+ *     DESCRIBE_INODES  request: u64 ino, cursor
+ *                      output:  as many records as the call returns, in any order; ask again for the rest
+ *                      record:  u32 number of the request, u32 errno; without an error: the inode item
+ *                               of format version 2, bytes link target, entries, u32 0, cursor
+ *                      entry:   u32 LINKS, u64 directory, bytes name; or u32 XATTRS, bytes name, bytes value
+ *                      cursor:  u32 LINKS, XATTRS or END, and two u64; at first LINKS, 0, 0
+ *     READ_FILES       request: u64 ino, u64 data_version, u32 size
+ *                      output:  a u32 errno for each, then `size` bytes for each
+ *     CHANGE_INODES    request: u64 ino, u32 1 to release, u64 data_version, u32 attributes to set,
+ *                               their bytes name and bytes value, u32 attributes to remove, their bytes name
+ *                      output:  a u32 errno for each
+ */
+
+import { FormatError, getU64, setU64 } from "./bytes.ts";
+import { bytesOfText, textOfBytes } from "./text.ts";
+
+export const MAX_BATCH_COUNT = 1024;
+/** Of input, and of output. */
+export const MAX_BATCH_BYTES = 2 << 20;
+export const MAX_BATCH_FILE_BYTES = 1 << 20;
+/** No record is longer, and none is begun with less room. */
+export const MAX_RECORD_BYTES = 96 << 10;
+/** The argument: u64 input_ptr, output_ptr; u32 input_bytes, output_bytes, count, flags (0). */
+export const BATCH_ARGUMENT_BYTES = 32;
+
+export const END = 0, LINKS = 1, XATTRS = 2;
+
+/** Where a description goes on: at a directory and position, or an attribute's hash and id. */
+export interface Cursor {
+  readonly list: number;
+  readonly major: number;
+  readonly minor: number;
+}
+
+const encoder = new TextEncoder();
+
+/** Throws FormatError at the end of its buffer. */
+class Packed {
+  readonly view: DataView;
+  at = 0;
+
+  constructor(readonly buffer: Uint8Array) {
+    this.view = new DataView(buffer.buffer, buffer.byteOffset, buffer.length);
+  }
+
+  get left(): number {
+    return this.buffer.length - this.at;
+  }
+
+  /** Returns where these bytes begin. */
+  skip(length: number): number {
+    if (length > this.left) throw new FormatError("a batch is cut short");
+    return (this.at += length) - length;
+  }
+}
+
+export class BatchReader extends Packed {
+  u32(): number {
+    return this.view.getUint32(this.skip(4), true);
+  }
+  u64(): number {
+    return getU64(this.view, this.skip(8));
+  }
+  big(): bigint {
+    return this.view.getBigUint64(this.skip(8), true);
+  }
+  /** A window of the buffer. */
+  bytes(length = this.u32()): Uint8Array {
+    return this.buffer.subarray(this.skip(length), this.at);
+  }
+  text(): string {
+    const length = this.u32();
+    return length === 0 ? "" : textOfBytes(this.bytes(length));
+  }
+  cursor(): Cursor {
+    return { list: this.u32(), major: this.u64(), minor: this.u64() };
+  }
+  list<T>(read: () => T, count = this.u32()): T[] {
+    const all: T[] = [];
+    while (all.length < count) all.push(read());
+    return all;
+  }
+}
+
+export class BatchWriter extends Packed {
+  u32(n: number): this {
+    this.view.setUint32(this.skip(4), n, true);
+    return this;
+  }
+  u64(n: number): this {
+    setU64(this.view, this.skip(8), n);
+    return this;
+  }
+  big(n: bigint): this {
+    this.view.setBigUint64(this.skip(8), n, true);
+    return this;
+  }
+  bytes(bytes: Uint8Array): this {
+    this.buffer.set(bytes, this.u32(bytes.length).skip(bytes.length));
+    return this;
+  }
+  /** Takes three bytes at most for each unit of the string. */
+  text(text: string): this {
+    if (!text.isWellFormed() || 4 + 3 * text.length > this.left) {
+      return this.bytes(bytesOfText(text));
+    }
+    const { written } = encoder.encodeInto(text, this.buffer.subarray(this.at + 4));
+    this.u32(written).skip(written);
+    return this;
+  }
+  cursor({ list, major, minor }: Cursor): this {
+    return this.u32(list).u64(major).u64(minor);
+  }
+}

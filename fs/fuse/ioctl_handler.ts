@@ -1,0 +1,77 @@
+/** IOCTL, and what ioctls need done about the kernel's caches. */
+
+import { ENOTTY } from "../../format/errno.ts";
+import { assert, errnoError } from "../io/errors.ts";
+import type { IoctlReply, IoctlRequest, UnopenedInodes } from "../ioctl/request.ts";
+import { ioctl } from "../ioctl/table.ts";
+import * as abi from "./abi.ts";
+import type { ServeContext } from "./handler.ts";
+import { type FuseRequest, OUT_BYTES } from "./request.ts";
+import type { Handler } from "./session.ts";
+
+export function ioctlHandler(context: ServeContext): Handler {
+  const { dropCached, inodes } = cacheAccess(context);
+  return (req) => {
+    const flags = req.u32(8), inSize = req.u32(24), outSize = req.u32(28);
+    if ((flags & abi.IOCTL_COMPAT) !== 0 || outSize > OUT_BYTES - abi.IOCTL_OUT) {
+      throw errnoError(ENOTTY);
+    }
+    const answer = ioctl(context.fs, {
+      ino: req.ino,
+      cmd: req.u32(12),
+      arg: req.big(16),
+      input: req.window(abi.IOCTL_IN, inSize).slice(),
+      syncArrives: context.syncArrives,
+      // A file's handle is the open's flags (file_handlers.ts); directories are only open for reading.
+      openFlags: (flags & abi.IOCTL_DIR) !== 0 ? 0 : req.u32(0),
+      caller: req,
+      cancel: req.cancel,
+      id: req.unique,
+      readOnly: context.readOnly,
+      takeBuffer: (bytes) => context.takeData(req, bytes),
+      dropCached,
+      inodes,
+    });
+    const put = (reply: IoctlReply) => putReply(req, outSize, reply);
+    return answer instanceof Promise ? answer.then(put) : put(answer);
+  };
+}
+
+function putReply({ out }: FuseRequest, room: number, { result, output }: IoctlReply): number {
+  assert(output.length <= room, "an ioctl answers more than its command holds");
+  out.view.setInt32(0, result, true);
+  out.bytes.fill(0, 4, abi.IOCTL_OUT).set(output, abi.IOCTL_OUT);
+  return abi.IOCTL_OUT + output.length;
+}
+
+export function cacheAccess(context: ServeContext): Pick<IoctlRequest, "dropCached" | "inodes"> {
+  return {
+    inodes: unopenedInodes(context),
+    dropCached(bytes) {
+      const drops = bytes.map(({ ino, from, to }) => {
+        context.notifier.invalidateAttributes(ino);
+        return context.cache.changed(ino, from, to);
+      });
+      return drops.some((d) => d !== null) ? Promise.all(drops).then(() => {}) : undefined;
+    },
+  };
+}
+
+function unopenedInodes({ fs, cache, times, freshOffline }: ServeContext): UnopenedInodes {
+  return {
+    addAccessTime: (ino, copy) => times.addUnstored(ino, copy),
+    writeOut: (ino) => cache.writerCount(ino) > 0 ? cache.changed(ino) : null,
+    // The kernel's attributes stay right: st_blocks counts offline blocks too.
+    async releasing(ino, release) {
+      const expiry = freshOffline.begin(ino);
+      if (cache.writerCount(ino) > 0) await expiry;
+      try {
+        await cache.withoutPages(ino, release);
+      } finally {
+        await cache.changed(ino);
+        // A FORGET that came meanwhile found the inode in use.
+        if (fs.refs.lookupCount(ino) === 0 && fs.refs.openCount(ino) === 1) cache.unused(ino);
+      }
+    },
+  };
+}

@@ -1,0 +1,89 @@
+/**
+ * What the ioctls on many inodes share (format/ioctl_batch.ts). The kernel learns of no inode by them.
+ *
+ * Invariants:
+ * - They take the capabilities that opening by number and the single calls take.
+ * - All of the input is decoded before anything is done.
+ * - The failure of one inode is its own result; only the end of mount or caller fails the call.
+ */
+
+import { FormatError } from "../../format/bytes.ts";
+import { ROOT_INO } from "../../format/constants.ts";
+import { EINTR, EINVAL, ENOENT, ENOLINK } from "../../format/errno.ts";
+import {
+  BatchReader,
+  BatchWriter,
+  MAX_BATCH_BYTES,
+  MAX_BATCH_COUNT,
+} from "../../format/ioctl_batch.ts";
+import { CAP_DAC_READ_SEARCH, CAP_SYS_ADMIN } from "../engine/caller.ts";
+import type { Fs } from "../engine/fs.ts";
+import type { Op } from "../engine/op.ts";
+import { errnoError, FsError } from "../io/errors.ts";
+import { getInode, type InodeHandle } from "../ops/inode.ts";
+import { type IoctlReply, type IoctlRequest, requireCapability, returns } from "./request.ts";
+
+export interface Batch<T> {
+  readonly requests: readonly T[];
+  /** Its memory is not zeroed. */
+  readonly out: BatchWriter;
+  /** Sends what `out` has. */
+  reply(result: number): Promise<IoctlReply>;
+}
+
+export async function receiveBatch<T>(
+  fs: Fs,
+  rq: IoctlRequest,
+  decode: (input: BatchReader) => T,
+): Promise<Batch<T>> {
+  requireCapability(fs, rq, CAP_SYS_ADMIN);
+  requireCapability(fs, rq, CAP_DAC_READ_SEARCH);
+  try {
+    const arg = new BatchReader(rq.input), inputPtr = arg.big(), outputPtr = arg.big();
+    const inputBytes = arg.u32(), outputBytes = arg.u32(), count = arg.u32(), flags = arg.u32();
+    const fits = count <= MAX_BATCH_COUNT && Math.max(inputBytes, outputBytes) <= MAX_BATCH_BYTES;
+    if (!fits || flags !== 0 || rq.ino !== ROOT_INO) throw errnoError(EINVAL);
+    const memory = new BatchReader(rq.takeBuffer(Math.max(1, inputBytes + outputBytes)));
+    const out = new BatchWriter(memory.bytes(outputBytes));
+    const input = new BatchReader(memory.bytes(inputBytes));
+    await fs.callerMemory.read(rq.caller.pid, inputPtr, input.buffer);
+    const requests = input.list(() => decode(input), count);
+    if (input.left > 0) throw errnoError(EINVAL);
+    const reply = async (result: number) => {
+      await fs.callerMemory.write(rq.caller.pid, outputPtr, out.buffer.subarray(0, out.at));
+      return returns(result);
+    };
+    return { requests, out, reply };
+  } catch (e) {
+    throw e instanceof FormatError ? errnoError(EINVAL) : e;
+  }
+}
+
+/** As `.scoutfs/agent` finds it: a removed file only while somebody here waits for its data. */
+export function numberedInode(op: Op, fs: Fs, ino: number, mode: number): InodeHandle {
+  fs.deferred.settle(op, ino);
+  const h = getInode(op, fs, ino, mode);
+  if (h.inode.nlink === 0 && !fs.waiters.isAwaited(ino)) throw errnoError(ENOENT);
+  return h;
+}
+
+/** Does the work of one request; a promise only if it has to wait. */
+export function attempt(work: () => unknown, onError: (errno: number) => void): unknown {
+  const failed = (e: unknown): void => {
+    if (!(e instanceof FsError) || e.errno === ENOLINK || e.errno === EINTR) throw e;
+    onError(e.errno);
+  };
+  try {
+    const done = work();
+    return done instanceof Promise ? done.catch(failed) : done;
+  } catch (e) {
+    return failed(e);
+  }
+}
+
+/** Begins the output with an errno of 0 for each request, leaving room for `more` bytes. */
+export function errnoTable({ requests, out }: Batch<unknown>, more = 0): Uint32Array {
+  if (out.left < 4 * requests.length + more) throw errnoError(EINVAL);
+  out.skip(4 * requests.length);
+  return new Uint32Array(out.buffer.buffer, out.buffer.byteOffset, requests.length).fill(0);
+}

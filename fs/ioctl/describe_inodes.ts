@@ -1,0 +1,94 @@
+/** DESCRIBE_INODES: fields, names and attributes of many inodes. One record is of one moment. */
+
+import { EINVAL } from "../../format/errno.ts";
+import {
+  type BatchReader,
+  BatchWriter,
+  type Cursor,
+  END,
+  LINKS,
+  MAX_RECORD_BYTES,
+  XATTRS,
+} from "../../format/ioctl_batch.ts";
+import { Inode } from "../../format/items.ts";
+import { LOCK_READ } from "../../format/wire.ts";
+import type { Fs } from "../engine/fs.ts";
+import type { Op } from "../engine/op.ts";
+import { errnoError } from "../io/errors.ts";
+import { type InodeHandle, isLnk } from "../ops/inode.ts";
+import { inLanes } from "../ops/lanes.ts";
+import { readlink } from "../ops/names.ts";
+import { nextBackref } from "../ops/paths.ts";
+import { visitXattrs } from "../ops/xattr.ts";
+import { readValue } from "../ops/xattr_items.ts";
+import { attempt, numberedInode, receiveBatch } from "./batch.ts";
+import type { IoctlReply, IoctlRequest } from "./request.ts";
+
+/** A record takes no further entry after so many bytes of them: it is made without a pause. */
+const ENTRY_BYTES = 16 << 10;
+const FIRST_XATTR: Cursor = { list: XATTRS, major: 0, minor: 0 };
+const DONE: Cursor = { list: END, major: 0, minor: 0 };
+
+function decode(input: BatchReader): { ino: number; from: Cursor } {
+  const ino = input.u64(), from = input.cursor();
+  if (from.list === LINKS || (from.list === XATTRS && from.major < 2 ** 32)) return { ino, from };
+  throw errnoError(EINVAL);
+}
+
+export async function describeInodes(fs: Fs, rq: IoctlRequest): Promise<IoctlReply> {
+  const { requests, out, reply } = await receiveBatch(fs, rq, decode);
+  if (requests.length > 0 && out.left < MAX_RECORD_BYTES) throw errnoError(EINVAL);
+  // Writes behind the finished records, so that a run which suspends leaves nothing.
+  const draft = new BatchWriter(out.buffer);
+  let records = 0;
+  const describe = (op: Op, i: number): void => {
+    if (out.left < MAX_RECORD_BYTES) return;
+    const { ino, from } = requests[i], h = numberedInode(op, fs, ino, LOCK_READ);
+    draft.at = out.at;
+    const at = draft.u32(i).u32(0).skip(Inode.SIZE);
+    out.buffer.fill(0, at + Inode.V1_SIZE, draft.at).set(h.inode.bytes, at);
+    rq.inodes.addAccessTime(ino, new Inode(out.view, at, draft.at));
+    if (isLnk(h.inode.mode)) draft.bytes(readlink(op, fs, ino));
+    else draft.u32(0);
+    const next = putEntries(op, fs, h, from, draft);
+    op.apply();
+    out.at = draft.u32(END).cursor(next).at;
+    records++;
+  };
+  await inLanes(
+    fs.clock,
+    requests.length,
+    (i) =>
+      attempt(() => fs.runner.run((op) => describe(op, i), rq.caller, rq.cancel), (errno) => {
+        if (out.left < MAX_RECORD_BYTES) return;
+        out.u32(i).u32(errno);
+        records++;
+      }),
+  );
+  return reply(records);
+}
+
+/** Returns where the next record goes on. */
+function putEntries(op: Op, fs: Fs, h: InodeHandle, from: Cursor, out: BatchWriter): Cursor {
+  const limit = out.at + ENTRY_BYTES;
+  while (from.list === LINKS) {
+    if (out.at > limit) return from;
+    const link = nextBackref(op, fs, h.ino, from.major, from.minor);
+    if (link !== null) out.u32(LINKS).u64(link.dir).bytes(link.entry.name);
+    from = link === null ? FIRST_XATTR : { list: LINKS, major: link.dir, minor: link.pos + 1 };
+  }
+  let next = DONE;
+  visitXattrs(op, fs, h.ino, from.major, from.minor, (found) => {
+    if (out.at > limit) {
+      next = { list: XATTRS, major: found.hash, minor: found.id };
+      return false;
+    }
+    const { head, bytes, valLen } = found;
+    const value = head.length === bytes
+      ? head.subarray(bytes - valLen)
+      : readValue(op, fs, h.lock, h.ino, found);
+    out.u32(XATTRS).bytes(found.name).bytes(value);
+    return true;
+  });
+  return next;
+}

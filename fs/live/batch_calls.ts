@@ -1,0 +1,189 @@
+/**
+ * A `Volume`'s work on inodes by our ioctls, many in one trip (format/ioctl_batch.ts). Large files
+ * and attributes that are not hidden go by the single calls, in their turn.
+ */
+
+import { ENOTTY, EROFS, errnoText } from "../../format/errno.ts";
+import { IOC_CHANGE_INODES, IOC_DESCRIBE_INODES, IOC_READ_FILES } from "../../format/ioctl.ts";
+import {
+  BATCH_ARGUMENT_BYTES,
+  BatchReader,
+  BatchWriter,
+  type Cursor,
+  END,
+  LINKS,
+  MAX_BATCH_BYTES,
+  MAX_BATCH_COUNT,
+  MAX_BATCH_FILE_BYTES,
+  MAX_RECORD_BYTES,
+} from "../../format/ioctl_batch.ts";
+import { Inode } from "../../format/items.ts";
+import { encodeRdev, S_IFLNK, S_IFMT } from "../../format/linux.ts";
+import { FsError } from "../io/errors.ts";
+import { addressOf } from "../sys/libc.ts";
+import { type Descriptor, nullFor } from "./descriptor.ts";
+import type { InodeCalls } from "./single_calls.ts";
+import type { FileVersion, InodeChange, InodeInfo, Link, Time } from "./volume.ts";
+
+/** No request's fixed part is longer. */
+const REQUEST_BYTES = 28;
+/** Room for a usual record. */
+const RECORD_BYTES = 768;
+const W_OK = 2;
+const START: Cursor = { list: LINKS, major: 0, minor: 0 };
+const HIDDEN = /^scoutfs\.((indx|srch|totl)\.)*hide\.[^\0]+$/;
+
+/** Null where the mount lacks them. */
+export async function batchCalls(
+  root: Descriptor,
+  singles: InodeCalls,
+): Promise<InodeCalls | null> {
+  const probe = call(root, IOC_DESCRIBE_INODES, 0, writer(0), 0);
+  if (await probe.catch(nullFor(ENOTTY)) === null) return null;
+  return {
+    describe: (inos) => inBatches(inos, () => 0, (some) => describe(root, some), singles.describe),
+    readWhole: (files) =>
+      inBatches(files, bytesToRead, (some) => read(root, some), singles.readWhole),
+    async change(changes) {
+      // The filesystem does not learn that a bind mount is read-only.
+      const access = await root.call("faccessat", root.fd, ".", W_OK).catch(nullFor(EROFS));
+      if (access === null) return singles.change(changes);
+      return inBatches(changes, bytesOfChange, (some) => change(root, some), singles.change);
+    },
+  };
+}
+
+/** In order. An item whose bytes fit no batch is done `alone`. */
+async function inBatches<T, R>(
+  items: readonly T[],
+  bytesOf: (item: T) => number,
+  together: (items: T[]) => Promise<R[]>,
+  alone: (items: T[]) => Promise<R[]>,
+): Promise<R[]> {
+  const results: R[] = [];
+  while (results.length < items.length) {
+    const first = results.length, limit = Math.min(items.length, first + MAX_BATCH_COUNT);
+    let end = first, bytes = 0;
+    while (end < limit && (bytes += bytesOf(items[end])) <= MAX_BATCH_BYTES) end++;
+    results.push(
+      ...await (end > first ? together(items.slice(first, end)) : alone([items[first]])),
+    );
+  }
+  return results;
+}
+
+const writer = (bytes: number): BatchWriter => new BatchWriter(new Uint8Array(bytes));
+
+async function call(
+  root: Descriptor,
+  command: number,
+  count: number,
+  input: BatchWriter,
+  room: number,
+): Promise<{ result: number; out: BatchReader }> {
+  const output = new Uint8Array(room), arg = writer(BATCH_ARGUMENT_BYTES);
+  arg.big(addressOf(input.buffer)).big(addressOf(output)).u32(input.at).u32(room).u32(count);
+  const result = await root.ioctl(command, [arg.buffer, input.buffer, output], "ioctl", root.path);
+  return { result, out: new BatchReader(output) };
+}
+
+const failure = (verb: string, ino: number, errno: number): FsError | null =>
+  errno === 0 ? null : new FsError(errno, `cannot ${verb} inode ${ino}: ${errnoText(errno)}`);
+
+type Description = InodeInfo & { links: Link[]; xattrs: Map<string, string> };
+
+async function describe(root: Descriptor, inos: number[]): Promise<(InodeInfo | FsError)[]> {
+  const all = inos.map((ino) => ({
+    ino,
+    from: START,
+    info: null as Description | null,
+    error: null as FsError | null,
+  }));
+  for (let open = all; open.length > 0;) {
+    const input = writer(open.length * REQUEST_BYTES);
+    for (const { ino, from } of open) input.u64(ino).cursor(from);
+    const room = MAX_RECORD_BYTES + open.length * RECORD_BYTES;
+    const { result, out } = await call(root, IOC_DESCRIBE_INODES, open.length, input, room);
+    for (let n = 0; n < result; n++) {
+      const one = open[out.u32()];
+      one.error = failure("describe", one.ino, out.u32());
+      if (one.error !== null) continue;
+      // Of several records the first counts: meta_seq must not stand for a change that is missing.
+      const fields = decodeFields(one.ino, out), { links, xattrs } = one.info ??= fields;
+      for (let list; (list = out.u32()) !== END;) {
+        if (list === LINKS) links.push({ parent: out.u64(), name: out.text() });
+        else xattrs.set(out.text(), out.text());
+      }
+      one.from = out.cursor();
+    }
+    open = open.filter(({ error, from }) => error === null && from.list !== END);
+  }
+  return all.map(({ error, info }) => error ?? info!);
+}
+
+const timeAt = (v: DataView, o: number): Time => ({
+  sec: v.getInt32(o + 4, true) * 2 ** 32 + v.getUint32(o, true),
+  nsec: v.getUint32(o + 8, true),
+});
+
+function decodeFields(ino: number, out: BatchReader): Description {
+  const { view } = out, at = out.skip(Inode.SIZE), inode = new Inode(view, at, out.at);
+  const target = out.text(), isLink = (inode.mode & S_IFMT) === S_IFLNK;
+  return {
+    ino,
+    mode: inode.mode,
+    uid: inode.uid,
+    gid: inode.gid,
+    rdev: encodeRdev(inode.rdev),
+    // A target is stored with a NUL.
+    size: isLink ? inode.size - 1 : inode.size,
+    atime: timeAt(view, at + Inode.ATIME),
+    mtime: timeAt(view, at + Inode.MTIME),
+    ctime: timeAt(view, at + Inode.CTIME),
+    crtime: timeAt(view, at + Inode.CRTIME),
+    metaSeq: inode.metaSeq,
+    dataSeq: inode.dataSeq,
+    dataVersion: inode.dataVersionBig,
+    onlineBlocks: inode.onlineBlocks,
+    offlineBlocks: inode.offlineBlocks,
+    project: inode.proj,
+    retention: inode.hasRetention,
+    links: [],
+    xattrs: new Map(),
+    target: isLink ? target : null,
+  };
+}
+
+const bytesToRead = ({ size }: FileVersion): number =>
+  size > MAX_BATCH_FILE_BYTES ? Infinity : 4 + size;
+
+async function read(root: Descriptor, files: FileVersion[]): Promise<(Uint8Array | FsError)[]> {
+  const input = writer(files.length * REQUEST_BYTES);
+  for (const { ino, dataVersion, size } of files) input.u64(ino).big(dataVersion).u32(size);
+  const room = files.reduce((sum, file) => sum + bytesToRead(file), 0);
+  const { out } = await call(root, IOC_READ_FILES, files.length, input, room);
+  const errors = files.map(({ ino }) => failure("read", ino, out.u32()));
+  return files.map(({ size }) => out.bytes(size)).map((data, i) => errors[i] ?? data);
+}
+
+/** At most. */
+function bytesOfChange({ set = [], remove = [] }: InodeChange): number {
+  const bytesOf = (name: string, value = "") =>
+    HIDDEN.test(name) ? 8 + 3 * (name.length + value.length) : Infinity;
+  let bytes = REQUEST_BYTES;
+  for (const [name, value] of set) bytes += bytesOf(name, value);
+  for (const name of remove) bytes += bytesOf(name);
+  return bytes;
+}
+
+async function change(root: Descriptor, changes: InodeChange[]): Promise<(FsError | null)[]> {
+  const input = writer(changes.reduce((sum, one) => sum + bytesOfChange(one), 0));
+  for (const { ino, release, set = [], remove = [] } of changes) {
+    input.u64(ino).u32(release === undefined ? 0 : 1).big(release ?? 0n).u32(set.length);
+    for (const [name, value] of set) input.text(name).text(value);
+    input.u32(remove.length);
+    for (const name of remove) input.text(name);
+  }
+  const { out } = await call(root, IOC_CHANGE_INODES, changes.length, input, 4 * changes.length);
+  return changes.map(({ ino }) => failure("change", ino, out.u32()));
+}

@@ -1,0 +1,32 @@
+/** Many small operations whose waits for locks and devices overlap, in time slices. */
+
+import type { Timers } from "../io/env.ts";
+import { TimeSlice } from "../io/time_slice.ts";
+
+const LANES = 32;
+
+/**
+ * Runs `step` for 0 … count−1. Each lane takes its neighbours one after the other: they mostly miss
+ * the same block, and a suspension costs more than the work. Settles only when all lanes have ended.
+ */
+export async function inLanes(
+  clock: Timers,
+  count: number,
+  step: (i: number) => unknown,
+  lanes = LANES,
+): Promise<void> {
+  const slice = new TimeSlice(clock), share = Math.ceil(count / lanes);
+  let resting: Promise<unknown> | null = null;
+  const run = async (first: number, end: number): Promise<void> => {
+    for (let i = first; i < end; i++) {
+      while (slice.over) await (resting ??= slice.rest().then(() => resting = null));
+      const done = step(i);
+      if (done instanceof Promise) await done;
+    }
+  };
+  const running: Promise<void>[] = [];
+  for (let i = 0; i < count; i += share) running.push(run(i, Math.min(count, i + share)));
+  for (const lane of await Promise.allSettled(running)) {
+    if (lane.status === "rejected") throw lane.reason;
+  }
+}
