@@ -6,7 +6,7 @@ import type { Piece } from "../pack/manifest.ts";
 import { isFile } from "../state/inodes.ts";
 import { newestStamp } from "../state/stamp.ts";
 import { History } from "./history.ts";
-import { type KnownPack, KnownPacks } from "./known_packs.ts";
+import { KnownPacks } from "./known_packs.ts";
 import { joined, PackedFiles, type PackedVersion } from "./packed_files.ts";
 import type { Tell } from "./results.ts";
 import type { Sources } from "./sources.ts";
@@ -44,18 +44,20 @@ export class Inventory {
   readonly history: History;
   readonly packed: PackedFiles;
 
-  private constructor(tables: Tables, tell: Tell) {
+  private constructor(tables: Tables, tell: Tell, archive: string, signal: AbortSignal) {
     this.packs = new KnownPacks(tell);
     this.history = new History(tables, this.packs, tell);
-    this.packed = new PackedFiles(tables, this.packs, tell);
+    this.packed = new PackedFiles(tables, this.packs, tell, archive, signal);
   }
 
+  /** Of the manifests only those of unrecorded packs: the others are loaded when they matter. */
   static async load(env: ArchiveEnv, sources: Sources, tables: Tables, tell: Tell) {
-    const inventory = new Inventory(tables, tell), { history, packs, packed } = inventory;
+    const inventory = new Inventory(tables, tell, sources.archive, env.signal),
+      { history, packs, packed } = inventory;
     for (const { message } of sources.unusable) tell({ kind: "note", path: null, message });
     await history.load(sources, env.signal);
     await packs.list(sources.usable, env.targets.size);
-    await packed.load(sources.archive, (pack: KnownPack) => pack.since === Infinity, env.signal);
+    await packed.load(Infinity);
     return inventory;
   }
 
@@ -71,10 +73,10 @@ export class Inventory {
     accepts: (later: PackedVersion) => boolean,
   ): Promise<Item> {
     if (!isFile(record)) return { record, pieces: [] };
-    const versions = this.packed.versions(era, record.ino), own = versionOf(record);
+    let best = this.#stamped(era, record);
+    const versions = await this.#packedVersions(era, record.ino, best), own = versionOf(record);
     const later = versions.filter((v) => versionOf(v.record) > own && accepts(v));
     const wanted = later.length === 0 ? record : updated(record, later[0].record);
-    let best = this.#stamped(era, record);
     for (const version of [...later, ...versions.filter((v) => versionOf(v.record) <= own)]) {
       if (best !== null && versionOf(version.record) <= versionOf(best.record)) break;
       const pieces = await this.#soundPieces(version, versions);
@@ -83,8 +85,19 @@ export class Inventory {
     if (best === null) return { record: wanted, pieces: null };
     const { pieces, record: { version, size } } = best;
     if (version === wanted.version && size === wanted.size) return { record: wanted, pieces };
-    const earlier = versions.find((v) => v.record.version === version && v.record.size === size);
-    return { record: reverted(wanted, earlier?.record ?? best.record), pieces, wanted };
+    const earlier = [...versions.map((v) => v.record), ...this.history.recordsOf(era, record.ino)]
+      .find((r) => r.version === version && r.size === size);
+    return { record: reverted(wanted, earlier ?? best.record), pieces, wanted };
+  }
+
+  /** The first pieces of a large file can be in packs of any age. */
+  async #packedVersions(era: number, ino: number, stamped: Item | null): Promise<PackedVersion[]> {
+    const versions = this.packed.versions(era, ino);
+    const lacksPieces = ({ record, pieces }: PackedVersion) =>
+      record.version !== stamped?.record.version && joined(pieces, record.size) === null;
+    if (!versions.some(lacksPieces)) return versions;
+    await this.packed.load(0);
+    return this.packed.versions(era, ino);
   }
 
   /** By the record's own stamp, or by one that the file got later for the same contents. */

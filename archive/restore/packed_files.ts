@@ -1,5 +1,5 @@
 /**
- * The files of all manifests: they have what was copied between two points or after the last one, and
+ * The files of manifests: they have what was copied between two points or after the last one, and
  * everything when the catalog is lost.
  */
 
@@ -63,35 +63,40 @@ export function joined(pieces: readonly Piece[], size: number): Piece[] | null {
 
 export class PackedFiles {
   readonly eras = new Set<number>();
+  readonly #loaded = new Set<KnownPack>();
 
   constructor(
     private readonly tables: Tables,
     private readonly packs: KnownPacks,
     private readonly tell: Tell,
+    private readonly archive: string,
+    private readonly signal: AbortSignal,
   ) {
     tables.define(`
       CREATE TABLE entries (era INT, ino INT, time INT, line TEXT);
       CREATE TABLE entry_paths (era INT, path TEXT, ino INT, time INT);
+      CREATE INDEX entries_by_inode ON entries (era, ino);
+      CREATE INDEX entries_by_path ON entry_paths (era, path);
       CREATE TABLE found (id INTEGER PRIMARY KEY, ino INT)`);
   }
 
-  /** `isNeeded`: whether files may be missing if that manifest cannot be read. */
-  async load(archive: string, isNeeded: (pack: KnownPack) => boolean, signal: AbortSignal) {
-    await inFlight(4, this.packs.all().filter((pack) => pack.places.length > 0), async (pack) => {
-      signal.throwIfAborted();
+  /** Adds the manifests of the packs that no point before `since` has a record of. */
+  async load(since: number): Promise<void> {
+    const isDue = (pack: KnownPack) =>
+      pack.since >= since && pack.places.length > 0 && !this.#loaded.has(pack);
+    await inFlight(4, this.packs.all().filter(isDue), async (pack) => {
+      this.signal.throwIfAborted();
+      this.#loaded.add(pack);
       const failure = await firstReadable(pack.places, async ({ target, key }) => {
         const manifest = await readManifest(target, key), { head, trailer: { seal } } = manifest;
-        if (head.archive !== archive) return;
+        if (head.archive !== this.archive) return;
         pack.facts ??= { id: pack.id, size: await target.sizeOf(key), seal, targets: head.targets };
         this.#insert(manifest);
       });
       if (!(failure instanceof FsError)) return;
       const message = `pack ${pack.id}: ${failure.message}`;
-      this.tell({ kind: isNeeded(pack) ? "damage" : "note", path: null, message });
+      this.tell({ kind: pack.since === Infinity ? "damage" : "note", path: null, message });
     });
-    this.tables.define(`
-      CREATE INDEX entries_by_inode ON entries (era, ino);
-      CREATE INDEX entries_by_path ON entry_paths (era, path)`);
   }
 
   /** Newest first. */

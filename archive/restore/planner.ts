@@ -29,7 +29,9 @@ export interface Planning {
 /** Returns the points that the answer rests on. */
 export async function planPath(planning: Planning, path: string): Promise<Point[]> {
   const { inventory, plan, at } = planning, used: Point[] = [];
-  for (const era of inventory.eras) {
+  // Loading manifests can bring further eras to light.
+  const before = (era: number) => inventory.eras.find((other) => other < era);
+  for (let era = before(Infinity); era !== undefined; era = before(era)) {
     const points = inventory.history.points.filter((point) => point.era === era);
     const newest = points.findLast((point) => point.time <= (at ?? Infinity));
     const point = at === undefined ? lastWith(inventory.history, points, path) ?? newest : newest;
@@ -63,6 +65,9 @@ class EraPlanner {
 
   async run(): Promise<void> {
     const { point, path } = this, { plan, at } = this.planning, top = this.#recordAt(path);
+    // What older packs hold is in the stamps of a sound point. A whole volume is worth reading all.
+    const isCovered = point?.damage === null && !point.partial && top !== null && path !== "";
+    await this.planning.inventory.packed.load(isCovered ? point.nr - 1 : 0);
     // Packs come first: what they add is newer than the point.
     await this.#addPacked(top === null && path !== "" && at === undefined);
     if (point === undefined) return;

@@ -54,6 +54,7 @@ export async function versionsOf(
   for (const message of new Set(inventory.history.points.map((point) => point.damage))) {
     if (message !== null) tell({ kind: "damage", path: null, message });
   }
+  await inventory.packed.load(0);
   let lastContents = "";
   for (const era of inventory.eras.toReversed()) {
     for (const { record, time, until } of foundIn(inventory, era, path)) {

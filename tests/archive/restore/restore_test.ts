@@ -227,3 +227,19 @@ Deno.test("nothing goes through a link, into the archive's directory or to a str
   assert.deepEqual(await s.restore({ paths }), ["differs home/user"]);
   assert.equal(s.edit("home/user").entries.size, 0);
 });
+
+Deno.test("undeleting reads only the manifests from the file's last point on", async () => {
+  const s = await Scene.begin(), read = new Set<string>();
+  for (let i = 0; i < 10; i++) {
+    s.put(`${i}`, "first");
+    await s.run();
+  }
+  s.put("0", "last");
+  await s.copy();
+  s.remove("0", "1");
+  await s.run();
+  const step = (what: string) => void (what.startsWith("a: read packs/") && read.add(what));
+  assert.deepEqual(await s.restore({ paths: ["0", "1"] }, s.env({ step })), []);
+  assert.equal(read.size, 3);
+  assert.deepEqual(Object.values(await s.texts()).slice(0, 2), ["last", "first"]);
+});
