@@ -1,6 +1,6 @@
 /**
  * ScoutFS volumes as a library: open devices or image files for reading, without a mount, and look
- * at everything in them.
+ * at everything in them; or call a running mount (docs/library.md).
  *
  * @example List the root directory and read a file
  * ```ts
@@ -36,6 +36,26 @@ export { checkVolume, isSound } from "./fs/check/check.ts";
 export type { CheckOptions, CheckStats, Problem, Report } from "./fs/check/check.ts";
 export { Inode } from "./format/items.ts";
 export { Key } from "./format/key.ts";
+
+export { QuotaRuleVal } from "./format/items.ts";
+export { bytesOfText, textOfBytes } from "./format/text.ts";
+export type { AttributeChanges, Attributes, ExactTime } from "./fs/live/attributes.ts";
+export type { OpenOptions } from "./fs/live/descriptor.ts";
+export type { Extent } from "./fs/live/extents.ts";
+export { openFile } from "./fs/live/file.ts";
+export type {
+  LiveFile,
+  MoveRequest,
+  StageRequest,
+  StatMore,
+  VersionedRange,
+} from "./fs/live/file.ts";
+export type { ReferringEntry, Total, XattrIndexEntry } from "./fs/live/finding.ts";
+export { openMount } from "./fs/live/mount.ts";
+export type { LiveMount, StatfsMore, Waiter, WaitFailure } from "./fs/live/mount.ts";
+export { type MountedVolume, openMountedVolume } from "./fs/live/mounted_volume.ts";
+export { stageCopy } from "./fs/live/stage_copy.ts";
+export * from "./fs/live/volume.ts";
 
 /**
  * Opens a volume for reading. The devices may be in use: the reader sees the state that was last

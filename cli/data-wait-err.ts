@@ -3,14 +3,14 @@
  * (interfaces §12.4).
  */
 
-import { EIO } from "../format/errno.ts";
-import { IOC_DATA_WAIT_ERR, IocDataWaitErr } from "../format/ioctl.ts";
+import { EIO, errnoText } from "../format/errno.ts";
 import { printable } from "../format/text.ts";
 import { FsError } from "../fs/io/errors.ts";
-import { WAIT_OPS } from "./data-waiting.ts";
+import { IoctlError } from "../fs/live/descriptor.ts";
+import { WAIT_OPS, type WaitOp } from "../fs/live/mount.ts";
 import { mountPath, PATH_ARGUMENT, PATH_OPTION } from "./terminal/arguments.ts";
-import { type CommandSpec, errnoText, invalidValue, UsageError } from "./terminal/command.ts";
-import { IoctlError, OpenPath } from "./terminal/ioctl.ts";
+import { type CommandSpec, invalidValue, UsageError } from "./terminal/command.ts";
+import { liveMount } from "./terminal/live.ts";
 import { printLine } from "./terminal/output.ts";
 import { parseS64, parseSize, parseU64 } from "./terminal/parse.ts";
 
@@ -20,10 +20,10 @@ function parseErr(text: string): bigint {
   return err;
 }
 
-function parseOp(text: string): bigint {
-  const op = WAIT_OPS.find(([name]) => name === text);
+function parseOp(text: string): WaitOp {
+  const op = WAIT_OPS.find((name) => name === text);
   if (op === undefined) throw invalidValue(`invalid data wait op: '${printable(text)}'`);
-  return BigInt(op[1]);
+  return op;
 }
 
 export const command: CommandSpec = {
@@ -36,24 +36,25 @@ export const command: CommandSpec = {
       .option("-O, --op <op>", "what waits: read, write or change_size")
       .option("-E, --err <err>", "what it gets: a negative errno, -5 for EIO")
       .option(...PATH_OPTION)
-      .action((path, { inode, version, offset, count, op, err, path: option }) => {
+      .action(async (path, { inode, version, offset, count, op, err, path: option }) => {
         if (inode === undefined) throw new UsageError("must provide inode number");
         if (version === undefined) throw new UsageError("must provide data version");
         if (offset === undefined) throw new UsageError("must provide offset");
         if (count === undefined) throw new UsageError("must provide count");
         if (op === undefined) throw new UsageError("must provide op");
         if (err === undefined) throw new UsageError("must provide errno");
-        const arg = IocDataWaitErr.alloc();
-        arg.ino = parseU64(inode);
-        arg.dataVersion = parseU64(version);
-        arg.offset = parseSize(offset);
-        arg.count = count === "-1" ? parseU64(count) : parseSize(count);
-        arg.op = parseOp(op);
-        arg.err = parseErr(err);
-        using volume = new OpenPath(mountPath(option, path));
+        const failure = {
+          ino: parseU64(inode),
+          dataVersion: parseU64(version),
+          offset: parseSize(offset),
+          length: count === "-1" ? parseU64(count) : parseSize(count),
+          ops: [parseOp(op)],
+          errno: -Number(parseErr(err)),
+        };
+        await using volume = await liveMount(mountPath(option, path));
         let found: number;
         try {
-          found = volume.ioctl(IOC_DATA_WAIT_ERR, arg.bytes);
+          found = await volume.failWaiters(failure);
         } catch (e) {
           if (!(e instanceof IoctlError)) throw e;
           throw new FsError(EIO, `data_wait_err returned -1: error ${errnoText(e.errno)}`);

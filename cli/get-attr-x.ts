@@ -1,11 +1,10 @@
 /** `scoutfs get-attr-x FILE`: attributes that an archive keeps of an inode (interfaces §12.4). */
 
-import { IOC_GET_ATTR_X, IocInodeAttrX } from "../format/ioctl.ts";
 import { JSON_OBJECT } from "./terminal/arguments.ts";
 import { ATTR_X_FIELDS } from "./terminal/attr_x.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { jsonNumber } from "./terminal/fields.ts";
-import { OpenPath } from "./terminal/ioctl.ts";
+import { liveFile } from "./terminal/live.ts";
 import { printLine } from "./terminal/output.ts";
 
 const toJson = (value: number | bigint | string) =>
@@ -15,22 +14,20 @@ export const command: CommandSpec = {
   setup(c) {
     c.argument("[file]", "file or directory of a mount").option(...JSON_OBJECT);
     for (const { letter, name, what } of ATTR_X_FIELDS) c.option(`-${letter}, --${name}`, what);
-    c.action(() => {
+    c.action(async () => {
       const [file] = c.args;
       const options: Record<string, unknown> = c.opts();
       if (file === undefined) throw new UsageError("must provide path to file");
       const asked = ATTR_X_FIELDS.filter(({ name }) => options[name] === true);
       const fields = asked.length === 0 ? ATTR_X_FIELDS : asked;
-      const arg = IocInodeAttrX.alloc();
-      arg.xMask = BigInt(fields.reduce((mask, { bit }) => mask | bit, 0));
-      using path = new OpenPath(file);
-      path.namedIoctl(IOC_GET_ATTR_X, arg.bytes, "attr_x ioctl");
+      await using path = await liveFile(file);
+      const values = await path.attributes(fields.map(({ key }) => key));
       if (options.json === true) {
         printLine(
-          JSON.stringify(Object.fromEntries(fields.map((f) => [f.name, toJson(f.get(arg))]))),
+          JSON.stringify(Object.fromEntries(fields.map((f) => [f.name, toJson(f.get(values))]))),
         );
-      } else if (fields.length === 1) printLine(`${fields[0]!.get(arg)}`);
-      else for (const f of fields) printLine(`${f.name}: ${f.get(arg)}`);
+      } else if (fields.length === 1) printLine(`${fields[0]!.get(values)}`);
+      else for (const f of fields) printLine(`${f.name}: ${f.get(values)}`);
     });
   },
 };

@@ -5,9 +5,9 @@ import { compareRules } from "../format/quota_rules.ts";
 import { JSON_LINES, PATH_ARGUMENT } from "./terminal/arguments.ts";
 import type { CommandSpec } from "./terminal/command.ts";
 import { jsonNumber } from "./terminal/fields.ts";
-import { OpenPath } from "./terminal/ioctl.ts";
 import { printList } from "./terminal/list.ts";
-import { formatRule, PATH_NEEDED, quotaPath, readRules } from "./terminal/quota.ts";
+import { liveMount } from "./terminal/live.ts";
+import { formatRule, PATH_NEEDED, quotaPath } from "./terminal/quota.ts";
 
 /** The fields of the line by name. */
 function ruleJson(rule: QuotaRuleVal): Record<string, unknown> {
@@ -26,11 +26,11 @@ export const command: CommandSpec = {
       .option(...PATH_NEEDED)
       .option("-U, --unsorted", "do not sort by which rule goes before which")
       .option(...JSON_LINES)
-      .action((argument, options) => {
-        using volume = new OpenPath(quotaPath(options.path, argument));
-        const rules = readRules(volume);
+      .action(async (argument, options) => {
+        await using volume = await liveMount(quotaPath(options.path, argument));
+        const rules = await volume.quotaRules();
         if (!options.unsorted) rules.sort((a, b) => compareRules(b, a));
-        printList(rules, options, { text: formatRule, json: ruleJson });
+        await printList([rules], options, { text: formatRule, json: ruleJson });
       });
   },
 };

@@ -4,7 +4,7 @@ import type { QuotaRuleVal } from "../format/items.ts";
 import { compareRules } from "../format/quota_rules.ts";
 import { PATH_ARGUMENT } from "./terminal/arguments.ts";
 import type { CommandSpec } from "./terminal/command.ts";
-import { OpenPath } from "./terminal/ioctl.ts";
+import { liveMount } from "./terminal/live.ts";
 import { changeListed, parseRule, PATH_NEEDED, quotaPath } from "./terminal/quota.ts";
 import { editedText } from "./terminal/edited.ts";
 import { printError } from "./terminal/output.ts";
@@ -31,8 +31,8 @@ export const command: CommandSpec = {
         // All of it is read before anything is changed.
         const rules = input.split("\n").flatMap(ruleOfLine);
         if (!options.unsorted) rules.sort((a, b) => compareRules(b, a));
-        using volume = new OpenPath(path);
-        for (const rule of rules) changeListed(volume, "add", rule);
+        await using volume = await liveMount(path);
+        for (const rule of rules) await changeListed(volume, "add", rule);
       });
   },
 };

@@ -2,10 +2,10 @@
 
 import { LG_SIZE, SM_SIZE } from "../format/constants.ts";
 import { EINVAL } from "../format/errno.ts";
-import { IOC_RESIZE_DEVICES, IocResizeDevices } from "../format/ioctl.ts";
+import { IoctlError } from "../fs/live/descriptor.ts";
 import { mountPath, PATH_ARGUMENT, PATH_OPTION } from "./terminal/arguments.ts";
 import { type CommandSpec, invalidValue } from "./terminal/command.ts";
-import { IoctlError, OpenPath } from "./terminal/ioctl.ts";
+import { liveMount } from "./terminal/live.ts";
 import { printLine } from "./terminal/output.ts";
 import { parseSize } from "./terminal/parse.ts";
 import { checkDeviceLimit } from "../fs/volume/device_limit.ts";
@@ -31,13 +31,12 @@ export const command: CommandSpec = {
       .option("-m, --meta-size <size>", "new size of the metadata device, e.g. 64G")
       .option("-d, --data-size <size>", "new size of the data device")
       .option(...PATH_OPTION)
-      .action((path, options) => {
-        const arg = IocResizeDevices.alloc();
-        arg.newTotalMetaBlocks = blocks(options.metaSize, "metadata", LG_SIZE);
-        arg.newTotalDataBlocks = blocks(options.dataSize, "data", SM_SIZE);
-        using volume = new OpenPath(mountPath(options.path, path));
+      .action(async (path, options) => {
+        const meta = blocks(options.metaSize, "metadata", LG_SIZE);
+        const data = blocks(options.dataSize, "data", SM_SIZE);
+        await using volume = await liveMount(mountPath(options.path, path));
         try {
-          volume.ioctl(IOC_RESIZE_DEVICES, arg.bytes, "resize_devices ioctl");
+          await volume.resizeDevices({ meta, data });
         } catch (e) {
           if (!(e instanceof IoctlError) || e.errno !== EINVAL) throw e;
           throw invalidValue(

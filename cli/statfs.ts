@@ -1,10 +1,10 @@
 /** `scoutfs statfs`: what statfs(2) does not show of a volume (interfaces §12.2). */
 
-import { IOC_STATFS_MORE, IocStatfsMore } from "../format/ioctl.ts";
+import { IoctlError } from "../fs/live/descriptor.ts";
 import { JSON_OBJECT, mountPath, PATH_ARGUMENT, PATH_OPTION } from "./terminal/arguments.ts";
 import type { CommandSpec } from "./terminal/command.ts";
 import { countField, type Field, printFields } from "./terminal/fields.ts";
-import { IoctlError, OpenPath } from "./terminal/ioctl.ts";
+import { liveMount } from "./terminal/live.ts";
 import { printError } from "./terminal/output.ts";
 
 function hexField(name: string, value: bigint): Field {
@@ -18,11 +18,11 @@ export const command: CommandSpec = {
       .option(...PATH_OPTION)
       .option("-s, --single-field <field>", "print only the value of this field")
       .option(...JSON_OBJECT)
-      .action((path, options) => {
-        using volume = new OpenPath(mountPath(options.path, path));
-        const st = IocStatfsMore.alloc();
+      .action(async (path, options) => {
+        await using volume = await liveMount(mountPath(options.path, path));
+        let st;
         try {
-          volume.ioctl(IOC_STATFS_MORE, st.bytes);
+          st = await volume.statfsMore();
         } catch (e) {
           // The reference's status is 0 here, and scripts may rely on it.
           if (!(e instanceof IoctlError)) throw e;

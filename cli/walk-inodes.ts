@@ -1,30 +1,23 @@
 /** `scoutfs walk-inodes INDEX FIRST LAST`: inodes by when they changed last (interfaces §12.3). */
 
 import { EINVAL } from "../format/errno.ts";
-import { IOC_WALK_INODES, IocWalkInodes, IocWalkInodesEntry } from "../format/ioctl.ts";
+import { IocWalkInodesEntry } from "../format/ioctl.ts";
 import { printable } from "../format/text.ts";
 import { FsError } from "../fs/io/errors.ts";
+import { U64_MAX } from "../fs/live/descriptor.ts";
+import { INDEXES, walkBuffers, type WalkPosition } from "../fs/live/finding.ts";
 import { JSON_LINES, mountPath, PATH_ARGUMENT, PATH_OPTION } from "./terminal/arguments.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
-import { OpenPath, pointerTo } from "./terminal/ioctl.ts";
 import { InodeTable } from "./terminal/inode_table.ts";
+import { liveMount } from "./terminal/live.ts";
 import { printError, writeBytes, writeText } from "./terminal/output.ts";
 import { parseU64 } from "./terminal/parse.ts";
 
-/** A position of an index. */
-export interface Position {
-  major: bigint;
-  minor: number;
-  ino: bigint;
-}
-
-const INDEXES: ReadonlyMap<string, number> = new Map([["meta_seq", 0], ["data_seq", 1]]);
 const U32_MAX = 0xffff_ffffn;
-const U64_MAX = 0xffff_ffff_ffff_ffffn;
 const ENTRIES = 8192;
 
 /** `MAJOR[.MINOR[.INO]]`, numbers in C notation, −1 the greatest; what is left out is 0. */
-export function parsePosition(text: string, which: "first" | "last"): Position {
+export function parsePosition(text: string, which: "first" | "last"): WalkPosition {
   const parts = text.split(".");
   const numbers = parts.map((part) => {
     try {
@@ -46,35 +39,6 @@ export function parsePosition(text: string, which: "first" | "last"): Position {
   return { major: numbers[0]!, minor: Number(minor & U32_MAX), ino: numbers[2] ?? 0n };
 }
 
-/** The position right after an entry. */
-export function nextPosition({ major, minor, ino }: Position): Position | null {
-  if (ino < U64_MAX) return { major, minor, ino: ino + 1n };
-  if (minor < Number(U32_MAX)) return { major, minor: minor + 1, ino: 0n };
-  return major < U64_MAX ? { major: major + 1n, minor: 0, ino: 0n } : null;
-}
-
-/** Buffers of entries from `first` to `last`, each good until the next. */
-function* walk(
-  path: OpenPath,
-  index: number,
-  first: Position,
-  last: Position,
-): Generator<{ entries: Uint8Array; count: number }> {
-  const entries = new Uint8Array(ENTRIES * IocWalkInodesEntry.SIZE);
-  for (let from: Position | null = first; from !== null;) {
-    const arg = IocWalkInodes.alloc();
-    setPosition(arg.first, from);
-    setPosition(arg.last, last);
-    arg.entriesPtr = pointerTo(entries);
-    arg.nrEntries = ENTRIES;
-    arg.index = index;
-    const count = path.ioctl(IOC_WALK_INODES, arg.bytes, "walk_inodes ioctl");
-    if (count === 0) return;
-    yield { entries, count };
-    from = nextPosition(IocWalkInodesEntry.at(entries, (count - 1) * IocWalkInodesEntry.SIZE));
-  }
-}
-
 function jsonLines(entries: Uint8Array, count: number): string {
   let lines = "";
   for (let i = 0; i < count; i++) {
@@ -82,12 +46,6 @@ function jsonLines(entries: Uint8Array, count: number): string {
     lines += `{"major":${major},"minor":${minor},"ino":${ino}}\n`;
   }
   return lines;
-}
-
-function setPosition(to: IocWalkInodesEntry, p: Position): void {
-  to.major = p.major;
-  to.minor = p.minor;
-  to.ino = p.ino;
 }
 
 export const command: CommandSpec = {
@@ -100,13 +58,13 @@ export const command: CommandSpec = {
       .option(...JSON_LINES)
       // The parser takes -1 for a number, but -1.-1.-1 for an option.
       .allowUnknownOption()
-      .action((name, firstText, lastText, path, options) => {
+      .action(async (name, firstText, lastText, path, options) => {
         const unknown = [name, firstText, lastText, path].find((arg = "") => /^-\D/.test(arg));
         if (unknown !== undefined) throw new UsageError(`unknown option '${printable(unknown)}'`);
         if (name === undefined) throw new UsageError("must provide index name");
         if (firstText === undefined) throw new UsageError("must provide first position");
         if (lastText === undefined) throw new UsageError("must provide last position");
-        const index = INDEXES.get(name.toLowerCase());
+        const index = INDEXES.find((known) => known === name.toLowerCase());
         if (index === undefined) {
           throw new FsError(
             EINVAL,
@@ -115,9 +73,9 @@ export const command: CommandSpec = {
         }
         const first = parsePosition(firstText, "first");
         const last = parsePosition(lastText, "last");
-        using volume = new OpenPath(mountPath(options.path, path));
+        await using volume = await liveMount(mountPath(options.path, path));
         const table = new InodeTable(ENTRIES);
-        for (const { entries, count } of walk(volume, index, first, last)) {
+        for await (const { entries, count } of walkBuffers(volume, index, first, last, ENTRIES)) {
           if (options.json) writeText(jsonLines(entries, count));
           else writeBytes(table.format(new DataView(entries.buffer), count));
         }

@@ -9,16 +9,17 @@ import { isKernelFlag, isReadOnly } from "../../fs/engine/generic_options.ts";
 import { liveOption, liveOptionNames, parseMountOptions } from "../../fs/engine/options.ts";
 import { HIDDEN_NAME } from "../../fs/fuse/hidden_tree.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import type { LiveMount } from "../../fs/live/mount.ts";
 import { libc, sysError } from "../../fs/sys/libc.ts";
 import { runTool } from "../../fs/sys/programs.ts";
-import { OpenPath } from "../terminal/ioctl.ts";
+import { liveMount } from "../terminal/live.ts";
 import { errnoOfFailure } from "../terminal/output.ts";
 import { runtimeDir } from "./paths.ts";
 import { recordAt, safeguardsOf, scoutfsAt } from "./record.ts";
 
 export async function remount(mountpoint: string, words: readonly string[]): Promise<void> {
   const { source, target, type, options } = scoutfsAt(mountpoint);
-  using root = new OpenPath(target);
+  await using root = await liveMount(target);
   const values = [...liveValues(words.filter((word) => word !== "remount"))]
     .filter(([name, value]) => Number(onOption(root, name, Deno.readTextFileSync)) !== value);
   const inForce = recordAt(runtimeDir(), target)?.safeguards ?? [];
@@ -49,13 +50,13 @@ function liveValues(words: readonly string[]): Map<string, number> {
   return values;
 }
 
-function setLive(root: OpenPath, values: readonly [string, number][]): void {
+function setLive(root: LiveMount, values: readonly [string, number][]): void {
   for (const [name, value] of values) {
     onOption(root, name, (file) => Deno.writeTextFileSync(file, `${value}`));
   }
 }
 
-function onOption<T>(root: OpenPath, name: string, act: (file: string) => T): T {
+function onOption<T>(root: LiveMount, name: string, act: (file: string) => T): T {
   try {
     return act(`/proc/self/fd/${root.fd}/${HIDDEN_NAME}/mount_options/${name}`);
   } catch (e) {

@@ -5,7 +5,7 @@ import { HIDDEN_NAME } from "../../fs/fuse/hidden_tree.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { mountAt } from "../../fs/sys/mount_table.ts";
 import { resolvePath } from "../../fs/sys/paths.ts";
-import { OpenPath } from "../terminal/ioctl.ts";
+import { liveMount } from "../terminal/live.ts";
 import { controlDir, serverState } from "./control_tree.ts";
 import { runtimeDir } from "./paths.ts";
 import { liveRecords, type MountRecord, placesOf, recordAt } from "./record.ts";
@@ -47,7 +47,7 @@ export async function takeSample(mount: MountRecord): Promise<Sample | null> {
   const dir = controlDir(runtimeDir(), mount.name);
   const values = new Map<string, number>();
   try {
-    using root = new OpenPath(mount.mountpoint);
+    await using root = await liveMount(mount.mountpoint);
     const text = await Deno.readTextFile(`/proc/self/fd/${root.fd}/${HIDDEN_NAME}/state/all`);
     for (const [, name, value] of text.matchAll(/^(\w+) (\S+)$/gm)) {
       values.set(name!, Number(value));

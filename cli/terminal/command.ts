@@ -59,6 +59,3 @@ export const invalidValue = (line: string): FsError => new FsError(EINVAL, line)
 /** An error of a system call on `what`, e.g. `failed to open 'x': No such file or directory (2)`. */
 export const failedTo = (what: string, errno: number): FsError =>
   new FsError(errno, `failed to ${what}: ${strerror(errno)} (${errno})`);
-
-/** Usual words for errors: `No such file or directory (2)`. */
-export const errnoText = (errno: number): string => `${strerror(errno)} (${errno})`;

@@ -12,19 +12,21 @@ export interface EntryFormat<T> {
  * Prints entries as they come. What was printed before a failure stays: an interrupted list is still
  * of use.
  */
-export function printList<T>(
-  entries: Iterable<T>,
+export async function printList<T>(
+  batches: AsyncIterable<T[]> | T[][],
   options: { json?: true; zero?: true },
   format: EntryFormat<T>,
-): void {
+): Promise<void> {
   const out = new Output(), end = options.zero ? "\0" : "\n";
   let nr = 0;
   try {
-    for (const entry of entries) {
-      out.write(
-        (options.json ? JSON.stringify(format.json(entry)) : format.text(entry, nr)) + end,
-      );
-      nr++;
+    for await (const entries of batches) {
+      for (const entry of entries) {
+        out.write(
+          (options.json ? JSON.stringify(format.json(entry)) : format.text(entry, nr)) + end,
+        );
+        nr++;
+      }
     }
   } finally {
     out.flush();

@@ -1,24 +1,20 @@
 /** Quota rules as text (interfaces §12.1) and as the commands about them read and change them. */
 
+import { IoctlError } from "../../fs/live/descriptor.ts";
+import type { LiveMount } from "../../fs/live/mount.ts";
 import { PATH_ARGUMENT } from "./arguments.ts";
-import { type CommandSpec, errnoText, UsageError } from "./command.ts";
-import { EINVAL } from "../../format/errno.ts";
+import { type CommandSpec, UsageError } from "./command.ts";
+import { EINVAL, errnoText } from "../../format/errno.ts";
 import {
   QUOTA_NAME_SELECT,
   QUOTA_OP_DATA,
   QUOTA_OP_INODE,
   QUOTA_RULE_TOTL_COUNT,
 } from "../../format/constants.ts";
-import {
-  IOC_ADD_QUOTA_RULE,
-  IOC_DEL_QUOTA_RULE,
-  IOC_GET_QUOTA_RULES,
-  IocGetQuotaRules,
-} from "../../format/ioctl.ts";
 import { QuotaRuleVal } from "../../format/items.ts";
 import { printable } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { IoctlError, OpenPath, pointerTo } from "./ioctl.ts";
+import { liveMount } from "./live.ts";
 import { printError, printLine } from "./output.ts";
 import { parseNumber, parseU64 } from "./parse.ts";
 
@@ -27,7 +23,6 @@ const SOURCES = "LPUG";
 const OPS = "ID";
 const NAMES = 3;
 const FIELDS = 7;
-const RULES = 1024;
 
 /** `PRIO V,S,F V,S,F V,S,F OP LIMIT RF`, e.g. `  1 15,L,- 0,U,- 22222,U,S I 1000 C`. */
 export function formatRule(rule: QuotaRuleVal): string {
@@ -87,33 +82,19 @@ function parseName(rule: QuotaRuleVal, i: number, text: string, shown: string): 
   rule.setNameFlags(i, flags === "S" ? QUOTA_NAME_SELECT : 0);
 }
 
-/** All rules, in the order of the volume, which says nothing. */
-export function readRules(volume: OpenPath): QuotaRuleVal[] {
-  const buffer = new Uint8Array(RULES * QuotaRuleVal.SIZE);
-  const arg = IocGetQuotaRules.alloc();
-  arg.rulesPtr = pointerTo(buffer);
-  arg.rulesNr = BigInt(RULES);
-  const rules: QuotaRuleVal[] = [];
-  for (;;) {
-    const count = volume.ioctl(IOC_GET_QUOTA_RULES, arg.bytes, "GET_QUOTA_RULES ioctl");
-    if (count === 0) return rules;
-    for (let at = 0; at < count * QuotaRuleVal.SIZE; at += QuotaRuleVal.SIZE) {
-      rules.push(QuotaRuleVal.at(buffer.slice(at, at + QuotaRuleVal.SIZE)));
-    }
-  }
-}
-
 export type RuleChange = "add" | "delete";
 
-function changeRule(volume: OpenPath, change: RuleChange, rule: QuotaRuleVal): void {
-  const command = change === "add" ? IOC_ADD_QUOTA_RULE : IOC_DEL_QUOTA_RULE;
-  volume.ioctl(command, rule.bytes, "MOD_QUOTA_RULE ioctl");
-}
+const changeRule = (volume: LiveMount, change: RuleChange, rule: QuotaRuleVal): Promise<void> =>
+  change === "add" ? volume.addQuotaRule(rule) : volume.deleteQuotaRule(rule);
 
 /** Changes one of many rules; the first that fails is named and ends it. */
-export function changeListed(volume: OpenPath, change: RuleChange, rule: QuotaRuleVal): void {
+export async function changeListed(
+  volume: LiveMount,
+  change: RuleChange,
+  rule: QuotaRuleVal,
+): Promise<void> {
   try {
-    changeRule(volume, change, rule);
+    await changeRule(volume, change, rule);
   } catch (e) {
     if (!(e instanceof IoctlError)) throw e;
     printError(`Failed to ${change} following rule:\n    ${formatRule(rule)}`);
@@ -137,12 +118,12 @@ export const ruleCommand = (change: RuleChange): CommandSpec => ({
     c.argument(...PATH_ARGUMENT)
       .option(...PATH_NEEDED)
       .option("-r, --rule <rule>", RULE_HELP)
-      .action((argument, options) => {
+      .action(async (argument, options) => {
         const path = quotaPath(options.path, argument);
         if (options.rule === undefined) throw new UsageError("must provide rule string");
         const rule = parseRule(options.rule);
-        using volume = new OpenPath(path);
-        changeRule(volume, change, rule);
+        await using volume = await liveMount(path);
+        await changeRule(volume, change, rule);
       });
   },
 });

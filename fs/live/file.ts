@@ -133,8 +133,8 @@ export class LiveFile extends Descriptor {
     await this.ioctl(ioc.IOC_RELEASE, [arg.bytes], "release ioctl");
   }
 
-  /** One call; returns the bytes staged. The file must be open for writing. */
-  stageSome({ dataVersion, offset, data }: StageRequest): Promise<number> {
+  /** One call; returns the bytes staged. */
+  #stageSome({ dataVersion, offset, data }: StageRequest): Promise<number> {
     const arg = ioc.IocStage.alloc();
     arg.dataVersion = dataVersion;
     arg.bufPtr = addressOf(data);
@@ -143,11 +143,11 @@ export class LiveFile extends Descriptor {
     return this.ioctl(ioc.IOC_STAGE, [arg.bytes, data], "stage ioctl", this.path);
   }
 
-  /** All of the data: after a short call the next one tells the reason. */
+  /** All of the data: after a short call the next one tells why. It must be open for writing. */
   async stage({ dataVersion, offset, data }: StageRequest): Promise<void> {
     for (let done = 0; done < data.length;) {
       const rest = { offset: BigInt(offset) + BigInt(done), data: data.subarray(done) };
-      const staged = await this.stageSome({ dataVersion, ...rest });
+      const staged = await this.#stageSome({ dataVersion, ...rest });
       if (staged === 0) throw new FsError(EIO, `nothing was staged into '${printable(this.path)}'`);
       done += staged;
     }

@@ -24,6 +24,7 @@ const NUMBERS = {
   openat: [257, 56],
   pread: [17, 67],
   pwrite: [18, 68],
+  read: [0, 63],
   readlinkat: [267, 78],
   removexattr: [197, 14],
   renameat2: [316, 276],

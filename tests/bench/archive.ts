@@ -16,7 +16,7 @@ import {
   IocSetattrMore,
   IocStatMore,
 } from "../../format/ioctl.ts";
-import { OpenPath } from "../../cli/terminal/ioctl.ts";
+import { OpenPath } from "../helpers/raw_ioctl.ts";
 import { closeFd, cString, libc, O_CLOEXEC, O_EXCL, O_RDWR, sysError } from "../../fs/sys/libc.ts";
 import { type Bed, beds, must, ROOT, tmpfs } from "./beds.ts";
 import { finding, META_BYTES, printFindings, shareProcessor } from "./finding.ts";

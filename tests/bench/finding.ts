@@ -16,7 +16,7 @@ import {
   IocWalkInodesEntry,
   IocXattrTotal,
 } from "../../format/ioctl.ts";
-import { OpenPath, pointerTo } from "../../cli/terminal/ioctl.ts";
+import { OpenPath, pointerTo } from "../helpers/raw_ioctl.ts";
 import { type Bed, beds, must, ROOT, tmpfs } from "./beds.ts";
 
 /** Room for a million tagged files, and for merging them. */

@@ -4,7 +4,8 @@ import assert from "node:assert/strict";
 import { IocStatfsMore } from "../../format/ioctl.ts";
 import { computeSpace, formatSpace } from "../../cli/df.ts";
 import { InodeTable } from "../../cli/terminal/inode_table.ts";
-import { nextPosition, parsePosition } from "../../cli/walk-inodes.ts";
+import { parsePosition } from "../../cli/walk-inodes.ts";
+import { nextPosition } from "../../fs/live/finding.ts";
 import { FsError } from "../../fs/io/errors.ts";
 
 Deno.test("walk-inodes: columns and headings as the reference's", () => {

@@ -5,7 +5,7 @@
  */
 
 import * as ioc from "../../format/ioctl.ts";
-import { OpenPath, pointerTo } from "../../cli/terminal/ioctl.ts";
+import { OpenPath, pointerTo } from "./raw_ioctl.ts";
 import { libc, O_RDWR } from "../../fs/sys/libc.ts";
 
 const BLOCK = 4096;

@@ -1,0 +1,13 @@
+/** The library of a running mount as commands use it: they do one thing at a time, without threads. */
+
+import { type LiveFile, openFile } from "../../fs/live/file.ts";
+import { type LiveMount, openMount } from "../../fs/live/mount.ts";
+import { O_RDONLY } from "../../fs/sys/libc.ts";
+import { printError } from "./output.ts";
+
+const OPTIONS = { blocking: true, onHint: printError };
+
+export const liveFile = (path: string, flags = O_RDONLY): Promise<LiveFile> =>
+  openFile(path, { ...OPTIONS, flags });
+
+export const liveMount = (path: string): Promise<LiveMount> => openMount(path, OPTIONS);
