@@ -8,15 +8,15 @@ import { FsError } from "../fs/io/errors.ts";
 import { exactCommand } from "../fs/sys/programs.ts";
 import { scanRequests } from "./fenced/scan.ts";
 import { runtimeDir, stateDir } from "./mount/paths.ts";
-import { liveRecords } from "./mount/record.ts";
+import { liveRecords } from "../fs/live/mount_records.ts";
 import type { CommandSpec } from "./terminal/command.ts";
 import { printLine } from "./terminal/output.ts";
 import { bytesOfText, printable } from "../format/text.ts";
 import { runtimePath } from "../fs/sys/paths.ts";
 import { FenceRunner } from "../net/fencing/command.ts";
-import { HostRecords } from "../net/fencing/host_record.ts";
+import { HostRecords } from "../fs/sys/host_record.ts";
 import { killMount } from "./fenced/kill.ts";
-import { pause } from "./mount/pause.ts";
+import { pause } from "../fs/sys/pause.ts";
 import { editedText } from "./terminal/edited.ts";
 import { exitIfNotPermitted } from "./terminal/permissions.ts";
 

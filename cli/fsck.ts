@@ -34,7 +34,7 @@ import { Display, type Mode, takeBack } from "./fsck/display.ts";
 import { type DevicePair, devicesOf } from "./fsck/fstab.ts";
 import { REPAIRED } from "./fsck/interrupt_state.ts";
 import { Interrupt } from "./fsck/interrupt.ts";
-import { recordAt } from "./mount/record.ts";
+import { recordAt } from "../fs/live/mount_records.ts";
 import { runtimeDir } from "./mount/paths.ts";
 import { printLine } from "./terminal/output.ts";
 import { parseQuorumSlot, parseSize } from "./terminal/parse.ts";

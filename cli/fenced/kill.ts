@@ -5,9 +5,9 @@
 
 import { EBUSY, ESRCH } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { HostRecords } from "../../net/fencing/host_record.ts";
+import { HostRecords } from "../../fs/sys/host_record.ts";
 import { stateDir } from "../mount/paths.ts";
-import { pauseUntil } from "../mount/pause.ts";
+import { pauseUntil } from "../../fs/sys/pause.ts";
 import { UsageError } from "../terminal/command.ts";
 
 /** A killed process ends when its last write has. */

@@ -12,7 +12,7 @@ import { findSignature, type Signature } from "../../fs/volume/signatures.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { type BlockDevice, openDevice } from "../../fs/sys/device.ts";
 import { readRawSuper, readSuperBlock } from "../../fs/volume/open.ts";
-import { HostRecords } from "../../net/fencing/host_record.ts";
+import { HostRecords } from "../../fs/sys/host_record.ts";
 import { MountedClientsReader } from "../../net/store/mounted_clients.ts";
 import { stateDir } from "../mount/paths.ts";
 import { WrappedDevice } from "../../fs/io/wrapped_device.ts";

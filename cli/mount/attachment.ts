@@ -11,7 +11,7 @@ import { type KernelMount, kernelMount } from "../../fs/fuse/mount.ts";
 import { attachLoop, type LoopDevice } from "../../fs/sys/loop.ts";
 import type { Guarded } from "./guard.ts";
 import { copiesOf, type Copy, describeHolders } from "./holders.ts";
-import { pause, pauseUntil } from "./pause.ts";
+import { pause, pauseUntil } from "../../fs/sys/pause.ts";
 import { announceToUmount } from "./umount_helper.ts";
 import { Watchdog } from "./watchdog.ts";
 

@@ -24,7 +24,7 @@ import { MountWatch } from "../../fs/sys/mount_table.ts";
 import { PROCESSES } from "../../fs/sys/processes.ts";
 import { openVolume } from "../../fs/volume/open.ts";
 import { ClientConnection } from "../../net/client.ts";
-import { mountName } from "../../net/fencing/requests.ts";
+import { mountName } from "../../format/mount_name.ts";
 import { metaPolicy } from "../../net/store/reserve.ts";
 import { controlDir } from "./control_tree.ts";
 import { ownSlot } from "./guard.ts";

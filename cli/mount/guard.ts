@@ -15,8 +15,8 @@ import { realPath } from "../../fs/sys/paths.ts";
 import { udpSocket } from "../../fs/sys/sockets.ts";
 import { checkFreeSpace, openVolume, readSuperBlock, type Volume } from "../../fs/volume/open.ts";
 import { checkRoots } from "../../fs/volume/preflight.ts";
-import type { HostRecords } from "../../net/fencing/host_record.ts";
-import { mountName } from "../../net/fencing/requests.ts";
+import type { HostRecords } from "../../fs/sys/host_record.ts";
+import { mountName } from "../../format/mount_name.ts";
 import {
   type OwnSlot,
   presentSlots,
@@ -27,7 +27,7 @@ import {
 import { claimSlot } from "../../net/quorum/claims.ts";
 import { rememberedMounts } from "../../net/store/mounted_clients.ts";
 import { runtimeDir } from "./paths.ts";
-import { pause } from "./pause.ts";
+import { pause } from "../../fs/sys/pause.ts";
 import { openWhenFree } from "./record.ts";
 
 /** The volume, exclusively ours on this host until `close`. */

@@ -7,7 +7,7 @@
 import { printable } from "../../format/text.ts";
 import { fileIdentity } from "../../fs/sys/file_identity.ts";
 import { isMountOf, type MountIdentity, mountTable } from "../../fs/sys/mount_table.ts";
-import { readFile } from "../../net/fencing/host_record.ts";
+import { readFile } from "../../fs/sys/host_record.ts";
 
 /** A mount of a filesystem in a namespace other than ours. */
 export interface Copy {

@@ -6,8 +6,8 @@
 
 import { isGenericOption } from "../../fs/engine/generic_options.ts";
 import { exists, realPath } from "../../fs/sys/paths.ts";
-import { readJsonFiles, removeIfThere, writeJsonFile } from "./json_files.ts";
-import type { MountRecord } from "./record.ts";
+import { readJsonFiles, removeIfThere, writeJsonFile } from "../../fs/sys/json_files.ts";
+import type { MountRecord } from "../../fs/live/mount_records.ts";
 
 interface LastMount {
   readonly fsid: string;

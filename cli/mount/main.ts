@@ -8,7 +8,7 @@ import { checkMountable } from "../../fs/fuse/mount.ts";
 import { useFastCrc32c } from "../../fs/sys/crc.ts";
 import { readSuperBlock } from "../../fs/volume/open.ts";
 import { FenceDirectory } from "../../net/fencing/agents.ts";
-import { HostRecords } from "../../net/fencing/host_record.ts";
+import { HostRecords } from "../../fs/sys/host_record.ts";
 import { checkSlots, slotsOf } from "../../net/quorum/blocks.ts";
 import { checkNotLed, findOwnSlot, hasOneSlot, openGuarded, ownSlot } from "./guard.ts";
 import { checkNotCovered, runtimeDir, stateDir } from "./paths.ts";

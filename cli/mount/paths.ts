@@ -9,7 +9,7 @@ export function runtimeDir(): string {
   return Deno.env.get("SCOUTFS_RUNTIME_DIR") ?? "/run/scoutfs";
 }
 
-/** Proofs of death (net/fencing/host_record.ts): must survive a reboot. */
+/** Proofs of death (fs/sys/host_record.ts): must survive a reboot. */
 export function stateDir(): string {
   return Deno.env.get("SCOUTFS_STATE_DIR") ?? "/var/lib/scoutfs";
 }

@@ -5,20 +5,13 @@
 
 import { printable } from "../../format/text.ts";
 import type { KernelMount } from "../../fs/fuse/mount.ts";
-import { mountName, ridText } from "../../net/fencing/requests.ts";
+import { mountName, ridText } from "../../format/mount_name.ts";
 import { controlDir, linkLiveFiles, serverState, writeControlTree } from "./control_tree.ts";
 import { deviceNumber, type Guarded } from "./guard.ts";
 import { rememberMount } from "./last_mounts.ts";
 import { runtimeDir, stateDir } from "./paths.ts";
-import {
-  type MountRecord,
-  type Phase,
-  pidNamespace,
-  removeControlTree,
-  removeRecord,
-  safeguardsOf,
-  writeRecord,
-} from "./record.ts";
+import { removeControlTree, removeRecord, safeguardsOf, writeRecord } from "./record.ts";
+import { type MountRecord, type Phase, pidNamespace } from "../../fs/live/mount_records.ts";
 import type { Scrape } from "./state.ts";
 import { writeReceipt } from "./receipt.ts";
 

@@ -7,7 +7,7 @@ import { openDevice } from "../../fs/sys/device.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { post } from "../../fs/sys/mailbox.ts";
 import { readSuperBlock } from "../../fs/volume/open.ts";
-import { mountName } from "../../net/fencing/requests.ts";
+import { mountName } from "../../format/mount_name.ts";
 import type { ServerState } from "../../net/quorum/election.ts";
 import { slotsOf } from "../../net/quorum/blocks.ts";
 import { QuorumService, type ServerControl } from "../../net/quorum/service.ts";

@@ -15,7 +15,8 @@ import { runTool } from "../../fs/sys/programs.ts";
 import { liveMount } from "../terminal/live.ts";
 import { errnoOfFailure } from "../terminal/output.ts";
 import { runtimeDir } from "./paths.ts";
-import { recordAt, safeguardsOf, scoutfsAt } from "./record.ts";
+import { safeguardsOf } from "./record.ts";
+import { recordAt, scoutfsAt } from "../../fs/live/mount_records.ts";
 
 export async function remount(mountpoint: string, words: readonly string[]): Promise<void> {
   const { source, target, type, options } = scoutfsAt(mountpoint);

@@ -8,7 +8,7 @@ import { resolvePath } from "../../fs/sys/paths.ts";
 import { liveMount } from "../terminal/live.ts";
 import { controlDir, serverState } from "./control_tree.ts";
 import { runtimeDir } from "./paths.ts";
-import { liveRecords, type MountRecord, placesOf, recordAt } from "./record.ts";
+import { liveRecords, type MountRecord, placesOf, recordAt } from "../../fs/live/mount_records.ts";
 
 export interface Sample {
   readonly mount: MountRecord;

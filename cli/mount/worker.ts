@@ -9,7 +9,7 @@ import { openDevice } from "../../fs/sys/device.ts";
 import { listen } from "../../fs/sys/mailbox.ts";
 import { lastingPath } from "../../fs/sys/paths.ts";
 import { SystemReactor } from "../../fs/sys/reactor.ts";
-import { HostRecords } from "../../net/fencing/host_record.ts";
+import { HostRecords } from "../../fs/sys/host_record.ts";
 import { isReplaced, presentSlots, slotsOf, SmallBlocks } from "../../net/quorum/blocks.ts";
 import { ownSlot } from "./guard.ts";
 import type { SetOptions, ToMain, WorkerInit } from "./messages.ts";

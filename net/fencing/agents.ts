@@ -7,7 +7,8 @@
 
 import { ipv4Text } from "../../format/block.ts";
 import type { TimerId, Timers } from "../../fs/io/env.ts";
-import { type FenceAgent, type FenceRequest, mountName, ridText } from "./requests.ts";
+import { type FenceAgent, type FenceRequest } from "./requests.ts";
+import { mountName, ridText } from "../../format/mount_name.ts";
 import type { Log } from "../log.ts";
 import { FenceRunner } from "./command.ts";
 

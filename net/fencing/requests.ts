@@ -7,10 +7,10 @@
  * never assumed from anything but an agent's answer or a proof of death.
  */
 
+import { ridText } from "../../format/mount_name.ts";
 import type { TimerId, Timers } from "../../fs/io/env.ts";
 import type { Log } from "../log.ts";
 import { ipv4Text } from "../../format/block.ts";
-import { hex16 } from "../../format/raw.ts";
 
 export type FenceReason = "client_recovery" | "client_reconnect" | "quorum_block_leader";
 export type FenceState = "pending" | "fenced" | "error";
@@ -47,13 +47,6 @@ export interface FenceEnv {
   /** True only if that mount can certainly never write again. */
   readonly knownDead: (rid: bigint) => boolean;
   readonly log: Log;
-}
-
-export const ridText = hex16;
-
-/** `f.XXXXXX.r.YYYYYY`: what messages and directories call a mount of a volume. */
-export function mountName(fsid: bigint, rid: bigint): string {
-  return `f.${ridText(fsid).slice(0, 6)}.r.${ridText(rid).slice(0, 6)}`;
 }
 
 interface Entry extends FenceRequest {

@@ -83,7 +83,7 @@ export interface QuorumEnv extends Access {
   readonly heartbeatTimeoutMs: () => number;
   readonly server: ServerControl;
   /**
-   * True only if that mount can certainly never write again (net/fencing/host_record.ts,
+   * True only if that mount can certainly never write again (fs/sys/host_record.ts,
    * assume_fenced).
    */
   readonly knownDead: (rid: bigint) => boolean;

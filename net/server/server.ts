@@ -15,7 +15,8 @@ import { type Ipv4Addr, type Listener, type Reactor, sleep } from "../../fs/io/e
 import { assert, FsError } from "../../fs/io/errors.ts";
 import type { Gate } from "../../fs/io/gate.ts";
 import { type Access, isAllowed } from "../access.ts";
-import { FENCE_LIMIT_MS, type FenceAgent, FenceRequests, mountName } from "../fencing/requests.ts";
+import { FENCE_LIMIT_MS, type FenceAgent, FenceRequests } from "../fencing/requests.ts";
+import { mountName } from "../../format/mount_name.ts";
 import type { Log } from "../log.ts";
 import { type ServerState, votesNeeded } from "../quorum/election.ts";
 import {

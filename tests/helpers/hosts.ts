@@ -8,7 +8,7 @@ import assert from "node:assert/strict";
 import { readdirSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { mountTable } from "../../fs/sys/mount_table.ts";
-import { isRunning, readFile } from "../../net/fencing/host_record.ts";
+import { isRunning, readFile } from "../../fs/sys/host_record.ts";
 import { freePort } from "./ports.ts";
 import {
   processesWith,

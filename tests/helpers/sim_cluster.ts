@@ -22,7 +22,8 @@ import { Gate } from "../../fs/io/gate.ts";
 import { MemDevice } from "../../fs/io/memory_device.ts";
 import { makeFilesystem } from "../../fs/volume/mkfs.ts";
 import { ClientConnection } from "../../net/client.ts";
-import { type FenceAgent, type FenceRequest, ridText } from "../../net/fencing/requests.ts";
+import { type FenceAgent, type FenceRequest } from "../../net/fencing/requests.ts";
+import { ridText } from "../../format/mount_name.ts";
 import {
   isReplaced,
   presentSlots,

@@ -10,7 +10,7 @@ import { SuperBlock } from "../../format/super.ts";
 import { checkMountable } from "../../fs/fuse/mount.ts";
 import { mountTable } from "../../fs/sys/mount_table.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { isRunning, readFile } from "../../net/fencing/host_record.ts";
+import { isRunning, readFile } from "../../fs/sys/host_record.ts";
 import { type LoopDevice, loopDevice } from "./loop.ts";
 import { freePort } from "./ports.ts";
 import { testUnless, whyNoLoops } from "./needs.ts";

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { closeFd } from "../../fs/sys/libc.ts";
 import { udpSocket } from "../../fs/sys/sockets.ts";
-import { isRunning } from "../../net/fencing/host_record.ts";
+import { isRunning } from "../../fs/sys/host_record.ts";
 import { mountTest, processOf, run, signal, type TestVolume, until } from "../helpers/volume.ts";
 
 /** Makes one of everything; `look` describes it so that two states can be compared. */

@@ -7,7 +7,7 @@ import { inodeKey } from "../../format/item_keys.ts";
 import { extentKey } from "../../format/items.ts";
 import { openDevice } from "../../fs/sys/device.ts";
 import { Surgeon } from "../helpers/damage/repair_support.ts";
-import { isRunning } from "../../net/fencing/host_record.ts";
+import { isRunning } from "../../fs/sys/host_record.ts";
 import { mountTest, type TestVolume, until } from "../helpers/volume.ts";
 
 /** Writes files of one block each, unmounts, damages; their inode numbers in order. */

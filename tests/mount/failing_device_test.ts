@@ -1,6 +1,6 @@
 /** A device that refuses writes: image files on a host filesystem that is full for a while. */
 import assert from "node:assert/strict";
-import { isRunning } from "../../net/fencing/host_record.ts";
+import { isRunning } from "../../fs/sys/host_record.ts";
 import { mountTest, run, type TestVolume, until } from "../helpers/volume.ts";
 
 async function must(command: string, ...args: string[]): Promise<void> {

@@ -9,7 +9,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import { collect } from "../../fs/live/finding.ts";
 import { type MountedVolume, openMountedVolume } from "../../fs/live/mounted_volume.ts";
 import { type InodeInfo, isMountLost } from "../../fs/live/volume.ts";
-import { pause } from "../../cli/mount/pause.ts";
+import { pause } from "../../fs/sys/pause.ts";
 import { mountTest, run, type TestVolume } from "../helpers/volume.ts";
 
 const ODD = "a \n\udcff\ufeff€";

@@ -6,7 +6,7 @@
 
 import assert from "node:assert/strict";
 import { runCommands } from "../helpers/commands.ts";
-import { isRunning } from "../../net/fencing/host_record.ts";
+import { isRunning } from "../../fs/sys/host_record.ts";
 import { mountTest, run, type TestVolume, until } from "../helpers/volume.ts";
 
 /** Far more than anything here needs: what hangs fails the test instead of stopping it. */

@@ -2,7 +2,7 @@
  * A worker that dies takes the mount with it: no hung callers, no further writes, an error told.
  */
 import assert from "node:assert/strict";
-import { isRunning } from "../../net/fencing/host_record.ts";
+import { isRunning } from "../../fs/sys/host_record.ts";
 import { mountTest, until } from "../helpers/volume.ts";
 
 /** Writes nonsense into the mailbox of each worker, which none of them can survive. */

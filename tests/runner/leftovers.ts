@@ -3,7 +3,7 @@
  * also those inherit that went into the background; nobody else's process or mount is touched.
  */
 
-import { readFile } from "../../net/fencing/host_record.ts";
+import { readFile } from "../../fs/sys/host_record.ts";
 import { processesWith, processOf, run, signal } from "../helpers/volume.ts";
 
 /** Kills the processes that have `mark`; returns a line for each that says where it was. */

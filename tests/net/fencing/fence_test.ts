@@ -14,7 +14,7 @@ import {
   linuxProcesses,
   type ProcessTable,
   readFile,
-} from "../../../net/fencing/host_record.ts";
+} from "../../../fs/sys/host_record.ts";
 import { previousLeaders, type SlotRecord } from "../../../net/quorum/blocks.ts";
 import { SimWorld } from "../../helpers/sim_reactor.ts";
 

@@ -11,7 +11,7 @@
  * "unknown", and the ordinary timeouts and fencing apply.
  */
 
-import { ridText } from "./requests.ts";
+import { ridText } from "../../format/mount_name.ts";
 
 /** What identifies this host and boot. */
 export interface HostIdentity {
