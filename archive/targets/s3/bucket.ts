@@ -79,9 +79,13 @@ export class S3Target implements Target {
     const size = (await this.#connection.head(key))?.ContentLength;
     if (size !== undefined) return size;
     // A bare 404 may be a proxy's, or mean the bucket.
-    throw (await Array.fromAsync(this.list(key))).includes(key)
-      ? this.#connection.failure(`${key} is listed, but the server gives no size for it`)
-      : this.#connection.failure(`${key} is missing`, "missing");
+    if (!(await Array.fromAsync(this.list(key))).includes(key)) {
+      throw this.#connection.failure(`${key} is missing`, "missing");
+    }
+    // It may have been stored between the two requests.
+    const stored = (await this.#connection.head(key))?.ContentLength;
+    if (stored !== undefined) return stored;
+    throw this.#connection.failure(`${key} is listed, but the server gives no size for it`);
   }
 
   async *read(key: string, { range }: ReadOptions = {}): AsyncIterable<Uint8Array> {
