@@ -3,10 +3,13 @@
 import assert from "node:assert/strict";
 import { S_IFLNK } from "../../../format/linux.ts";
 import { releaseFiles } from "../../../archive/agent/commands.ts";
+import { packKey, readManifest } from "../../../archive/pack/manifest.ts";
+import { PackWriter } from "../../../archive/pack/writer.ts";
 import { adopt } from "../../../archive/restore/adopt.ts";
 import { restore } from "../../../archive/restore/restore.ts";
 import { versionsOf } from "../../../archive/restore/versions.ts";
 import { currentStamp } from "../../../archive/state/stamp.ts";
+import { memoryFile } from "../model/site.ts";
 import { Scene } from "./scene.ts";
 
 async function sample(names = ["a"]) {
@@ -242,4 +245,18 @@ Deno.test("undeleting reads only the manifests from the file's last point on", a
   assert.deepEqual(await s.restore({ paths: ["0", "1"] }, s.env({ step })), []);
   assert.equal(read.size, 3);
   assert.deepEqual(Object.values(await s.texts()).slice(0, 2), ["last", "first"]);
+});
+
+Deno.test("paths in a manifest lead nowhere else", async () => {
+  const { s } = await sample(), target = s.env().targets.get("a")!, pack = "ab".repeat(8);
+  const { head, entries: [entry] } = await readManifest(target, s.places.a.packs()[0]);
+  const bad = ["../x", "/x", "a/../../x", "a//x", ".archive/x", "a\0", ""];
+  using writer = new PackWriter(memoryFile(), { ...head, pack, created: s.now });
+  for (const [i, path] of [...bad, "odd/symlink/x"].entries()) {
+    const file = { ...entry, path, links: [], ino: 900 + i, size: 0 };
+    await writer.add(file, { offset: 0, bytes: 0, ranges: [], nr: 1 }, new Uint8Array());
+  }
+  await target.store(packKey(pack), await writer.finish());
+  assert.deepEqual(await s.restore(), [...bad.map(() => "damage"), "differs odd/symlink"]);
+  assert.ok(s.disk.nodes.values().every((node) => !node.entries.has("x")));
 });
