@@ -36,3 +36,40 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.mountpoint }}: {{ $value }} requests wait"
+  # The agent, scraped as the job "scoutfs-archive": docs/archive-config.md, Metrics.
+  - name: scoutfs-archive
+    rules:
+      - alert: ScoutfsArchiveAgentGone
+        expr: up{job="scoutfs-archive"} == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The archive agent on {{ $labels.instance }} does not answer: readers of offline files wait"
+      - alert: ScoutfsArchiveFailing
+        expr: scoutfs_archive_alert > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: {{ $labels.subject }} fails; see the agent's log"
+      - alert: ScoutfsArchiveBehind
+        expr: scoutfs_archive_oldest_uncopied_seconds > 2 * scoutfs_archive_settle_seconds + 3600
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: a file has had no copy for {{ $value | humanizeDuration }}"
+      - alert: ScoutfsArchiveReaderWaits
+        expr: scoutfs_archive_oldest_waiter_seconds > 600
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: a program has waited for offline data for {{ $value | humanizeDuration }}"
+      - alert: ScoutfsArchiveCatalogOld
+        expr: scoutfs_archive_catalog_age_seconds > 2 * scoutfs_archive_catalog_every_seconds + 1800
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: the newest catalog point is {{ $value | humanizeDuration }} old"
+      - alert: ScoutfsArchiveBadCopy
+        expr: increase(scoutfs_archive_failures_total{kind=~"badCopy|stage"}[1h]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: a copy is damaged or a file could not be staged; run scoutfs archive verify"

@@ -3,24 +3,33 @@
  * of: the table of commands and the options that each command declares.
  */
 
-import { Command } from "@commander-js/extra-typings";
+import { Command, type CommandUnknownOpts } from "@commander-js/extra-typings";
 import { COMMANDS } from "../cli/commands.ts";
 import { OPTION_HELP } from "../cli/mount/option_help.ts";
 import type { CommandEntry } from "../cli/terminal/command.ts";
 import config from "../deno.json" with { type: "json" };
 
 interface Described {
-  readonly entry: CommandEntry;
+  readonly entry: Pick<CommandEntry, "name" | "synopsis" | "summary"> & { example?: string };
+  readonly subcommands: readonly Described[];
   /** Flags as in `-f, --force`, and their meaning. */
   readonly options: readonly (readonly [flags: string, meaning: string])[];
 }
+
+const describe = (entry: Described["entry"], command: CommandUnknownOpts): Described => ({
+  entry,
+  options: command.options.map((o) => [o.flags, o.description]),
+  subcommands: command.commands.map((sub) =>
+    describe({ name: sub.name(), synopsis: sub.usage(), summary: sub.description() }, sub)
+  ),
+});
 
 /** Every command with its options. */
 export async function describeCommands(): Promise<Described[]> {
   return await Promise.all(COMMANDS.map(async (entry) => {
     const command = new Command(entry.name);
     (await entry.load()).command.setup(command as Command);
-    return { entry, options: command.options.map((o) => [o.flags, o.description] as const) };
+    return describe(entry, command);
   }));
 }
 
@@ -28,23 +37,59 @@ export async function describeCommands(): Promise<Described[]> {
 const troff = (text: string): string =>
   text.replaceAll("\\", "\\e").replaceAll("-", "\\-").replace(/^([.'])/gm, "\\&$1");
 
-const head = (name: string, summary: string): string =>
-  `.TH ${name.toUpperCase()} 8 "" "scoutfs ${config.version}" "System administration"\n` +
+const head = (name: string, summary: string, section = 8): string =>
+  `.TH ${name.toUpperCase()} ${section} "" "scoutfs ${config.version}" "System administration"\n` +
   `.SH NAME\n${name} \\- ${troff(summary)}\n`;
 
 const entryOf = (what: string, meaning: string): string =>
   `.TP\n.B ${troff(what)}\n${troff(meaning)}\n`;
 
+const see = (...pages: string[]): string =>
+  `.SH SEE ALSO\n${pages.map((page) => `.BR ${page} (8)`).join(",\n")}\n`;
+
+const optionsOf = ({ options }: Described): string =>
+  options.map(([flags, meaning]) => entryOf(flags, meaning)).join("");
+
+function sectionOf(parent: string, command: Described): string {
+  const { name, synopsis, summary, example } = command.entry;
+  return `.SS ${parent} ${troff(`${name} ${synopsis}`)}\n${troff(summary)}.\n` +
+    optionsOf(command) +
+    (example ? `.PP\nExample:\n.PP\n.RS\n.B scoutfs ${troff(example)}\n.RE\n` : "");
+}
+
+const archivePage = (archive: Described): string =>
+  head("scoutfs-archive", archive.entry.summary) +
+  ".SH SYNOPSIS\n.B scoutfs archive\nsubcommand [options] [arguments]\n.SH DESCRIPTION\n" +
+  "The subcommands work whether or not the agent is running. They need root; other users can run\n" +
+  "status and stage on files that they may read.\n" +
+  `.SH OPTIONS\n${optionsOf(archive)}.SH SUBCOMMANDS\n` +
+  archive.subcommands.map((sub) => sectionOf("scoutfs archive", sub)).join("") +
+  ".SH EXIT STATUS\n0 success, 1 a file failed or an alert stands, 64 wrong use.\n" +
+  `.SH FILES\n${entryOf("/etc/scoutfs/archive.toml", "See scoutfs-archive.toml(5).")}` +
+  see("scoutfs");
+
+/** A heading, table, example or paragraph of Markdown. */
+function troffOfBlock(block: string): string {
+  if (block.startsWith("```")) return `.PP\n.nf\n${troff(block.replace(/^```.*\n?/gm, ""))}.fi\n`;
+  const text = block.replace(/\[([^\]]+)\]\([^)]+\)|`/g, "$1");
+  if (text.startsWith("#")) return `.SH ${text.replace(/^#+ /, "").toUpperCase()}\n`;
+  if (!text.startsWith("|")) return `.PP\n${troff(text)}\n`;
+  const rows = text.split("\n").slice(2).map((row) => row.split(/ *\| */).slice(1));
+  return rows.map(([key, meaning, usual]) =>
+    entryOf(key, usual ? `${meaning} (default: ${usual})` : meaning)
+  ).join("");
+}
+
+function archiveConfigPage(): string {
+  const page = Deno.readTextFileSync(new URL("../docs/archive-config.md", import.meta.url));
+  return head("scoutfs-archive.toml", "configuration of the ScoutFS archive agent", 5) +
+    page.trim().split("\n\n").map(troffOfBlock).join("") + see("scoutfs-archive");
+}
+
 /** Pages by file name. */
 export function manualPages(commands: readonly Described[]): Map<string, string> {
-  const body = commands.map(({ entry, options }) =>
-    `.SS scoutfs ${troff(`${entry.name} ${entry.synopsis}`)}\n${troff(entry.summary)}.\n` +
-    options.map(([flags, meaning]) => entryOf(flags, meaning)).join("") +
-    `.PP\nExample:\n.PP\n.RS\n.B scoutfs ${troff(entry.example)}\n.RE\n`
-  );
+  const body = commands.map((command) => sectionOf("scoutfs", command));
   const options = OPTION_HELP.map(([option, meaning]) => entryOf(option, `${meaning}.`)).join("");
-  const see = (...pages: string[]): string =>
-    `.SH SEE ALSO\n${pages.map((page) => `.BR ${page} (8)`).join(",\n")}\n`;
   const forwarded = (name: string, command: string, summary: string): [string, string] => [
     `${name}.8`,
     `${head(name, summary)}.SH SYNOPSIS\n.B ${name}\n[options] arguments\n.SH DESCRIPTION\n` +
@@ -58,7 +103,7 @@ export function manualPages(commands: readonly Described[]): Map<string, string>
       head("scoutfs", "make, mount, check and search ScoutFS volumes") +
       ".SH SYNOPSIS\n.B scoutfs\ncommand [options] [arguments]\n.SH DESCRIPTION\n" +
       "ScoutFS is a clustered archival filesystem on two shared devices: metadata and data.\n" +
-      `.SH COMMANDS\n${body.join("")}${see("mount.scoutfs", "fsck.scoutfs")}`,
+      `.SH COMMANDS\n${body.join("")}${see("scoutfs-archive", "mount.scoutfs", "fsck.scoutfs")}`,
     ],
     [
       "mount.scoutfs.8",
@@ -69,6 +114,8 @@ export function manualPages(commands: readonly Described[]): Map<string, string>
       `.SH OPTIONS\n${options}.SH EXIT STATUS\n0 mounted, 1 wrong use, 32 failure.\n` +
       see("scoutfs", "mount"),
     ],
+    ["scoutfs-archive.8", archivePage(commands.find((c) => c.entry.name === "archive")!)],
+    ["scoutfs-archive.toml.5", archiveConfigPage()],
     ["mount.fuseblk.scoutfs.8", ".so man8/mount.scoutfs.8\n"],
     ["mount.fuse.scoutfs.8", ".so man8/mount.scoutfs.8\n"],
     forwarded("umount.fuse.scoutfs", "umount", "unmount a ScoutFS volume that has no block device"),
@@ -77,11 +124,21 @@ export function manualPages(commands: readonly Described[]): Map<string, string>
   ]);
 }
 
+/** With those of its subcommands, each once. */
+const allOptions = (
+  command: Described,
+): Described["options"] => [
+  ...new Map([command, ...command.subcommands].flatMap(({ options }) => options)),
+];
+
+/** The commands that have subcommands, with the names of these. */
+const families = (commands: readonly Described[]): string[][] =>
+  commands.filter((c) => c.subcommands.length > 0)
+    .map((c) => [c.entry.name, c.subcommands.map((sub) => sub.entry.name).join(" ")]);
+
 /** The words that options begin with, e.g. `-f --force`. */
-const optionWords = (
-  { options }: Described,
-): string[] => [
-  ...options.flatMap(([flags]) => flags.match(/(?<=^|[ ,])--?[\w-]+/g) ?? []),
+const optionWords = (command: Described): string[] => [
+  ...allOptions(command).flatMap(([flags]) => flags.match(/(?<=^|[ ,])--?[\w-]+/g) ?? []),
   "--help",
 ];
 
@@ -97,6 +154,10 @@ _scoutfs() {
     case \${COMP_WORDS[1]} in
 ${cases.join("\n")}
     esac
+  elif [ "$COMP_CWORD" -eq 2 ]; then
+    case \${COMP_WORDS[1]} in
+${families(commands).map(([name, subs]) => `    ${name}) words="${subs}" ;;`).join("\n")}
+    esac
   fi
   mapfile -t COMPREPLY < <(compgen -W "$words" -- "$word")
 }
@@ -106,9 +167,9 @@ complete -o default -F _scoutfs scoutfs
 
 export function fishCompletion(commands: readonly Described[]): string {
   const quote = (text: string): string => `'${text.replaceAll(/[\\']/g, "\\$&")}'`;
-  const lines = commands.flatMap(({ entry, options }) => [
+  const lines = commands.flatMap(({ entry }, i) => [
     `complete -c scoutfs -n __fish_use_subcommand -f -a ${entry.name} -d ${quote(entry.summary)}`,
-    ...options.map(([flags, meaning]) => {
+    ...allOptions(commands[i]).map(([flags, meaning]) => {
       const long = /--([\w-]+)/.exec(flags)?.[1], short = /(?:^|[ ,])-(\w)\b/.exec(flags)?.[1];
       const names = (long === undefined ? "" : ` -l ${long}`) +
         (short === undefined ? "" : ` -s ${short}`);
@@ -116,6 +177,9 @@ export function fishCompletion(commands: readonly Described[]): string {
       return `complete -c scoutfs -n ${when}${names} -d ${quote(meaning)}`;
     }),
   ]);
+  for (const [name, subs] of families(commands)) {
+    lines.push(`complete -c scoutfs -n '__fish_prev_arg_in ${name}' -f -a '${subs}'`);
+  }
   return `# Completion of scoutfs for fish.\n${lines.join("\n")}\n`;
 }
 
@@ -136,7 +200,10 @@ elif [[ $words[CURRENT] == -* ]]; then
 ${cases.join("\n")}
   esac
 else
-  _files
+  case $CURRENT$words[2] in
+${families(commands).map(([name, subs]) => `    3${name}) compadd -- ${subs} ;;`).join("\n")}
+    *) _files ;;
+  esac
 fi
 `;
 }

@@ -2,11 +2,12 @@
  * `deno task package [DIRECTORY]`: a Debian package, an RPM spec, and with rpmbuild at hand an RPM, in
  * `build/` or the directory. All hold the same tree, made here once: the program as JavaScript with its
  * runtime and npm packages below /usr/lib/scoutfs, the command, the helpers of mount(8), umount(8), fsck(8)
- * and mkfs(8), manual pages, completions, a systemd unit.
+ * and mkfs(8), manual pages, completions, systemd units.
  */
 
 import { resolve } from "node:path";
 import { copyProgram } from "../cli/install/program.ts";
+import shipped from "../cli/install/shipped.json" with { type: "json" };
 import config from "../deno.json" with { type: "json" };
 import {
   bashCompletion,
@@ -28,7 +29,7 @@ const SUMMARY = "clustered archival filesystem, served through FUSE";
 const DESCRIPTION = [
   "ScoutFS keeps metadata and data on two shared block devices, is built for",
   "archives of trillions of files, and tells an archive agent what changed.",
-  "This program makes, mounts, checks and searches its volumes.",
+  "This program makes, mounts, checks, searches and archives its volumes.",
 ];
 
 function run(command: string, args: string[], env: Record<string, string> = {}): string {
@@ -57,8 +58,8 @@ async function stage(root: string): Promise<void> {
   run("sh", [
     "-c",
     `rm -rf ${home}/node_modules/@node-rs/*-musl
-    find ${home}/node_modules -name '*.d.ts' -delete -o -name '*.map' -delete -o -name '*.md' -delete
-    find ${home}/node_modules '(' -iname 'license*' -o -name '.?*' ')' -type f -delete; find ${home} -type d -empty -delete
+    find ${home}/node_modules -name '*.d.ts' -delete -o -name '*.map' -delete -o -name '*.md' ! -iname 'license*' -delete
+    find ${home}/node_modules -name '.?*' -type f -delete; find ${home} -type d -empty -delete
     chmod -R u=rwX,go=rX ${home}; find ${home}/dist ${home}/node_modules -type f -exec chmod 644 {} +`,
   ]);
   Deno.mkdirSync(`${root}/usr/bin`, { recursive: true });
@@ -71,15 +72,20 @@ async function stage(root: string): Promise<void> {
   write(`${sbin}/mkfs.scoutfs`, '#!/bin/sh\nexec /usr/bin/scoutfs mkfs "$@"\n', 0o755);
   const commands = await describeCommands();
   for (const [name, page] of manualPages(commands)) {
-    write(`${root}/usr/share/man/man8/${name}`, page);
-    gzip(`${root}/usr/share/man/man8/${name}`);
+    const path = `${root}/usr/share/man/man${name.at(-1)}/${name}`;
+    write(path, page);
+    gzip(path);
   }
   const share = `${root}/usr/share`;
   write(`${share}/bash-completion/completions/scoutfs`, bashCompletion(commands));
   write(`${share}/zsh/vendor-completions/_scoutfs`, zshCompletion(commands));
   write(`${share}/fish/vendor_completions.d/scoutfs.fish`, fishCompletion(commands));
-  const unit = Deno.readTextFileSync(`${ROOT}packaging/scoutfs@.service`);
-  write(`${root}/usr/lib/systemd/system/scoutfs@.service`, unit);
+  for (const unit of shipped.packaging.filter((name) => name.endsWith(".service"))) {
+    write(
+      `${root}/usr/lib/systemd/system/${unit}`,
+      Deno.readTextFileSync(`${ROOT}packaging/${unit}`),
+    );
+  }
 }
 
 function debian(root: string, to: string): string {
@@ -133,8 +139,14 @@ Copyright: 2026 the authors of scoutfs for Deno
 License: GPL-2
  On Debian systems, the full text is in /usr/share/common-licenses/GPL-2.
 
-Files: usr/lib/scoutfs/bin/deno usr/lib/scoutfs/node_modules/*
-Copyright: 2018-2026 the Deno authors, and the authors that each package.json names
+Files: usr/lib/scoutfs/node_modules/*
+Copyright: the authors that each package names
+License: Apache-2.0 and BSD-3-Clause and 0BSD and Expat
+ Each package names its licence in package.json, and keeps the licence file that
+ it was published with. See also /usr/share/common-licenses/Apache-2.0.
+
+Files: usr/lib/scoutfs/bin/deno
+Copyright: 2018-2026 the Deno authors
 License: Expat
 ${MIT.map((line) => ` ${line}`).join("\n")}
 `;
@@ -160,7 +172,7 @@ function rpmSpec(root: string): string {
 Version: ${version}
 Release: 1
 Summary: ${SUMMARY}
-License: GPL-2.0-only
+License: GPL-2.0-only AND MIT AND Apache-2.0 AND BSD-3-Clause AND 0BSD
 Group: System Environment/Base
 AutoReqProv: no
 Requires: glibc >= 2.27, util-linux

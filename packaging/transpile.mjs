@@ -4,39 +4,63 @@
  */
 
 import { execFileSync } from "node:child_process";
-import { readdirSync, readFileSync, writeFileSync } from "node:fs";
+import { copyFileSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
 import process from "node:process";
 import { fileURLToPath } from "node:url";
 
 const ROOT = fileURLToPath(new URL("..", import.meta.url)).replace(/\/$/, "");
 const ESBUILD = "esbuild@0.28.2";
-const FOLDERS = ["archive", "cli", "format", "fs", "net"];
+const TYPESCRIPT = "typescript@5.9.3";
+const SHIPPED = "cli/install/shipped.json";
 /** What files call each other: in imports, and where workers are started. */
 const RELATIVE_TS = /(["'`])(\.{1,2}\/[^"'`\n]*)\.ts\1/g;
 
-/** @param {string} to An absolute path. */
-export function transpile(to) {
-  const files = ["scoutfs.ts", "mod.ts"];
-  for (const folder of FOLDERS) {
-    const names = readdirSync(`${ROOT}/${folder}`, { recursive: true, encoding: "utf8" });
-    files.push(...names.filter((name) => name.endsWith(".ts")).map((name) => `${folder}/${name}`));
-  }
-  const options = [`--outdir=${to}`, "--outbase=.", "--format=esm", "--target=esnext"];
-  execFileSync("npx", ["--yes", ESBUILD, ...options, "--log-level=warning", ...files], {
+/** @param {string[]} args */
+function npx(args) {
+  execFileSync("npx", ["--yes", ...args], {
     cwd: ROOT,
     // npm tells its scripts how it was called: `npm install -g` must not make this global too.
     env: Object.fromEntries(Object.entries(process.env).filter(([name]) => !/^npm_/i.test(name))),
     stdio: "inherit",
   });
-  for (const file of files) {
-    const path = `${to}/${file.replace(/\.ts$/, ".js")}`;
+}
+
+/**
+ * @param {string} dir
+ * @param {string} ending Of the files below it whose imports are to name JavaScript.
+ */
+function renameImports(dir, ending) {
+  const names = readdirSync(dir, { recursive: true, encoding: "utf8" });
+  for (const path of names.filter((name) => name.endsWith(ending)).map((n) => `${dir}/${n}`)) {
     writeFileSync(path, readFileSync(path, "utf8").replace(RELATIVE_TS, "$1$2.js$1"));
   }
+}
+
+/** @param {string} to Gets the library's types. Checking them is Deno's job. */
+function declare(to) {
+  const options = "--declaration --emitDeclarationOnly --noCheck --strict -t esnext -m nodenext";
+  npx(["-p", TYPESCRIPT, "--", "tsc", ...options.split(" "), "--outDir", to, "mod.ts"]);
+  renameImports(to, ".d.ts");
+}
+
+/** @param {string} to An absolute path. */
+export function transpile(to) {
+  const { files, folders } = JSON.parse(readFileSync(`${ROOT}/${SHIPPED}`, "utf8"));
+  for (const folder of folders) {
+    const names = readdirSync(`${ROOT}/${folder}`, { recursive: true, encoding: "utf8" });
+    files.push(...names.filter((name) => name.endsWith(".ts")).map((name) => `${folder}/${name}`));
+  }
+  const options = [`--outdir=${to}`, "--outbase=.", "--format=esm", "--target=esnext"];
+  npx([ESBUILD, ...options, "--log-level=warning", ...files]);
+  renameImports(to, ".js");
+  copyFileSync(`${ROOT}/${SHIPPED}`, `${to}/${SHIPPED}`);
   const { name, version, license } = JSON.parse(readFileSync(`${ROOT}/deno.json`, "utf8"));
   writeFileSync(`${to}/deno.json`, JSON.stringify({ name, version, license }) + "\n");
 }
 
 if (process.argv[1] === fileURLToPath(import.meta.url)) {
-  transpile(resolve(process.argv[2] ?? `${ROOT}/dist`));
+  const to = resolve(process.argv[2] ?? `${ROOT}/dist`);
+  transpile(to);
+  declare(to);
 }

@@ -1,6 +1,7 @@
 /**
  * The quick start: makes a filesystem in two image files, mounts it, changes files and shows after
- * each `sync` what the metadata index says about it, unmounts, and checks that nothing is left.
+ * each `sync` what the metadata index says about it, takes a file through the archive's cycle,
+ * unmounts, and checks that nothing is left.
  */
 
 import { ensurePackages, MOUNT_PACKAGES } from "./setup.ts";
@@ -8,6 +9,7 @@ import { ensurePackages, MOUNT_PACKAGES } from "./setup.ts";
 const SCOUTFS = new URL("../scoutfs.ts", import.meta.url).pathname;
 /** Below those that the kernel gives to whoever asks for any. */
 const PORT = 26000 + (Deno.pid % 1000);
+const REPORT = "worth keeping";
 
 function fail(message: string): never {
   console.error(`quick start: ${message}`);
@@ -60,6 +62,44 @@ function walk(names: Map<number, string>, before: Map<number, number>): Map<numb
   return new Map(entries.map((e) => [e.ino, e.major]));
 }
 
+const show = (text: string): void => console.log(text.trimEnd().replace(/^/gm, "  "));
+const archive = (line: string): void =>
+  show(scoutfs("archive", ...line.split(" "), "-c", "archive.toml"));
+
+/** Reads the released file while an agent runs. */
+async function readBack(): Promise<void> {
+  const words = ["archive", "run", "-c", "archive.toml"];
+  console.log(`$ scoutfs ${words.join(" ")} &\n$ cat mnt/report`);
+  const args = ["run", "-A", SCOUTFS, ...words];
+  await using agent = new Deno.Command(Deno.execPath(), { args, cwd: dir, stderr: "piped" })
+    .spawn();
+  await using cat = new Deno.Command("cat", { args: [`${mnt}/report`], stdout: "piped" }).spawn();
+  const outputs = [cat.stdout, agent.stderr].map((stream) => new Response(stream).text());
+  const text = await Promise.race(outputs);
+  if (text !== `${REPORT}\n`) throw new Error(`the file was not read back: ${text}`);
+  show(text);
+  console.log("$ kill %1");
+}
+
+async function archiveCycle(): Promise<void> {
+  console.log("\n# The archive: a file is written and copied");
+  archive("init --mount mnt --directory copies --spool spool");
+  const write = `echo '${REPORT}' > mnt/report`;
+  run("sh", ["-c", write], write);
+  archive("copy mnt/report");
+  console.log("\n# released: its blocks are free");
+  archive("release mnt/report");
+  archive("status mnt/report");
+  console.log("\n# read back: the agent stages it for whoever reads");
+  await readBack();
+  console.log("\n# recorded in the catalog, deleted and undeleted");
+  archive("run --once");
+  run("rm", ["mnt/report"]);
+  archive("restore mnt/report");
+  await readBack();
+  console.log();
+}
+
 /**
  * umount returns when the kernel let go; the daemon then writes its last commit, says farewell to
  * the cluster and ends. After that no mount is recorded in the volume and nobody locks the images.
@@ -94,6 +134,7 @@ try {
   seen = walk(names, seen);
   touch("one");
   walk(names, seen);
+  await archiveCycle();
   run("umount", ["mnt"]);
   if (mounted()) throw new Error(`${mnt} is still mounted`);
   await untilClean();

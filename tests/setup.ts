@@ -31,6 +31,7 @@ const PACKAGES = {
     probes: [...inLibraries("libfuse3.so.3"), ...inLibraries("libfuse3.so.4")],
   },
   isal: { name: "libisal2", probes: inLibraries("libisal.so.2") },
+  openssl: { name: "openssl", probes: program("openssl") },
   zstd: { name: "zstd", probes: program("zstd") },
   attr: { name: "attr", probes: program("setfattr") },
   acl: { name: "acl", probes: program("setfacl") },
@@ -59,6 +60,7 @@ export const MOUNT_PACKAGES: PackageName[] = ["fuse3", "libfuse", "isal"];
 /** What the tests need besides. */
 export const TEST_PACKAGES: PackageName[] = [
   ...MOUNT_PACKAGES,
+  "openssl",
   "zstd",
   "attr",
   "acl",

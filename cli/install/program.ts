@@ -9,8 +9,9 @@
 
 import { EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import shipped from "./shipped.json" with { type: "json" };
 
-const PROGRAM = ["archive", "cli", "format", "fs", "net", "scoutfs.ts", "mod.ts", "deno.json"];
+const PROGRAM = [...shipped.folders, ...shipped.files, "deno.json"];
 const LAUNCHER = "packaging/launcher.sh";
 /** So that only what was made here is replaced or removed. */
 const MARK = "installed-by-scoutfs";
@@ -18,8 +19,8 @@ const MARK = "installed-by-scoutfs";
 /** The command of an installed package; null for a checkout, or what lies in npx's cache. */
 export function installedCommand(): string | null {
   if (Deno.build.standalone) return Deno.execPath();
-  // The second is that of an executable which unpacks itself (tests/compile.ts).
-  const command = Deno.env.get("SCOUTFS_COMMAND") ?? Deno.env.get("SCOUTFS_EXECUTABLE");
+  // The first is that of an executable which unpacks itself (packaging/compile.ts).
+  const command = Deno.env.get("SCOUTFS_EXECUTABLE") ?? Deno.env.get("SCOUTFS_COMMAND");
   return command === undefined || command.includes("/_npx/") ? null : command;
 }
 
@@ -34,7 +35,8 @@ export function copyProgram(dir: string): string {
   }
   Deno.writeTextFileSync(`${made}/${MARK}`, "");
   copy(PROGRAM.map((name) => `${root}${name}`), `${made}/dist/`);
-  copy([`${root}${LAUNCHER}`, `${root}packaging/fence`], `${made}/packaging/`);
+  copy(shipped.packaging.map((name) => `${root}packaging/${name}`), `${made}/packaging/`);
+  copy([`${root}LICENSE`], made);
   copy([Deno.execPath()], `${made}/bin/deno`);
   copyPackages(root, `${made}/node_modules`);
   removeTree(dir);
@@ -70,6 +72,8 @@ function copyPackages(root: string, to: string): void {
     dependencies: Record<string, string>;
   };
   const lock = JSON.parse(Deno.readTextFileSync(`${root}deno.lock`)) as Lock;
+  // A package that no command has loaded yet may not have been fetched. If this fails, it is named.
+  new Deno.Command(Deno.execPath(), { args: ["install", "--frozen"], cwd: root }).outputSync();
   const { stdout } = new Deno.Command(Deno.execPath(), { args: ["info", "--json"] }).outputSync();
   const { npmCache } = JSON.parse(new TextDecoder().decode(stdout)) as { npmCache: string };
   const caches = [...Deno.readDirSync(npmCache)].map((e) => `${npmCache}/${e.name}`);

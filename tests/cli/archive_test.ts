@@ -118,6 +118,29 @@ archiveTest(
   down`,
 );
 
+archiveTest(
+  "users see and stage only what they may read",
+  String.raw`
+  '${Deno.execPath()}' eval "import { copyProgram } from '${
+    import.meta.resolve("../../cli/install/program.ts")
+  }'
+    copyProgram('program')"
+  mkdir home; chown 1234 home; chmod 755 .; chmod -R a+rX program
+  user() {
+    DENO_DIR=$PWD/home setpriv --reuid=1234 --regid=1234 --clear-groups \
+      program/packaging/launcher.sh archive "$@"
+  }
+  configure nas; chmod 600 $TOML; archive init
+  install -Dm644 original $MNT/d/open; install -m600 original $MNT/d/secret
+  archive release -r --wait $MNT; start_agent --stage-only
+  has "$(user status $MNT/d/open)" "offline.*$(sha256sum <original | cut -c-64)"
+  fails 1 '^error: [^ ]* to open [^ ]*secret.: Permission denied .13.$' user status $MNT/d/secret
+  refused 'secret.*Permission denied' user stage -r $MNT
+  is_online $MNT/d/open; fails 1 'is not' is_online $MNT/d/secret
+  refused 'only root' user versions $MNT/d/secret
+  stop_agent; down`,
+);
+
 Deno.test("progress has rate and time left", () => {
   const text = progressText(
     "copied",

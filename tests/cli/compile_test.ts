@@ -1,6 +1,7 @@
 /** The standalone executable: made, and used for a volume without Deno at hand. */
 
 import assert from "node:assert/strict";
+import { FaultyS3 } from "../helpers/faulty_s3.ts";
 import { freePort } from "../helpers/ports.ts";
 import { processesWith, until } from "../helpers/volume.ts";
 
@@ -13,14 +14,27 @@ function run(command: string, args: string[], env: Record<string, string>): stri
   return text.decode(done.stdout);
 }
 
-Deno.test("the standalone executable makes, mounts and prints a volume", {
+async function archiveToS3(dir: string, env: Record<string, string>): Promise<void> {
+  await using server = new FaultyS3();
+  const target = `target.t = { s3 = "${server.endpoint}/vault", credentials_command = "echo a:b" }`;
+  Deno.writeTextFileSync(`${dir}/toml`, `mount = "${dir}/mnt"\nspool = "${dir}/spool"\n${target}`);
+  for (const words of ["init", "release --wait mnt/file", "stage mnt/file"]) {
+    const args = ["archive", ...words.split(" "), "-c", "toml"];
+    const done = await new Deno.Command(`${dir}/scoutfs`, { args, cwd: dir, clearEnv: true, env })
+      .output();
+    assert.ok(done.success, new TextDecoder().decode(done.stderr));
+  }
+  assert.ok(server.objects.keys().some((key) => key.endsWith(".tar")));
+}
+
+Deno.test("the standalone executable makes, mounts, archives and prints a volume", {
   ignore: Deno.uid() !== 0,
 }, async () => {
   const dir = Deno.makeTempDirSync({ prefix: "scoutfs-standalone-" });
   const mnt = `${dir}/mnt`;
   Deno.mkdirSync(mnt);
   const made = new Deno.Command(Deno.execPath(), {
-    args: ["run", "-A", `${ROOT}tests/compile.ts`, `${dir}/scoutfs`],
+    args: ["run", "-A", `${ROOT}packaging/compile.ts`, `${dir}/scoutfs`],
   }).outputSync();
   assert.ok(made.success, new TextDecoder().decode(made.stderr));
   // A machine where only the executable is known: no cache, no Deno in the path.
@@ -42,6 +56,7 @@ Deno.test("the standalone executable makes, mounts and prints a volume", {
     mount();
     mounted = true;
     Deno.writeTextFileSync(`${mnt}/file`, "kept");
+    await archiveToS3(dir, env);
     run("umount", [mnt], env);
     mounted = false;
     // The second mount waits for the end of the first one's daemon.

@@ -18,7 +18,10 @@ volume=$(mktemp -d); cd $volume; mkdir mnt
 scoutfs mkfs -Q 0,127.0.0.1,${PORT} --size 256M meta data >/dev/null 2>&1
 for i in 1 2; do
   SCOUTFS_LOOP=$((i - 1)) $1 -o metadev_path=$volume/meta,quorum_slot_nr=0 $volume/data $volume/mnt
-  echo "line $i" >>mnt/file; umount mnt
+  echo "line $i" >>mnt/file
+  scoutfs archive init -c toml --mount mnt --directory copies --spool spool >/dev/null
+  for verb in copy release stage; do scoutfs archive $verb -c toml mnt/file >/dev/null; done
+  umount mnt
 done
 $1 -o metadev_path=$volume/meta,quorum_slot_nr=0,ro $volume/data $volume/mnt
 test "$(cat mnt/file)" = "line 1
@@ -49,7 +52,8 @@ END
     mount --rbind /dev ${root}/dev; mount -t proc proc ${root}/proc; mount --rbind /sys ${root}/sys
     exec chroot ${root} sh /use.sh "mount -t scoutfs"'`;
 
-const MANUAL = `for page in scoutfs mount.scoutfs umount.fuse.scoutfs fsck.scoutfs mkfs.scoutfs; do
+const MANUAL =
+  `for page in scoutfs scoutfs-archive scoutfs-archive.toml mount.scoutfs umount.fuse.scoutfs fsck.scoutfs mkfs.scoutfs; do
   man $page | grep -q "^NAME" || { echo "no page $page"; exit 1; }
 done
 bash -ec '. /usr/share/bash-completion/completions/scoutfs
