@@ -61,7 +61,8 @@ export const COMMANDS: readonly CommandEntry[] = [
     synopsis: "SUBCOMMAND [-c FILE] …",
     summary: "Copy files to directories and S3; release, stage and restore them",
     example: "archive init --mount /mnt --directory /srv/archive && scoutfs archive run",
-    load: () => import("./archive.ts"),
+    // At every start the runtime reads all that a literal import can reach.
+    load: () => import(import.meta.resolve("./archive.ts")),
   },
   {
     name: "change-format-version",

@@ -14,7 +14,6 @@ import shipped from "../cli/install/shipped.json" with { type: "json" };
 
 const ROOT = new URL("..", import.meta.url).pathname.replace(/\/$/, "");
 
-/** A module graph does not show them. */
 const workersIn = (folder: string): string[] =>
   readdirSync(`${ROOT}/${folder}`, { recursive: true, encoding: "utf8" })
     .filter((name) => name.endsWith("_worker.ts")).map((name) => `${folder}/${name}`);
@@ -27,7 +26,10 @@ function must(command: string, args: string[]): void {
 }
 
 function compile(target: string): boolean {
-  const includes = shipped.folders.flatMap(workersIn).flatMap((path) => ["--include", path]);
+  // What a module graph does not show.
+  const includes = ["cli/archive.ts", ...shipped.folders.flatMap(workersIn)].flatMap((
+    path,
+  ) => ["--include", path]);
   const args = ["compile", "-A", "--quiet", ...includes, "-o", target, "scoutfs.ts"];
   return new Deno.Command(Deno.execPath(), { args, cwd: ROOT, stderr: "null" }).outputSync()
     .success;

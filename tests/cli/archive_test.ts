@@ -38,7 +38,7 @@ archiveTest(
   refused 'archive.toml: No such file.*init --mount' archive run
   refused 'not the root of a ScoutFS mount' archive init --mount bin --directory nas
   refused 'Not a directory' archive init --mount $MNT --directory original/x --spool spool
-  test ! -e $TOML
+  test ! -e $TOML; rmdir spool
   configure nas; echo 'pack_sice = 1' >>$TOML
   refused "archive.toml:5: .*'pack_size'" archive init
   refused 'exists: edit it' archive init --mount $MNT --directory nas
