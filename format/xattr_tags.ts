@@ -110,13 +110,17 @@ export function parseNumber(text: Uint8Array): bigint | null {
   }
   if (at >= end) return null;
   let value = 0n;
-  for (; at < end; at++) {
-    const d = digit(text[at]);
-    if (d >= base) return null;
-    value = value * BigInt(base) + BigInt(d);
-    if (value > U64_MAX) return null;
+  while (at < end) {
+    // Twelve digits of any base fit a number, which costs far less than a bigint.
+    let part = 0, scale = 1;
+    for (const stop = Math.min(end, at + 12); at < stop; at++, scale *= base) {
+      const d = digit(text[at]);
+      if (d >= base) return null;
+      part = part * base + d;
+    }
+    value = value * BigInt(scale) + BigInt(part);
   }
-  return value;
+  return value > U64_MAX ? null : value;
 }
 
 /** The last `count` dot-separated numbers of a name, in its order, or null. */

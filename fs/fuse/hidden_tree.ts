@@ -27,7 +27,7 @@ import { bytesOfText, textOfBytes } from "../../format/text.ts";
 import { LOCK_READ } from "../../format/wire.ts";
 import { CAP_DAC_READ_SEARCH } from "../engine/caller.ts";
 import { errnoError } from "../io/errors.ts";
-import { findInode } from "../ops/inode.ts";
+import { findInode, mayNeedStaging } from "../ops/inode.ts";
 import { inoPath } from "../ops/paths.ts";
 import * as abi from "./abi.ts";
 import { type HandlerTable, run, type ServeContext } from "./handler.ts";
@@ -234,7 +234,7 @@ class HiddenTree {
       const h = findInode(op, fs, ino, LOCK_READ);
       if (h === null) return -ENOENT;
       // Whoever has a removed file open still needs its data.
-      if (h.inode.nlink === 0 && !(forAgent && fs.waiters.isAwaited(ino))) return -ENOENT;
+      if (h.inode.nlink === 0 && !(forAgent && mayNeedStaging(fs, h))) return -ENOENT;
       // The kernel would move a directory here: it has only one place for each.
       if (h.isDir) return this.#entry(req, FIRST_NODE + ino);
       op.apply();

@@ -20,7 +20,7 @@ import { CAP_DAC_READ_SEARCH, CAP_SYS_ADMIN } from "../engine/caller.ts";
 import type { Fs } from "../engine/fs.ts";
 import type { Op } from "../engine/op.ts";
 import { errnoError, FsError } from "../io/errors.ts";
-import { getInode, type InodeHandle } from "../ops/inode.ts";
+import { getInode, type InodeHandle, mayNeedStaging } from "../ops/inode.ts";
 import { type IoctlReply, type IoctlRequest, requireCapability, returns } from "./request.ts";
 
 export interface Batch<T> {
@@ -59,11 +59,11 @@ export async function receiveBatch<T>(
   }
 }
 
-/** As `.scoutfs/agent` finds it: a removed file only while somebody here waits for its data. */
+/** As `.scoutfs/agent` finds it. */
 export function numberedInode(op: Op, fs: Fs, ino: number, mode: number): InodeHandle {
   fs.deferred.settle(op, ino);
   const h = getInode(op, fs, ino, mode);
-  if (h.inode.nlink === 0 && !fs.waiters.isAwaited(ino)) throw errnoError(ENOENT);
+  if (h.inode.nlink === 0 && !mayNeedStaging(fs, h)) throw errnoError(ENOENT);
   return h;
 }
 

@@ -4,6 +4,7 @@ import { SM_SIZE } from "../../format/constants.ts";
 import { EINVAL, ENXIO, EOPNOTSUPP, ESTALE } from "../../format/errno.ts";
 import {
   O_CREAT,
+  O_DIRECT,
   O_NOATIME,
   O_TMPFILE,
   O_WRONLY,
@@ -29,7 +30,9 @@ export class MountedFile implements VolumeFile {
   private constructor(readonly reader: LiveFile, private readonly readsPages: boolean) {}
 
   static async open(inodes: InodeOpener, ino: number): Promise<MountedFile> {
-    return new MountedFile(await inodes.open(ino, O_NOATIME), inodes.way !== "agent");
+    const isAlias = inodes.way === "agent";
+    // There O_DIRECT needs no alignment, and tells the mount not to keep what is read.
+    return new MountedFile(await inodes.open(ino, O_NOATIME | (isAlias ? O_DIRECT : 0)), !isAlias);
   }
 
   #writable(): Promise<LiveFile> {

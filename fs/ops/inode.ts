@@ -133,6 +133,13 @@ export function getInode(op: Op, fs: Fs, ino: number, mode: number): InodeHandle
   return h;
 }
 
+/**
+ * Whether an agent must still find a file that was removed. Waiters alone do not tell: a cached read
+ * leaves their list for a moment, between its read-ahead and its own request.
+ */
+export const mayNeedStaging = (fs: Fs, { ino, inode }: InodeHandle): boolean =>
+  fs.waiters.isAwaited(ino) || (inode.offlineBlocks > 0 && fs.refs.openCount(ino) > 0);
+
 export const readInode = (op: Op, fs: Fs, ino: number): InodeHandle =>
   getInode(op, fs, ino, LOCK_READ);
 

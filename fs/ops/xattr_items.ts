@@ -133,9 +133,20 @@ export function getRawXattr(op: Op, fs: Fs, ino: number, name: Uint8Array): Uint
   return found === null ? null : readValue(op, fs, lock, ino, found);
 }
 
+/** Never used twice. A buffer for each attribute would be an allocation outside the heap. */
+let slab = EMPTY;
+const SLAB_BYTES = 16384;
+
+function zeroedBytes(length: number): Uint8Array {
+  if (slab.length < length) slab = new Uint8Array(Math.max(length, SLAB_BYTES));
+  const bytes = slab.subarray(0, length);
+  slab = slab.subarray(length);
+  return bytes;
+}
+
 /** Header, name and value in one buffer, as it is cut into parts. */
 export function encodeXattr(name: Uint8Array, value: Uint8Array): Uint8Array {
-  const whole = new Uint8Array(Xattr.SIZE + name.length + value.length);
+  const whole = zeroedBytes(Xattr.SIZE + name.length + value.length);
   const header = Xattr.at(whole);
   header.valLen = value.length;
   header.nameLen = name.length;

@@ -201,15 +201,15 @@ print(flush=True); sys.stdin.read()`;
     await reader.read(new Uint8Array(1));
     assert.deepEqual(await m.change([{ ino, release: dataVersion }]), [null]);
     await m.remove(top("removed"));
-    assert.deepEqual(errnos(await m.describe([ino])), [E.ENOENT]);
+    assert.deepEqual((await describe(m, ino)).links, []);
     const got = new Uint8Array(4999), reading = reader.read(got);
     await untilWaiting(m, ino);
-    assert.deepEqual((await describe(m, ino)).links, []);
     await using file = await m.open(ino);
     await assert.rejects(file.stage(dataVersion + 1n, 0, data), { errno: E.ESTALE });
     await file.stage(dataVersion, 0, data);
     await reading;
     assert.deepEqual(got, data.subarray(1));
+    assert.deepEqual(errnos(await m.describe([ino])), [E.ENOENT]);
   },
 
   async "no waiter blocks the agent, not even its own"(m, v) {
