@@ -82,11 +82,11 @@ async function copyNow(agent: Agent, roots: readonly number[], tell: Tell): Prom
   await catchUp(agent);
   await mendIncomplete(agent);
   const committedSeq = await agent.volume.committedSeq();
-  using copier = new Copier(agent, tell);
+  await using copier = new Copier(agent, tell);
   for await (const files of filesOf(agent, roots, tell)) {
     await copier.add(files, await Copies.of(agent), committedSeq);
   }
-  await copier.packs.closeAll();
+  await copier.packs.finish();
 }
 
 /** The files that have a stamp but not yet all of their copies. */

@@ -10,6 +10,7 @@ import { SM_SIZE } from "../../format/constants.ts";
 import { ENOENT, ESTALE } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { InodeChange } from "../../fs/live/volume.ts";
+import { loadedAhead } from "../ahead.ts";
 import { SpoolError, survivable, TargetError } from "../errors.ts";
 import type { PackedFile, Piece } from "../pack/manifest.ts";
 import { lengthOf } from "../pack/sparse_map.ts";
@@ -33,7 +34,7 @@ const MAX_EXTRA_CHARS = 128 << 10;
 
 const byPath = (a: Subject, b: Subject): number => a.paths[0] < b.paths[0] ? -1 : 1;
 
-export class Copier implements Disposable {
+export class Copier implements AsyncDisposable {
   readonly packs: OpenPacks;
   readonly #reader = new CutReader();
   #changes: InodeChange[] = [];
@@ -51,20 +52,22 @@ export class Copier implements Disposable {
       else if (file.info.dataSeq > committedSeq) this.#changed(file);
       else due.push(file);
     }
-    for (const group of this.#groups(due.sort(byPath))) {
-      const small = group.filter((file) => this.#isSmall(file));
-      const contents = await this.agent.volume.readWhole(small.map((file) => file.info));
-      let i = 0;
-      for (const file of group) {
-        await this.#copy(file, copies, file === small[i] ? contents[i++] : null);
-      }
+    const groups = loadedAhead(this.#groups(due.sort(byPath)), (group) => this.#readSmall(group));
+    for await (const [group, contents] of groups) {
+      for (const file of group) await this.#copy(file, copies, contents.get(file) ?? null);
     }
     await changeAll(this.agent.volume, this.#changes.splice(0));
     await this.packs.closeOld();
   }
 
-  [Symbol.dispose](): void {
-    this.packs[Symbol.dispose]();
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.packs[Symbol.asyncDispose]();
+  }
+
+  async #readSmall(files: readonly Subject[]): Promise<Map<Subject, Uint8Array | FsError>> {
+    const small = files.filter((file) => this.#isSmall(file));
+    const contents = await this.agent.volume.readWhole(small.map((file) => file.info));
+    return new Map(small.map((file, i) => [file, contents[i]]));
   }
 
   #isSmall({ info, verdict }: Subject): boolean {

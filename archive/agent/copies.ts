@@ -46,9 +46,16 @@ export class Copies {
   async needsPacking({ verdict, stamp }: Subject): Promise<boolean> {
     if (verdict?.copies.length === 0) return false;
     if (verdict === null || stamp === null) return true;
-    return (await this.packsOf(stamp)).some((record) =>
-      record === null || !verdict.copies.every((name) => this.belongs(name, record)) ||
-      !this.ids.keys().some((name) => this.isVerified(name, record))
-    );
+    for (const { pack } of stamp.pieces) {
+      const record = await this.records.get(pack);
+      if (record === null || !this.#serves(record, verdict.copies)) return true;
+    }
+    return false;
+  }
+
+  #serves(record: PackRecord, names: readonly string[]): boolean {
+    if (!names.every((name) => this.belongs(name, record))) return false;
+    for (const name of this.ids.keys()) if (this.isVerified(name, record)) return true;
+    return false;
   }
 }

@@ -6,9 +6,10 @@
  */
 
 import type { InodeChange, InodeInfo, Position } from "../../fs/live/volume.ts";
+import { loadedAhead } from "../ahead.ts";
 import type { Archive } from "../state/home.ts";
 import { changeAll, describeOne, millisecondsOf } from "../state/inodes.ts";
-import { FOREVER, RELEASABLE, START, TO_COPY } from "../state/queues.ts";
+import { FOREVER, isBefore, RELEASABLE, START, TO_COPY } from "../state/queues.ts";
 import { Copier } from "./copier.ts";
 import { Copies } from "./copies.ts";
 import type { Agent } from "./destinations.ts";
@@ -28,9 +29,6 @@ interface Mark {
 
 export const copyCursor = async ({ home }: Archive): Promise<Position> =>
   await home.get<Position>("copy.cursor") ?? START;
-
-const isBefore = (a: Position, b: Position): boolean =>
-  a.seq < b.seq || (a.seq === b.seq && a.ino < b.ino);
 
 /** Waits until the indexes have what any node has changed up to now. */
 export async function catchUp({ home, volume, clock, monitor }: Archive): Promise<void> {
@@ -69,7 +67,7 @@ const logFailure = ({ monitor }: Archive) => ({ result, path, reason }: Outcome)
 
 export async function copyQueued(agent: Agent, until: number): Promise<void> {
   const failed = new Set<number>(), log = logFailure(agent);
-  using copier = new Copier(agent, (outcome) => {
+  await using copier = new Copier(agent, (outcome) => {
     // Those that fail are queued again, ahead of this walk.
     if (outcome.reason !== null && until === FOREVER) failed.add(outcome.ino);
     log(outcome);
@@ -80,7 +78,7 @@ export async function copyQueued(agent: Agent, until: number): Promise<void> {
     await copier.add(files, await Copies.of(agent), committedSeq);
     if (copier.packs.areAllBlocked) break;
   }
-  await copier.packs.closeAll();
+  await copier.packs.finish();
 }
 
 /** Moves the stored cursor forward, until it is held. */
@@ -99,11 +97,12 @@ class Cursor {
 async function copyChanged(agent: Agent, settleMs: number): Promise<boolean> {
   const { volume, monitor } = agent, committedSeq = await volume.committedSeq();
   const cursor = new Cursor(agent, await copyCursor(agent));
-  using copier = new Copier(agent, logFailure(agent));
+  await using copier = new Copier(agent, logFailure(agent));
   const { packs } = copier;
   let unsettled: Subject | undefined, oldest: number | null = null, trouble: string | null = null;
-  for await (const entries of volume.walk("data_seq", cursor.saved, committedSeq)) {
-    const { files, unreadable: [broken] } = await survey(agent, entries);
+  const walk = volume.walk("data_seq", cursor.saved, committedSeq);
+  for await (const [entries, found] of loadedAhead(walk, (entries) => survey(agent, entries))) {
+    const { files, unreadable: [broken] } = found;
     const copies = await Copies.of(agent), needy: Subject[] = [];
     for (const file of files) {
       if (file.info.dataSeq <= committedSeq && await copies.needsPacking(file)) needy.push(file);
@@ -122,7 +121,7 @@ async function copyChanged(agent: Agent, settleMs: number): Promise<boolean> {
     await cursor.moveTo(broken ? null : packs.stampedUpTo);
     if (unsettled || packs.areAllBlocked) break;
   }
-  await packs.closeAll();
+  await packs.finish();
   await cursor.moveTo(packs.stampedUpTo);
   if (trouble === null) monitor.clear("reading inodes");
   else monitor.raise("reading inodes", trouble);

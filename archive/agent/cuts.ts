@@ -3,6 +3,7 @@
 import { ESTALE } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { FileVersion, Range, VolumeFile } from "../../fs/live/volume.ts";
+import { loadedAhead } from "../ahead.ts";
 import { endOf, lengthOf, MAX_RANGES } from "../pack/sparse_map.ts";
 import type { Cut } from "../pack/writer.ts";
 
@@ -30,6 +31,14 @@ export async function* cutsOf(data: AsyncIterable<Range>, size: number, limit: n
   yield { offset, bytes: size - offset, ranges, nr } satisfies Cut;
 }
 
+function* chunksOf(cut: Cut): Iterable<Range> {
+  for (const range of cut.ranges) {
+    for (let at = range.offset; at < endOf(range); at += CHUNK_BYTES) {
+      yield { offset: cut.offset + at, length: Math.min(CHUNK_BYTES, endOf(range) - at) };
+    }
+  }
+}
+
 const changed = (): FsError => new FsError(ESTALE, "it changed while it was read");
 
 /** Two buffers, so that a chunk is read while the one before it is used. One cut at a time. */
@@ -40,21 +49,12 @@ export class CutReader {
   async *read(file: VolumeFile, { dataVersion }: FileVersion, cut: Cut) {
     const most = Math.min(CHUNK_BYTES, lengthOf(cut.ranges));
     if (this.#buffers[0].length < most) this.#buffers = [0, 1].map(() => new Uint8Array(most));
-    let ready: Uint8Array | null = null;
-    for (const range of cut.ranges) {
-      for (let at = range.offset; at < endOf(range); at += most) {
-        const chunk = this.#buffers.reverse()[0].subarray(0, Math.min(most, endOf(range) - at));
-        const reading = file.read(chunk, cut.offset + at), ended = Promise.allSettled([reading]);
-        try {
-          if (ready !== null) yield ready;
-        } finally {
-          await ended;
-        }
-        if (await reading !== chunk.length) throw changed();
-        ready = chunk;
-      }
-    }
-    if (ready !== null) yield ready;
+    const read = async ({ offset, length }: Range) => {
+      const chunk = this.#buffers.reverse()[0].subarray(0, length);
+      if (await file.read(chunk, offset) !== length) throw changed();
+      return chunk;
+    };
+    for await (const [, chunk] of loadedAhead(chunksOf(cut), read)) yield chunk;
     if (await file.version() !== dataVersion) throw changed();
   }
 }

@@ -13,7 +13,7 @@ import { SpoolError } from "../errors.ts";
 import { PACK_FORMAT } from "../pack/manifest.ts";
 import { MAX_PIECE_BYTES, PackWriter } from "../pack/writer.ts";
 import { PackRecords } from "../state/pack_records.ts";
-import { RELEASABLE, START } from "../state/queues.ts";
+import { isBefore, RELEASABLE, START } from "../state/queues.ts";
 import { type Stamp, stamping } from "../state/stamp.ts";
 import type { Agent } from "./destinations.ts";
 import { retryNames } from "./retries.ts";
@@ -22,10 +22,10 @@ import type { Outcome, Tell } from "./survey.ts";
 /** A cold pack is thawed as a whole. */
 const COLD_PACK_BYTES = 512 << 20;
 /** They bound the agent's memory. */
-const MAX_OPEN_PIECES = 16_384;
+const MAX_OPEN_PIECES = 10_000;
 const MAX_OPEN_MS = 300_000;
 const LEAST_SPOOL_BYTES = 2 << 20;
-const STAMP_BATCH = 1024;
+const STAMP_BATCH = 2048;
 
 /** A file whose last piece is in an open pack. */
 export interface Packed {
@@ -47,9 +47,10 @@ export interface OpenPack {
 /** None of a set of targets takes a pack now. */
 export class Blocked extends FsError {}
 
-const keyOf = (names: readonly string[]): string => names.toSorted().join("\n");
+const keyOf = (names: readonly string[]): string =>
+  names.length === 1 ? names[0] : names.toSorted().join("\n");
 
-export class OpenPacks implements Disposable {
+export class OpenPacks implements AsyncDisposable {
   /** Where in an index the caller is. */
   position = START;
   /** Oldest first. */
@@ -57,13 +58,17 @@ export class OpenPacks implements Disposable {
   /** A set of targets that failed is not tried again by this object. */
   readonly #blocked = new Map<string, Blocked>();
   #spoolBytes: number | null = null;
+  /** The mount stamps the files of one pack while the next is filled. It stays if that fails. */
+  #stamping: { since: Position; done: Promise<void> } | null = null;
 
   constructor(private readonly agent: Agent, private readonly tell: Tell) {}
 
   /** All files before this are stamped; null once some could not be. */
   get stampedUpTo(): Position | null {
     const [oldest] = this.#open.values();
-    return this.#blocked.size > 0 ? null : oldest?.since ?? this.position;
+    if (this.#blocked.size > 0) return null;
+    const open = oldest?.since ?? this.position, stamping = this.#stamping?.since ?? open;
+    return isBefore(stamping, open) ? stamping : open;
   }
 
   /** Whether no rule has a target left. */
@@ -101,7 +106,7 @@ export class OpenPacks implements Disposable {
       bytes += writer.size;
       pieces += writer.pieces;
     }
-    if (bytes > this.#spoolRoom() || pieces >= MAX_OPEN_PIECES) await this.closeAll();
+    if (bytes > this.#spoolRoom() || pieces >= MAX_OPEN_PIECES) await this.#closeAll();
     const writer = this.#open.get(key)?.writer;
     if (writer && (writer.isFull || writer.size + length > this.pieceLimit(names))) {
       await this.#close(key);
@@ -135,7 +140,13 @@ export class OpenPacks implements Disposable {
     this.#blocked.set(key, new Blocked(results[0].errno, results[0].message));
   }
 
-  async closeAll(): Promise<void> {
+  /** Resolves when all files are stamped or blocked. */
+  async finish(): Promise<void> {
+    await this.#closeAll();
+    await this.#stamping?.done;
+  }
+
+  async #closeAll(): Promise<void> {
     for (const key of this.#open.keys()) await this.#close(key);
   }
 
@@ -146,11 +157,11 @@ export class OpenPacks implements Disposable {
   }
 
   async #close(key: string): Promise<void> {
-    const { files, writer } = this.#open.get(key)!;
+    const { files, writer, since } = this.#open.get(key)!;
     try {
       if (writer.pieces > 0) await this.#store(key, writer);
       const reason = this.#blocked.get(key)?.message;
-      if (reason === undefined) await this.#stamp(files);
+      if (reason === undefined) await this.#beginStamping(files, since);
       else for (const { outcome } of files) this.tell({ ...outcome, result: "later", reason });
     } catch (e) {
       // Its files are not stamped, whatever the caller makes of the error.
@@ -177,6 +188,13 @@ export class OpenPacks implements Disposable {
     if (record.copies.size === targets.length) await records.setComplete(record);
   }
 
+  async #beginStamping(files: Packed[], since: Position): Promise<void> {
+    await this.#stamping?.done;
+    const done = this.#stamp(files).then(() => void (this.#stamping = null));
+    done.catch(() => {}); // `finish` throws it.
+    this.#stamping = { since, done };
+  }
+
   /** Also a file that has changed since: a restore gives it its last copied contents. */
   async #stamp(files: Packed[]): Promise<void> {
     const { volume, monitor } = this.agent;
@@ -196,7 +214,8 @@ export class OpenPacks implements Disposable {
     await volume.sync();
   }
 
-  [Symbol.dispose](): void {
+  async [Symbol.asyncDispose](): Promise<void> {
+    await Promise.allSettled([this.#stamping?.done]);
     for (const { writer } of this.#open.values()) writer[Symbol.dispose]();
   }
 }

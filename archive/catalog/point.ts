@@ -8,7 +8,8 @@
  */
 
 import { ROOT_INO } from "../../format/constants.ts";
-import type { InodeInfo } from "../../fs/live/volume.ts";
+import type { InodeInfo, Position } from "../../fs/live/volume.ts";
+import { loadedAhead } from "../ahead.ts";
 import { newId } from "../env.ts";
 import { survivable } from "../errors.ts";
 import type { Archive } from "../state/home.ts";
@@ -121,8 +122,10 @@ class PointWriter {
     await volume.sync();
     const last = await volume.committedSeq();
     if (last <= cursor) return cursor;
-    for await (const batch of volume.walk("meta_seq", { seq: cursor + 1, ino: 0 }, last)) {
-      const infos = await this.#recorder.record(batch.map(({ ino }) => ino));
+    const walk = volume.walk("meta_seq", { seq: cursor + 1, ino: 0 }, last);
+    const describe = (batch: Position[]) => this.#recorder.describe(batch.map(({ ino }) => ino));
+    for await (const [, described] of loadedAhead(walk, describe)) {
+      const infos = await this.#recorder.recordDescribed(described);
       if (infos.length > 0) await this.options.onInodes?.(infos);
     }
     return last;

@@ -19,6 +19,11 @@ const SEGMENT_BYTES = 1 << 20;
 const MAX_BYTES_PER_CHAR = 3;
 const encoder = new TextEncoder();
 
+interface Described {
+  readonly inos: readonly number[];
+  readonly results: readonly (InodeInfo | FsError)[];
+}
+
 export class Recorder {
   readonly recorded = new InodeSet();
   /** Removed, but in the index for as long as they are in use. */
@@ -37,14 +42,24 @@ export class Recorder {
 
   /** Returns those that exist. */
   async record(inos: readonly number[]): Promise<InodeInfo[]> {
+    return await this.recordDescribed(await this.describe(inos));
+  }
+
+  async describe(all: readonly number[]): Promise<Described> {
+    this.archive.signal.throwIfAborted();
     // The state changes with every point, and is of no use to another volume.
-    const found = await this.#add(inos.filter((ino) => ino !== this.archive.home.stateIno));
+    const inos = all.filter((ino) => ino !== this.archive.home.stateIno);
+    return { inos, results: inos.length === 0 ? [] : await this.archive.volume.describe(inos) };
+  }
+
+  async recordDescribed(described: Described): Promise<InodeInfo[]> {
+    const found = await this.#add(described);
     for (let infos = found; infos.length > 0;) {
       const parents = new Set<number>();
       for (const { links } of infos) {
         for (const { parent } of links) if (!this.recorded.has(parent)) parents.add(parent);
       }
-      infos = await this.#add([...parents]);
+      infos = await this.#add(await this.describe([...parents]));
     }
     return found;
   }
@@ -54,11 +69,9 @@ export class Recorder {
     return this.#segments;
   }
 
-  async #add(inos: readonly number[]): Promise<InodeInfo[]> {
-    this.archive.signal.throwIfAborted();
-    if (inos.length === 0) return [];
+  async #add({ inos, results }: Described): Promise<InodeInfo[]> {
     const found: InodeInfo[] = [];
-    for (const [i, info] of (await this.archive.volume.describe(inos)).entries()) {
+    for (const [i, info] of results.entries()) {
       if (info instanceof FsError) {
         if (info.errno === ENOENT) this.nameless.add(inos[i]);
         else this.#fail(inos[i], info.message);

@@ -13,6 +13,8 @@ export const TYPE_FILE = "0", TYPE_LINK = "1", TYPE_PAX = "x";
 const NAME_BYTES = 100;
 const MODE = 100, UID = 108, GID = 116, SIZE = 124, MTIME = 136, SUM = 148, TYPE = 156;
 const LINK_NAME = 157, MAGIC = 257;
+/** The rest of our headers is zeros. */
+const USED_BYTES = 265;
 const MAX_ID = 8 ** 7, MAX_NUMBER = 8 ** 11;
 const NOT_ASCII = /[^ -~]/;
 
@@ -79,15 +81,15 @@ function putText(to: Uint8Array, at: number, latin1: string, most = latin1.lengt
 
 /** 0 for what does not fit: an extended header has it then. */
 function putOctal(to: Uint8Array, at: number, digits: number, value: number): void {
-  let rest = fits(value, 8 ** digits) ? value : 0;
-  for (let i = digits - 1; i >= 0; i--, rest = Math.floor(rest / 8)) to[at + i] = 0x30 + rest % 8;
+  let rest = fits(value, digits === 11 ? MAX_NUMBER : MAX_ID) ? value : 0;
+  for (let i = digits - 1; i >= 0; i--, rest = Math.floor(rest / 8)) to[at + i] = 0x30 | rest & 7;
 }
 
 /** With blanks in the place of the sum itself. */
 function sumOf(bytes: Uint8Array, at: number): number {
   let sum = 8 * 0x20;
-  for (let i = 0; i < SUM; i++) sum += bytes[at + i];
-  for (let i = TYPE; i < TAR_BLOCK; i++) sum += bytes[at + i];
+  for (let i = at; i < at + SUM; i++) sum += bytes[i];
+  for (let i = at + TYPE; i < at + USED_BYTES; i++) sum += bytes[i];
   return sum;
 }
 

@@ -5,6 +5,9 @@ import type { InodeInfo, Position, Volume } from "../../fs/live/volume.ts";
 export const START: Position = { seq: 0, ino: 0 };
 export const FOREVER = Number.MAX_SAFE_INTEGER;
 
+export const isBefore = (a: Position, b: Position): boolean =>
+  a.seq < b.seq || (a.seq === b.seq && a.ino < b.ino);
+
 export class Queue {
   readonly #prefix: string;
 
