@@ -14,6 +14,7 @@
  */
 
 import { BENCH_PACKAGES, ensurePackages } from "../setup.ts";
+import { benchAgent } from "./agent.ts";
 import { benchAging } from "./aging.ts";
 import { benchArchive } from "./archive.ts";
 import { type Bed, beds, folder, must, ROOT, tmpfs } from "./beds.ts";
@@ -55,6 +56,7 @@ interface Options {
 
 /** Benchmarks with tables and arguments of their own. */
 const OTHERS = new Map([
+  ["agent", benchAgent],
   ["aging", benchAging],
   ["archive", benchArchive],
   ["cluster", benchCluster],

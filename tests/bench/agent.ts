@@ -1,0 +1,182 @@
+/**
+ * The archive agent beside restic, rclone and tar: on one mount, to directories of one tmpfs. Each
+ * program starts with the kernel's caches dropped, and times include its start. Nothing is pinned.
+ *
+ * `deno task bench agent [--files N] [--peers A,B] [small|large|growth]…`. `growth` goes on from
+ * `small` with nine times as many empty files.
+ */
+
+import assert from "node:assert/strict";
+import { parseArgs } from "node:util";
+import { ensurePackages } from "../setup.ts";
+import { freePort, loopDevice, must, ROOT, serve, tmpfs } from "./beds.ts";
+
+const PROGRAM = ["run", "-A", `${ROOT}/scoutfs.ts`];
+const SCOUTFS = [Deno.execPath(), ...PROGRAM].join(" ");
+const CHANGES = 100, LARGE_FILES = 2, FIRST_READS = 41;
+const ours = (words: string) => `${SCOUTFS} archive ${words} -c archive.toml`;
+const RESTIC = "RESTIC_PASSWORD=bench restic -q -r restic --cache-dir restic-cache";
+const RCLONE = "rclone -q --config /dev/null";
+
+/** How each copies `mnt/t`, and how it verifies. */
+const PEERS: Record<string, [copy: string, verify: string]> = {
+  tar: ["tar cf tar -C mnt t", "tar df tar -C mnt"],
+  restic: [`${RESTIC} backup mnt/t`, `${RESTIC} check --read-data`],
+  rclone: [`${RCLONE} copy mnt/t rclone`, `${RCLONE} check --download mnt/t rclone`],
+};
+
+const printRow = (...cells: (string | number)[]) => console.log(`| ${cells.join(" | ")} |`);
+const median = (all: number[]) => all.toSorted((a, b) => a - b)[all.length >> 1];
+const pause = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
+
+class Bench {
+  /** Seconds of our last row. */
+  #ours = 0;
+
+  constructor(private readonly store: string, private readonly peers: string[]) {}
+
+  sh(script: string): string {
+    return must("bash", ["-eo", "pipefail", "-c", script], this.store);
+  }
+
+  #time(script: string): { seconds: number; mib: number } {
+    this.sh("sync mnt; echo 3 >/proc/sys/vm/drop_caches; sync mnt");
+    // Programs are read from the disk again now, which is not what is measured.
+    this.sh(`${ours("run --help")}; restic version; rclone version`);
+    must("time", ["-o", "usage", "-f", "%e %M", "bash", "-ec", script], this.store);
+    const [seconds, kib] = Deno.readTextFileSync(`${this.store}/usage`).split(" ").map(Number);
+    return { seconds, mib: Math.round(kib / 1024) };
+  }
+
+  #row(work: string, name: string, script: string, before = 0): number {
+    const { seconds, mib } = this.#time(script), all = before + seconds;
+    if (name === "scoutfs") this.#ours = all;
+    printRow(work, name, all.toFixed(2), (all / this.#ours).toFixed(2), mib);
+    return all;
+  }
+
+  #copyAndVerify(work: string): void {
+    this.#row(`${work}, copied and verified`, "scoutfs", ours("run --once"));
+    for (const name of this.peers) {
+      const [copy, verify] = PEERS[name];
+      this.#row("", name, verify, this.#row("", `${name}, copy alone`, copy));
+      this.sh("rm -f tar");
+    }
+  }
+
+  #path = (nr: number) => `${this.store}/mnt/t/${Math.floor(nr / 1000)}/${nr}`;
+
+  #make(from: number, to: number, size: number): void {
+    for (let nr = from; nr < to; nr++) {
+      if (nr % 1000 === 0) Deno.mkdirSync(`${this.store}/mnt/t/${nr / 1000}`);
+      Deno.writeFileSync(this.#path(nr), crypto.getRandomValues(new Uint8Array(size)));
+    }
+  }
+
+  #pass(files: number): void {
+    // The first pass behind a large one records the stamps' leftovers, and lets merging end.
+    for (const isMeasured of [false, true]) {
+      for (let i = 0; i < CHANGES; i++) {
+        Deno.writeFileSync(
+          this.#path(i * files / CHANGES),
+          crypto.getRandomValues(new Uint8Array(4096)),
+        );
+      }
+      if (!isMeasured) this.sh(ours("run --once"));
+    }
+    this.#row(`${CHANGES} changes among ${files} files`, "scoutfs", ours("run --once"));
+    if (this.peers.includes("restic")) this.#row("", "restic", PEERS.restic[0]);
+  }
+
+  async small(files: number): Promise<void> {
+    this.#make(0, files, 4096);
+    this.#copyAndVerify(`${files} files of 4 KiB`);
+    this.#pass(files);
+    await this.#firstByte();
+  }
+
+  async #firstByte(): Promise<void> {
+    const paths = Array.from({ length: FIRST_READS + 1 }, (_, i) => this.#path(i));
+    const contents = paths.map((path) => Deno.readFileSync(path)), times: number[] = [];
+    this.sh(ours(`release ${paths.join(" ")}`));
+    const args = [...PROGRAM, "archive", "run", "-c", "archive.toml"];
+    await using _agent = new Deno.Command(Deno.execPath(), { args, cwd: this.store }).spawn();
+    for (const [i, path] of paths.entries()) {
+      const began = performance.now(), read = await Deno.readFile(path);
+      // The first one waits for the agent's start.
+      if (i > 0) times.push((performance.now() - began) / 1000);
+      assert.deepEqual(read, contents[i]);
+      await pause(i === 0 ? 2000 : 20 + i);
+    }
+    const seconds = `${median(times).toFixed(3)}, longest ${Math.max(...times).toFixed(3)}`;
+    printRow("reading a released file of 4 KiB", "scoutfs", seconds, "", "");
+  }
+
+  growth(files: number): void {
+    this.#make(files, 10 * files, 0);
+    this.#row(`${9 * files} more, empty`, "scoutfs", ours("run --once"));
+    if (this.peers.includes("restic")) this.#row("", "restic, copy alone", PEERS.restic[0]);
+    this.#pass(10 * files);
+  }
+
+  large(): void {
+    this.sh(`for i in $(seq ${LARGE_FILES}); do head -c 1G /dev/urandom >mnt/t/$i; done`);
+    const sums = this.sh("cksum mnt/t/*");
+    this.#copyAndVerify(`${LARGE_FILES} files of 1 GiB`);
+    this.sh(`rm -rf restic; ${ours("release -r mnt/t")}`);
+    this.#row("the same, staged", "scoutfs", ours("stage -r mnt/t"));
+    assert.equal(this.sh("cksum mnt/t/*; rm mnt/t/*"), sums);
+    if (this.peers.includes("rclone")) {
+      this.#row("", "rclone", `${RCLONE} copy rclone mnt/t; sync mnt`);
+    }
+  }
+}
+
+async function withBench(peers: string[], work: (bench: Bench) => unknown): Promise<void> {
+  await using stack = new AsyncDisposableStack();
+  const store = stack.adopt(tmpfs(), (t) => t.close()).path, bench = new Bench(store, peers);
+  const meta = loopDevice(store, "meta", 8 * 2 ** 30),
+    data = loopDevice(store, "data", 3 * 2 ** 30);
+  stack.defer(() => void must("losetup", ["-d", meta, data]));
+  bench.sh(`mkdir mnt; ${SCOUTFS} mkfs -A -Q 0,127.0.0.1,${freePort()} ${meta} ${data}`);
+  const mount = [
+    "mount",
+    "-f",
+    "-o",
+    `metadev_path=${meta},quorum_slot_nr=0`,
+    data,
+    `${store}/mnt`,
+  ];
+  stack.defer(await serve(Deno.execPath(), [...PROGRAM, ...mount], `${store}/mnt`, false));
+  Deno.writeTextFileSync(
+    `${store}/archive.toml`,
+    `mount = "${store}/mnt"\nspool = "${store}/spool"\nsettle = "0s"\ncatalog.every = "1h"\n` +
+      `target.t.directory = "${store}/target"\n`,
+  );
+  bench.sh(`mkdir mnt/t; ${ours("init")}`);
+  if (peers.includes("restic")) bench.sh(`${RESTIC} init`);
+  await work(bench);
+}
+
+export async function benchAgent(args: string[]): Promise<void> {
+  const { values, positionals } = parseArgs({
+    args,
+    allowPositionals: true,
+    options: {
+      files: { type: "string", default: "100000" },
+      peers: { type: "string", default: "tar,restic,rclone" },
+    },
+  });
+  const files = Number(values.files), peers = values.peers.split(",").filter(Boolean);
+  assert.ok(files % 1000 === 0 && peers.every((name) => name in PEERS), "wrong --files or --peers");
+  const wants = (part: string) => positionals.length === 0 || positionals.includes(part);
+  ensurePackages(["restic", "rclone", "time"]);
+  printRow("work", "program", "seconds", "÷ ours", "MiB resident");
+  printRow(...Array(5).fill("---"));
+  if (wants("large")) await withBench(peers, (bench) => bench.large());
+  if (!wants("small") && !wants("growth")) return;
+  await withBench(peers, async (bench) => {
+    await bench.small(files);
+    if (wants("growth")) bench.growth(files);
+  });
+}
