@@ -17,6 +17,7 @@ import { PAGE } from "../../fs/sys/memory.ts";
 
 const REQUEST = { parameters: ["buffer"], result: "i32" } as const;
 const { symbols: c } = Deno.dlopen("librt.so.1", {
+  aio_init: { parameters: ["buffer"], result: "void" },
   aio_read: REQUEST,
   aio_write: REQUEST,
   aio_error: REQUEST,
@@ -26,6 +27,9 @@ const { symbols: c } = Deno.dlopen("librt.so.1", {
   posix_fadvise: { parameters: ["i32", "i64", "i64", "i32"], result: "i32", nonblocking: true },
   close: { parameters: ["i32"], result: "i32", nonblocking: true },
 });
+
+// struct aioinit. The default of 20 threads could all wait for one server.
+c.aio_init(Int32Array.of(64, 64, 0, 0, 0, 0, 1, 0));
 
 /** glibc's struct aiocb on 64-bit machines. */
 const AIOCB = { fd: 0, buffer: 16, length: 24, notify: 44, offset: 128, size: 168 };

@@ -65,8 +65,10 @@ export class Report implements Disposable {
     const began = performance.now();
     this.#timer = setInterval(() => {
       const { done, expected } = this.monitor;
+      // `release --wait` copies first.
+      const step = done[verb].bytes === 0 && done.copied.bytes > 0 ? "copied" : verb;
       tryWriteError(
-        CLEAR_LINE + progressText(verb, done[verb], expected, performance.now() - began),
+        CLEAR_LINE + progressText(step, done[step], expected, performance.now() - began),
       );
       this.#showsProgress = true;
     }, PROGRESS_MS);
