@@ -13,7 +13,8 @@ import type { Source } from "../target.ts";
 import { type Connection, except } from "./connection.ts";
 
 export const PACKS = "packs/";
-export const PART_BYTES = 16 << 20;
+/** `fetch` copies each body, and streams only without a length: larger parts cost much memory. */
+export const PART_BYTES = 8 << 20;
 const PARTS_AT_ONCE = 2;
 
 export class Upload {

@@ -33,7 +33,7 @@ const STEPS: Record<string, (target: Target) => Promise<void>> = {
     assert.deepEqual(await keysOf(target), []);
   },
   async "objects of all sizes come back, and are never overwritten"(target) {
-    for (const size of [0, 1, 4096, 16 * MIB, LARGE.length]) {
+    for (const size of [0, 1, 4096, 8 * MIB, 16 * MIB, LARGE.length]) {
       const key = `packs/a/${size}.tar`, bytes = LARGE.subarray(0, size);
       await target.store(key, sourceOf(bytes));
       await assert.rejects(target.store(key, sourceOf(new Uint8Array(size))), { kind: "exists" });
