@@ -136,7 +136,7 @@ Upstream-Name: scoutfs
 
 Files: *
 Copyright: 2026 the authors of scoutfs for Deno
-License: GPL-2
+License: GPL-2+
  On Debian systems, the full text is in /usr/share/common-licenses/GPL-2.
 
 Files: usr/lib/scoutfs/node_modules/*
@@ -172,7 +172,7 @@ function rpmSpec(root: string): string {
 Version: ${version}
 Release: 1
 Summary: ${SUMMARY}
-License: GPL-2.0-only AND MIT AND Apache-2.0 AND BSD-3-Clause AND 0BSD
+License: GPL-2.0-or-later AND MIT AND Apache-2.0 AND BSD-3-Clause AND 0BSD
 Group: System Environment/Base
 AutoReqProv: no
 Requires: glibc >= 2.27, util-linux
