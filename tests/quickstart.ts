@@ -86,7 +86,7 @@ async function archiveCycle(): Promise<void> {
   archive("init --mount mnt --directory copies --spool spool");
   const write = `echo '${REPORT}' > mnt/report`;
   run("sh", ["-c", write], write);
-  archive("copy mnt/report");
+  archive("copy -r mnt");
   console.log("\n# released: its blocks are free");
   archive("release mnt/report");
   archive("status mnt/report");

@@ -68,7 +68,8 @@ const command =
     for (let pause = FIRST_PAUSE_MS;; pause = Math.min(2 * pause, MAX_PAUSE_MS)) {
       const later: number[] = [];
       await round(agent, roots, options, (result) => {
-        if (result.result !== "later" || !options.wait || options.dryRun) return tell(result);
+        if (result.result !== "later" || !options.wait) return tell(result);
+        if (options.dryRun) return tell({ ...result, result: "done", reason: null });
         const isFirst = later.push(result.ino) === 1 && pause === FIRST_PAUSE_MS;
         if (isFirst) monitor.log(`waiting for ${result.path}: ${result.reason}`);
       });

@@ -17,12 +17,15 @@ import { isBefore, RELEASABLE, START } from "../state/queues.ts";
 import { type Stamp, stamping } from "../state/stamp.ts";
 import type { Agent } from "./destinations.ts";
 import { retryNames } from "./retries.ts";
+import { Slots } from "./slots.ts";
 import type { Outcome, Tell } from "./survey.ts";
 
 /** A cold pack is thawed as a whole. */
 const COLD_PACK_BYTES = 512 << 20;
 /** They bound the agent's memory. */
 const MAX_OPEN_PIECES = 10_000;
+const STORES_AT_ONCE = 2;
+
 const MAX_OPEN_MS = 300_000;
 const LEAST_SPOOL_BYTES = 2 << 20;
 const STAMP_BATCH = 2048;
@@ -175,7 +178,8 @@ export class OpenPacks implements AsyncDisposable {
 
   async #store(key: string, writer: PackWriter): Promise<void> {
     const pack = await writer.finish(), { targets } = writer.head;
-    const stores = targets.map((name) => this.agent.destinations.store(name, pack));
+    const { destinations } = this.agent, slots = new Slots(STORES_AT_ONCE);
+    const stores = targets.map((name) => slots.run(() => destinations.store(name, pack), true));
     // All must have ended before the spool's file is closed.
     await Promise.allSettled(stores);
     const results = await Promise.all(stores);

@@ -112,8 +112,9 @@ export class Stager {
     const passes = failure instanceof TargetError || failure.errno === ENOSPC;
     const isFinal = failure instanceof DamageError || (wanted === null && !passes);
     const result = outcome(file, isFinal ? "failed" : "later", failure.message);
+    if (isTargetFailure(failure, "thawing")) return { ...result, isThawing: true };
     if (isFinal) agent.monitor.failures.stage++;
-    else if (wanted !== null && !isTargetFailure(failure, "thawing")) {
+    else if (wanted !== null) {
       agent.monitor.raise("staging", `${result.path} waits: ${failure.message}`);
     }
     return result;

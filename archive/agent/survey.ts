@@ -33,6 +33,8 @@ export interface Outcome {
   readonly bytes: number;
   readonly result: "done" | "already" | "excluded" | "later" | "failed";
   readonly reason: string | null;
+  /** Of `later`: nothing is wrong, a cold pack was asked for. */
+  readonly isThawing?: boolean;
 }
 
 export type Tell = (outcome: Outcome) => void;

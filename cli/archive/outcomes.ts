@@ -32,13 +32,12 @@ export class Outcomes {
 
   /** `isNamed`: on the command line, where a file that the rules exclude is a failure. */
   add(outcome: Outcome, isNamed = false): void {
-    const { report, verb } = this, { path, result, reason } = outcome;
+    const { report, verb } = this, { path, result, reason, isThawing } = outcome;
     const count = ++this.#counts[result];
     if (result === "done") this.#bytes += outcome.bytes;
     const lines = result === "done" && this.dryRun ? [`would ${verb} ${path}`] : [];
     report.result({ ...outcome, ...jsonText("path", path) }, ...lines);
     if (result === "done" || result === "already" || (result === "excluded" && !isNamed)) return;
-    const isThawing = verb === "stage" && result === "later" && reason?.endsWith("being thawed");
     if (!isThawing) Deno.exitCode = 1;
     if (result === "later" && count > MAX_WAITING_NAMED) return;
     if (isThawing) report.note(`${path} is queued for the agent: ${reason}`);

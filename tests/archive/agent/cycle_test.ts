@@ -168,6 +168,7 @@ Deno.test("dry runs change nothing, and an idle agent stores nothing", async () 
     f = rig.file("f"),
     { objects } = rig.places.a,
     dry = { dryRun: true };
+  assert.equal(await rig.release({ ...dry, wait: true }), "f done");
   assert.deepEqual([await rig.copy(dry), f.stamp()], ["f done", null]);
   await rig.once();
   assert.deepEqual([await rig.release(dry), f.isOffline()], ["f done", false]);
