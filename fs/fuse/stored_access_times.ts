@@ -53,7 +53,10 @@ export class StoredAccessTimes {
 
   constructor(private readonly fs: Fs, private readonly rules: StoreRules) {}
 
-  note(ino: number, { ctime }: Inode, { sec, nsec }: Time): void {
+  note(ino: number, { ctime, metaSeq }: Inode, { sec, nsec }: Time): void {
+    const { trans } = this.fs;
+    // The open transaction writes the cached item anyway.
+    if (trans.state === "open" && metaSeq === trans.seq) return;
     if (this.#unstored.size >= MAX_UNSTORED && !this.#unstored.has(ino)) return;
     this.#unstored.set(ino, { sec, nsec, ctimeSec: ctime.secBig, ctimeNsec: ctime.nsec });
     if (this.#unstored.size === MAX_UNSTORED / 2) this.#stopTimer();

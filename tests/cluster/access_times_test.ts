@@ -27,9 +27,11 @@ hostsTest("access times last", { count: 2, members: 1 }, async ([a, b]) => {
   }
 
   const last = await b.sh("cat last > /dev/null; stat -c %x last");
+  const fresh = await b.sh("echo > new; touch -d @1000 new; cat new > /dev/null; stat -c %x new");
   await leaveClean([b, a]);
   await a.mount();
   assert.equal(await a.sh("stat -c %x last"), last);
+  assert.equal(await a.sh("stat -c %x new"), fresh);
   assert.ok((await describe(a, "last")).atime.sec > 1000);
   await leaveClean([a]);
 });
