@@ -153,6 +153,9 @@ OURS = {
     "DEL_QUOTA_RULE": lambda: quota_rule(0x4030E816),
     "INJECT_TOTL_DELTA": lambda: ioctl(0x4028E819, 7, 7, 7),
     "RESIZE_DEVICES": lambda: ioctl(0x4010E80E),
+    "DESCRIBE_INODES": lambda: ioctl(0x4020E881, fd=reading(top)),
+    "READ_FILES": lambda: ioctl(0x4020E882, fd=reading(top)),
+    "CHANGE_INODES": lambda: ioctl(0x4020E883, fd=reading(top)),
 }
 # Who asks, who owns the file and its directory, and the file's mode.
 SITUATIONS = {
