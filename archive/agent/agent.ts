@@ -6,9 +6,10 @@
 import { newestPointTime, writePoint } from "../catalog/point.ts";
 import { SpoolError, survivable } from "../errors.ts";
 import type { Archive } from "../state/home.ts";
-import { catchUp, copyPass, copyQueued, requeue } from "./copy_pass.ts";
+import { catchUp, copyPass, copyQueued } from "./copy_pass.ts";
 import { type Agent, agentOf } from "./destinations.ts";
 import { releasePass } from "./release.ts";
+import { requeueChanged } from "./requeue.ts";
 import { Stager } from "./stager.ts";
 import { mendIncomplete } from "./verify.ts";
 
@@ -38,16 +39,12 @@ async function mend(agent: Agent): Promise<void> {
   await attempt(agent, "repairing", () => mendIncomplete(agent));
 }
 
-/** Returns how many files its walk has queued for copying. */
-async function point(agent: Agent): Promise<number> {
-  let queued = 0;
-  await attempt(agent, "writing the catalog", async () => {
-    await writePoint(agent, {
-      onInodes: async (infos) => void (queued += (await requeue(agent, infos)).length),
-    });
-  });
-  return queued;
-}
+const point = (agent: Agent): Promise<unknown> =>
+  attempt(
+    agent,
+    "writing the catalog",
+    () => writePoint(agent, { onInodes: requeueChanged(agent) }),
+  );
 
 /**
  * Copies all that is due, keeps to the watermarks and writes a catalog point. What went wrong stands in
@@ -63,8 +60,11 @@ export async function runOnce(archive: Archive): Promise<{ hasUnsettled: boolean
   await release();
   await attempt(agent, "requests", () => new Stager(agent).serveRequests());
   await catchUp(agent);
-  if (await point(agent) > 0) {
-    await attempt(agent, "copying", () => copyQueued(agent, 0));
+  await point(agent);
+  // Its walk has found the files that came under other rules.
+  const { copied } = agent.monitor.done, before = copied.files;
+  await attempt(agent, "copying renamed files", () => copyQueued(agent, 0));
+  if (copied.files > before) {
     await catchUp(agent);
     await point(agent);
   }

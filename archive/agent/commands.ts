@@ -8,9 +8,10 @@ import type { Archive } from "../state/home.ts";
 import { FOREVER, START } from "../state/queues.ts";
 import { Copier } from "./copier.ts";
 import { Copies } from "./copies.ts";
-import { catchUp, requeue } from "./copy_pass.ts";
+import { catchUp } from "./copy_pass.ts";
 import { type Agent, agentOf } from "./destinations.ts";
 import { releaseBatch } from "./release.ts";
+import { requeue } from "./requeue.ts";
 import { Stager } from "./stager.ts";
 import {
   outcome,
@@ -155,9 +156,9 @@ export const stageFiles: Command = command(
 export async function rescan(archive: Archive, { dryRun }: { dryRun: boolean }, tell: Tell) {
   if (!dryRun) await catchUp(archive);
   for await (const entries of archive.volume.walk("data_seq", START, FOREVER)) {
-    const { files, unreadable } = await survey(archive, entries);
+    const { unreadable, ...found } = await survey(archive, entries);
     for (const inode of unreadable) tell(unreadableOutcome(inode));
-    const queued = await requeue(archive, files.map(({ info }) => info), dryRun);
+    const queued = await requeue(archive, found, dryRun);
     for (const file of queued) tell(outcome(file, "done"));
   }
   await archive.volume.sync();

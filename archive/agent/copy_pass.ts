@@ -1,21 +1,22 @@
 /**
  * One pass over what is to be copied: the queue of retries, then the data_seq index from the cursor.
  *
- * Invariant: the cursor passes only files that are stamped, queued, changed again or excluded. It lives
- * in the volume, so that a crash which takes a change back takes the cursor back too.
+ * Invariant: the cursor passes only files that are stamped, queued, changed again or excluded.
  */
 
-import type { InodeChange, InodeInfo, Position } from "../../fs/live/volume.ts";
+import type { InodeInfo, Position } from "../../fs/live/volume.ts";
 import { loadedAhead } from "../ahead.ts";
 import type { Archive } from "../state/home.ts";
-import { changeAll, describeOne, millisecondsOf } from "../state/inodes.ts";
-import { FOREVER, isBefore, RELEASABLE, START, TO_COPY } from "../state/queues.ts";
+import { describeOne, millisecondsOf } from "../state/inodes.ts";
+import { FOREVER, TO_COPY } from "../state/queues.ts";
 import { Copier } from "./copier.ts";
 import { Copies } from "./copies.ts";
+import { copyCursor, Cursor } from "./cursor.ts";
 import type { Agent } from "./destinations.ts";
-import { placeForReleasing } from "./release.ts";
+import { notePlaces } from "./moves.ts";
+import { requeueMoved } from "./requeue.ts";
 import { failureOf } from "./retries.ts";
-import { nameOf, type Outcome, type Subject, subjectsOf, survey } from "./survey.ts";
+import { nameOf, type Outcome, type Subject, survey } from "./survey.ts";
 
 /** Other nodes commit every ten seconds. */
 const CATCH_UP_TRIES = 150;
@@ -26,9 +27,6 @@ interface Mark {
   readonly at: number;
   readonly seq: number;
 }
-
-export const copyCursor = async ({ home }: Archive): Promise<Position> =>
-  await home.get<Position>("copy.cursor") ?? START;
 
 /** Waits until the indexes have what any node has changed up to now. */
 export async function catchUp({ home, volume, clock, monitor }: Archive): Promise<void> {
@@ -66,6 +64,7 @@ const logFailure = ({ monitor }: Archive) => ({ result, path, reason }: Outcome)
 };
 
 export async function copyQueued(agent: Agent, until: number): Promise<void> {
+  await requeueMoved(agent);
   const failed = new Set<number>(), log = logFailure(agent);
   await using copier = new Copier(agent, (outcome) => {
     // Those that fail are queued again, ahead of this walk.
@@ -81,18 +80,9 @@ export async function copyQueued(agent: Agent, until: number): Promise<void> {
   await copier.packs.finish();
 }
 
-/** Moves the stored cursor forward, until it is held. */
-class Cursor {
-  isHeld = false;
-
-  constructor(private readonly archive: Archive, public saved: Position) {}
-
-  async moveTo(position: Position | null): Promise<void> {
-    this.isHeld ||= position === null;
-    if (this.isHeld || !isBefore(this.saved, position!)) return;
-    await this.archive.home.set("copy.cursor", this.saved = position!);
-  }
-}
+const behind = (entries: readonly Position[]): Position => (
+  { seq: entries.at(-1)!.seq, ino: entries.at(-1)!.ino + 1 }
+);
 
 async function copyChanged(agent: Agent, settleMs: number): Promise<boolean> {
   const { volume, monitor } = agent, committedSeq = await volume.committedSeq();
@@ -101,8 +91,10 @@ async function copyChanged(agent: Agent, settleMs: number): Promise<boolean> {
   const { packs } = copier;
   let unsettled: Subject | undefined, oldest: number | null = null, trouble: string | null = null;
   const walk = volume.walk("data_seq", cursor.saved, committedSeq);
-  for await (const [entries, found] of loadedAhead(walk, (entries) => survey(agent, entries))) {
-    const { files, unreadable: [broken] } = found;
+  const look = (entries: Position[]) =>
+    cursor.lookUpTo(behind(entries)).then(() => survey(agent, entries));
+  for await (const [entries, { files, above, unreadable: [broken] }] of loadedAhead(walk, look)) {
+    await notePlaces(agent, above);
     const copies = await Copies.of(agent), needy: Subject[] = [];
     for (const file of files) {
       if (file.info.dataSeq <= committedSeq && await copies.needsPacking(file)) needy.push(file);
@@ -112,17 +104,16 @@ async function copyChanged(agent: Agent, settleMs: number): Promise<boolean> {
     }
     // It cannot be queued either: the next pass comes by again.
     if (broken) trouble ??= `cannot copy inode ${broken.ino}: ${broken.error.message}`;
-    const settled = await settledOf(agent, needy, settleMs, committedSeq), last = entries.at(-1)!;
+    const settled = await settledOf(agent, needy, settleMs, committedSeq);
     packs.position = entries[0];
     await copier.add(settled, copies, committedSeq);
     unsettled = needy[settled.length];
-    packs.position = entries.find(({ ino }) => ino === unsettled?.info.ino) ??
-      { seq: last.seq, ino: last.ino + 1 };
+    packs.position = entries.find(({ ino }) => ino === unsettled?.info.ino) ?? behind(entries);
     await cursor.moveTo(broken ? null : packs.stampedUpTo);
     if (unsettled || packs.areAllBlocked) break;
   }
   await packs.finish();
-  await cursor.moveTo(packs.stampedUpTo);
+  await cursor.endAt(packs.stampedUpTo);
   if (trouble === null) monitor.clear("reading inodes");
   else monitor.raise("reading inodes", trouble);
   if (!cursor.isHeld) oldest = unsettled ? millisecondsOf(unsettled.info.ctime) : null;
@@ -161,29 +152,4 @@ async function watchFailures(archive: Archive): Promise<void> {
     return monitor.raise("copying files", line);
   }
   monitor.clear("copying files");
-}
-
-/**
- * Queues what the cursor has passed and needs a copy after all, having got another name, owner or
- * rule; and what is missing from the queue for releasing. Returns the former.
- */
-export async function requeue(
-  archive: Archive,
-  infos: readonly InodeInfo[],
-  dryRun = false,
-): Promise<Subject[]> {
-  const cursor = await copyCursor(archive), copies = await Copies.of(archive);
-  const changes: InodeChange[] = [], queued: Subject[] = [], now = archive.clock.now();
-  for (const file of await subjectsOf(archive, infos)) {
-    const { ino, dataSeq } = file.info;
-    if (!await copies.needsPacking(file)) {
-      const place = file.stamp === null ? null : placeForReleasing(file, now);
-      if (place !== null) changes.push({ ino, set: [RELEASABLE.entry(place)] });
-    } else if (isBefore({ seq: dataSeq, ino }, cursor) && !TO_COPY.has(file.info)) {
-      changes.push({ ino, set: [TO_COPY.entry(0)] });
-      queued.push(file);
-    }
-  }
-  if (!dryRun) await changeAll(archive.volume, changes);
-  return queued;
 }

@@ -42,7 +42,9 @@ export async function stageFile(agent: Agent, file: Subject, copies: Copies, wan
   agent.staging.add(ino);
   try {
     for (const piece of [...stamp.pieces.slice(first), ...stamp.pieces.slice(0, first)]) {
-      await withRoom(agent, piece, () => staging.stage(piece));
+      const isThere = info.onlineBlocks > 0 &&
+        (await open.offlineRanges(blocksOf(piece))).length === 0;
+      if (!isThere) await withRoom(agent, piece, () => staging.stage(piece));
     }
     const end = roundUp(stamp.size);
     if (info.size > end) await staging.clear({ offset: end, length: roundUp(info.size) - end });
@@ -96,7 +98,6 @@ class Staging {
   ) {}
 
   async stage(piece: Piece): Promise<void> {
-    if (piece.bytes === 0 || (await this.open.offlineRanges(blocksOf(piece))).length === 0) return;
     try {
       if (piece.length <= IN_MEMORY_BYTES) {
         return await this.fetcher.fetch(piece, (fetched) => this.#throughMemory(piece, fetched));

@@ -21,6 +21,7 @@ const POLL_MS = 10;
 /** Files that are staged at once. Small ones have slots of their own, never behind a large one. */
 const SMALL_AT_ONCE = 16;
 const LARGE_AT_ONCE = 3;
+const RECORDS_MS = 1000;
 const LEAST_PAUSE_MS = 250;
 const MAX_PAUSE_MS = 30_000;
 
@@ -35,6 +36,7 @@ export class Stager {
   readonly #small = new Slots(SMALL_AT_ONCE);
   readonly #large = new Slots(LARGE_AT_ONCE);
   readonly #waits = new Map<number, Wait>();
+  #recent: { copies: Copies; at: number } | null = null;
 
   constructor(private readonly agent: Agent) {}
 
@@ -79,7 +81,7 @@ export class Stager {
     let isDone = false;
     try {
       const [{ files: [file], unreadable: [broken] }, copies] = await this.#small.run(
-        async () => [await survey(agent, [{ ino }]), await Copies.of(agent)] as const,
+        async () => [await survey(agent, [{ ino }]), await this.#recentCopies()] as const,
         true,
       );
       if (broken) throw broken.error;
@@ -96,6 +98,15 @@ export class Stager {
       const pause = Math.max(LEAST_PAUSE_MS, (clock.now() - wait.since) / 4);
       wait.nextTry = clock.now() + (isDone ? 0 : Math.min(pause, MAX_PAUSE_MS));
     }
+  }
+
+  /** Neighbours are mostly in one pack. An outdated record only changes which copy is tried first. */
+  async #recentCopies(): Promise<Copies> {
+    const now = this.agent.clock.now();
+    if (this.#recent === null || Math.abs(now - this.#recent.at) > RECORDS_MS) {
+      this.#recent = { copies: await Copies.of(this.agent), at: now };
+    }
+    return this.#recent.copies;
   }
 
   /** `wanted`: the byte that a program waits for, who goes first; null for a request. */

@@ -11,7 +11,7 @@ import { requireOwned } from "../state/ownership.ts";
 import { FOREVER, INCOMPLETE, TO_COPY, TO_STAGE } from "../state/queues.ts";
 import { stampForStaging } from "../state/stamp.ts";
 import { Copies } from "./copies.ts";
-import { copyCursor } from "./copy_pass.ts";
+import { copyCursor } from "./cursor.ts";
 import { type Failure, failureOf } from "./retries.ts";
 import { nameOf, type Subject, survey, surveyTrees } from "./survey.ts";
 

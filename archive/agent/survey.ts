@@ -23,6 +23,8 @@ export interface Subject {
 
 export interface Survey {
   readonly files: Subject[];
+  /** The directories that their paths were read from. */
+  readonly above: InodeInfo[];
   readonly unreadable: { ino: number; error: FsError }[];
 }
 
@@ -52,12 +54,13 @@ export const unreadableOutcome = ({ ino, error }: Survey["unreadable"][number]):
 
 /** The names of all directories above the files, one call for each level. */
 async function ancestorsOf(volume: Volume, files: readonly InodeInfo[]) {
-  const names = new Map<number, Link | undefined>([[ROOT_INO, undefined]]);
+  const names = new Map<number, Link | undefined>([[ROOT_INO, undefined]]), above: InodeInfo[] = [];
   for (let links = files.flatMap((file) => file.links);;) {
     const dirs = [...new Set(links.map((link) => link.parent))].filter((ino) => !names.has(ino));
-    if (dirs.length === 0) return names;
+    if (dirs.length === 0) return { names, above };
     links = (await volume.describe(dirs)).flatMap((dir, i) => {
       const own = dir instanceof FsError ? [] : dir.links;
+      if (!(dir instanceof FsError)) above.push(dir);
       names.set(dirs[i], own[0]);
       return own;
     });
@@ -79,14 +82,15 @@ function pathOf(first: Link, names: ReadonlyMap<number, Link | undefined>): stri
 export async function subjectsOf(
   archive: Archive,
   infos: readonly InodeInfo[],
-): Promise<Subject[]> {
-  const files = infos.filter(isFile), names = await ancestorsOf(archive.volume, files);
-  return files.map((info) => {
+): Promise<Pick<Survey, "files" | "above">> {
+  const files = infos.filter(isFile), { names, above } = await ancestorsOf(archive.volume, files);
+  const subjects = files.map((info) => {
     const all = info.links.map((link) => pathOf(link, names));
     const paths = all.filter((path): path is string => path !== null && !isInHome(path));
     const verdict = all.includes(null) ? null : judge(archive.policy, info, paths);
     return { info, paths, verdict, stamp: currentStamp(info) };
   });
+  return { files: subjects, above };
 }
 
 async function sorted(archive: Archive, inos: readonly number[]) {
@@ -96,7 +100,7 @@ async function sorted(archive: Archive, inos: readonly number[]) {
     if (!(found instanceof FsError)) infos.push(found);
     else if (found.errno !== ENOENT) unreadable.push({ ino: inos[i], error: found });
   });
-  return { files: await subjectsOf(archive, infos), unreadable, dirs: infos.filter(isDirectory) };
+  return { ...await subjectsOf(archive, infos), unreadable, dirs: infos.filter(isDirectory) };
 }
 
 /** In the order given, each once; what is gone or no regular file is left out. */

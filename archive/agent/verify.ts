@@ -17,9 +17,10 @@ import { type PackRecord, recordOf } from "../state/pack_records.ts";
 import { FOREVER, INCOMPLETE, TO_COPY } from "../state/queues.ts";
 import { packTag, stampForStaging } from "../state/stamp.ts";
 import { Copies } from "./copies.ts";
-import { copyQueued, requeue } from "./copy_pass.ts";
+import { copyQueued } from "./copy_pass.ts";
 import { type Agent, agentOf, checkCopy } from "./destinations.ts";
 import { markBad, proofOfDamage } from "./fetch.ts";
+import { requeueChanged } from "./requeue.ts";
 import { nameOf, type Subject, survey } from "./survey.ts";
 
 /** Of one pack, or of the catalog (`pack` is "catalog"), on one target. */
@@ -220,9 +221,7 @@ async function mendCatalog(
 ): Promise<Pick<Finding, "result" | "reason">> {
   try {
     if (await verifyCatalog(agent, target)) return { result: "good", reason: null };
-    const point = dryRun ? null : await writePoint(agent, {
-      onInodes: async (infos) => void await requeue(agent, infos),
-    });
+    const point = dryRun ? null : await writePoint(agent, { onInodes: requeueChanged(agent) });
     const result = point?.targets.includes(target) ? "repaired" : "bad";
     return { result, reason: "it was damaged or missing" };
   } catch (e) {

@@ -131,6 +131,7 @@ function ruleOf(context: Context, rule: RuleSettings, nr: number): Rule {
   return {
     copies: targetNames(context, ["rule", nr, "copies"], rule.copies),
     release: rule.release,
+    usesPath: globs !== undefined,
     matches: ({ path, size, uid, project }) =>
       (uids?.includes(uid) ?? true) && (rule.project?.includes(project) ?? true) &&
       (rule.size?.every((holds) => holds(size)) ?? true) &&

@@ -10,6 +10,7 @@ export interface RuleSubject {
 
 export interface Rule {
   matches(file: RuleSubject): boolean;
+  readonly usesPath: boolean;
   /** Names of targets, in the order in which they are read. */
   readonly copies: readonly string[];
   /** False: watermarks leave such files online. */

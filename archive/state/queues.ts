@@ -54,3 +54,5 @@ export const TO_COPY = new Queue(161);
 export const INCOMPLETE = new Queue(162);
 /** Files that somebody wants staged, and does not wait for. */
 export const TO_STAGE = new Queue(163);
+/** Directories whose files may have come under other rules, by their meta_seq. */
+export const MOVED = new Queue(164);

@@ -20,6 +20,8 @@ import { probeKey, proveTarget } from "./probe.ts";
 import type { ReadOptions, Source, Target } from "./target.ts";
 
 const CHUNK = 4 << 20;
+/** Many such reads run at once, and a pair of chunks for each costs more than the read. */
+const SMALL_READ = 1 << 20;
 const SPARE_PAIRS = 3;
 const INCOMING = ".incoming";
 const AT_FDCWD = -100, RENAME_NOREPLACE = 1;
@@ -168,6 +170,11 @@ export class DirectoryTarget implements Target {
   async *read(key: string, { range, uncached }: ReadOptions = {}): AsyncIterable<Uint8Array> {
     const path = this.#pathOf(key), open = () => DiskFile.open(path, O_RDONLY | O_NONBLOCK);
     using file = await this.#find(path, open) ?? this.#missing(path);
+    if (!uncached && range !== undefined && range.length <= SMALL_READ) {
+      const into = new Uint8Array(range.length);
+      const length = await this.#call("read", path, () => file.read(into, range.offset));
+      return yield* length > 0 ? [into.subarray(0, length)] : [];
+    }
     if (uncached) await this.#call("read", path, () => file.dropCache());
     const unit = file.setDirect(uncached === true) ? PAGE : 1, pair = this.#takePair();
     const start = range?.offset ?? 0, end = start + (range?.length ?? Infinity);

@@ -113,7 +113,9 @@ hostsTest(
   },
 );
 
-hostsTest("df and umount do not wait for a server that is silent", { count: 2 }, async (hosts) => {
+// On a small device the total of inodes follows the free space, which any commit changes.
+const ROOMY = { count: 2, bytes: 2 ** 33 };
+hostsTest("df and umount do not wait for a server that is silent", ROOMY, async (hosts) => {
   const [a, b] = hosts;
   await a.mount();
   await b.mount("rw");

@@ -4,6 +4,8 @@ import assert from "node:assert/strict";
 import { EIO } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { rescan } from "../../../archive/agent/commands.ts";
+import { requeueChanged } from "../../../archive/agent/requeue.ts";
+import { writePoint } from "../../../archive/catalog/point.ts";
 import { archiveStatus, fileStatuses } from "../../../archive/agent/status.ts";
 import { sha256Of } from "../../../archive/pack/manifest.ts";
 import { onlineBlocks } from "../model/disk.ts";
@@ -91,12 +93,26 @@ Deno.test("a full spool is an alert; a small one cuts files into pieces", async 
   f.reads();
 });
 
-Deno.test("a file that is moved under another rule gets its copies", async () => {
-  const rig = await Rig.make(["a"], { rules: [rule("scratch/", []), rule("", ["a"])] });
-  const f = rig.file("scratch/f");
-  await rig.once();
-  assert.equal(f.stamp(), null);
-  rig.disk.rename(rig.disk.at("scratch/f"), rig.disk.at("f"));
+const SCRATCH = { rules: [rule("scratch/", []), rule("", ["a"])] };
+
+for (const moved of ["scratch/job/out/f", "scratch/job"]) {
+  Deno.test(`a file gets its copies when ${moved} is moved under another rule`, async () => {
+    const rig = await Rig.make(["a"], SCRATCH), f = rig.file("scratch/job/out/f");
+    await rig.once();
+    assert.equal(f.stamp(), null);
+    rig.disk.rename(rig.disk.at(moved), rig.disk.at("kept"));
+    await rig.once();
+    assert.notEqual(f.stamp(), null);
+  });
+}
+
+Deno.test("a file is copied that is moved and catalogued before the cursor passes it", async () => {
+  const rig = await Rig.make(["a"], SCRATCH), f = rig.file("scratch/f");
+  rig.before(/copy\.cursor/, async () => {
+    rig.disk.rename(rig.disk.at("scratch/f"), rig.disk.at("f"));
+    const archive = await rig.archive();
+    await writePoint(archive, { onInodes: requeueChanged(archive) });
+  });
   await rig.once();
   assert.notEqual(f.stamp(), null);
 });

@@ -13,7 +13,7 @@ import { ModelPlace, modelTarget } from "./target.ts";
 import { modelVolume, type Step } from "./volume.ts";
 
 export const rule = (prefix: string, copies: string[], release = true): Rule => (
-  { matches: ({ path }) => path.startsWith(prefix), copies, release }
+  { matches: ({ path }) => path.startsWith(prefix), usesPath: prefix !== "", copies, release }
 );
 
 /** What every step of a process throws once it was killed. */

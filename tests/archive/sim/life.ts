@@ -11,7 +11,7 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { FsError } from "../../../fs/io/errors.ts";
 import { runAgent, runOnce } from "../../../archive/agent/agent.ts";
-import { copyFiles, releaseFiles, rescan, stageFiles } from "../../../archive/agent/commands.ts";
+import { copyFiles, releaseFiles, stageFiles } from "../../../archive/agent/commands.ts";
 import { verify } from "../../../archive/agent/verify.ts";
 import { sha256Of } from "../../../archive/pack/manifest.ts";
 import { restore } from "../../../archive/restore/restore.ts";
@@ -151,7 +151,6 @@ export class Life {
     site.disk.capacity = 2 ** 40;
     site.now += 60_000;
     const archive = await openArchive(site.env());
-    await rescan(archive, NOW, quiet);
     assert.deepEqual(await runOnce(archive), { hasUnsettled: false });
     assert.deepEqual([...archive.monitor.alerts], []);
     this.#points.set(site.now++, picture(site.disk, (node) => this.#users.expected(node)));

@@ -1,0 +1,59 @@
+/** Files that the copy cursor has passed and that need a copy after all: by a new name, owner or rule. */
+
+import { FsError } from "../../fs/io/errors.ts";
+import type { InodeChange, InodeInfo } from "../../fs/live/volume.ts";
+import type { Archive } from "../state/home.ts";
+import { changeAll } from "../state/inodes.ts";
+import { FOREVER, isBefore, MOVED, RELEASABLE, TO_COPY } from "../state/queues.ts";
+import { Copies } from "./copies.ts";
+import { judgedUpTo } from "./cursor.ts";
+import { hasPlace, notePlaces } from "./moves.ts";
+import { placeForReleasing } from "./release.ts";
+import { type Subject, subjectsOf, type Survey, surveyTrees } from "./survey.ts";
+
+/** Queues and returns them. Also mends the queue for releasing. */
+export async function requeue(
+  archive: Archive,
+  { files, above }: Pick<Survey, "files" | "above">,
+  dryRun = false,
+): Promise<Subject[]> {
+  const judged = await judgedUpTo(archive), copies = await Copies.of(archive);
+  const changes: InodeChange[] = [], queued: Subject[] = [], now = archive.clock.now();
+  for (const file of files) {
+    const { ino, dataSeq } = file.info;
+    if (!await copies.needsPacking(file)) {
+      const place = file.stamp === null ? null : placeForReleasing(file, now);
+      if (place !== null) changes.push({ ino, set: [RELEASABLE.entry(place)] });
+    } else if (isBefore({ seq: dataSeq, ino }, judged) && !TO_COPY.has(file.info)) {
+      changes.push({ ino, set: [TO_COPY.entry(0)] });
+      queued.push(file);
+    }
+  }
+  if (dryRun) return queued;
+  await notePlaces(archive, above);
+  await changeAll(archive.volume, changes);
+  return queued;
+}
+
+/** For the catalog's walk, which sees every inode that changes. */
+export const requeueChanged = (archive: Archive) => async (infos: InodeInfo[]): Promise<void> => {
+  await notePlaces(archive, infos.filter(hasPlace));
+  await requeue(archive, await subjectsOf(archive, infos));
+};
+
+/** Looks below the directories that were moved. */
+export async function requeueMoved(archive: Archive): Promise<void> {
+  const { volume } = archive;
+  for await (const entries of MOVED.walk(volume, FOREVER)) {
+    const dirs = (await volume.describe([...new Set(entries.map(({ ino }) => ino))]))
+      .flatMap((dir) =>
+        dir instanceof FsError ? [] : [{ ino: dir.ino, remove: MOVED.entriesOf(dir) }]
+      );
+    // A further move then has another meta_seq, and so another entry.
+    await volume.sync();
+    for await (const found of surveyTrees(archive, dirs.map(({ ino }) => ino))) {
+      await requeue(archive, found);
+    }
+    await changeAll(volume, dirs);
+  }
+}
