@@ -16,7 +16,11 @@ import { SM_SIZE } from "../../format/constants.ts";
 import { Inode } from "../../format/items.ts";
 import type { Device } from "../io/device.ts";
 import { FsError } from "../io/errors.ts";
+import { CHUNK_BYTES } from "./dirty_data.ts";
 import type { Op } from "./op.ts";
+
+/** They are applied without a pause: this keeps them to about 2,000. */
+const LEAST_CHARGE = 16 << 10;
 
 /** What a deferred write does to its file. */
 export interface DeferredWrite {
@@ -39,6 +43,8 @@ export class DeferredWrites {
   #applied: Promise<void> | null = null;
   #memory: Uint8Array | null = null;
   #usedBytes = 0;
+  /** At least that: what they will take of the write-behind memory, and of the time to apply them. */
+  #chargedBytes = 0;
   /** How many have failed since the mount began. */
   lost = 0;
 
@@ -58,7 +64,7 @@ export class DeferredWrites {
   }
 
   hasRoom(bytes: number): boolean {
-    return this.#usedBytes + bytes <= this.limitBytes;
+    return this.#chargedBytes + bytes <= this.limitBytes;
   }
 
   lastOf(ino: number): DeferredWrite | undefined {
@@ -76,7 +82,10 @@ export class DeferredWrites {
     this.#memory ??= this.#dev.allocBuffer(Math.ceil(this.limitBytes / SM_SIZE) * SM_SIZE);
     const copy = this.#memory.subarray(this.#usedBytes, this.#usedBytes + data.length);
     copy.set(data);
-    this.#usedBytes += Math.ceil(data.length / SM_SIZE) * SM_SIZE;
+    const bytes = Math.ceil(data.length / SM_SIZE) * SM_SIZE;
+    const follows = write.end - data.length === file.last.end;
+    this.#usedBytes += bytes;
+    this.#chargedBytes += follows ? Math.max(bytes, LEAST_CHARGE) : bytes + CHUNK_BYTES;
     file.last = write;
     file.count++;
     this.#files.set(ino, file);
@@ -85,7 +94,7 @@ export class DeferredWrites {
       if (--file.count === 0) this.#files.delete(ino);
       if (this.#files.size > 0) return;
       this.#applied = null;
-      this.#usedBytes = 0;
+      this.#usedBytes = this.#chargedBytes = 0;
     });
   }
 

@@ -20,7 +20,7 @@ import { DeviceError, FsError } from "../io/errors.ts";
 
 /** Blocks of a chunk, the unit of memory. */
 const CHUNK_BLOCKS = 16;
-const CHUNK_BYTES = CHUNK_BLOCKS * SM_SIZE;
+export const CHUNK_BYTES = CHUNK_BLOCKS * SM_SIZE;
 const SLAB_CHUNKS = 32;
 /** Chunks that go out together, so that several streams still make large requests: 4 MiB. */
 const BATCH_CHUNKS = 64;
@@ -152,6 +152,12 @@ export class DirtyData {
     const chunk = this.#chunkOf(blkno);
     chunk.kept = blkno - chunk.first;
     chunk.keptGrant = grant;
+  }
+
+  /** Blocks go to a file under another lock: nothing of them stays valid under the old one. */
+  handOver(blkno: number, len: number): void {
+    this.#clean.forget(blkno, len);
+    for (const chunk of this.#chunks.values()) chunk.kept = -1;
   }
 
   /** Forgets blocks that were freed. */

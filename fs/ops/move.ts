@@ -133,6 +133,7 @@ function moveStep(op: Op, fs: Fs, rq: MoveRequest, block: number): Step {
   op.apply();
   for (const p of pieces) {
     if (p.spare !== 0) freeBlocks(op, fs, p.spare, p.len);
+    fs.dirtyData.handOver(p.blkno, p.len);
     source.set(p.start, p.len, 0, 0);
     target.set(p.to, p.len, p.blkno, p.flags);
   }

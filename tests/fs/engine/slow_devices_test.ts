@@ -12,6 +12,7 @@ import { getattr } from "../../../fs/ops/attr.ts";
 import { write, type WriteRequest } from "../../../fs/ops/data.ts";
 import { readEnd, zeroBeyond } from "../../../fs/ops/file.ts";
 import { lockInode } from "../../../fs/ops/inode.ts";
+import { moveBlocks } from "../../../fs/ops/move.ts";
 import { create, unlink } from "../../../fs/ops/names.ts";
 import { readdir } from "../../../fs/ops/readdir.ts";
 import { truncate } from "../../../fs/ops/truncate.ts";
@@ -374,4 +375,28 @@ Deno.test("small files that are read in order are read ahead, and show later wri
     await who.sync();
     same(await get(m, inos[i], 0, 8192), filled(8192, 255));
   }
+});
+
+Deno.test("scattered writes during a commit are bounded by the memory that they will take", async () => {
+  const { m, ino } = await mounted({ limits: { writeBehindBytes: 8 * MIB } });
+  const resume = await freeze(m);
+  let answered = 0;
+  while (!await waits(put(m, ino, answered * MIB, filled(4096, 1)))) answered++;
+  assert.ok(answered > 16 && answered <= 32, `${answered}`);
+  resume();
+  await m.sync();
+});
+
+Deno.test("a block that is moved away, changed by another node and moved back is read anew", async () => {
+  const { cluster, m, ino } = await mounted(), other = await LocalFs.mount(cluster);
+  const far = await newFile(other, "far");
+  const whole = { fromOffset: 0, toOffset: 0, length: 4096, dataVersion: 0n, stage: false, caller };
+  await put(m, ino, 0, filled(4096, 1));
+  await m.sync();
+  await get(m, ino, 0, 4096);
+  await put(m, ino, 1, filled(1, 1));
+  await moveBlocks(m.fs, { ...whole, from: ino, to: far });
+  await put(other, far, 0, filled(4096, 2));
+  await moveBlocks(m.fs, { ...whole, from: far, to: ino });
+  same(await get(m, ino, 0, 4096), filled(4096, 2));
 });
