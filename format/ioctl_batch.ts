@@ -10,13 +10,17 @@
  *                      cursor:  u32 LINKS, XATTRS or END, and two u64; at first LINKS, 0, 0
  *     READ_FILES       request: u64 ino, u64 data_version, u32 size
  *                      output:  a u32 errno for each, then `size` bytes for each
- *     CHANGE_INODES    request: u64 ino, u32 1 to release, u64 data_version, u32 attributes to set,
+ *     CHANGE_INODES    request: u64 ino, u32 RELEASES | STAGES, u64 data_version to release,
+ *                               with STAGES u64 data_version and bytes data, u32 attributes to set,
  *                               their bytes name and bytes value, u32 attributes to remove, their bytes name
  *                      output:  a u32 errno for each
  */
 
 import { FormatError, getU64, setU64 } from "./bytes.ts";
 import { bytesOfText, textOfBytes } from "./text.ts";
+
+/** Flags of a change. */
+export const RELEASES = 1, STAGES = 2;
 
 export const MAX_BATCH_COUNT = 1024;
 /** Of input, and of output. */

@@ -8,6 +8,7 @@
  */
 
 import { FsError } from "../../fs/io/errors.ts";
+import type { InodeChange } from "../../fs/live/volume.ts";
 import { DamageError, isTargetFailure, SpoolError, survivable, TargetError } from "../errors.ts";
 import { checkPack } from "../pack/check.ts";
 import { manifestKey, packKey, packPrefix, readManifest } from "../pack/manifest.ts";
@@ -16,6 +17,7 @@ import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
 import type { Copy, PackFacts } from "../state/pack_records.ts";
 import { type Source, sourceOf, type Target } from "../targets/target.ts";
+import { together } from "./together.ts";
 
 const FIRST_PAUSE_MS = 2000;
 /** A target that lies keeps a useless pack of each try; one that refuses keeps nothing. */
@@ -27,11 +29,16 @@ export interface Agent extends Archive {
   readonly destinations: Destinations;
   /** Inodes that are being staged: releasing them would make no room. */
   readonly staging: Set<number>;
+  /** `Volume.change` for work that runs file by file. */
+  readonly change: (change: InodeChange) => Promise<FsError | null>;
 }
 
-export const agentOf = (archive: Archive): Agent => (
-  { ...archive, destinations: new Destinations(archive), staging: new Set() }
-);
+export const agentOf = (archive: Archive): Agent => ({
+  ...archive,
+  destinations: new Destinations(archive),
+  staging: new Set(),
+  change: together((changes) => archive.volume.change(changes)),
+});
 
 interface Trouble {
   readonly error: FsError;

@@ -177,7 +177,7 @@ export class OpenPacks implements AsyncDisposable {
   }
 
   async #store(key: string, writer: PackWriter): Promise<void> {
-    const pack = await writer.finish(), { targets } = writer.head;
+    const { pieces, head: { targets } } = writer, pack = await writer.finish();
     const { destinations } = this.agent, slots = new Slots(STORES_AT_ONCE);
     const stores = targets.map((name) => slots.run(() => destinations.store(name, pack), true));
     // All must have ended before the spool's file is closed.
@@ -185,7 +185,8 @@ export class OpenPacks implements AsyncDisposable {
     const results = await Promise.all(stores);
     this.#blockIfNone(key, results);
     if (this.#blocked.has(key)) return;
-    const records = new PackRecords(this.agent), record = await records.add({ ...pack, targets });
+    const records = new PackRecords(this.agent),
+      record = await records.add({ ...pack, targets, pieces });
     for (const result of results) {
       if (!(result instanceof FsError)) await records.setCopy(record, result.id, result.copy);
     }

@@ -8,7 +8,13 @@
 import { SM_SIZE } from "../../format/constants.ts";
 import { EINVAL, ENOSPC, EPERM, ETXTBSY } from "../../format/errno.ts";
 import { errnoOf, FsError } from "../../fs/io/errors.ts";
-import type { FileVersion, Range, VolumeFile } from "../../fs/live/volume.ts";
+import type {
+  FileVersion,
+  InodeChange,
+  InodeInfo,
+  Range,
+  VolumeFile,
+} from "../../fs/live/volume.ts";
 import { DamageError } from "../errors.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { endOf } from "../pack/sparse_map.ts";
@@ -22,6 +28,7 @@ import { releaseOldest } from "./release.ts";
 import type { Subject } from "./survey.ts";
 
 export const IN_MEMORY_BYTES = 4 << 20;
+const ONE_CALL_BYTES = 256 << 10;
 /** For so long watermarks spare a staged file, so that its reader gets to read it. */
 const GRACE_MS = 60_000;
 /** Beyond a piece's own bytes, so that not each small file has to make room. */
@@ -36,26 +43,64 @@ const blocksOf = (piece: Piece): Range => ({ offset: piece.offset, length: round
 export async function stageFile(agent: Agent, file: Subject, copies: Copies, wanted = 0) {
   const { info, verdict } = file, { ino } = info, stamp = stampForStaging(info);
   if (stamp === null) throw new DamageError("it is offline, and the archive has no copy of it");
-  const first = Math.max(0, stamp.pieces.findLastIndex((piece) => piece.offset <= wanted));
-  await using open = await agent.volume.open(ino);
-  const staging = new Staging(agent, open, info, new Fetcher(agent, copies, verdict?.copies));
+  const fetcher = new Fetcher(agent, copies, verdict?.copies);
   agent.staging.add(ino);
   try {
-    for (const piece of [...stamp.pieces.slice(first), ...stamp.pieces.slice(0, first)]) {
-      const isThere = info.onlineBlocks > 0 &&
-        (await open.offlineRanges(blocksOf(piece))).length === 0;
-      if (!isThere) await withRoom(agent, piece, () => staging.stage(piece));
+    if (!await stageInOneCall(agent, info, stamp, fetcher)) {
+      await stagePieces(agent, info, stamp, fetcher, wanted);
     }
-    const end = roundUp(stamp.size);
-    if (info.size > end) await staging.clear({ offset: end, length: roundUp(info.size) - end });
   } finally {
     agent.staging.delete(ino);
   }
   agent.monitor.done.staged.files++;
-  // Should this fail, the catalog's next walk queues the file (`requeue`).
-  const entry = RELEASABLE.entry(agent.clock.now() + GRACE_MS);
+}
+
+/** Puts a staged file into the queue for releasing. Should that fail, requeue.ts does it. */
+function enqueuing({ clock }: Agent, info: InodeInfo): InodeChange {
+  const entry = RELEASABLE.entry(clock.now() + GRACE_MS);
   const remove = RELEASABLE.entriesOf(info).filter((name) => name !== entry[0]);
-  await agent.volume.change([{ ino, set: [entry], remove }]);
+  return { ino: info.ino, set: [entry], remove };
+}
+
+/** Of a small file without holes. False leaves it to `stagePieces`, which knows what failures mean. */
+async function stageInOneCall(agent: Agent, info: InodeInfo, stamp: Stamp, fetcher: Fetcher) {
+  const { size, dataVersion } = info, [piece] = stamp.pieces;
+  if (size > ONE_CALL_BYTES || piece.length !== size || info.onlineBlocks > 0) return false;
+  const data = new Uint8Array(size);
+  await fetcher.fetch(piece, (fetched) => receive(agent, fetched.data, (c, at) => data.set(c, at)));
+  return await agent.change({ ...enqueuing(agent, info), stage: { dataVersion, data } }) === null;
+}
+
+async function stagePieces(
+  agent: Agent,
+  info: InodeInfo,
+  stamp: Stamp,
+  fetcher: Fetcher,
+  wanted: number,
+) {
+  const first = Math.max(0, stamp.pieces.findLastIndex((piece) => piece.offset <= wanted));
+  await using open = await agent.volume.open(info.ino);
+  const staging = new Staging(agent, open, info, fetcher), end = roundUp(stamp.size);
+  for (const piece of [...stamp.pieces.slice(first), ...stamp.pieces.slice(0, first)]) {
+    const offline = piece.bytes === 0 ? [] : await open.offlineRanges(blocksOf(piece));
+    if (offline.length > 0) await withRoom(agent, piece, () => staging.stage(piece));
+  }
+  if (info.size > end) await staging.clear({ offset: end, length: roundUp(info.size) - end });
+  await agent.change(enqueuing(agent, info));
+}
+
+async function receive(
+  { signal, monitor }: Archive,
+  data: Fetched["data"],
+  keep: (chunk: Uint8Array, at: number) => unknown,
+) {
+  let at = 0;
+  for await (const chunk of data) {
+    signal.throwIfAborted();
+    await keep(chunk, at);
+    at += chunk.length;
+    monitor.done.staged.bytes += chunk.length;
+  }
 }
 
 /** Also tries again after EINVAL: another process has staged some of the blocks. */
@@ -110,7 +155,7 @@ class Staging {
 
   async #throughMemory(piece: Piece, { ranges, data }: Fetched): Promise<void> {
     const all = new Uint8Array(roundUp(piece.length)), { dataVersion } = this.file;
-    await this.#receive(data, (chunk, at) => all.set(chunk, at));
+    await receive(this.archive, data, (chunk, at) => all.set(chunk, at));
     const put: Put = ({ offset, length }, from) =>
       this.open.stage(dataVersion, offset, all.subarray(from, from + length));
     await this.#place(piece, ranges, put);
@@ -119,7 +164,7 @@ class Staging {
   async #throughScratch(piece: Piece, { ranges, data }: Fetched): Promise<void> {
     const { volume, home } = this.archive, { dataVersion, size } = this.file;
     await using scratch = await volume.scratchFile(home.ino);
-    await this.#receive(data, (chunk, at) => scratch.write(chunk, at));
+    await receive(this.archive, data, (chunk, at) => scratch.write(chunk, at));
     // A file that has grown needs its old last block filled.
     const filler = Math.min(
       roundUp(piece.length) - piece.length,
@@ -128,16 +173,6 @@ class Staging {
     if (filler > 0) await scratch.write(ZEROS.subarray(0, filler), piece.length);
     const put: Put = (range, from) => this.open.stageFrom(dataVersion, range, scratch, from);
     await this.#place(piece, ranges, put);
-  }
-
-  async #receive(data: Fetched["data"], keep: (chunk: Uint8Array, at: number) => unknown) {
-    let at = 0;
-    for await (const chunk of data) {
-      this.archive.signal.throwIfAborted();
-      await keep(chunk, at);
-      at += chunk.length;
-      this.archive.monitor.done.staged.bytes += chunk.length;
-    }
   }
 
   /** Holes first: staging reserves space ahead, and blocks with space cannot be punched. */

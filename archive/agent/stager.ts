@@ -16,6 +16,7 @@ import type { Agent } from "./destinations.ts";
 import { Slots } from "./slots.ts";
 import { IN_MEMORY_BYTES, stageFile } from "./stage_file.ts";
 import { type Outcome, outcome, type Subject, survey, type Tell } from "./survey.ts";
+import { together } from "./together.ts";
 
 const POLL_MS = 10;
 /** Files that are staged at once. Small ones have slots of their own, never behind a large one. */
@@ -80,10 +81,7 @@ export class Stager {
     wait.nextTry = null;
     let isDone = false;
     try {
-      const [{ files: [file], unreadable: [broken] }, copies] = await this.#small.run(
-        async () => [await survey(agent, [{ ino }]), await this.#recentCopies()] as const,
-        true,
-      );
+      const { file, broken, copies } = await this.#look(ino);
       if (broken) throw broken.error;
       const { result, path, reason } = file
         ? await this.#stage(file, copies, offset)
@@ -99,6 +97,17 @@ export class Stager {
       wait.nextTry = clock.now() + (isDone ? 0 : Math.min(pause, MAX_PAUSE_MS));
     }
   }
+
+  readonly #look = together(async (inos: number[]) => {
+    const { files, unreadable } = await survey(this.agent, inos.map((ino) => ({ ino })));
+    const found = new Map(files.map((file) => [file.info.ino, file]));
+    const copies = await this.#recentCopies();
+    return inos.map((ino) => ({
+      file: found.get(ino),
+      broken: unreadable.find((u) => u.ino === ino),
+      copies,
+    }));
+  });
 
   /** Neighbours are mostly in one pack. An outdated record only changes which copy is tried first. */
   async #recentCopies(): Promise<Copies> {

@@ -28,7 +28,7 @@ export interface Finding {
   readonly pack: string;
   readonly target: string;
   /**
-   * `replaced`: no copy is whole, and no file of the volume needs the pack any more. `bad`: damaged or
+   * `replaced`: no copy is whole, and all that it held is in other packs now. `bad`: damaged or
    * missing, and not repaired. `unchecked`: the target cannot be read.
    */
   result: "good" | "repaired" | "replaced" | "bad" | "unchecked";
@@ -114,6 +114,7 @@ class Mending {
     );
     if (ids.some((id) => !(id instanceof FsError))) await this.#copyAnew();
     if (this.hasNoWholeCopy) {
+      await copies.records.setHadHistory(record, await this.hasHistory());
       for await (const files of this.dependents()) {
         const changes = files.map(({ info }) => ({ ino: info.ino, set: [TO_COPY.entry(0)] }));
         await changeAll(agent.volume, changes);
@@ -147,6 +148,15 @@ class Mending {
       if (finding.result === "good") return true;
     }
     return false;
+  }
+
+  /** Whether it holds pieces that only the catalog's points refer to: no file takes them elsewhere. */
+  async hasHistory(): Promise<boolean> {
+    const { id, pieces, hadHistory } = this.record;
+    if (hadHistory !== undefined) return hadHistory;
+    const files = (await Array.fromAsync(this.dependents())).flat();
+    const all = files.flatMap(({ info }) => stampForStaging(info)!.pieces);
+    return all.filter(({ pack }) => pack === id).length !== pieces;
   }
 
   /** The files whose present contents are in the pack. */
@@ -232,10 +242,11 @@ async function mendCatalog(
 async function judgeLoss(agent: Agent, mending: Mending, dryRun: boolean): Promise<void> {
   if (!dryRun) await copyQueued(agent, 0);
   const left = (await Array.fromAsync(mending.dependents())).flat();
+  const loss = left.length > 0
+    ? `files without another copy: ${left.length}, such as ${nameOf(left[0])}`
+    : await mending.hasHistory() && "earlier or deleted versions in it may be lost";
   for (const finding of mending.findings) {
-    if (left.length === 0) finding.result = "replaced";
-    else {finding.reason += `; files without another copy: ${left.length}, such as ${
-        nameOf(left[0])
-      }`;}
+    if (loss) finding.reason += `; ${loss}`;
+    else finding.result = "replaced";
   }
 }

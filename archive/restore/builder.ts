@@ -186,6 +186,9 @@ export class Builder {
     const lost = packs.isListComplete &&
       pieces?.find(({ pack }) => packs.get(pack).places.length === 0);
     if (lost) this.#tell("damage", path, `it cannot be read: no target has pack ${lost.pack}`);
+    const isBad = ({ pack }: Piece) => packs.get(pack).copies.size > 0 && !packs.wasVerified(pack);
+    const bad = !lost && pieces?.find(isBad);
+    if (bad) this.#tell("damage", path, `it may be unreadable: pack ${bad.pack} has no good copy`);
     if (wanted) this.#tell("outdated", path, "has earlier contents: the last ones have no copy");
   }
 

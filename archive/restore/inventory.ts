@@ -105,7 +105,7 @@ export class Inventory {
     if (record.size === 0) return { record, pieces: [] };
     const own = versionOf(record);
     let stamp = newestStamp(new Map(record.xattrs));
-    if (stamp?.dataVersion !== own) {
+    if (stamp?.dataVersion !== own || stamp.pieces.some((p) => !this.packs.wasVerified(p.pack))) {
       const stamps = this.history.recordsOf(era, record.ino).map((r) =>
         newestStamp(new Map(r.xattrs))
       );

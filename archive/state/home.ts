@@ -75,7 +75,12 @@ export class Home {
 async function requirePrivate(volume: Volume, ino: number): Promise<void> {
   const info = await describeOne(volume, ino);
   if (isDirectory(info) && info.uid === 0 && (info.mode & 0o022) === 0) return;
-  throw new FsError(EPERM, `${HOME_NAME} must be a directory that only root can write to`);
+  // After `chmod -R` or `chown -R` it is known by the id, which no user can set.
+  const state = isDirectory(info) ? await volume.lookup({ parent: ino, name: "state" }) : null;
+  if (state !== null && (await describeOne(volume, state)).xattrs.has(`${PREFIX}id`)) {
+    return await volume.setFields(ino, { owner: { uid: 0, gid: 0 }, mode: 0o700 });
+  }
+  throw new FsError(EPERM, `${HOME_NAME} in the volume's root is not the archive's: rename it`);
 }
 
 export async function openArchive(env: ArchiveEnv): Promise<Archive> {

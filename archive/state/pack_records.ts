@@ -20,6 +20,8 @@ export interface PackFacts {
   readonly seal: string;
   /** Names of the targets that it was made for. */
   readonly targets: readonly string[];
+  /** How many it holds; unknown for a record that was made from a manifest. */
+  readonly pieces?: number | undefined;
 }
 
 export interface Copy {
@@ -33,10 +35,13 @@ export interface PackRecord extends PackFacts {
   readonly ino: number;
   /** By the id of the target. */
   readonly copies: Map<string, Copy>;
+  /** Once no copy is whole: whether it held earlier or deleted versions then. */
+  hadHistory?: boolean | undefined;
 }
 
 const FACTS = `${PREFIX}pack`;
 const COPY = `${PREFIX}copy.`;
+const HISTORY = `${PREFIX}history`;
 const QUEUED = INCOMPLETE.entry(0);
 
 /** Null for an inode that is no record. */
@@ -46,7 +51,8 @@ export function recordOf({ ino, xattrs }: Pick<InodeInfo, "ino" | "xattrs">): Pa
   for (const [name, value] of xattrs) {
     if (name.startsWith(COPY)) copies.set(name.slice(COPY.length), JSON.parse(value));
   }
-  return { ...JSON.parse(facts) as PackFacts, ino, copies };
+  const history = xattrs.get(HISTORY), record = { ...JSON.parse(facts) as PackFacts, ino, copies };
+  return history === undefined ? record : { ...record, hadHistory: history === "true" };
 }
 
 /** Remembers what it has read: make one for each batch of work. */
@@ -90,8 +96,8 @@ export class PackRecords {
   }
 
   /** It counts as incomplete until `setComplete`. */
-  async add({ id, size, seal, targets }: PackFacts): Promise<PackRecord> {
-    const facts = { id, size, seal, targets };
+  async add({ id, size, seal, targets, pieces }: PackFacts): Promise<PackRecord> {
+    const facts = { id, size, seal, targets, pieces };
     let parent = this.#home.ino;
     for (const name of ["packs", id.slice(0, 2)]) {
       parent = await ensure(this.#volume, { parent, name }, PRIVATE_DIRECTORY);
@@ -102,12 +108,17 @@ export class PackRecords {
     return { ...facts, ino, copies: new Map() };
   }
 
-  /** A bad copy makes its pack incomplete. */
+  /** A copy that turns bad or good makes its pack incomplete, until somebody has looked at all. */
   async setCopy(record: PackRecord, targetId: string, copy: Copy): Promise<void> {
     const entry = [COPY + targetId, JSON.stringify(copy)] as const;
-    const set = copy.state === "bad" ? [QUEUED, entry] : [entry];
+    const set = copy.state !== record.copies.get(targetId)?.state ? [QUEUED, entry] : [entry];
     await changeOne(this.#volume, { ino: record.ino, set });
     record.copies.set(targetId, copy);
+  }
+
+  setHadHistory(record: PackRecord, hadHistory: boolean): Promise<void> {
+    record.hadHistory = hadHistory;
+    return changeOne(this.#volume, { ino: record.ino, set: [[HISTORY, `${hadHistory}`]] });
   }
 
   setComplete({ ino }: PackRecord, isComplete = true): Promise<void> {

@@ -1,12 +1,12 @@
 /**
- * CHANGE_INODES: releases many files, and sets and removes their hidden attributes. Other attributes
+ * CHANGE_INODES: releases or stages files, sets and removes their hidden attributes. Other attributes
  * have to pass the kernel, which checks and caches them.
  *
  * Invariant: steps are taken in the order of the input, so none is durable before an earlier one.
  */
 
 import { EINVAL } from "../../format/errno.ts";
-import type { BatchReader } from "../../format/ioctl_batch.ts";
+import { type BatchReader, RELEASES, STAGES } from "../../format/ioctl_batch.ts";
 import { LOCK_WRITE } from "../../format/wire.ts";
 import { parseTags, TAG_HIDE } from "../../format/xattr_tags.ts";
 import { CAP_DAC_OVERRIDE, ROOT_CALLER } from "../engine/caller.ts";
@@ -16,6 +16,7 @@ import { errnoError } from "../io/errors.ts";
 import { MAX_BLOCK } from "../ops/extents.ts";
 import { inLanes } from "../ops/lanes.ts";
 import { release } from "../ops/release.ts";
+import { stage } from "../ops/stage.ts";
 import { changeXattrQuietly } from "../ops/xattr.ts";
 import { attempt, errnoTable, numberedInode, receiveBatch } from "./batch.ts";
 import {
@@ -25,19 +26,25 @@ import {
   requireWritableMount,
 } from "./request.ts";
 
-/** A release of that data_version, or an attribute; the value null removes it. */
-type Step = bigint | { readonly name: Uint8Array; readonly value: Uint8Array | null };
+interface Contents {
+  readonly dataVersion: bigint;
+  readonly data: Uint8Array;
+}
+
+/** A release of that data_version, a stage, or an attribute; the value null removes it. */
+type Step = bigint | Contents | { readonly name: Uint8Array; readonly value: Uint8Array | null };
 
 function decode(input: BatchReader): { ino: number; steps: Step[] } {
-  const ino = input.u64(), releases = input.u32(), dataVersion = input.big();
-  if (releases > 1) throw errnoError(EINVAL);
+  const ino = input.u64(), flags = input.u32(), dataVersion = input.big();
+  if (flags > (RELEASES | STAGES)) throw errnoError(EINVAL);
   const name = () => {
     const bytes = input.bytes();
     // A malformed name has all bits, and fails in its turn.
     if ((parseTags(bytes) & TAG_HIDE) === 0 || bytes.includes(0)) throw errnoError(EINVAL);
     return bytes;
   };
-  const steps: Step[] = releases === 1 ? [dataVersion] : [];
+  const steps: Step[] = (flags & RELEASES) !== 0 ? [dataVersion] : [];
+  if ((flags & STAGES) !== 0) steps.push({ dataVersion: input.big(), data: input.bytes() });
   for (let n = input.u32(); n > 0; n--) steps.push({ name: name(), value: input.bytes() });
   for (let n = input.u32(); n > 0; n--) steps.push({ name: name(), value: null });
   return { ino, steps };
@@ -71,23 +78,40 @@ const withInode = (fs: Fs, rq: IoctlRequest, ino: number, act?: (op: Op) => void
 
 function take(fs: Fs, rq: IoctlRequest, ino: number, step: Step): void | Promise<void> {
   if (typeof step === "bigint") return releaseWhole(fs, rq, ino, step);
+  if ("data" in step) return stageWhole(fs, rq, ino, step);
   return withInode(fs, rq, ino, (op) => changeXattrQuietly(op, fs, ino, step.name, step.value));
 }
 
-async function releaseWhole(
+function releaseWhole(fs: Fs, rq: IoctlRequest, ino: number, dataVersion: bigint): Promise<void> {
+  const range = { ino, first: 0, last: MAX_BLOCK, dataVersion, caller: ROOT_CALLER };
+  return whileOpen(fs, rq, ino, () => rq.inodes.releasing(ino, () => release(fs, range)));
+}
+
+async function stageWhole(
   fs: Fs,
   rq: IoctlRequest,
   ino: number,
-  dataVersion: bigint,
+  contents: Contents,
 ): Promise<void> {
-  // While it counts as open it is not deleted, and the kernel is given no name of it to keep.
+  if (contents.data.length === 0) return;
+  const request = { ...contents, ino, offset: 0, direct: false, caller: ROOT_CALLER };
+  await whileOpen(fs, rq, ino, () => stage(fs, request));
+  if (fs.refs.isUsed(ino)) await rq.dropCached([{ ino, from: 0, to: contents.data.length }]);
+}
+
+/** While it counts as open it is not deleted, and the kernel is given no name of it to keep. */
+async function whileOpen(
+  fs: Fs,
+  rq: IoctlRequest,
+  ino: number,
+  work: () => unknown,
+): Promise<void> {
   await withInode(fs, rq, ino, (op) => {
     op.apply();
     fs.refs.open(ino);
   });
   try {
-    const range = { ino, first: 0, last: MAX_BLOCK, dataVersion, caller: ROOT_CALLER };
-    await rq.inodes.releasing(ino, () => release(fs, range));
+    await work();
   } finally {
     fs.refs.release(ino);
   }

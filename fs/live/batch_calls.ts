@@ -16,6 +16,8 @@ import {
   MAX_BATCH_COUNT,
   MAX_BATCH_FILE_BYTES,
   MAX_RECORD_BYTES,
+  RELEASES,
+  STAGES,
 } from "../../format/ioctl_batch.ts";
 import { Inode } from "../../format/items.ts";
 import { encodeRdev, S_IFLNK, S_IFMT } from "../../format/linux.ts";
@@ -167,10 +169,10 @@ async function read(root: Descriptor, files: FileVersion[]): Promise<(Uint8Array
 }
 
 /** At most. */
-function bytesOfChange({ set = [], remove = [] }: InodeChange): number {
+function bytesOfChange({ stage, set = [], remove = [] }: InodeChange): number {
   const bytesOf = (name: string, value = "") =>
     HIDDEN.test(name) ? 8 + 3 * (name.length + value.length) : Infinity;
-  let bytes = REQUEST_BYTES;
+  let bytes = REQUEST_BYTES + (stage === undefined ? 0 : 12 + stage.data.length);
   for (const [name, value] of set) bytes += bytesOf(name, value);
   for (const name of remove) bytes += bytesOf(name);
   return bytes;
@@ -178,8 +180,11 @@ function bytesOfChange({ set = [], remove = [] }: InodeChange): number {
 
 async function change(root: Descriptor, changes: InodeChange[]): Promise<(FsError | null)[]> {
   const input = writer(changes.reduce((sum, one) => sum + bytesOfChange(one), 0));
-  for (const { ino, release, set = [], remove = [] } of changes) {
-    input.u64(ino).u32(release === undefined ? 0 : 1).big(release ?? 0n).u32(set.length);
+  for (const { ino, release, stage, set = [], remove = [] } of changes) {
+    const flags = (release === undefined ? 0 : RELEASES) | (stage === undefined ? 0 : STAGES);
+    input.u64(ino).u32(flags).big(release ?? 0n);
+    if (stage !== undefined) input.big(stage.dataVersion).bytes(stage.data);
+    input.u32(set.length);
     for (const [name, value] of set) input.text(name).text(value);
     input.u32(remove.length);
     for (const name of remove) input.text(name);

@@ -125,7 +125,7 @@ async function readWhole(
 
 async function change(
   inodes: InodeOpener,
-  { ino, release, set = [], remove = [] }: InodeChange,
+  { ino, release, stage, set = [], remove = [] }: InodeChange,
 ): Promise<null> {
   await using found = await inodes.locate(ino);
   if (release !== undefined) {
@@ -138,6 +138,10 @@ async function change(
     if ((await file.statMore()).dataVersion !== release) {
       throw new FsError(ESTALE, `the contents of inode ${ino} have changed`);
     }
+  }
+  if (stage !== undefined) {
+    await using file = await inodes.open(ino, O_WRONLY);
+    await file.stage({ ...stage, offset: 0 });
   }
   for (const [name, value] of set) await found.file.setXattr(name, value);
   for (const name of remove) await found.file.removeXattr(name);

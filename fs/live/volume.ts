@@ -67,6 +67,8 @@ export interface InodeChange {
   readonly ino: number;
   /** Releases all of the file, if this is its version after stores to mappings were written out. */
   readonly release?: bigint;
+  /** Stages all of a small file, as `VolumeFile.stage` does. */
+  readonly stage?: { readonly dataVersion: bigint; readonly data: Uint8Array };
   readonly set?: readonly (readonly [name: string, value: string])[];
   /** An attribute that is not there is no error. */
   readonly remove?: readonly string[];

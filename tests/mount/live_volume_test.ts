@@ -84,6 +84,20 @@ const CASES: Record<string, (m: MountedVolume, v: TestVolume) => Promise<void>> 
     assert.deepEqual((await describe(m, 1)).links, []);
   },
 
+  async "a small file is staged in a batch, for its reader and by its version alone"(m, v) {
+    const data = random(5000), { ino, dataVersion } = await released(m, "batched", data);
+    const reading = Deno.readFile(`${v.mnt}/batched`);
+    await untilWaiting(m, ino);
+    const stages = [
+      { dataVersion: dataVersion + 1n, data: random(5000) },
+      { dataVersion, data: random(5001) },
+      { dataVersion, data },
+    ];
+    const results = await m.change(stages.map((stage) => ({ ino, stage })));
+    assert.deepEqual(errnos(results), [E.ESTALE, E.EINVAL, 0]);
+    assert.deepEqual(await reading, data);
+  },
+
   async "no name is replaced, and none leads elsewhere"(m, v) {
     const file = { mode: L.S_IFREG | 0o600 }, ino = await m.create(top("one"), file);
     const link = await m.create(top("out"), { mode: L.S_IFLNK, target: v.dir });

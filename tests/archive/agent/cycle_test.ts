@@ -7,6 +7,7 @@ import { rescan } from "../../../archive/agent/commands.ts";
 import { requeueChanged } from "../../../archive/agent/requeue.ts";
 import { writePoint } from "../../../archive/catalog/point.ts";
 import { archiveStatus, fileStatuses } from "../../../archive/agent/status.ts";
+import { restore } from "../../../archive/restore/restore.ts";
 import { sha256Of } from "../../../archive/pack/manifest.ts";
 import { onlineBlocks } from "../model/disk.ts";
 import { rule } from "../model/site.ts";
@@ -152,6 +153,23 @@ Deno.test("a reader of a file without a good copy gets an error, and verify says
   await rig.whileRunning(() => rig.sleep(1000));
   assert.deepEqual(rig.disk.failed, [f.ino]);
   assert.equal(await rig.verify(), "a bad");
+});
+
+Deno.test("verify does not pass over a lost pack that only the catalog needs", async () => {
+  const rig = await Rig.make(), f = rig.file("f"), { a } = rig.places;
+  await rig.once();
+  a.spoil(a.packs()[0], f.stamp()!.pieces[0].at);
+  rig.disk.remove(rig.disk.at("f"));
+  assert.deepEqual([await rig.verify(), await rig.verify()], ["a bad", "a bad"]);
+  await rig.once();
+  assert.equal((await restore(rig.env(), { paths: ["f"] }, () => {})).problems, 1);
+});
+
+Deno.test("the archive's directory is private again after chmod -R and chown -R", async () => {
+  const rig = await Rig.make(), { ino } = (await rig.archive()).home;
+  Object.assign(rig.disk.edit(ino), { uid: 7, mode: 0o40777 });
+  assert.equal(await rig.once(), "");
+  assert.deepEqual([rig.disk.get(ino).uid, rig.disk.get(ino).mode], [0, 0o40700]);
 });
 
 Deno.test("a cold file is thawed on request, and staged by the agent when it is ready", async () => {

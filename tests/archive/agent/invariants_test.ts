@@ -96,7 +96,7 @@ Deno.test("3: a file is not stamped when an earlier piece was not stored", async
   assert.equal(f.stamp(), null);
 });
 
-for (const size of [5000, LARGE]) {
+for (const size of [5000, 500_000, LARGE]) {
   Deno.test(`4: none of ${size} bytes is staged when the last one is wrong`, async () => {
     const rig = await Rig.make(["a"], ROOMY), f = rig.file("f", size), { a } = rig.places;
     await rig.release({ wait: true });

@@ -112,7 +112,11 @@ function fileOf(disk: ModelDisk, call: Call, ino: number): VolumeFile {
   };
 }
 
-async function change(disk: ModelDisk, call: Call, { ino, release, set, remove }: InodeChange) {
+async function change(
+  disk: ModelDisk,
+  call: Call,
+  { ino, release, stage, set, remove }: InodeChange,
+) {
   if (release !== undefined) {
     await call("release", () => {
       for (const nr of ofVersion(disk, ino, release).blocks.keys()) {
@@ -120,6 +124,7 @@ async function change(disk: ModelDisk, call: Call, { ino, release, set, remove }
       }
     });
   }
+  if (stage) await fileOf(disk, call, ino).stage(stage.dataVersion, 0, stage.data);
   const xattrs = (name: string) =>
     (name.startsWith("user.") ? disk.editUnretained(ino) : disk.edit(ino)).xattrs;
   for (const [name, value] of set ?? []) {
