@@ -33,6 +33,7 @@ function agentCommands(c: Command, perform: Perform): void {
     .option("--mount <path>", "first write a configuration for this mount")
     .option("--directory <path>", "with --mount: the directory that gets the copies")
     .option("--spool <path>", "with --mount: where packs are assembled")
+    .option("--replace <target>", "its copies are lost: label the empty place and fill it again")
     .option(...DRY_RUN)
     .action((o) => perform(async (r) => (await import("./archive/init.ts")).init(r, o)));
   c.command("run").description("Run the agent in the foreground")

@@ -17,6 +17,8 @@ const TICK_MS = 250;
 const MAX_COPY_PAUSE_MS = 300_000;
 /** Between two looks at the targets, the incomplete packs and the requests to stage. */
 const CHORES_MS = 10_000;
+/** Longer than staged files are spared. */
+const STUCK_MS = 90_000;
 
 /** What a step gives, or null after it failed. */
 async function attempt<T>({ monitor }: Archive, subject: string, step: () => Promise<T>) {
@@ -110,6 +112,11 @@ async function repeat(
 class Keeper {
   /** Releasing did not get below the watermark: files are copied without waiting for them to settle. */
   #isShort = false;
+  /** When there was room or a release last, and the count of released files then. */
+  #hadRoomAt: number | null = null;
+  #released = 0;
+  /** The last point was written. */
+  #hasPoint = false;
 
   constructor(private readonly agent: Agent, private readonly stager: Stager) {}
 
@@ -128,12 +135,22 @@ class Keeper {
       ),
       repeat(agent, (took) => CHORES_MS + rest(took), () => mend(agent)),
       repeat(agent, () => CHORES_MS, requests),
-      repeat(agent, () => policy.catalog.everyMs, () => this.#point()),
+      repeat(
+        agent,
+        (took) =>
+          Math.min(policy.catalog.everyMs, this.#hasPoint ? Infinity : CHORES_MS + rest(took)),
+        () => this.#point(),
+      ),
     ];
   }
 
   async #release(): Promise<void> {
     this.#isShort = await attempt(this.agent, "releasing", () => releasePass(this.agent)) ?? false;
+    const { monitor, clock } = this.agent, now = clock.now();
+    if (!this.#isShort || monitor.done.released.files > this.#released) this.#hadRoomAt = now;
+    this.#released = monitor.done.released.files;
+    if (now - (this.#hadRoomAt ??= now) < STUCK_MS) return monitor.clear("space");
+    monitor.raise("space", "the data device stays above its watermark: nothing can be released");
   }
 
   async #copy(): Promise<void> {
@@ -147,6 +164,6 @@ class Keeper {
   async #point(): Promise<void> {
     const { agent } = this;
     agent.monitor.since.newestPoint = await newestPointTime(agent);
-    await point(agent);
+    this.#hasPoint = await point(agent) !== null;
   }
 }

@@ -15,7 +15,7 @@ import { copyCursor, Cursor } from "./cursor.ts";
 import type { Agent } from "./destinations.ts";
 import { notePlaces } from "./moves.ts";
 import { requeueMoved } from "./requeue.ts";
-import { failureOf } from "./retries.ts";
+import { failureOf, uncopiedSince } from "./retries.ts";
 import { nameOf, type Outcome, type Subject, survey } from "./survey.ts";
 
 /** Other nodes commit every ten seconds. */
@@ -80,6 +80,9 @@ export async function copyQueued(agent: Agent, until: number): Promise<void> {
   await copier.packs.finish();
 }
 
+const oldestOf = (files: readonly Subject[]): number | null =>
+  files.length === 0 ? null : Math.min(...files.map(({ info }) => uncopiedSince(info)));
+
 const behind = (entries: readonly Position[]): Position => (
   { seq: entries.at(-1)!.seq, ino: entries.at(-1)!.ino + 1 }
 );
@@ -89,7 +92,7 @@ async function copyChanged(agent: Agent, settleMs: number): Promise<boolean> {
   const cursor = new Cursor(agent, await copyCursor(agent));
   await using copier = new Copier(agent, logFailure(agent));
   const { packs } = copier;
-  let unsettled: Subject | undefined, oldest: number | null = null, trouble: string | null = null;
+  let unsettled: Subject[] = [], oldest: number | null = null, trouble: string | null = null;
   const walk = volume.walk("data_seq", cursor.saved, committedSeq);
   const look = (entries: Position[]) =>
     cursor.lookUpTo(behind(entries)).then(() => survey(agent, entries));
@@ -100,25 +103,25 @@ async function copyChanged(agent: Agent, settleMs: number): Promise<boolean> {
       if (file.info.dataSeq <= committedSeq && await copies.needsPacking(file)) needy.push(file);
     }
     if (needy.length > 0 && (oldest === null || !cursor.isHeld)) {
-      monitor.since.oldestUncopied = oldest = millisecondsOf(needy[0].info.ctime);
+      monitor.since.oldestUncopied = oldest = oldestOf(needy);
     }
     // It cannot be queued either: the next pass comes by again.
     if (broken) trouble ??= `cannot copy inode ${broken.ino}: ${broken.error.message}`;
     const settled = await settledOf(agent, needy, settleMs, committedSeq);
     packs.position = entries[0];
     await copier.add(settled, copies, committedSeq);
-    unsettled = needy[settled.length];
-    packs.position = entries.find(({ ino }) => ino === unsettled?.info.ino) ?? behind(entries);
+    unsettled = needy.slice(settled.length);
+    packs.position = entries.find(({ ino }) => ino === unsettled[0]?.info.ino) ?? behind(entries);
     await cursor.moveTo(broken ? null : packs.stampedUpTo);
-    if (unsettled || packs.areAllBlocked) break;
+    if (unsettled.length > 0 || packs.areAllBlocked) break;
   }
   await packs.finish();
   await cursor.endAt(packs.stampedUpTo);
   if (trouble === null) monitor.clear("reading inodes");
   else monitor.raise("reading inodes", trouble);
-  if (!cursor.isHeld) oldest = unsettled ? millisecondsOf(unsettled.info.ctime) : null;
+  if (!cursor.isHeld) oldest = oldestOf(unsettled);
   monitor.since.oldestUncopied = oldest;
-  return unsettled !== undefined;
+  return unsettled.length > 0;
 }
 
 /**

@@ -140,9 +140,8 @@ export async function releaseOldest(agent: Agent, bytes: number, until: number):
   for (let from = START; freed < bytes;) {
     const entries = await RELEASABLE.head(agent.volume, until, from);
     if (entries.length === 0) break;
-    const waited = new Set((await agent.volume.waiters()).map(({ ino }) => ino));
     const { files, next } = await tidy(agent, entries, agent.clock.now());
-    const idle = files.filter(({ info }) => !waited.has(info.ino) && !agent.staging.has(info.ino));
+    const idle = files.filter(({ info }) => !agent.staging.has(info.ino));
     freed += await releaseBatch(agent, idle, log, { enough: bytes - freed });
     from = next;
   }

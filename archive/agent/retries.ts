@@ -2,7 +2,9 @@
 
 import type { InodeChange, InodeInfo } from "../../fs/live/volume.ts";
 import { PREFIX } from "../state/home.ts";
+import { millisecondsOf } from "../state/inodes.ts";
 import { TO_COPY } from "../state/queues.ts";
+import { newestStamp } from "../state/stamp.ts";
 
 const FAILURE = `${PREFIX}failure`;
 const LEAST_PAUSE_MS = 60_000;
@@ -15,6 +17,10 @@ export interface Failure {
 
 export const failureOf = ({ xattrs }: InodeInfo): Failure | null =>
   JSON.parse(xattrs.get(FAILURE) ?? "null");
+
+/** Of a file that needs a copy. Not ctime where it never had one: it may be one that never rests. */
+export const uncopiedSince = (info: InodeInfo): number =>
+  failureOf(info)?.since ?? millisecondsOf(newestStamp(info.xattrs) ? info.ctime : info.crtime);
 
 /** Those of a file's attributes that go when it needs no further try. */
 export const retryNames = (names: readonly string[]): string[] =>

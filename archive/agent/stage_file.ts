@@ -8,13 +8,7 @@
 import { SM_SIZE } from "../../format/constants.ts";
 import { EINVAL, ENOSPC, EPERM, ETXTBSY } from "../../format/errno.ts";
 import { errnoOf, FsError } from "../../fs/io/errors.ts";
-import type {
-  FileVersion,
-  InodeChange,
-  InodeInfo,
-  Range,
-  VolumeFile,
-} from "../../fs/live/volume.ts";
+import type { FileVersion, InodeInfo, Range, VolumeFile } from "../../fs/live/volume.ts";
 import { DamageError } from "../errors.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { endOf } from "../pack/sparse_map.ts";
@@ -56,10 +50,9 @@ export async function stageFile(agent: Agent, file: Subject, copies: Copies, wan
 }
 
 /** Puts a staged file into the queue for releasing. Should that fail, requeue.ts does it. */
-function enqueuing({ clock }: Agent, info: InodeInfo): InodeChange {
+function enqueuing({ clock }: Agent, ino: number, entries: readonly string[]) {
   const entry = RELEASABLE.entry(clock.now() + GRACE_MS);
-  const remove = RELEASABLE.entriesOf(info).filter((name) => name !== entry[0]);
-  return { ino: info.ino, set: [entry], remove };
+  return { ino, set: [entry], remove: entries.filter((name) => name !== entry[0]) };
 }
 
 /** Of a small file without holes. False leaves it to `stagePieces`, which knows what failures mean. */
@@ -68,7 +61,8 @@ async function stageInOneCall(agent: Agent, info: InodeInfo, stamp: Stamp, fetch
   if (size > ONE_CALL_BYTES || piece.length !== size || info.onlineBlocks > 0) return false;
   const data = new Uint8Array(size);
   await fetcher.fetch(piece, (fetched) => receive(agent, fetched.data, (c, at) => data.set(c, at)));
-  return await agent.change({ ...enqueuing(agent, info), stage: { dataVersion, data } }) === null;
+  const change = enqueuing(agent, info.ino, RELEASABLE.entriesOf(info));
+  return await agent.change({ ...change, stage: { dataVersion, data } }) === null;
 }
 
 async function stagePieces(
@@ -81,12 +75,17 @@ async function stagePieces(
   const first = Math.max(0, stamp.pieces.findLastIndex((piece) => piece.offset <= wanted));
   await using open = await agent.volume.open(info.ino);
   const staging = new Staging(agent, open, info, fetcher), end = roundUp(stamp.size);
+  let entries = RELEASABLE.entriesOf(info);
   for (const piece of [...stamp.pieces.slice(first), ...stamp.pieces.slice(0, first)]) {
     const offline = piece.bytes === 0 ? [] : await open.offlineRanges(blocksOf(piece));
-    if (offline.length > 0) await withRoom(agent, piece, () => staging.stage(piece));
+    if (offline.length === 0) continue;
+    await withRoom(agent, piece, () => staging.stage(piece));
+    // After each piece: a file that gets stuck must give way, or two that fit only alone both wait.
+    const change = enqueuing(agent, info.ino, entries);
+    await agent.change(change);
+    entries = change.set.map(([name]) => name);
   }
   if (info.size > end) await staging.clear({ offset: end, length: roundUp(info.size) - end });
-  await agent.change(enqueuing(agent, info));
 }
 
 async function receive(

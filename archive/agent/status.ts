@@ -6,13 +6,12 @@ import { newestPointTime } from "../catalog/point.ts";
 import { survivable } from "../errors.ts";
 import type { Piece } from "../pack/manifest.ts";
 import type { Archive } from "../state/home.ts";
-import { millisecondsOf } from "../state/inodes.ts";
 import { requireOwned } from "../state/ownership.ts";
 import { FOREVER, INCOMPLETE, TO_COPY, TO_STAGE } from "../state/queues.ts";
 import { stampForStaging } from "../state/stamp.ts";
 import { Copies } from "./copies.ts";
 import { copyCursor } from "./cursor.ts";
-import { type Failure, failureOf } from "./retries.ts";
+import { type Failure, failureOf, uncopiedSince } from "./retries.ts";
 import { nameOf, type Subject, survey, surveyTrees } from "./survey.ts";
 
 /** Entries of an index that are looked at, and files that are named. */
@@ -72,7 +71,7 @@ async function uncopied(archive: Archive): Promise<Pick<ArchiveStatus, "backlog"
     if (counted.has(info.ino) || !await copies.needsPacking(file)) return;
     counted.add(info.ino);
     bytes += info.size;
-    oldest = Math.min(oldest ?? Infinity, failure?.since ?? millisecondsOf(info.ctime));
+    oldest = Math.min(oldest ?? Infinity, uncopiedSince(info));
     if (failure && failures.length < MAX_NAMED) failures.push({ path: nameOf(file), ...failure });
   };
   const stops = [

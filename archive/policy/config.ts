@@ -159,5 +159,8 @@ export function parseConfig(name: string, bytes: Uint8Array, uidOf: UserLookup):
     },
     rules: rules.map((rule, nr) => ruleOf(context, rule, nr)),
   };
+  if (policy.rules.every(({ copies }) => copies.length === 0)) {
+    refuse(file, ["rule", rules.length - 1], "no file would be copied: add a last, empty [[rule]]");
+  }
   return { mount, spool, metrics: given.metrics ?? null, targets, policy };
 }

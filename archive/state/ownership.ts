@@ -15,6 +15,7 @@ import { isTargetFailure, TargetError } from "../errors.ts";
 import type { Target } from "../targets/target.ts";
 import { type Archive, Home, PREFIX } from "./home.ts";
 import { changeOne, describeOne } from "./inodes.ts";
+import { PackRecords } from "./pack_records.ts";
 
 /** To store a point. Each is an attribute of its own, so that two processes lose none. */
 interface Attempt {
@@ -161,16 +162,38 @@ async function requireOursOrEmpty(archive: Archive, target: Target): Promise<Lab
   return found;
 }
 
-/** Can be repeated, also to add or replace a target. */
-export async function initArchive(env: ArchiveEnv): Promise<Archive> {
+/**
+ * A target that had copies and shows no label may only be unmounted. It is begun anew when that was
+ * asked for, and its packs then lack a copy.
+ */
+async function giveUpCopies(archive: Archive, target: Target, isWanted: boolean): Promise<void> {
+  const id = await archive.home.get<string>(`target.${target.name}`);
+  const records = new PackRecords(archive),
+    advice = `scoutfs archive init --replace ${target.name}`;
+  for await (const record of id === null ? [] : records.all()) {
+    const copy = record.copies.get(id!);
+    if (copy === undefined) continue;
+    if (!isWanted) {
+      throw foreign(
+        target,
+        `its copies are not there: is it mounted? If they are lost, run \`${advice}\``,
+      );
+    }
+    await records.setCopy(record, id!, { ...copy, state: "bad" });
+  }
+}
+
+/** Can be repeated, also to add a target. `replace`: the name of one that was lost. */
+export async function initArchive(env: ArchiveEnv, replace?: string): Promise<Archive> {
   const home = await Home.make(env.volume), known = await home.get<string>("id");
   const archive = { ...env, home, id: known ?? newId(env.random) };
   // All are tried first: a volume that is refused must stay free to restore their archive.
   for (const target of env.targets.values()) {
-    await requireOursOrEmpty(archive, target).catch((e) => {
+    const found = await requireOursOrEmpty(archive, target).catch((e) => {
       // A place that is not there yet is made next.
       if (!isTargetFailure(e, "missing") && !isTargetFailure(e, "unavailable")) throw e;
     });
+    if (!found?.label) await giveUpCopies(archive, target, target.name === replace);
     await target.prepare();
     await requireOursOrEmpty(archive, target);
   }

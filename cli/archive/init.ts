@@ -17,6 +17,7 @@ interface InitOptions extends DryRun {
   readonly mount?: string;
   readonly directory?: string;
   readonly spool?: string;
+  readonly replace?: string;
 }
 
 function quoted(path: string): string {
@@ -79,15 +80,15 @@ function writeNew(path: string, text: string): boolean {
   throw invalidValue(`${path} exists: edit it, and run init without --mount and --directory`);
 }
 
-async function initialize(env: HostEnv): Promise<string> {
+async function initialize(env: HostEnv, replace: string | undefined): Promise<string> {
   using trial = env.spool.create();
   await trial.write(new Uint8Array(1), 0);
-  return (await initArchive(env)).id;
+  return (await initArchive(env, replace)).id;
 }
 
 export async function init(
   report: Report,
-  { mount, directory, spool, dryRun }: InitOptions,
+  { mount, directory, spool, replace, dryRun }: InitOptions,
 ): Promise<void> {
   const path = report.options.config;
   const text = mount && directory ? configText(mount, directory, spool || DEFAULT_SPOOL) : null;
@@ -95,11 +96,14 @@ export async function init(
     throw new UsageError("writing a configuration needs both --mount and --directory");
   }
   const config = text === null ? readConfig(path) : parseConfig(path, bytesOfText(text), uidOf);
+  if (replace !== undefined && !config.targets.has(replace)) {
+    throw invalidValue(`${path} has no target ${replace}`);
+  }
   await using env = await openEnv(config, report.monitor);
   const facts = { config: path, mount: config.mount, targets: [...config.targets.keys()] };
   if (dryRun) return report.result(facts, ...(text ?? `${path} is valid`).trimEnd().split("\n"));
   const isNew = text !== null && writeNew(path, text);
-  const archive = await initialize(env).catch((e: unknown) => {
+  const archive = await initialize(env, replace).catch((e: unknown) => {
     // The file is what a restore from another volume's target needs.
     if (isNew && isTargetFailure(e, "foreign")) report.note(`wrote ${path}`);
     else if (isNew) removeFile(path);

@@ -172,6 +172,35 @@ Deno.test("the archive's directory is private again after chmod -R and chown -R"
   assert.deepEqual([rig.disk.get(ino).uid, rig.disk.get(ino).mode], [0, 0o40700]);
 });
 
+Deno.test("two files that fit only alone are staged one after the other", async () => {
+  const rig = await Rig.make(["a"], { packBytes: 8192 });
+  const files = [rig.file("f", 80_000), rig.file("g", 80_000)];
+  await rig.release({ wait: true });
+  rig.disk.capacity = 100_000;
+  // A reader goes on as soon as its file is whole.
+  rig.disk.onCommit = () => files.forEach((f) => f.isOffline() || rig.disk.waiting.delete(f.ino));
+  for (const { ino } of files) rig.disk.waiting.add(ino);
+  await rig.whileRunning(() => rig.sleep(20_000));
+  assert.deepEqual([[...rig.disk.waiting], rig.disk.failed], [[], []]);
+});
+
+Deno.test("a full device of which nothing may be released is an alert", async () => {
+  const rig = await Rig.make(["a"], { rules: [rule("", ["a"], false)] });
+  rig.file("f", rig.disk.capacity = 8192);
+  await rig.whileRunning(async ({ alerts }) => {
+    await rig.sleep(100_000);
+    assert.deepEqual([...alerts.keys()], ["space"]);
+  });
+});
+
+Deno.test("a file that never rests counts as uncopied since it was made", async () => {
+  const rig = await Rig.make(["a"], { settleMs: 5000 }), made = rig.now, { ino } = rig.file("log");
+  await rig.whileRunning(async ({ since }) => {
+    for (let i = 0; i < 20; i++, await rig.sleep(1000)) rig.disk.write(ino, i, rig.bytes(1));
+    assert.equal(since.oldestUncopied, made);
+  });
+});
+
 Deno.test("a cold file is thawed on request, and staged by the agent when it is ready", async () => {
   const rig = await Rig.make(), f = rig.file("f"), { a } = rig.places;
   a.isCold = true;

@@ -66,9 +66,11 @@ Deno.test("2: no release when a copy has vanished, or its target was replaced", 
   await rig.once();
   b.objects.clear();
   assert.match(await rig.release(), /later: target b: it has no label/);
-  await initArchive(rig.env());
+  await assert.rejects(initArchive(rig.env()), /is it mounted\? .*--replace b/);
+  assert.equal(b.objects.size, 0);
+  await initArchive(rig.env(), "b");
   assert.equal(await rig.release(), "f later: it has no verified copy on b");
-  assert.equal(await rig.verify(), "a good, b repaired");
+  assert.equal(await rig.once(), "");
   assert.equal(await rig.release(), "f done");
 });
 
