@@ -12,6 +12,10 @@ import { nextExtent } from "./extent_items.ts";
 import { type AllocateData, firstOffline, isOnline } from "./extents.ts";
 import type { RequestId } from "../engine/data_waiters.ts";
 import { ReadParts } from "../engine/read_parts.ts";
+import { waitAtMost } from "../io/env.ts";
+
+/** For so long an operation that waits for file data keeps its locks. */
+const DATA_PATIENCE_MS = 500;
 
 /** Offsets are exact JS numbers: what we write ends below 8 PiB. EFBIG beyond. */
 export const MAX_FILE_SIZE = Number.MAX_SAFE_INTEGER;
@@ -97,7 +101,16 @@ export function readStored(op: Op, fs: Fs, h: InodeHandle, blkno: number, into: 
 /** Gather: ends a request to the data cache, and suspends unless all of it is there. */
 export function awaitData(op: Op, fs: Fs): void {
   const coming = fs.dataCache.finish();
-  if (coming !== null) op.waitPinned(coming);
+  if (coming === null) return;
+  // With its lock, or other nodes could take that each time. But not while the device is silent.
+  const wait = op.once("data wait", () => ({ patienceMs: DATA_PATIENCE_MS, hasEnded: true }));
+  const ended = coming.then(() => void (wait.hasEnded = true));
+  if (!wait.hasEnded) {
+    wait.patienceMs *= 2;
+    op.wait(ended);
+  }
+  wait.hasEnded = false;
+  op.waitPinned(waitAtMost(fs.clock, wait.patienceMs, ended));
 }
 
 /**

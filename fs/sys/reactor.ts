@@ -71,6 +71,8 @@ interface Watch {
 
 /** How long the runtime's own loop may be kept waiting. */
 const TURN_MS = 20;
+/** A runtime that never sleeps looks for results of its other threads once in so many turns. */
+const TURNS_TO_NOTICE = 32;
 const RECEIVE_BYTES = 256 << 10;
 const POLLFD = 8;
 
@@ -134,9 +136,12 @@ export class SystemReactor extends SystemClock implements Reactor {
     this.#running = true;
     this.#stopped = false;
     return new Promise((resolve, reject) => {
+      let idleTurns = 0;
       const turn = () => {
+        if (idleTurns-- > 0) return void setImmediate(turn);
         try {
           if (this.#rounds()) {
+            idleTurns = this.#outsiders > 0 && this.#drain !== null ? TURNS_TO_NOTICE : 0;
             setImmediate(turn);
             return;
           }

@@ -51,6 +51,8 @@ export class SystemQueue implements DeviceQueue {
   readonly #writes: Lane;
   readonly #watched = new Set<KernelTransfers>();
   readonly #direct: Record<TransferKind, DirectCalls>;
+  /** Of an image without direct I/O; rejected for good by the first failure. */
+  #cachedFlushes = Promise.resolve();
 
   /** `share`: the part of the kernel's queue of the device that this one may fill. */
   constructor(readonly dev: BlockDevice, reactor: SystemReactor, method: IoMethod, share: number) {
@@ -114,7 +116,13 @@ export class SystemQueue implements DeviceQueue {
     await this.#enqueue(this.#writes, "write", runsOf(pieces, this.#depth.requestBytes));
   }
 
-  async flush(): Promise<void> {
+  /** The page cache reports a failed write once and drops it: a second flush would lie. */
+  flush(): Promise<void> {
+    if (this.dev.direct) return this.#flush();
+    return this.#cachedFlushes = this.#cachedFlushes.then(() => this.#flush());
+  }
+
+  async #flush(): Promise<void> {
     if (!this.#direct.flush.allowed) {
       return await this.#enqueue(this.#writes, "flush", [{ bufs: [], off: 0, bytes: 0 }]);
     }

@@ -400,3 +400,18 @@ Deno.test("a block that is moved away, changed by another node and moved back is
   await moveBlocks(m.fs, { ...whole, from: far, to: ino });
   same(await get(m, ino, 0, 4096), filled(4096, 2));
 });
+
+Deno.test("a reader that waits for a silent device lets another node have its lock", async () => {
+  const { cluster, m, ino, data } = await mounted(), other = await LocalFs.mount(cluster);
+  await put(other, ino, 0, filled(4096, 1));
+  const resume = data.stall(["read"]), reading = get(m, ino, 0, 4096);
+  await cluster.timers.advance(100);
+  assert.ok(await waits(reading));
+  const writing = put(other, ino, 0, filled(4096, 2));
+  await cluster.timers.advance(1000);
+  assert.ok(!await waits(writing));
+  resume();
+  await idle();
+  await cluster.timers.advance(1000);
+  same(await reading, filled(4096, 2));
+});

@@ -100,3 +100,12 @@ Deno.test("a device is called directly only if it is fast, and only while it is"
   assert.ok(calls.allowed);
   assert.ok(!call(5));
 });
+
+Deno.test("through the page cache, no flush succeeds after one has failed", () =>
+  withQueue("threads", async (queue) => {
+    const { fd } = queue.dev;
+    Object.assign(queue.dev, { direct: false, fd: -1 });
+    await assert.rejects(queue.flush(), /flush failed/);
+    Object.assign(queue.dev, { fd });
+    await assert.rejects(queue.flush(), /flush failed/);
+  }));
