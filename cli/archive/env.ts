@@ -10,6 +10,7 @@ import { DirectorySpool } from "../../archive/targets/spool.ts";
 import { EINVAL, ENOENT, strerror } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { type MountedVolume, openMountedVolume } from "../../fs/live/mounted_volume.ts";
+import { returnLargeBuffers } from "../../fs/sys/allocator.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { runtimePath } from "../../fs/sys/paths.ts";
 import type { Report } from "./report.ts";
@@ -63,6 +64,7 @@ export async function openEnv(
   monitor: Monitor,
   signal = new AbortController().signal,
 ): Promise<HostEnv> {
+  returnLargeBuffers();
   const config = typeof from === "string" ? readConfig(from) : from,
     clock = systemWallClock(signal);
   await using opening = new AsyncDisposableStack();
