@@ -100,6 +100,8 @@ class Agent {
       }
       case 2:
         if (range.includes("here") || !random.oneIn(3)) break;
+        // Staging reserves space ahead, and blocks with space cannot be punched.
+        await release(fs, { ino, first, last, dataVersion, caller });
         await punchOffline(fs, { ino, first, last, dataVersion, caller });
         become("hole");
         break;
