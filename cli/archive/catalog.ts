@@ -8,7 +8,7 @@ import type { Tell, Version } from "../../archive/restore/results.ts";
 import { versionsOf } from "../../archive/restore/versions.ts";
 import { jsonText } from "../../format/text.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
-import { envOf, type HostEnv } from "./env.ts";
+import { envOf, type HostEnv, openEnv } from "./env.ts";
 import { shownPath, volumePath } from "./paths.ts";
 import { amountText, counted, timeText } from "./progress.ts";
 import type { DryRun, Report } from "./report.ts";
@@ -58,7 +58,8 @@ export async function restorePaths(
 ): Promise<void> {
   const { all, from, dryRun } = options,
     at = options.at === undefined ? undefined : timeOf(options.at);
-  await using env = await envOf(report);
+  // A file takes dozens of short calls, and handing each to a thread costs more than the call.
+  await using env = await openEnv(report.options.config, report.monitor, { blocking: true });
   if (from !== undefined && !env.targets.has(from)) {
     throw invalidValue(`unknown target '${from}'; ${suggestion(from, [...env.targets.keys()])}`);
   }

@@ -62,13 +62,13 @@ async function requireOutside({ spool, targets }: Config, device: number): Promi
 export async function openEnv(
   from: Config | string,
   monitor: Monitor,
-  signal = new AbortController().signal,
+  { signal = new AbortController().signal, blocking = false } = {},
 ): Promise<HostEnv> {
   returnLargeBuffers();
   const config = typeof from === "string" ? readConfig(from) : from,
     clock = systemWallClock(signal);
   await using opening = new AsyncDisposableStack();
-  const volume = opening.use(await openMountedVolume(config.mount));
+  const volume = opening.use(await openMountedVolume(config.mount, { blocking }));
   await requireOutside(config, (await volume.mount.stat()).device);
   const opened = opening.move();
   return {

@@ -67,7 +67,8 @@ class Service {
 
   async #serveMount(): Promise<never> {
     const { config, monitor, stageOnly } = this, ending = new AbortController();
-    await using env = await openEnv(config, monitor, AbortSignal.any([this.stop, ending.signal]));
+    const signal = AbortSignal.any([this.stop, ending.signal]);
+    await using env = await openEnv(config, monitor, { signal });
     // After `umount -l` all calls still work, and we would keep the volume mounted for ever.
     const path = realPath(config.mount), device = mountAt(path)?.device;
     const check = () =>

@@ -19,13 +19,15 @@ import { MountedFile, openScratchFile } from "./volume_file.ts";
 export interface MountedVolumeOptions {
   /** Uses only the reference's ioctls, also where the mount has our faster ones. */
   readonly referenceCalls?: boolean;
+  /** Calls stop the caller's event loop, and cost less: for a program that serves no waiter. */
+  readonly blocking?: boolean;
 }
 
 export async function openMountedVolume(
   mountPath: string,
-  { referenceCalls = false }: MountedVolumeOptions = {},
+  { referenceCalls = false, blocking = false }: MountedVolumeOptions = {},
 ): Promise<MountedVolume> {
-  const mount = await openMount(mountPath, { flags: O_DIRECTORY });
+  const mount = await openMount(mountPath, { flags: O_DIRECTORY, blocking });
   try {
     const inodes = await InodeOpener.of(mount);
     await requireAdmin(mount);
