@@ -19,7 +19,9 @@ hostsTest(
     await a.mount("ro"); // a client only
     await b.umount();
     assert.equal(b.servers().length, 1, "the client needs the server that is left");
-    assert.match(await b.log(), /everything is committed; leaves the cluster in the background/);
+    // Another thread writes the log.
+    const line = "everything is committed; leaves the cluster in the background";
+    await until(() => b.logged(line), "the log to say so");
     assert.equal(await a.sh("cat file"), "kept\n");
 
     // The same host may mount again at once; the process before it makes room.
