@@ -23,7 +23,7 @@ import { bufferOf, FuseRequest } from "../../fs/fuse/request.ts";
 import type { KernelNotifier } from "../../fs/fuse/notify.ts";
 import type { SimReactor } from "../helpers/sim_reactor.ts";
 import { Dentries } from "./dentries.ts";
-import { type Answer, FuseChannel } from "./fuse_channel.ts";
+import { Aborted, type Answer, FuseChannel } from "./fuse_channel.ts";
 import { Threads } from "./threads.ts";
 
 export const PAGE = 4096;
@@ -542,7 +542,12 @@ export class Kernel implements KernelNotifier {
     await this.#anotherThread();
     this.invalidateAttributes(ino);
     const node = this.#nodes.get(ino);
-    if (node !== undefined) await this.#drop(node, Math.floor(from / PAGE), Math.ceil(to / PAGE));
+    try {
+      if (node) await this.#drop(node, Math.floor(from / PAGE), Math.ceil(to / PAGE));
+    } catch (e) {
+      // The host has crashed: the mount's thread does not come back from the next line.
+      if (!(e instanceof Aborted)) throw e;
+    }
     await this.#anotherThread();
   }
 
