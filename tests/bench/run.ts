@@ -135,6 +135,8 @@ function measure(workload: string, bed: Bed, row: Row, o: Options): number {
   if (row.cold) {
     must("sync", ["-f", bed.dir]);
     Deno.writeTextFileSync("/proc/sys/vm/drop_caches", "3");
+    // Every server now gets its FORGETs, on the processor that is about to be measured.
+    must("sleep", ["0.1"]);
   }
   const run = () => must("taskset", ["-c", "0", workload, row.op, bed.dir, `${count}`]);
   if (row.warm) run();
