@@ -111,8 +111,9 @@ export function read(
     const found = readOnce(op, fs, rq, parts);
     if (found instanceof OfflineWait) return found;
     // Suspending costs more than all the rest of a small read. It is needed only to keep the lock.
-    if (copy === null && isUncontested(op, fs, rq.ino)) loading = fs.dataCache.finish();
-    else awaitData(op, fs);
+    const coming = fs.dataCache.finish();
+    if (coming !== null && copy === null && isUncontested(op, fs, rq.ino)) loading = coming;
+    else awaitData(op, fs, coming);
     assert(loading !== null || parts.length === found, "a read found fewer bytes than there are");
     if (copy !== null) parts.moveTo(copy);
     return found;

@@ -99,8 +99,7 @@ export function readStored(op: Op, fs: Fs, h: InodeHandle, blkno: number, into: 
 }
 
 /** Gather: ends a request to the data cache, and suspends unless all of it is there. */
-export function awaitData(op: Op, fs: Fs): void {
-  const coming = fs.dataCache.finish();
+export function awaitData(op: Op, fs: Fs, coming = fs.dataCache.finish()): void {
   if (coming === null) return;
   // With its lock, or other nodes could take that each time. But not while the device is silent.
   const wait = op.once("data wait", () => ({ patienceMs: DATA_PATIENCE_MS, hasEnded: true }));
