@@ -26,6 +26,10 @@ export interface MountOptions {
   archiveRootOnly: boolean;
   /** Memory of all caches; null: by the memory of the host. */
   cacheBytes: number | null;
+  /** File of the keys by which the cluster's mounts know each other; "": none. */
+  clusterKey: string;
+  /** The longest that a change stays uncommitted; 0: the default, as in ext4. */
+  commitSeconds: number;
   /** Data preallocation in 4 KiB blocks. */
   dataPreallocBlocks: number;
   /** Preallocate only for streaming appends; else aligned regions. */
@@ -33,6 +37,8 @@ export interface MountOptions {
   /** Inode numbers used out of each lock group of 1024. */
   inoAllocPerLock: number;
   ioMethod: IoMethod;
+  /** `flock` and `fcntl` locks hold on this node only. */
+  localLocks: boolean;
   /** Cluster locks beyond this number are given up when idle. */
   lockIdleCount: number;
   /** Accepted for the reference: here no mount waits for a log merge. ms */
@@ -65,10 +71,13 @@ export const DEFAULT_MOUNT_OPTIONS: Readonly<MountOptions> = {
   allowFrom: [],
   archiveRootOnly: false,
   cacheBytes: null,
+  clusterKey: "",
+  commitSeconds: 10,
   dataPreallocBlocks: 2048,
   dataPreallocContigOnly: true,
   inoAllocPerLock: 1024,
   ioMethod: "auto",
+  localLocks: false,
   lockIdleCount: 10000,
   logMergeWaitTimeoutMs: 500,
   metadevPath: "",
@@ -100,6 +109,7 @@ interface NumberOption {
 }
 
 const NUMBERS = new Map<string, NumberOption>([
+  ["commit", { field: "commitSeconds", min: 0, max: 3600 }],
   ["data_prealloc_blocks", { field: "dataPreallocBlocks", min: 1, max: 4503599627370495 }],
   ["ino_alloc_per_lock", { field: "inoAllocPerLock", min: 1, max: 1024 }],
   ["lock_idle_count", { field: "lockIdleCount", min: 32, max: 100000 }],
@@ -137,6 +147,11 @@ export function parseMountOptions(text: string): MountOptions {
       options.metadevPath = value;
     } else if (name === "cache_size") {
       options.cacheBytes = parseCacheSize(value ?? "");
+    } else if (name === "cluster_key") {
+      if (value === null || value === "") {
+        throw new FsError(EINVAL, "mount option cluster_key needs the path of a file");
+      }
+      options.clusterKey = value;
     } else if (name === "io_method") {
       options.ioMethod = parseIoMethod(value);
     } else if (name === "server_addr") {
@@ -166,6 +181,8 @@ export function parseMountOptions(text: string): MountOptions {
       options.acl = name === "acl";
     } else if (name === "archive_root_only") {
       options.archiveRootOnly = true;
+    } else if (name === "local_locks") {
+      options.localLocks = true;
     } else if (name === "assume_fenced") {
       options.assumeFenced = true;
     } else {
@@ -179,8 +196,8 @@ export function parseMountOptions(text: string): MountOptions {
 class UnknownOption extends FsError {}
 
 function unknown(name: string, valued: boolean): FsError {
-  const flag = ["acl", "noacl", "archive_root_only", "assume_fenced"].includes(name) ||
-    isGenericFlag(name);
+  const flags = ["acl", "noacl", "archive_root_only", "assume_fenced", "local_locks"];
+  const flag = flags.includes(name) || isGenericFlag(name);
   return valued && flag
     ? new FsError(EINVAL, `mount option ${name} takes no value`)
     : new UnknownOption(EINVAL, `unknown mount option ${JSON.stringify(name)}`);
