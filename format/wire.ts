@@ -31,6 +31,8 @@ export const CMD_RESIZE_DEVICES = 17;
 export const CMD_STATFS = 18;
 export const CMD_FAREWELL = 19;
 export const CMD_NR = 20;
+/** Ours, only between peers that have shown each other GREETING_FLAG_FILE_LOCKS (cluster §32). */
+export const CMD_FILE_LOCK = 128;
 
 /** Command names by number, for messages. */
 export const CMD_NAMES: readonly string[] = [
@@ -66,6 +68,8 @@ export const NET_ERROR_NR = 7;
 // `greeting.flags`
 export const GREETING_FLAG_FAREWELL = 1;
 export const GREETING_FLAG_QUORUM = 2;
+/** Ours; reserved to the reference, which ignores it (cluster §32). */
+export const GREETING_FLAG_FILE_LOCKS = 1 << 16;
 
 // Lock modes, cluster §19.7
 export const LOCK_NULL = 0;
@@ -198,7 +202,7 @@ export class Greeting extends View {
   set rid(n: bigint) {
     this.v.setBigUint64(this.o + 24, n, true);
   }
-  /** GREETING_FLAG_*; 0 in responses. */
+  /** GREETING_FLAG_*; in responses only GREETING_FLAG_FILE_LOCKS. */
   get flags(): number {
     return getU64(this.v, this.o + 32);
   }

@@ -162,6 +162,15 @@ export class Connection {
     this.#acked = 0;
   }
 
+  /** Forgets the unanswered requests of a command, without completing them. */
+  withdraw(cmd: number): void {
+    for (const message of this.#pending.values()) {
+      if (message.cmd !== cmd) continue;
+      this.#pending.delete(message.id);
+      this.#unlink(message);
+    }
+  }
+
   /** Forgets everything and fails what is pending with ENOLINK; later submissions throw. */
   abort(): void {
     if (this.#dead) return;

@@ -5,7 +5,7 @@
  * out windows into the received bytes: valid only during the call.
  */
 
-import { CMD_GREETING, CMD_NR, errnoToWire, wireToErrno } from "../format/wire.ts";
+import { CMD_FILE_LOCK, CMD_GREETING, CMD_NR, errnoToWire, wireToErrno } from "../format/wire.ts";
 
 export const HEADER_BYTES = 32;
 export const MAX_PAYLOAD = 1100;
@@ -211,7 +211,9 @@ export class FrameReader {
     const error = b[o + 28];
     h.response = (flags & FLAG_RESPONSE) !== 0;
     if (h.seq === 0 || h.id === 0) throw new ProtocolError("header with seq or id 0");
-    if (h.cmd >= CMD_NR) throw new ProtocolError(`unknown command ${h.cmd}`);
+    if (h.cmd >= CMD_NR && h.cmd !== CMD_FILE_LOCK) {
+      throw new ProtocolError(`unknown command ${h.cmd}`);
+    }
     if ((flags & ~FLAG_RESPONSE) !== 0) throw new ProtocolError(`unknown header flags ${flags}`);
     if (error > MAX_WIRE_ERROR) throw new ProtocolError(`unknown error ${error}`);
     if (h.dataLen > MAX_PAYLOAD) throw new ProtocolError(`payload of ${h.dataLen} bytes`);
