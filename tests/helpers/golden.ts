@@ -1,15 +1,13 @@
 /**
- * The golden images: volumes made by the reference implementation. Their folder is
- * `../shared/golden` beside the repository, or SCOUTFS_GOLDEN. Images are restored sparse into one
- * temporary folder per test file, once each, and removed when its tests are done.
+ * The golden images of tests/golden: volumes made by the reference implementation. They are restored
+ * sparse into one temporary folder per test file, once each, and removed when its tests are done.
  */
 
 import { existsSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { testUnless } from "./needs.ts";
 
-const FOLDER = Deno.env.get("SCOUTFS_GOLDEN") ??
-  fileURLToPath(new URL("../../../shared/golden", import.meta.url));
+const FOLDER = fileURLToPath(new URL("../golden", import.meta.url));
 
 export type GoldenName =
   | "fresh-v1"
@@ -28,11 +26,6 @@ export interface GoldenImages {
 
 /** Why golden tests cannot run here, undefined when they can. */
 function whyNot(): string | undefined {
-  try {
-    Deno.statSync(`${FOLDER}/README.md`);
-  } catch {
-    return `no golden images in ${FOLDER}`;
-  }
   try {
     new Deno.Command("zstd", { args: ["--version"], stdout: "null", stderr: "null" }).outputSync();
   } catch {
