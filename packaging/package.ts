@@ -1,14 +1,15 @@
 /**
- * `deno task package [DIRECTORY]`: a Debian package, an RPM spec, and with rpmbuild at hand an RPM, in
- * `build/` or the directory. All hold the same tree, made here once: the program as JavaScript with its
+ * `deno task package [DIRECTORY]`: with dpkg-deb at hand a Debian package, with rpmbuild an RPM, in
+ * `build/` or the directory. Both hold the same tree, made here once: the program as JavaScript with its
  * runtime and npm packages below /usr/lib/scoutfs, the command, the helpers of mount(8), umount(8), fsck(8)
- * and mkfs(8), manual pages, completions, systemd units.
+ * and mkfs(8), manual pages, completions, systemd units. DEBFULLNAME and DEBEMAIL name the maintainer.
  */
 
 import { resolve } from "node:path";
 import { copyProgram } from "../cli/install/program.ts";
 import shipped from "../cli/install/shipped.json" with { type: "json" };
 import config from "../deno.json" with { type: "json" };
+import { type Bundled, completeLicences, debianCopyright, spdxExpression } from "./licences.ts";
 import {
   bashCompletion,
   describeCommands,
@@ -24,7 +25,9 @@ const { version } = config;
 const ARCH = Deno.build.arch === "aarch64"
   ? { deb: "arm64", rpm: "aarch64" }
   : { deb: "amd64", rpm: "x86_64" };
-const MAINTAINER = "scoutfs for Deno <maintainers@users.noreply.scoutfsfor.example>";
+const MAINTAINER = `${Deno.env.get("DEBFULLNAME") || "scoutfs for Deno"} <${
+  Deno.env.get("DEBEMAIL") || Deno.env.get("EMAIL") || "scoutfs@example.org"
+}>`;
 const SUMMARY = "clustered archival filesystem, served through FUSE";
 const DESCRIPTION = [
   "ScoutFS keeps metadata and data on two shared block devices, is built for",
@@ -58,7 +61,7 @@ async function stage(root: string): Promise<void> {
   run("sh", [
     "-c",
     `rm -rf ${home}/node_modules/@node-rs/*-musl
-    find ${home}/node_modules -name '*.d.ts' -delete -o -name '*.map' -delete -o -name '*.md' ! -iname 'license*' -delete
+    find ${home}/node_modules -name '*.d.ts' -delete -o -name '*.map' -delete -o -name '*.md' ! -iregex '.*/\\(licen\\|copying\\|notice\\)[^/]*' -delete
     find ${home}/node_modules -name '.?*' -type f -delete; find ${home} -type d -empty -delete
     chmod -R u=rwX,go=rX ${home}; find ${home}/dist ${home}/node_modules -type f -exec chmod 644 {} +`,
   ]);
@@ -88,9 +91,9 @@ async function stage(root: string): Promise<void> {
   }
 }
 
-function debian(root: string, to: string): string {
+function debian(root: string, to: string, bundled: readonly Bundled[]): string {
   const doc = `${root}/usr/share/doc/scoutfs`;
-  write(`${doc}/copyright`, copyright());
+  write(`${doc}/copyright`, debianCopyright(HOME, bundled));
   const date = run("git", ["log", "-1", "--format=%aD"]).trim();
   write(
     `${doc}/changelog`,
@@ -130,40 +133,8 @@ scoutfs: unstripped-binary-or-object *
 scoutfs: hardening-no-relro *
 `;
 
-const copyright = (): string =>
-  `Format: https://www.debian.org/doc/packaging-manuals/copyright-format/1.0/
-Upstream-Name: scoutfs
-
-Files: *
-Copyright: 2026 the authors of scoutfs for Deno
-License: GPL-2+
- On Debian systems, the full text is in /usr/share/common-licenses/GPL-2.
-
-Files: usr/lib/scoutfs/node_modules/*
-Copyright: the authors that each package names
-License: Apache-2.0 and BSD-3-Clause and 0BSD and Expat
- Each package names its licence in package.json, and keeps the licence file that
- it was published with. See also /usr/share/common-licenses/Apache-2.0.
-
-Files: usr/lib/scoutfs/bin/deno
-Copyright: 2018-2026 the Deno authors
-License: Expat
-${MIT.map((line) => ` ${line}`).join("\n")}
-`;
-
-const MIT = [
-  "Permission is hereby granted, free of charge, to any person obtaining a copy of",
-  'this software and associated documentation files (the "Software"), to deal in the',
-  "Software without restriction, including without limitation the rights to use, copy,",
-  "modify, merge, publish, distribute, sublicense, and/or sell copies of the Software,",
-  "and to permit persons to whom the Software is furnished to do so, subject to the",
-  "following conditions: The above copyright notice and this permission notice shall be",
-  "included in all copies or substantial portions of the Software. THE SOFTWARE IS",
-  'PROVIDED "AS IS", WITHOUT WARRANTY OF ANY KIND.',
-];
-
 /** Packs a tree that lies in `%{staged}`. */
-function rpmSpec(root: string): string {
+function rpmSpec(root: string, bundled: readonly Bundled[]): string {
   const files = run("find", [root, "(", "-type", "f", "-o", "-type", "l", ")", "-printf", "/%P\\n"])
     .split("\n").filter((path) =>
       path !== "" && !path.startsWith(HOME) && !/\/(lintian|doc)\//.test(path)
@@ -172,7 +143,8 @@ function rpmSpec(root: string): string {
 Version: ${version}
 Release: 1
 Summary: ${SUMMARY}
-License: GPL-2.0-or-later AND MIT AND Apache-2.0 AND BSD-3-Clause AND 0BSD
+License: ${spdxExpression(bundled)}
+Packager: ${MAINTAINER}
 Group: System Environment/Base
 AutoReqProv: no
 Requires: glibc >= 2.27, util-linux
@@ -191,6 +163,29 @@ ${files.join("\n")}
 `;
 }
 
+function rpm(root: string, to: string, bundled: readonly Bundled[]): string {
+  const spec = `${to}/scoutfs.spec`;
+  Deno.writeTextFileSync(spec, rpmSpec(root, bundled));
+  const defines = [
+    `_topdir ${root}.rpm`,
+    `staged ${root}`,
+    `_rpmdir ${to}`,
+    "_rpmfilename %{NAME}-%{VERSION}-%{RELEASE}.%{ARCH}.rpm",
+    "_binary_payload w1.gzdio",
+  ];
+  run("rpmbuild", ["-bb", ...defines.flatMap((define) => ["--define", define]), spec]);
+  return `${to}/scoutfs-${version}-1.${ARCH.rpm}.rpm`;
+}
+
+const isAtHand = (program: string): boolean =>
+  new Deno.Command("sh", { args: ["-c", `command -v ${program}`] }).outputSync().success;
+
+const builders = Object.entries({ "dpkg-deb": debian, rpmbuild: rpm })
+  .filter(([program]) => isAtHand(program));
+if (builders.length === 0) {
+  console.error("packages need dpkg-deb (package dpkg) or rpmbuild (package rpm-build)");
+  Deno.exit(1);
+}
 const to = resolve(Deno.args[0] ?? `${ROOT}build`);
 Deno.mkdirSync(to, { recursive: true });
 const work = Deno.makeTempDirSync({ prefix: "scoutfs-package-" });
@@ -198,23 +193,8 @@ try {
   const root = `${work}/root`;
   await stage(root);
   Deno.chmodSync(root, 0o755);
-  console.log(debian(root, to));
-  const spec = `${to}/scoutfs.spec`;
-  Deno.writeTextFileSync(spec, rpmSpec(root));
-  console.log(spec);
-  if (new Deno.Command("sh", { args: ["-c", "command -v rpmbuild"] }).outputSync().success) {
-    const defines = [
-      `_topdir ${work}/rpm`,
-      `staged ${root}`,
-      `_rpmdir ${to}`,
-      "_rpmfilename %{NAME}-%{VERSION}-%{RELEASE}.%{ARCH}.rpm",
-      "_binary_payload w1.gzdio",
-    ];
-    run("rpmbuild", ["-bb", ...defines.flatMap((define) => ["--define", define]), spec]);
-    console.log(`${to}/scoutfs-${version}-1.${ARCH.rpm}.rpm`);
-  } else {console.log(
-      `no rpmbuild here: rpmbuild -bb --define 'staged TREE' makes the RPM of the spec`,
-    );}
+  const bundled = completeLicences(`${root}${HOME}/node_modules`);
+  for (const [, build] of builders) console.log(build(root, to, bundled));
 } finally {
   Deno.removeSync(work, { recursive: true });
 }

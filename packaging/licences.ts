@@ -1,0 +1,70 @@
+/**
+ * The licences of what the packages bundle, read from the bundled npm packages themselves.
+ *
+ * Invariant: every package ships with the text of its licence, or no package is built.
+ */
+
+import { readdirSync } from "node:fs";
+
+export interface Bundled {
+  readonly name: string;
+  /** An SPDX expression. */
+  readonly licence: string;
+  /** The name of the file with its text, in the package's folder. */
+  readonly file: string;
+}
+
+const RUNTIME_TEXT = "packaging/deno.LICENSE";
+
+const packageNames = (modules: string): string[] =>
+  readdirSync(modules).flatMap((name) =>
+    name.startsWith("@") ? readdirSync(`${modules}/${name}`).map((n) => `${name}/${n}`) : [name]
+  ).sort();
+
+function declared(modules: string, name: string): { name: string; licence: string; file?: string } {
+  const { license } = JSON.parse(Deno.readTextFileSync(`${modules}/${name}/package.json`));
+  if (typeof license !== "string") throw new Error(`${name} names no licence`);
+  const file = readdirSync(`${modules}/${name}`).find((n) => /^(licen[cs]e|copying)/i.test(n));
+  return file === undefined ? { name, licence: license } : { name, licence: license, file };
+}
+
+/**
+ * Lists the packages in `modules`. One that was published without the text of its licence gets that
+ * of another package of its scope, and so of its authors, under the same licence.
+ */
+export function completeLicences(modules: string): Bundled[] {
+  const all = packageNames(modules).map((name) => declared(modules, name));
+  return all.map(({ name, licence, file }) => {
+    if (file !== undefined) return { name, licence, file };
+    const scope = `${name.split("/")[0]}/`;
+    const sibling = all.find((p) => p.name.startsWith(scope) && p.licence === licence && p.file);
+    if (sibling === undefined) throw new Error(`${name} comes without the text of ${licence}`);
+    Deno.copyFileSync(`${modules}/${sibling.name}/${sibling.file}`, `${modules}/${name}/LICENSE`);
+    return { name, licence, file: "LICENSE" };
+  });
+}
+
+/** Of the whole package: our code, the runtime and what is bundled. */
+export function spdxExpression(bundled: readonly Bundled[]): string {
+  const others = new Set(["MIT", ...bundled.map(({ licence }) => licence)]);
+  return ["GPL-2.0-or-later", ...[...others].sort()].join(" AND ");
+}
+
+/** Debian's `copyright` file for a program that is installed in `home`. */
+export function debianCopyright(home: string, bundled: readonly Bundled[]): string {
+  const stanza = (files: string, holder: string, licence: string, text: string) =>
+    `Files: ${files}\nCopyright: ${holder}\nLicense: ${licence}\n ${text}\n`;
+  const common = (name: string) => `On Debian systems, see /usr/share/common-licenses/${name}.`;
+  return [
+    "Format: https://www.debian.org/doc/packaging-manuals/copyright-format/1.0/\n" +
+    "Upstream-Name: scoutfs\n",
+    stanza("*", "2026 the authors of scoutfs for Deno", "GPL-2+", common("GPL-2")),
+    stanza(`${home.slice(1)}/bin/deno`, "the Deno authors", "MIT", `See ${home}/${RUNTIME_TEXT}.`),
+    ...bundled.map(({ name, licence, file }) => {
+      const folder = `${home}/node_modules/${name}`;
+      const also = licence === "Apache-2.0" ? `\n ${common(licence)}` : "";
+      const text = `See ${folder}/${file}.${also}`;
+      return stanza(`${folder.slice(1)}/*`, `the authors of ${name}`, licence, text);
+    }),
+  ].join("\n");
+}
