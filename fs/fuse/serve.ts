@@ -16,6 +16,7 @@ import type { KernelOffer } from "./kernels.ts";
 import { NameLeases } from "./name_leases.ts";
 import { Notifier } from "./notify.ts";
 import type { Remounts } from "./remounts.ts";
+import { RequestLog } from "./request_log.ts";
 import { FuseSession, type Handler } from "./session.ts";
 
 export interface ServeOptions {
@@ -69,7 +70,14 @@ export function serve(options: ServeOptions): FuseSession {
   });
   handlers[abi.INIT] = initHandler(options, kernel);
   handlers[abi.DESTROY] = () => options.onDestroy().then(() => 0);
-  const session: FuseSession = new FuseSession(reactor, fd, { handlers, log, onEnd, onInterrupt });
+  const requestLog = new RequestLog(fs.options, reactor, log);
+  const session: FuseSession = new FuseSession(reactor, fd, {
+    handlers,
+    log,
+    requestLog,
+    onEnd,
+    onInterrupt,
+  });
   return session;
 }
 

@@ -29,6 +29,7 @@ import {
 import { Latencies } from "./latencies.ts";
 import { Lingering } from "./lingering.ts";
 import { type Buffer, bufferOf, FuseRequest, OUT_BYTES } from "./request.ts";
+import type { RequestLog } from "./request_log.ts";
 
 /** Requests handled before the other sources get a look. */
 const BATCH = 64;
@@ -62,6 +63,7 @@ export interface SessionOptions {
   onInterrupt: (req: FuseRequest) => void;
   /** Defects and protocol surprises, one line each. */
   log: (line: string) => void;
+  requestLog?: RequestLog;
   /** The session is over: unmounted, or aborted. Nothing is answered any more. */
   onEnd: (why: string) => void;
 }
@@ -176,7 +178,8 @@ export class FuseSession {
 
   #handleRequest(received: number): void {
     const req = this.#current;
-    req.began = Latencies.samples(++this.served) ? this.#clock.now() : 0;
+    const isTimed = Latencies.samples(++this.served) || this.options.requestLog?.isOn === true;
+    req.began = isTimed ? this.#clock.now() : 0;
     let answer: Answer;
     try {
       req.decode(received);
@@ -327,9 +330,15 @@ export class FuseSession {
     if (this.#idle.length < POOLED) this.#idle.push(req);
   }
 
+  #timed(req: FuseRequest, milliseconds: number): void {
+    this.latencies.add(milliseconds);
+    const errno = -req.frame.view.getInt32(4, true);
+    this.options.requestLog?.answered(req, errno, milliseconds, req !== this.#current);
+  }
+
   /** The request was answered. */
   #releaseData(req: FuseRequest): void {
-    if (req.began !== 0) this.latencies.add(this.#clock.now() - req.began);
+    if (req.began !== 0) this.#timed(req, this.#clock.now() - req.began);
     if (req.parts.count > 0) req.parts.clear();
     const buffer = req.dataBuffer;
     if (buffer === null) return;

@@ -7,18 +7,21 @@ import {
   DEFAULT_MOUNT_OPTIONS,
   parseMountOptions,
   requireMetadev,
-  showMountOptions,
 } from "../../../fs/engine/options.ts";
 
 Deno.test("defaults are those of the reference", () => {
   assert.deepEqual(parseMountOptions(""), DEFAULT_MOUNT_OPTIONS);
   const o = parseMountOptions("metadev_path=/dev/m,quorum_slot_nr=0");
   requireMetadev(o);
-  assert.equal(
-    showMountOptions(o),
-    "acl,data_prealloc_blocks=2048,data_prealloc_contig_only=1,ino_alloc_per_lock=1024," +
-      "metadev_path=/dev/m,orphan_scan_delay_ms=10000,quorum_slot_nr=0,tcp_keepalive_timeout_ms=24000",
+  assert.deepEqual(
+    [o.acl, o.dataPreallocBlocks, o.dataPreallocContigOnly, o.inoAllocPerLock, o.metadevPath],
+    [true, 2048, true, 1024, "/dev/m"],
   );
+  assert.deepEqual([o.orphanScanDelayMs, o.quorumSlotNr, o.tcpKeepaliveTimeoutMs], [
+    10000,
+    0,
+    24000,
+  ]);
 });
 
 Deno.test("numbers are decimal, hexadecimal or octal; the last one of a repeated option counts", () => {
@@ -32,7 +35,6 @@ Deno.test("numbers are decimal, hexadecimal or octal; the last one of a repeated
   );
   assert.ok(o.assumeFenced);
   assert.deepEqual(o.vfs, ["rw", "noatime"]);
-  assert.match(showMountOptions(o), /,noacl,/);
 });
 
 Deno.test("the fence command and its arguments", () => {

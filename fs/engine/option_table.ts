@@ -1,0 +1,287 @@
+/**
+ * Every mount option of ours (interfaces §3.2), once: parsing, ranges, remounting, help and
+ * docs/mount-options.md all come from this table.
+ */
+
+import { IO_METHODS, type IoMethod } from "../io/device_queue.ts";
+import type { Network } from "../io/networks.ts";
+import {
+  CACHE_RANGE,
+  matching,
+  parseAllowFrom,
+  parseCacheSize,
+  parseIoMethod,
+  parseNumber,
+  parseServerAddr,
+} from "./option_values.ts";
+
+/** Options of one mount. The engine reads those that may change at run time at every use. */
+export interface MountOptions {
+  /** POSIX ACLs are enforced and can be set. */
+  acl: boolean;
+  /** Where the clients of this member's server may be; none: anywhere. */
+  allowFrom: readonly Network[];
+  /** Release, stage and punch take CAP_SYS_ADMIN. */
+  archiveRootOnly: boolean;
+  /** Memory of all caches; null: by the memory of the host. */
+  cacheBytes: number | null;
+  /** File of the keys by which the cluster's mounts know each other; "": none. */
+  clusterKey: string;
+  /** The longest that a change stays uncommitted; 0: the default, as in ext4. */
+  commitSeconds: number;
+  /** Data preallocation in 4 KiB blocks. */
+  dataPreallocBlocks: number;
+  /** Preallocate only for streaming appends; else aligned regions. */
+  dataPreallocContigOnly: boolean;
+  /** Inode numbers used out of each lock group of 1024. */
+  inoAllocPerLock: number;
+  ioMethod: IoMethod;
+  /** `flock` and `fcntl` locks hold on this node only. */
+  localLocks: boolean;
+  /** Cluster locks beyond this number are given up when idle. */
+  lockIdleCount: number;
+  /** Accepted for the reference: here no mount waits for a log merge. ms */
+  logMergeWaitTimeoutMs: number;
+  /** Requests that take so many microseconds are logged; 0: none. */
+  logRequestsUs: number;
+  /** Path of the metadata device. */
+  metadevPath: string;
+  /** Average delay between scans for orphans, ms. */
+  orphanScanDelayMs: number;
+  /** Silence after which this quorum member starts an election, ms. */
+  quorumHeartbeatTimeoutMs: number;
+  /** −1: not a quorum member. */
+  quorumSlotNr: number;
+  /** This host's address, to find or claim its quorum slot by; null: `quorumSlotNr` says it. */
+  serverAddr: { addr: number; port: number } | null;
+  tcpKeepaliveTimeoutMs: number;
+  /** The administrator vouches that every former mount is dead. */
+  assumeFenced: boolean;
+  /** Command that fences a mount (net/fencing/agents.ts, FenceHook); "": none. */
+  fenceRun: string;
+  /** Arguments of `fenceRun`. */
+  fenceRunArgs: string[];
+  /** ADDR:PORT where Prometheus metrics are served; "": nowhere. */
+  metrics: string;
+  /** Generic options (`ro`, `nosuid`, …), see generic_options.ts. */
+  vfs: string[];
+}
+
+export const DEFAULT_MOUNT_OPTIONS: Readonly<MountOptions> = {
+  acl: true,
+  allowFrom: [],
+  archiveRootOnly: false,
+  cacheBytes: null,
+  clusterKey: "",
+  commitSeconds: 10,
+  dataPreallocBlocks: 2048,
+  dataPreallocContigOnly: true,
+  inoAllocPerLock: 1024,
+  ioMethod: "auto",
+  localLocks: false,
+  lockIdleCount: 10000,
+  logMergeWaitTimeoutMs: 500,
+  logRequestsUs: 0,
+  metadevPath: "",
+  orphanScanDelayMs: 10000,
+  quorumHeartbeatTimeoutMs: 10000,
+  quorumSlotNr: -1,
+  serverAddr: null,
+  tcpKeepaliveTimeoutMs: 24000,
+  assumeFenced: false,
+  fenceRun: "",
+  metrics: "",
+  fenceRunArgs: [],
+  vfs: [],
+};
+
+export interface OptionRow {
+  readonly name: string;
+  /** What stands behind `=` in help; absent for an option that takes no value. */
+  readonly value?: string;
+  /** One sentence without a full stop. */
+  readonly help: string;
+  /** Giving it twice is an error. */
+  readonly once?: boolean;
+  /** Of an option that a running mount can change (interfaces §4.2): its present value. */
+  readonly live?: (options: MountOptions) => number;
+  readonly parse: (text: string, before: MountOptions) => Partial<MountOptions>;
+}
+
+type NumberField = {
+  [K in keyof MountOptions]: MountOptions[K] extends number ? K : never;
+}[keyof MountOptions];
+
+function number(
+  name: string,
+  field: NumberField,
+  [min, max]: readonly [number, number],
+  meaning: string,
+  { value = "N", once = false, live = false } = {},
+): OptionRow {
+  const usual = DEFAULT_MOUNT_OPTIONS[field];
+  const range = max < 2 ** 30 ? `${min} to ${max}` : `at least ${min}`;
+  return {
+    name,
+    value,
+    help: `${meaning} (${range}${usual < min ? "" : `, default ${usual}`})`,
+    once,
+    parse: (text) => ({ [field]: parseNumber(name, text, min, max) }),
+    ...live && { live: (options) => options[field] },
+  };
+}
+
+const flag = (name: string, help: string, set: Partial<MountOptions>): OptionRow => (
+  { name, help, parse: () => set }
+);
+
+const ADDRESS = /^(\[[0-9a-fA-F:.]+\]|[^:\s]+):\d{1,5}$/;
+
+/** In the order of help. */
+export const OPTION_TABLE: readonly OptionRow[] = [
+  {
+    name: "metadev_path",
+    value: "PATH",
+    help: "the metadata device; required",
+    parse: (text) => ({ metadevPath: matching("metadev_path", text, /./s, "a path") }),
+  },
+  number(
+    "quorum_slot_nr",
+    "quorumSlotNr",
+    [0, 14],
+    "the quorum slot of this host; without one the mount is only a client",
+    { once: true },
+  ),
+  {
+    name: "server_addr",
+    value: "ADDRESS[:PORT]",
+    help: "this host's IPv4 address: it gets that quorum slot, or claims an open one (port 24700)",
+    parse: (text) => ({ serverAddr: parseServerAddr(text) }),
+  },
+  flag("acl", "POSIX ACLs are enforced and can be set (default)", { acl: true }),
+  flag("noacl", "POSIX ACLs are ignored", { acl: false }),
+  {
+    name: "allow_from",
+    value: "NET[+NET...]",
+    help: "IPv4 networks or hosts that may be clients of this member's server (default all)",
+    parse: (text, { allowFrom }) => ({ allowFrom: [...allowFrom, ...parseAllowFrom(text)] }),
+  },
+  flag("archive_root_only", "releasing, staging and punching file data take CAP_SYS_ADMIN", {
+    archiveRootOnly: true,
+  }),
+  flag("assume_fenced", "you vouch that every mount the volume remembers is dead", {
+    assumeFenced: true,
+  }),
+  {
+    name: "cache_size",
+    value: "SIZE",
+    help: `memory of all caches (${CACHE_RANGE}, default an eighth of the memory up to 4G)`,
+    parse: (text) => ({ cacheBytes: parseCacheSize(text) }),
+  },
+  {
+    name: "cluster_key",
+    value: "FILE",
+    help: "keys by which the mounts of a cluster authenticate every message",
+    parse: (text) => ({ clusterKey: matching("cluster_key", text, /./s, "the path of a file") }),
+  },
+  number(
+    "commit",
+    "commitSeconds",
+    [0, 3600],
+    "the longest that a change stays uncommitted; 0 means the default",
+    { value: "SECONDS", live: true },
+  ),
+  number(
+    "data_prealloc_blocks",
+    "dataPreallocBlocks",
+    [1, 2 ** 52 - 1],
+    "blocks of 4 KiB that are allocated ahead of writes",
+    { live: true },
+  ),
+  {
+    name: "data_prealloc_contig_only",
+    value: "0|1",
+    help: "allocate ahead only in files written from their beginning (default 1)",
+    live: (options) => Number(options.dataPreallocContigOnly),
+    parse: (text) => (
+      { dataPreallocContigOnly: parseNumber("data_prealloc_contig_only", text, 0, 1) === 1 }
+    ),
+  },
+  {
+    name: "fence_run",
+    value: "COMMAND",
+    help: "absolute path of what is run to fence a dead mount",
+    parse: (text) => (
+      { fenceRun: matching("fence_run", text, /^\//, "the absolute path of a command") }
+    ),
+  },
+  {
+    name: "fence_run_args",
+    value: "ARGS",
+    help: "its arguments, separated by blanks",
+    parse: (text) => ({ fenceRunArgs: text.split(/\s+/).filter((arg) => arg !== "") }),
+  },
+  number(
+    "ino_alloc_per_lock",
+    "inoAllocPerLock",
+    [1, 1024],
+    "inode numbers used of the 1024 that share a cluster lock",
+    { live: true },
+  ),
+  {
+    name: "io_method",
+    value: IO_METHODS.join("|"),
+    help: "how requests reach the devices (default auto)",
+    parse: (text) => ({ ioMethod: parseIoMethod(text) }),
+  },
+  flag("local_locks", "flock and fcntl locks hold on this node only", { localLocks: true }),
+  number(
+    "lock_idle_count",
+    "lockIdleCount",
+    [32, 100000],
+    "cluster locks that are kept although idle",
+    { live: true },
+  ),
+  number(
+    "log_merge_wait_timeout_ms",
+    "logMergeWaitTimeoutMs",
+    [100, 60000],
+    "accepted for the reference; has no effect here",
+    { live: true },
+  ),
+  number(
+    "log_requests",
+    "logRequestsUs",
+    [0, 2 ** 31 - 1],
+    "log each request that takes so long: 1 logs all, 0 none",
+    { value: "MICROSECONDS", live: true },
+  ),
+  {
+    name: "metrics",
+    value: "ADDR:PORT",
+    help: "serve Prometheus metrics there",
+    parse: (text) => (
+      { metrics: matching("metrics", text, ADDRESS, "an address and a port, as 127.0.0.1:9755") }
+    ),
+  },
+  number(
+    "orphan_scan_delay_ms",
+    "orphanScanDelayMs",
+    [100, 60000],
+    "pause between searches for files that crashed mounts left deleted",
+    { once: true, live: true },
+  ),
+  number(
+    "quorum_heartbeat_timeout_ms",
+    "quorumHeartbeatTimeoutMs",
+    [2000, 60000],
+    "silence of the leader after which an election begins",
+    { live: true },
+  ),
+  number(
+    "tcp_keepalive_timeout_ms",
+    "tcpKeepaliveTimeoutMs",
+    [3001, 2 ** 31 - 1],
+    "silence after which a connection counts as lost",
+  ),
+];
