@@ -37,6 +37,7 @@ const TABLE = [
   [34, "ERANGE", "Numerical result out of range"],
   [35, "EDEADLK", "Resource deadlock avoided"],
   [36, "ENAMETOOLONG", "File name too long"],
+  [37, "ENOLCK", "No locks available"],
   [38, "ENOSYS", "Function not implemented"],
   [39, "ENOTEMPTY", "Directory not empty"],
   [40, "ELOOP", "Too many levels of symbolic links"],
@@ -105,6 +106,7 @@ export const EDOM = 33;
 export const ERANGE = 34;
 export const EDEADLK = 35;
 export const ENAMETOOLONG = 36;
+export const ENOLCK = 37;
 export const ENOSYS = 38;
 export const ENOTEMPTY = 39;
 export const ELOOP = 40;

@@ -53,6 +53,7 @@ export class MountedFs extends Fs {
   /** Unmount, after the last operation: what is left is committed; then comes the farewell. */
   async stop(): Promise<void> {
     this.#bench.stop();
+    this.fileLocks.freeAll();
     await this.deferred.applied;
     await this.beforeStop();
     await Promise.all([this.orphans.stop(), this.merging.stop(), this.compaction.stop()]);

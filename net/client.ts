@@ -18,10 +18,12 @@ import { QUORUM_EVENT_ELECT } from "../format/constants.ts";
 import { ECONNREFUSED, EINVAL, EMSGSIZE, strerror } from "../format/errno.ts";
 import {
   CMD_FAREWELL,
+  CMD_FILE_LOCK,
   CMD_GREETING,
   CMD_NAMES,
   Greeting,
   GREETING_FLAG_FAREWELL,
+  GREETING_FLAG_FILE_LOCKS,
   GREETING_FLAG_QUORUM,
 } from "../format/wire.ts";
 import type { Counters } from "../fs/io/counters.ts";
@@ -29,7 +31,7 @@ import type { Device } from "../fs/io/device.ts";
 import type { Random, Reactor, Stream, TimerId } from "../fs/io/env.ts";
 import { assert, errnoOf, FsError } from "../fs/io/errors.ts";
 import type { Gate } from "../fs/io/gate.ts";
-import type { ServerLink } from "../fs/io/link.ts";
+import type { FileLockLink, FileLockParty, ServerLink } from "../fs/io/link.ts";
 import { type Completion, Connection } from "./connection.ts";
 import { encodeFrame, type FrameHeader, FrameReader, ProtocolError } from "./frame.ts";
 import { copyError } from "./quorum/introduction.ts";
@@ -90,6 +92,7 @@ export class ClientConnection implements ServerLink {
   readonly #mounted: MountedClientsReader;
   readonly #connection: Connection;
   readonly #handlers = new Map<number, Handler>();
+  #lockParty: FileLockParty | null = null;
   #state: ClientState = "idle";
   /** Term of the last server that accepted a greeting; 0: none yet. */
   #serverTerm = 0;
@@ -119,6 +122,22 @@ export class ClientConnection implements ServerLink {
       onRequest: (cmd, id, payload) => this.#serve(cmd, id, payload),
     });
   }
+
+  readonly fileLocks: FileLockLink = {
+    join: (party) => {
+      assert(!this.#known, "file locks joined after the greeting");
+      this.#lockParty = party;
+      this.setHandler(CMD_FILE_LOCK, party.serve);
+    },
+    send: (payload, answered) => {
+      // The mount is ending, and with it whoever waits.
+      if (this.#state === "closed" || !this.#env.gate.open) return;
+      this.submit(CMD_FILE_LOCK, payload, (errno, response) => {
+        if (errno === 0) answered(response);
+        else if (this.#state !== "closed") throw new ProtocolError("FILE_LOCK failed");
+      });
+    },
+  };
 
   get state(): ClientState {
     return this.#state;
@@ -269,6 +288,7 @@ export class ClientConnection implements ServerLink {
     greeting.serverTerm = this.#serverTerm;
     greeting.rid = rid;
     greeting.flags = (slot >= 0 ? GREETING_FLAG_QUORUM : 0) |
+      (this.#lockParty !== null ? GREETING_FLAG_FILE_LOCKS : 0) |
       (this.#farewell !== null ? GREETING_FLAG_FAREWELL : 0);
     this.#known = true;
     const { seq, id } = this.#connection.takeGreetingNumbers();
@@ -351,6 +371,8 @@ export class ClientConnection implements ServerLink {
       }
       this.#connection.peerRestarted();
       this.#env.log(`accepted by the server of term ${g.serverTerm}`);
+      this.#connection.withdraw(CMD_FILE_LOCK);
+      this.#lockParty?.newServer((g.flags & GREETING_FLAG_FILE_LOCKS) !== 0);
     }
     this.#serverTerm = g.serverTerm;
     this.#ownServer = leader.slot === this.#env.slot;
@@ -382,7 +404,7 @@ export class ClientConnection implements ServerLink {
 
   #serve(cmd: number, id: number, payload: Uint8Array): void {
     const handler = this.#handlers.get(cmd);
-    if (handler === undefined) throw new ProtocolError(`no handler for ${CMD_NAMES[cmd]}`);
+    if (handler === undefined) throw new ProtocolError(`no handler for ${CMD_NAMES[cmd] ?? cmd}`);
     const term = this.#serverTerm;
     handler(payload, (response) => {
       // What a former server asked is not the present one's business (cluster H8).

@@ -24,6 +24,7 @@ import { DirtyData } from "./dirty_data.ts";
 import type { Random, Timers } from "../io/env.ts";
 import type { FlushPromise } from "../io/flush_pact.ts";
 import { AssertionError, CorruptError, errnoError, type FsError } from "../io/errors.ts";
+import { FileLocks } from "./file_locks.ts";
 import { Inos } from "./inos.ts";
 import { ItemCache } from "./item_cache.ts";
 import type { ServerLink } from "../io/link.ts";
@@ -109,6 +110,7 @@ export abstract class Fs {
 
   readonly cache: BlockCache;
   readonly locks: LockClient;
+  readonly fileLocks: FileLocks;
   readonly roots: Roots;
   readonly items: ItemCache;
   readonly trans: Trans;
@@ -203,6 +205,12 @@ export abstract class Fs {
       this.options,
       this.clock,
     );
+    this.fileLocks = new FileLocks({
+      link: this.options.localLocks ? null : link.fileLocks ?? null,
+      clock: this.clock,
+      limits: this.options,
+      log: this.log,
+    });
     this.roots = new Roots(link, this.locks);
     this.items = new ItemCache(this.cache, this.roots, this.limits);
     this.trans = new Trans({
@@ -252,6 +260,7 @@ export abstract class Fs {
   abort(): void {
     this.trans.abort();
     this.locks.fail(errnoError(ENOLINK));
+    this.fileLocks.fail(errnoError(ENOLINK));
     this.waiters.close(ENOLINK);
   }
 

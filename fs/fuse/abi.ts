@@ -18,6 +18,9 @@ export const LEAST_MINOR = 27;
 /** Linux 6.18, the first that passes sync(2) on from mounts on block devices. */
 export const SYNCFS_MINOR = 45;
 
+/** Linux 5.16, the first that knows FOPEN_NOFLUSH. */
+export const NOFLUSH_MINOR = 35;
+
 export const ROOT_NODE = 1;
 
 // Opcodes.
@@ -49,6 +52,9 @@ export const OPENDIR = 27;
 export const READDIR = 28;
 export const RELEASEDIR = 29;
 export const FSYNCDIR = 30;
+export const GETLK = 31;
+export const SETLK = 32;
+export const SETLKW = 33;
 export const ACCESS = 34;
 export const CREATE = 35;
 export const INTERRUPT = 36;
@@ -68,10 +74,12 @@ export const OPCODES = 54;
 
 // INIT flags; the second group counts from bit 32, `flags2`.
 const ASYNC_READ = 1 << 0;
+const POSIX_LOCKS = 1 << 1;
 const ATOMIC_O_TRUNC = 1 << 3;
 const EXPORT_SUPPORT = 1 << 4;
 const BIG_WRITES = 1 << 5;
 const DONT_MASK = 1 << 6;
+const FLOCK_LOCKS = 1 << 10;
 const HAS_IOCTL_DIR = 1 << 11;
 const DO_READDIRPLUS = 1 << 13;
 const READDIRPLUS_AUTO = 1 << 14;
@@ -87,14 +95,15 @@ export const DIRECT_IO_ALLOW_MMAP = 1 << (36 - 32);
 
 /**
  * What we take of what the kernel offers. Never WRITEBACK_CACHE (the kernel would trust its own
- * size and times while another node changes them), nor the lock flags: the kernel's local locks are
- * what items-and-operations §22.4 wants.
+ * size and times while another node changes them).
  */
 export const WANTED_FLAGS = ASYNC_READ | ATOMIC_O_TRUNC | EXPORT_SUPPORT | BIG_WRITES | DONT_MASK |
   HAS_IOCTL_DIR | DO_READDIRPLUS | READDIRPLUS_AUTO | ASYNC_DIO | PARALLEL_DIROPS | MAX_PAGES |
   EXPLICIT_INVAL_DATA | HANDLE_KILLPRIV_V2 | SETXATTR_EXT | INIT_EXT;
 /** Only with the `acl` mount option. */
 export const ACL_FLAG = POSIX_ACL;
+/** Unless the mount option `local_locks` leaves file locks to the kernel. */
+export const LOCK_FLAGS = POSIX_LOCKS | FLOCK_LOCKS;
 export const WANTED_FLAGS2 = DIRECT_IO_ALLOW_MMAP;
 /** Without these a mount would be wrong, not only slow. */
 export const NEEDED_FLAGS = BIG_WRITES | DONT_MASK;
@@ -118,6 +127,7 @@ export const STATX_OUT = 288;
 export const WRITE_IN = 40;
 export const WRITE_OUT = 8;
 export const GETXATTR_OUT = 8;
+export const LK_OUT = 24;
 export const LSEEK_OUT = 8;
 export const SETXATTR_IN = 16;
 export const OLD_SETXATTR_IN = 8;
@@ -129,6 +139,8 @@ export const FORGET_ONE = 16;
 // OPEN reply flags.
 export const FOPEN_DIRECT_IO = 1 << 0;
 export const FOPEN_KEEP_CACHE = 1 << 1;
+/** Closes send no FLUSH. */
+export const FOPEN_NOFLUSH = 1 << 5;
 /** Direct writes within the file share the kernel's inode lock; ignored before Linux 6.2. */
 export const FOPEN_PARALLEL_DIRECT_WRITES = 1 << 6;
 
@@ -153,6 +165,7 @@ export const WRITE_LOCKOWNER = 1 << 1;
 export const WRITE_KILL_SUIDGID = 1 << 2;
 export const OPEN_KILL_SUIDGID = 1 << 0;
 export const SETXATTR_ACL_KILL_SGID = 1 << 0;
+export const LK_FLOCK = 1 << 0;
 export const IOCTL_COMPAT = 1 << 0;
 export const IOCTL_DIR = 1 << 4;
 

@@ -1,7 +1,7 @@
 /**
  * Who is kept away from the kernel's lock of an inode while a change of it waits for offline data.
  *
- * The kernel keeps file handles, advisory locks, watches and pages by its own inodes, so an alias
+ * The kernel keeps file handles, leases, watches and pages by its own inodes, so an alias
  * (aliases.ts) goes only to a call that is known to need it. Everybody else gets the file's own node.
  *
  * - Calls that change attributes or names by path get an alias, which they drop when they return. Also
@@ -11,13 +11,14 @@
  * - Only two kinds of open get an alias, since blocking them can keep the data from ever coming: an
  *   agent's, which may set attributes or call fsync before it stages, and one with O_WRONLY that asks
  *   not to be blocked by O_NONBLOCK (touch, truncate).
- * - Where the file has advisory locks, every open gets its own node, at once.
+ * - Where the file has advisory locks no open waits: its caller may only want to try the lock. Where
+ *   the kernel keeps them (`local_locks`), or a lease, none gets an alias.
  */
 
 import { O_ACCMODE, O_APPEND, O_TRUNC, O_WRONLY } from "../../format/linux.ts";
 import { WAIT_WRITE } from "../engine/data_waiters.ts";
 import type { Fs } from "../engine/fs.ts";
-import type { CallerThreads, Purpose } from "../io/caller_threads.ts";
+import { type CallerThreads, settledPurpose } from "../io/caller_threads.ts";
 import { sleep } from "../io/env.ts";
 import { O_NONBLOCK } from "../sys/libc.ts";
 import * as abi from "./abi.ts";
@@ -68,7 +69,7 @@ export class AliasRules {
 
   /** For a thread that has looked up a file that somebody waits for. */
   async needsAlias(thread: number, ino: number): Promise<boolean> {
-    const purpose = await this.#purposeOf(thread);
+    const purpose = await settledPurpose(this.threads, this.fs.clock, thread);
     if (purpose.call === "change") return true;
     // Without a writer the file may be running or leased, which only its own node knows.
     if (!this.fs.waiters.isChanging(ino)) return false;
@@ -85,17 +86,9 @@ export class AliasRules {
     return this.#seen.has(thread) || this.#agents.has(this.threads.processOf(thread));
   }
 
-  async #purposeOf(thread: number): Promise<Purpose> {
-    for (;;) {
-      const purpose = await this.threads.purposeOf(thread);
-      if (purpose.call !== "unsettled") return purpose;
-      await sleep(this.fs.clock, 1);
-    }
-  }
-
   /** The kernel leaves O_CREAT out of an OPEN. */
   async #wouldCreate(thread: number): Promise<boolean> {
-    const purpose = await this.#purposeOf(thread);
+    const purpose = await settledPurpose(this.threads, this.fs.clock, thread);
     return purpose.call === "open" && (purpose.flags & O_CREAT) !== 0;
   }
 
@@ -119,6 +112,7 @@ export class AliasRules {
       }
       await headStart;
     }
+    if (fs.fileLocks.locksOf(ino).length + fs.fileLocks.locksOf(-ino).length > 0) return;
     if (!fs.waiters.isChanging(ino) || await this.threads.isLocked(ino)) return;
     await untilOnline(fs, req, WAIT_WRITE, { ino });
   }

@@ -31,9 +31,12 @@ const FIRST_ALIAS = 2 ** 51;
 const PRUNE_MS = 1_000;
 /** In struct fuse_entry_out: the generation, and the lifetimes of name and attributes. */
 const ENTRY_GENERATION = 8, ENTRY_LIFETIMES = [16, 40] as const;
+/** In struct fuse_open_out. */
+const OPEN_FLAGS = 8;
 
 /** Requests that reach a file by its name, so that they do not tell by which node. */
 const BY_NAME = [abi.UNLINK, abi.RENAME, abi.RENAME2, abi.LINK];
+const WITHOUT_CACHES = [abi.FORGET, abi.RELEASE, abi.FLUSH, abi.GETLK, abi.SETLK, abi.SETLKW];
 const WITH_ATTRIBUTES = [abi.GETATTR, abi.SETATTR, abi.STATX];
 /** Before these the kernel writes out the dirty pages of the node, which are the file's. */
 const AFTER_WRITE_OUT = [abi.READ, abi.FSYNC, abi.FALLOCATE];
@@ -130,7 +133,7 @@ export class NodeAliases {
     if (ino === undefined) return plain(req);
     req.ino = ino;
     if (opcode === abi.FORGET) this.#forget(node);
-    if (opcode === abi.FORGET || opcode === abi.RELEASE) return plain(req);
+    if (WITHOUT_CACHES.includes(opcode)) return plain(req);
     return this.#expiring([ino], this.#serve(req, plain));
   }
 
@@ -160,7 +163,7 @@ export class NodeAliases {
     const mayTruncate = opcode === abi.SETATTR || opcode === abi.OPEN;
     const length = await (mayTruncate ? cache.withoutPages(ino, handle) : handle());
     if (WITH_ATTRIBUTES.includes(opcode)) setU64(view, 0, 0);
-    if (opcode === abi.OPEN) abi.putOpen(view, 0, getU64(view, 0), abi.FOPEN_DIRECT_IO);
+    if (opcode === abi.OPEN) view.setUint32(OPEN_FLAGS, abi.FOPEN_DIRECT_IO, true);
     return length;
   }
 

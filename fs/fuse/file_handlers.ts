@@ -1,6 +1,6 @@
 /**
- * Requests on open files: open, data, allocation. A file handle is the open's flags: all that an
- * open means besides is counted per inode.
+ * Requests on open files: open, data, allocation. A file handle is the open's flags, and in its upper
+ * half a number of lock_handlers.ts: all that an open means besides is counted per inode.
  */
 
 import { getattr } from "../ops/attr.ts";

@@ -8,7 +8,6 @@ import { IOC_MOVE_BLOCKS, IOC_RELEASE } from "../../format/ioctl.ts";
 import type { RequestId } from "../engine/data_waiters.ts";
 import type { Fs } from "../engine/fs.ts";
 import type { CopyMemory } from "../io/caller_memory.ts";
-import type { CallerThreads } from "../io/caller_threads.ts";
 import * as abi from "./abi.ts";
 import { AccessTimes } from "./access_times.ts";
 import { AliasRules } from "./alias_rules.ts";
@@ -20,6 +19,7 @@ import { addHiddenTree, type HiddenDirectory } from "./hidden_tree.ts";
 import { IoctlMemory } from "./ioctl_memory.ts";
 import { KernelCache } from "./kernel_cache.ts";
 import { Listers } from "./listers.ts";
+import { LockHandlers, type LockParts } from "./lock_handlers.ts";
 import { LeaseExpiries } from "./name_leases.ts";
 import { PageFills } from "./page_fills.ts";
 import type { Remounts } from "./remounts.ts";
@@ -29,17 +29,14 @@ import { WaitBudget } from "./wait_budget.ts";
 import { WaitingCallers } from "./waiting_callers.ts";
 
 export interface FrontParts
-  extends Pick<ServeContext, "kernel" | "notifier" | "leases" | "takeData"> {
+  extends LockParts, Pick<ServeContext, "kernel" | "notifier" | "leases" | "takeData"> {
   readonly fs: Fs;
   readonly remounts: Pick<Remounts, "readOnly" | "options">;
   /** sync(2) reaches a mount of this kind, if the kernel is new enough. */
   readonly getsSync: boolean;
   /** What `.scoutfs` has besides inodes by number. */
   readonly hiddenFiles: HiddenDirectory;
-  readonly threads: CallerThreads;
   readonly copyMemory: CopyMemory;
-  /** The request with that unique number, while it waits for its answer. */
-  readonly parked: (unique: number) => FuseRequest | undefined;
   /** So many requests wait for offline data now. */
   readonly onWaiters: (count: number) => void;
 }
@@ -60,11 +57,15 @@ export function assembleFront(parts: FrontParts): Front {
   outlastKeptNames(context, rules, handlers);
   const agentDir = addHiddenTree(context, handlers, parts.hiddenFiles);
   rules.begin(handlers);
+  if (!fs.options.localLocks) new LockHandlers(context, parts).begin(handlers);
   new NodeAliases(context, rules, agentDir).begin(handlers);
   const callers = watchWaiters(parts, context.fills);
   // The kernel knows the root without having looked it up.
   fs.refs.addLookup(abi.ROOT_NODE);
-  return { handlers, onInterrupt: (req) => callers.watch(req, true) };
+  // The kernel restarts a wait for a file lock where the signal's handler asks for that.
+  const onInterrupt = (req: FuseRequest) =>
+    req.opcode === abi.SETLKW ? req.cancel.cancel() : callers.watch(req, true);
+  return { handlers, onInterrupt };
 }
 
 function contextOf(parts: FrontParts): ServeContext {

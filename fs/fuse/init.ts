@@ -14,6 +14,7 @@ import {
   KERNEL_MAJOR,
   KERNEL_MINOR,
   LEAST_MINOR,
+  LOCK_FLAGS,
   MAX_IO,
   MAX_PAGES,
   NEEDED_FLAGS,
@@ -72,6 +73,7 @@ export function answerInit(
   acl: boolean,
   kernel = newestKernel(),
   like: KernelOffer | null = null,
+  localLocks = false,
 ): number {
   const major = req.u32(0), minor = Math.min(req.u32(4), like?.minor ?? Infinity);
   const offered = req.u32(12) & (like?.flags ?? ~0);
@@ -82,7 +84,7 @@ export function answerInit(
     const missing = (NEEDED_FLAGS & ~offered).toString(16);
     throw refused(`speaks FUSE ${major}.${minor} without the features 0x${missing}`);
   }
-  const flags = offered & (WANTED_FLAGS | (acl ? ACL_FLAG : 0));
+  const flags = offered & (WANTED_FLAGS | (acl ? ACL_FLAG : 0) | (localLocks ? 0 : LOCK_FLAGS));
   const extended = (flags & INIT_EXT) !== 0 && req.length >= INIT_WITH_FLAGS2;
   const flags2 = extended ? req.u32(16) & WANTED_FLAGS2 & (like?.flags2 ?? ~0) : 0;
   kernel.minor = minor;

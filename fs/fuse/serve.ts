@@ -65,6 +65,7 @@ export function serve(options: ServeOptions): FuseSession {
     threads: new ProcThreads(calls, device),
     copyMemory: processMemory(calls),
     parked: (unique) => session.parked(unique),
+    receive,
     takeData: (req, bytes) => session.takeData(req, bytes),
     onWaiters: backgroundLimit(device, log),
   });
@@ -86,7 +87,7 @@ function initHandler(options: ServeOptions, kernel: KernelFeatures): Handler {
   return (req) => {
     let length: number;
     try {
-      length = answerInit(req, fs.options.acl, kernel, options.like);
+      length = answerInit(req, fs.options.acl, kernel, options.like, fs.options.localLocks);
     } catch (e) {
       if (e instanceof FsError) options.onRefused?.(e);
       throw e;

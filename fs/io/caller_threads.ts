@@ -1,16 +1,19 @@
 /** What can be learned of the threads behind requests, beyond what FUSE tells. */
 
+import { sleep, type Timers } from "./env.ts";
+
 /** "dying": it ends once we answer. "asked to end": a handler is due for Ctrl-C or the like. */
 export type Fate = "lives" | "asked to end" | "dying";
 
 /** What a thread does at the moment. */
 export type Activity = "awaits reply" | "runs" | "other" | "unknown";
 
-/** Why a thread looks a name up. */
+/** Why a thread looks a name up, or whose lock it asks for. */
 export type Purpose =
   | { readonly call: "open"; readonly flags: number }
   /** "change": any other call that locks the inode which it finds. "unsettled": ask again. */
-  | { readonly call: "truncate" | "change" | "other" | "unsettled" };
+  | { readonly call: "truncate" | "change" | "other" | "unsettled" }
+  | { readonly call: "process lock" | "description lock" };
 
 export interface CallerThreads {
   /** The process of a thread; 0 when it has ended. */
@@ -18,8 +21,25 @@ export interface CallerThreads {
   /** Once the thread has ended, the fate of `process`: asynchronous I/O outlives its submitter. */
   fateOf(thread: number, process: number): Promise<Fate>;
   activityOf(thread: number): Promise<Activity>;
-  /** Of a thread whose LOOKUP is unanswered. */
+  /** Of a thread whose request is unanswered. */
   purposeOf(thread: number): Promise<Purpose>;
-  /** Does anybody on this host hold or await an advisory lock on an inode of the mount? */
+  /** Does the kernel keep a lease or an advisory lock on an inode of the mount? */
   isLocked(ino: number): Promise<boolean>;
+  /** False only if the process is known to have no descriptor of an inode with this number. */
+  hasOpen(process: number, ino: number): Promise<boolean>;
+}
+
+/** `purposeOf`, once the thread has gone to sleep; "other" if its request is no longer `open`. */
+export async function settledPurpose(
+  threads: CallerThreads,
+  clock: Timers,
+  thread: number,
+  open = () => true,
+): Promise<Purpose> {
+  while (open()) {
+    const purpose = await threads.purposeOf(thread);
+    if (purpose.call !== "unsettled") return purpose;
+    await sleep(clock, 1);
+  }
+  return { call: "other" };
 }

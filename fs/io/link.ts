@@ -1,5 +1,20 @@
 /** The connection to the server as the engine sees it; net/client.ts implements it. */
 
+/** FILE_LOCK messages (cluster §32), which concern one server and are never sent to the next. */
+export interface FileLockLink {
+  /** Before the first greeting: this mount takes part. */
+  join(party: FileLockParty): void;
+  /** Only to a server that takes part. `answered` runs as in `submit`, or never. */
+  send(payload: Uint8Array, answered: (payload: Uint8Array) => void): void;
+}
+
+export interface FileLockParty {
+  /** What is sent during the call is ahead of the answers to this server's LOCK_RECOVER. */
+  newServer(takesPart: boolean): void;
+  /** A request of the server, as in `setHandler`. */
+  serve(payload: Uint8Array, respond: (payload: Uint8Array) => void): void;
+}
+
 /** Requests to the server and requests of the server (cluster §11, §19). Payloads are copied. */
 export interface ServerLink {
   /**
@@ -10,6 +25,8 @@ export interface ServerLink {
    * instead, the link flushes the device first.
    */
   readonly ownServer: boolean;
+  /** Without it, file locks hold on this mount only. */
+  readonly fileLocks?: FileLockLink;
   /**
    * Resolves with the response's payload (a buffer of its own). Resent over reconnects until
    * answered. Rejects with FsError: the server's errno, or ENOLINK after a forced shutdown.

@@ -19,6 +19,9 @@ const HARMLESS = signals(17, 18, 19, 20, 21, 22, 23, 28);
 const ENDING = signals(1, 2, 3, 14, 15);
 const STOP = signals(19);
 
+/** F_OFD_GETLK; the commands for locks of processes are below. */
+const FIRST_OFD_COMMAND = 36;
+
 /** fchmodat2, setxattrat, removexattrat: the same on all architectures. */
 const NEW_CHANGES = [452, 463, 466];
 /**
@@ -29,12 +32,14 @@ const CALLS = Deno.build.arch === "aarch64"
   ? {
     changes: [5, 6, 14, 15, 35, 37, 38, 276, 53, 54, 88].concat(NEW_CHANGES),
     truncate: 45,
+    fcntl: 25,
     opens: new Map([[56, 2]]),
   }
   : {
     changes: [188, 189, 197, 198, 87, 263, 86, 265, 82, 264, 316, 90, 268, 92, 94, 260]
       .concat(132, 235, 261, 280, NEW_CHANGES),
     truncate: 76,
+    fcntl: 72,
     opens: new Map([[2, 1], [257, 2]]),
   };
 
@@ -56,6 +61,15 @@ function* threadsOf(thread: number): Generator<number> {
     for (const { name } of Deno.readDirSync(`/proc/${thread}/task`)) yield Number(name);
   } catch {
     // It has ended, or is hidden from us.
+  }
+}
+
+/** The entries of a directory of a thread: none when that has ended, null when they are not told. */
+function namesIn(dir: string): string[] | null {
+  try {
+    return Array.from(Deno.readDirSync(dir), ({ name }) => name);
+  } catch (e) {
+    return e instanceof Deno.errors.NotFound ? [] : null;
   }
 }
 
@@ -98,6 +112,10 @@ export class ProcThreads implements CallerThreads {
     if (line.startsWith("running")) return { call: "unsettled" };
     const [nr, ...args] = line.split(" ");
     if (Number(nr) === CALLS.truncate) return { call: "truncate" };
+    if (Number(nr) === CALLS.fcntl) {
+      const command = Number(BigInt(args[1]) & 0xffff_ffffn);
+      return { call: command < FIRST_OFD_COMMAND ? "process lock" : "description lock" };
+    }
     const at = CALLS.opens.get(Number(nr));
     if (at !== undefined) return { call: "open", flags: Number(BigInt(args[at]) & 0x7fff_ffffn) };
     return { call: CALLS.changes.includes(Number(nr)) ? "change" : "other" };
@@ -106,6 +124,23 @@ export class ProcThreads implements CallerThreads {
   async isLocked(ino: number): Promise<boolean> {
     const device = this.device.split(":").map((n) => Number(n).toString(16).padStart(2, "0"));
     return (await this.#read("/proc/locks") ?? "").includes(` ${device.join(":")}:${ino} `);
+  }
+
+  /** By fdinfo, which never asks the filesystem. It has inode numbers from Linux 5.14 on. */
+  async hasOpen(process: number, ino: number): Promise<boolean> {
+    const threads = namesIn(`/proc/${process}/task`);
+    if (threads === null) return true;
+    // They share their descriptors, but one that ends shows none.
+    for (const thread of threads) {
+      const dir = `/proc/${process}/task/${thread}/fdinfo`, names = namesIn(dir);
+      if (names === null) return true;
+      for (const name of names) {
+        const info = await this.#read(`${dir}/${name}`);
+        if (info === "" || info?.includes(`\nino:\t${ino}\n`)) return true;
+      }
+      if (names.length > 0 && namesIn(dir)?.length) return false;
+    }
+    return false;
   }
 
   /** Null: the thread has ended. "": it is not told. */

@@ -9,6 +9,7 @@
 
 import {
   CMD_FAREWELL,
+  CMD_FILE_LOCK,
   CMD_LOCK,
   CMD_LOCK_RECOVER,
   CMD_OPEN_INO_MAP,
@@ -18,6 +19,7 @@ import type { Key } from "../../format/key.ts";
 import type { Ipv4Addr, TimerId } from "../../fs/io/env.ts";
 import type { Completion, Connection } from "../connection.ts";
 import { ProtocolError } from "../frame.ts";
+import type { FileLockPeer } from "./file_lock_server.ts";
 import type { LockHolder } from "./lock_server.ts";
 import type { OpenMapPeer } from "./open_maps.ts";
 
@@ -33,7 +35,7 @@ export interface ClientEvents {
   openMapAnswered(client: ServerClient, payload: Uint8Array): void;
 }
 
-export class ServerClient implements LockHolder, OpenMapPeer {
+export class ServerClient implements LockHolder, OpenMapPeer, FileLockPeer {
   /** Null once destroyed. */
   connection: Connection | null = null;
   /** The live socket under the connection. */
@@ -101,6 +103,17 @@ export class ServerClient implements LockHolder, OpenMapPeer {
 
   answerOpenMap(id: number, payload: Uint8Array): void {
     this.connection?.respond(CMD_OPEN_INO_MAP, id, 0, payload);
+  }
+
+  askFileLock(payload: Uint8Array, answered: (payload: Uint8Array) => void): void {
+    this.connection?.request(CMD_FILE_LOCK, payload, (errno, response) => {
+      if (errno !== 0) throw new ProtocolError("FILE_LOCK response with an error");
+      answered(response);
+    });
+  }
+
+  answerFileLock(id: number, payload: Uint8Array | null): void {
+    this.connection?.respond(CMD_FILE_LOCK, id, 0, payload);
   }
 
   /** Asks the client to commit soon (transactions-and-logs §16.2); it need not arrive. */

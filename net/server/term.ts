@@ -14,10 +14,12 @@ import { FormatError } from "../../format/bytes.ts";
 import { EINVAL, EIO, ENOENT } from "../../format/errno.ts";
 import { Key } from "../../format/key.ts";
 import {
+  CMD_FILE_LOCK,
   CMD_GET_LOG_MERGE,
   CMD_NAMES,
   Greeting,
   GREETING_FLAG_FAREWELL,
+  GREETING_FLAG_FILE_LOCKS,
   GREETING_FLAG_QUORUM,
 } from "../../format/wire.ts";
 import type { Ipv4Addr, Reactor, TimerId } from "../../fs/io/env.ts";
@@ -28,6 +30,7 @@ import { FarewellWorker } from "./farewell.ts";
 import { type FenceRequests } from "../fencing/requests.ts";
 import { ridText } from "../../format/mount_name.ts";
 import { ProtocolError } from "../frame.ts";
+import { FileLockServer } from "./file_lock_server.ts";
 import { LockServer } from "./lock_server.ts";
 import { type Log, withoutRepeats } from "../log.ts";
 import { OpenMaps } from "./open_maps.ts";
@@ -71,10 +74,12 @@ interface GreetingRequest {
   readonly serverTerm: number;
   readonly farewell: boolean;
   readonly quorum: boolean;
+  readonly fileLocks: boolean;
 }
 
 export class ServerTerm implements ClientEvents, SocketEvents {
   readonly locks: LockServer;
+  readonly fileLocks: FileLockServer;
   readonly recovery: Recovery;
   readonly openMaps: OpenMaps;
   readonly #env: TermEnv;
@@ -106,6 +111,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
       raiseSeq: (n) => store.counterRaise(n),
       recovering: () => this.recovery.locksPending,
     });
+    this.fileLocks = new FileLockServer(() => this.recovery.locksPending);
     this.openMaps = new OpenMaps(() => this.recovery.greetingsPending);
     this.#farewells = new FarewellWorker({
       mounted: () =>
@@ -223,6 +229,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
         serverTerm,
         farewell: (flags & GREETING_FLAG_FAREWELL) !== 0,
         quorum: (flags & GREETING_FLAG_QUORUM) !== 0,
+        fileLocks: (flags & GREETING_FLAG_FILE_LOCKS) !== 0,
       };
     } catch (e) {
       if (e instanceof FormatError) return e.message;
@@ -251,12 +258,13 @@ export class ServerTerm implements ClientEvents, SocketEvents {
       client.unused = g.serverTerm === 0;
       this.#clients.set(g.rid, client);
     }
-    this.#rebind(client, socket, id);
+    this.#rebind(client, socket, id, g.fileLocks ? GREETING_FLAG_FILE_LOCKS : 0);
     this.recovery.clear(g.rid, PENDING_GREETING);
     if (firstContact) {
       if (this.recovery.hasLocksPending(g.rid) && !client.recovering) {
         client.recoverLocks(Key.ZEROS);
       }
+      this.fileLocks.addClient(client, g.fileLocks);
       this.openMaps.addClient(client);
       this.openMaps.serveQueued();
     }
@@ -267,7 +275,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
   }
 
   /** Takes the connection to a new socket: greeting response first, then what was kept. */
-  #rebind(client: ServerClient, socket: ServerSocket, id: number): void {
+  #rebind(client: ServerClient, socket: ServerSocket, id: number, flags: number): void {
     const { store, term, reactor } = this.#env;
     const replaced = client.socket;
     client.socket = null;
@@ -285,6 +293,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     answer.fmtVers = store.fmtVers;
     answer.serverTerm = term;
     answer.rid = client.rid;
+    answer.flags = flags;
     socket.answerGreeting(id, 0, answer.bytes);
     client.socket = socket;
     client.connection.attach(socket.stream);
@@ -352,6 +361,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     id: number,
     payload: Uint8Array,
   ): void {
+    if (cmd === CMD_FILE_LOCK) return this.fileLocks.request(client, id, payload);
     const rule = requestRule(cmd);
     if (rule === undefined) throw new ProtocolError(`${CMD_NAMES[cmd]} is no request to a server`);
     if (payload.length !== rule.request) {
@@ -444,6 +454,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     this.#env.log("all clients recovered");
     this.openMaps.serveQueued();
     this.locks.recoveryFinished();
+    this.fileLocks.recoveryFinished();
   }
 
   #fenceUnrecovered(rids: readonly bigint[]): void {
@@ -486,6 +497,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     if (client !== undefined) {
       if (fenced) this.#destroy(client);
       this.locks.removeHolder(client);
+      this.fileLocks.removeClient(client);
       this.openMaps.removeClient(client);
     }
     await this.#env.store.reclaim(rid);

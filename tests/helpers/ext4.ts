@@ -5,7 +5,10 @@ import { loopDevice } from "./loop.ts";
 import { run, type TestVolume } from "./volume.ts";
 
 /** Runs `body` with a mounted ext4. */
-export async function withExt4(v: TestVolume, body: (dir: string) => Promise<void>): Promise<void> {
+export async function withExt4(
+  v: Pick<TestVolume, "dir">,
+  body: (dir: string) => Promise<void>,
+): Promise<void> {
   const loop = await loopDevice(1 << 30, v.dir);
   assert.ok(loop !== null);
   try {

@@ -35,6 +35,7 @@ const MAX_ARGS = 128 + 2 * 4096;
 export class FuseChannel {
   /** Set once the mount is there. */
   handlers: HandlerTable = [];
+  onInterrupt: (req: FuseRequest) => void = () => {};
   aborted = false;
   /** Requests that wait for their answers, by unique number. */
   readonly parked = new Map<number, FuseRequest>();
@@ -86,6 +87,11 @@ export class FuseChannel {
     const args = new Uint8Array(8);
     setU64(new DataView(args.buffer), 0, count);
     this.#send({ opcode: FORGET, ino, args, answered: () => {} });
+  }
+
+  /** A thread gets a signal. */
+  interrupt(thread: number): void {
+    for (const req of this.parked.values()) if (req.pid === thread) this.onInterrupt(req);
   }
 
   /** The mount handles all that was sent. */

@@ -117,7 +117,7 @@ export class SimHost {
   async start(): Promise<void> {
     await this.fs.start();
     const { fs, kernel } = this;
-    kernel.channel.handlers = assembleFront({
+    const front = assembleFront({
       fs,
       kernel: kernel.features,
       notifier: kernel,
@@ -130,8 +130,10 @@ export class SimHost {
       copyMemory: (copy) => kernel.threads.copy(copy),
       parked: (unique) => kernel.channel.parked.get(unique),
       takeData: FuseChannel.takeData,
+      receive: () => kernel.channel.receive(),
       onWaiters: () => {},
-    }).handlers;
+    });
+    Object.assign(kernel.channel, front);
     this.mounted = this.ready = true;
   }
 
@@ -167,7 +169,7 @@ export class SimHost {
   }
 
   /** The connection, with everybody's modes compared whenever those of a lock change (19). */
-  #judged(link: ServerLink): ServerLink {
+  #judged(link: Required<ServerLink>): ServerLink {
     const judge = (payload: Uint8Array): void => {
       if (payload.length === NetLock.SIZE) this.cluster.judge(NetLock.at(payload).key as Key);
     };
@@ -175,6 +177,7 @@ export class SimHost {
       get ownServer() {
         return link.ownServer;
       },
+      fileLocks: link.fileLocks,
       request: (cmd, payload) => {
         const waiting = { cmd };
         this.#requests.add(waiting);

@@ -86,6 +86,9 @@ export interface OpenFile {
   readonly node: Node;
   readonly flags: number;
   readonly direct: boolean;
+  /** The upper half of its handle. */
+  readonly nr: number;
+  readonly flushed: boolean;
 }
 
 const encoder = new TextEncoder();
@@ -255,18 +258,23 @@ export class Kernel implements KernelNotifier {
     const flags = writing ? O_RDWR : 0;
     const { args, view } = fields(8);
     view.setUint32(0, flags, true);
-    const answer = await this.channel.call(abi.OPEN, node.ino, args, (a) => {
+    const [nr, answer] = await this.channel.call(abi.OPEN, node.ino, args, (a) => {
       node.users++;
-      return check(a).view.getUint32(8, true);
+      return [4, 8].map((at) => check(a).view.getUint32(at, true));
     });
     if ((answer & (abi.FOPEN_DIRECT_IO | abi.FOPEN_KEEP_CACHE)) === 0) await this.#drop(node);
-    return { node, flags, direct: (answer & abi.FOPEN_DIRECT_IO) !== 0 };
+    const flushed = (answer & abi.FOPEN_NOFLUSH) === 0;
+    return { node, flags, direct: (answer & abi.FOPEN_DIRECT_IO) !== 0, nr, flushed };
   }
 
-  async close(file: OpenFile): Promise<void> {
+  /** `owner`: the process, as its file locks know it. */
+  async close(file: OpenFile, owner = 0): Promise<void> {
     await this.writeOut(file.node);
-    file.node.users--;
     const { args, view } = fields(24);
+    view.setUint32(4, file.nr, true);
+    view.setUint32(16, owner, true);
+    if (file.flushed) await this.channel.call(abi.FLUSH, file.node.ino, args, check);
+    file.node.users--;
     view.setUint32(8, file.flags, true);
     await this.channel.call(abi.RELEASE, file.node.ino, args, check);
   }

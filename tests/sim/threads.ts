@@ -28,6 +28,9 @@ export class Threads implements CallerThreads {
   isLocked(): Promise<boolean> {
     return Promise.resolve(false);
   }
+  hasOpen(): Promise<boolean> {
+    return Promise.resolve(true);
+  }
 
   /** Has a thread make a call, with `memory` at address 0. */
   withMemory<T>(memory: Uint8Array, call: (thread: number) => Promise<T>): Promise<T> {

@@ -1,0 +1,414 @@
+/**
+ * The flock and fcntl locks of this mount, and its part in making them hold on all (cluster §32).
+ * They have nothing to do with cluster locks: no operation, commit or cache waits for one.
+ *
+ * Invariants:
+ * - A lock is taken only where `LockedFile.allows` it, in the very call that brings the server's
+ *   leave: the next message may take that back. Unlocking waits for nothing.
+ * - A mount that is asked gives up its claim even if it refuses, so that its next lock queues behind
+ *   the one who asked. Who refuses a WAIT sends FREED when any of those bytes become free.
+ * - A new server is told of the locks before anything else, and no claim outlives the old one. Locks
+ *   that were taken under a server which knows none may conflict with those of other mounts; they
+ *   stay until they are freed.
+ */
+
+import { EDEADLK, ENOLCK } from "../../format/errno.ts";
+import { FormatError } from "../../format/bytes.ts";
+import * as wire from "../../format/file_lock_wire.ts";
+import type { FileLockRecord, Question, Span } from "../../format/file_lock_wire.ts";
+import type { Timers } from "../io/env.ts";
+import { errnoError, type FsError } from "../io/errors.ts";
+import type { FileLockLink } from "../io/link.ts";
+import { FileLockScope } from "./file_lock_scope.ts";
+import { type FileLock, hull, LockedFile, overlap } from "./locked_file.ts";
+import type { Cancel } from "./op.ts";
+
+/** Of one file, and of all: they bound the time of a call and the memory. */
+export const MAX_FILE_LOCKS = 1 << 14;
+const MAX_LOCKS = 1 << 20;
+/** So often `unflushed` locks are looked at while somebody waits for them. */
+const SWEEP_MS = 200;
+/** Files that are looked at for one to forget. */
+const EVICTION_STEPS = 8;
+
+/** What is in the way; of another mount only the span is known. */
+export type Blocker = Span & { readonly pid?: number };
+
+/** What only the front can find out. */
+export interface LockHolders {
+  /** Handles the closes that the kernel has queued. */
+  catchUp(): Promise<void>;
+  /** False only if the process is known not to have the file open. */
+  hasOpen(pid: number, ino: number): Promise<boolean>;
+}
+
+export interface LockRequest {
+  readonly question: Question;
+  /** As in FileLockRecord. */
+  readonly file: number;
+  readonly lock: FileLock;
+  readonly cancel: Cancel;
+  /** Whether its owner is a process: only these get EDEADLK. Asked once it waits for another. */
+  readonly ofProcess: () => Promise<boolean>;
+}
+
+interface Pending extends LockRequest {
+  readonly in: File;
+  readonly done: PromiseWithResolvers<Blocker | null>;
+  /** Of its unanswered question to the server; 0: none. */
+  ticket: number;
+  /** What follows the first meeting with a lock of this mount: a sweep, or `ofProcess`. */
+  check: "due" | "runs" | "done";
+}
+
+class File extends LockedFile {
+  readonly pending = new Set<Pending>();
+  /** Unanswered questions to the server, cancelled ones included. */
+  questions = 0;
+  /** The server may count this mount as a party. */
+  listed = false;
+  /** Includes all bytes for which a WAIT was refused since the last FREED. */
+  wanted: Span | null = null;
+  recent = true;
+  sweeping = false;
+
+  constructor(readonly id: number) {
+    super();
+  }
+
+  get idle(): boolean {
+    return this.locks.length + this.pending.size + this.questions === 0;
+  }
+}
+
+export interface FileLocksParts {
+  /** Null: locks hold on this mount only. */
+  readonly link: FileLockLink | null;
+  readonly clock: Timers;
+  readonly limits: { readonly lockIdleCount: number };
+  readonly log: (line: string) => void;
+}
+
+export class FileLocks {
+  readonly scope: FileLockScope;
+  /** The front sets its own. */
+  holders: LockHolders = { catchUp: () => Promise.resolve(), hasOpen: () => Promise.resolve(true) };
+  readonly #files = new Map<number, File>();
+  /** Waiting requests of processes, by owner. */
+  readonly #waits = new Map<bigint, Set<Pending>>();
+  #held = 0;
+  #tickets = 0;
+  #failure: FsError | null = null;
+
+  constructor(private readonly parts: FileLocksParts) {
+    this.scope = new FileLockScope(parts.log);
+    parts.link?.join({
+      newServer: (takesPart) => this.#newServer(takesPart),
+      serve: (payload, respond) => this.#serve(wire.decodeRecords(payload)[0], respond),
+    });
+  }
+
+  /** Number of locks. */
+  get held(): number {
+    return this.#held;
+  }
+
+  /** Whether a file is locked here, or was a while ago. */
+  knows(id: number): boolean {
+    return this.#files.has(id);
+  }
+
+  locksOf(id: number): readonly FileLock[] {
+    return this.#files.get(id)?.locks ?? [];
+  }
+
+  /** Gives null for a lock that is taken or (TEST) could be, else what is in its way. */
+  request(request: LockRequest): Blocker | null | Promise<Blocker | null> {
+    const { question, lock, cancel } = request;
+    if (this.#failure !== null) throw this.#failure;
+    const file = this.#file(request.file);
+    if (question !== wire.TEST && this.#isFull(file)) throw errnoError(ENOLCK);
+    const blocker = file.blocker(lock, lock.owner);
+    if (blocker === null && this.#allows(file, lock)) {
+      if (question !== wire.TEST) this.#set(file, lock);
+      this.#settle(file);
+      return null;
+    }
+    // flock(2) lets go first, or two that convert their shared locks would wait for each other.
+    if (file.id < 0) this.free(file.id, ({ owner }) => owner === lock.owner);
+    if (blocker !== null && question !== wire.WAIT && !blocker.unflushed) return blocker;
+    const done = Promise.withResolvers<Blocker | null>();
+    const pending: Pending = { ...request, in: file, done, ticket: 0, check: "due" };
+    file.pending.add(pending);
+    cancel.promise.catch((e) => this.#end(pending) && done.reject(e));
+    this.#advance(pending);
+    return done.promise;
+  }
+
+  /** Frees the bytes of `range`, whose mode is UNLOCKED, for its owner. */
+  unlock(id: number, range: FileLock): void {
+    const file = this.#files.get(id);
+    if (file === undefined) return;
+    const splits = (l: FileLock) =>
+      l.owner === range.owner && l.start < range.start && l.end > range.end;
+    if (this.#isFull(file) && file.locks.some(splits)) throw errnoError(ENOLCK);
+    this.#set(file, range);
+    this.#settle(file);
+  }
+
+  /** Frees the locks of a file that are `meant`. */
+  free(id: number, meant: (lock: FileLock) => boolean): void {
+    const file = this.#files.get(id);
+    if (file === undefined || !file.locks.some(meant)) return;
+    const gone = file.locks.filter(meant);
+    file.locks = file.locks.filter((lock) => !meant(lock));
+    this.#held -= gone.length;
+    for (const lock of gone) this.#freed(file, lock);
+    this.#settle(file);
+  }
+
+  /** An unmount, which may have to wait long for its farewell: nobody has a file open. */
+  freeAll(): void {
+    for (const id of [...this.#files.keys()]) this.free(id, () => true);
+  }
+
+  /** From now on every request fails with `error`. The locks stay until the mount is fenced. */
+  fail(error: FsError): void {
+    this.#failure ??= error;
+    for (const file of this.#files.values()) {
+      for (const pending of file.pending) if (this.#end(pending)) pending.done.reject(error);
+    }
+  }
+
+  // ---- requests of this mount ----
+
+  #isFull(file: File): boolean {
+    return file.locks.length >= MAX_FILE_LOCKS || this.#held >= MAX_LOCKS;
+  }
+
+  #allows(file: File, want: Span): boolean {
+    return !this.scope.served || file.allows(want);
+  }
+
+  #set(file: File, lock: FileLock): void {
+    const before = file.locks.length, weakens = file.set(lock);
+    this.#held += file.locks.length - before;
+    if (file.alone && lock.mode !== wire.UNLOCKED) file.claim(lock);
+    if (weakens) this.#freed(file, lock);
+  }
+
+  #freed(file: File, span: Span): void {
+    if (file.wanted === null || !overlap(file.wanted, span)) return;
+    file.wanted = null;
+    this.#tell([wire.record(wire.FREED, file.id)]);
+  }
+
+  /** Something has changed. A request that ends may have converted a lock that blocked an older one. */
+  #settle(file: File): void {
+    for (let before = Infinity; file.pending.size > 0 && file.pending.size < before;) {
+      before = file.pending.size;
+      for (const pending of file.pending) this.#advance(pending);
+    }
+  }
+
+  #advance(pending: Pending): void {
+    const { in: file, lock, question } = pending, blocker = file.blocker(lock, lock.owner);
+    if (blocker !== null) {
+      return question === wire.WAIT ? this.#wait(pending, blocker) : this.#refuse(pending, blocker);
+    }
+    if (!this.#allows(file, lock)) return this.#ask(pending);
+    if (question !== wire.TEST) this.#set(file, lock);
+    this.#finish(pending, null);
+  }
+
+  #refuse(pending: Pending, blocker: FileLock): void {
+    if (!blocker.unflushed || pending.check === "done") return this.#finish(pending, blocker);
+    this.#checkOnce(pending, () => this.#sweep(pending.in, [pending.lock]));
+  }
+
+  #wait(pending: Pending, blocker: FileLock): void {
+    const { owner } = pending.lock;
+    if (blocker.unflushed) this.#sweepLater(pending.in);
+    this.#checkOnce(pending, async () => {
+      if (!await pending.ofProcess() || !pending.in.pending.has(pending)) return;
+      this.#waits.set(owner, (this.#waits.get(owner) ?? new Set()).add(pending));
+    });
+    if (this.#waits.get(owner)?.has(pending) && this.#deadlocks(pending)) {
+      this.#end(pending);
+      pending.done.reject(errnoError(EDEADLK));
+    }
+  }
+
+  #checkOnce(pending: Pending, check: () => Promise<void>): void {
+    if (pending.check !== "due") return;
+    pending.check = "runs";
+    check().then(() => {
+      pending.check = "done";
+      this.#settle(pending.in);
+    }, (e) => this.#end(pending) && pending.done.reject(e));
+  }
+
+  /** Whether those that `first` waits for wait for its owner, on this mount. */
+  #deadlocks(first: Pending): boolean {
+    const reached = new Set([first]);
+    for (const { in: file, lock } of reached) {
+      for (const { owner } of file.blockers(lock, lock.owner)) {
+        if (owner === first.lock.owner) return true;
+        for (const next of this.#waits.get(owner) ?? []) reached.add(next);
+      }
+    }
+    return false;
+  }
+
+  #finish(pending: Pending, blocker: Blocker | null): void {
+    if (this.#end(pending)) pending.done.resolve(blocker);
+  }
+
+  /** False if it has ended already. */
+  #end(pending: Pending): boolean {
+    const { in: file, lock: { owner }, ticket } = pending, waits = this.#waits.get(owner);
+    if (!file.pending.delete(pending)) return false;
+    if (waits?.delete(pending) && waits.size === 0) this.#waits.delete(owner);
+    if (ticket !== 0) this.#tell([wire.record(wire.CANCEL, file.id, undefined, ticket)]);
+    return true;
+  }
+
+  // ---- locks whose end the kernel does not tell ----
+
+  /** Frees locks in the way of `wants` whose processes have closed the file. */
+  async #sweep(file: File, wants: readonly (Span & { owner?: bigint })[]): Promise<void> {
+    const open = new Set<number>();
+    for (const want of wants) {
+      for (;;) {
+        const lock = file.blocker(want, want.owner ?? null);
+        if (lock === null || !lock.unflushed || open.has(lock.pid)) break;
+        // Not those that it takes meanwhile, having opened the file again.
+        const its = new Set(file.locks.filter((l) => l.unflushed && l.pid === lock.pid));
+        if (await this.holders.hasOpen(lock.pid, file.id)) open.add(lock.pid);
+        else this.free(file.id, (l) => its.has(l));
+      }
+    }
+  }
+
+  #sweepLater(file: File): void {
+    if (file.sweeping) return;
+    file.sweeping = true;
+    this.parts.clock.setTimer(SWEEP_MS, async () => {
+      await this.#sweep(file, [...file.pending].map(({ lock }) => lock));
+      file.sweeping = false;
+      // Who still waits on another mount asks again.
+      if (file.wanted !== null) this.#freed(file, file.wanted);
+      this.#settle(file);
+    });
+  }
+
+  // ---- the server ----
+
+  #ask(pending: Pending): void {
+    if (pending.ticket !== 0) return;
+    const { in: file, question, lock } = pending;
+    pending.ticket = this.#tickets = this.#tickets % 0xffff_ffff + 1;
+    file.questions++;
+    const payload = wire.encodeRecords([wire.record(question, file.id, lock, pending.ticket)]);
+    this.parts.link!.send(payload, (answer) => {
+      this.#answered(pending, wire.decodeRecords(answer)[0]);
+    });
+  }
+
+  #answered(pending: Pending, answer: FileLockRecord): void {
+    const { in: file, question, lock } = pending;
+    file.questions--;
+    pending.ticket = 0;
+    if (answer.op === wire.CANCEL) return;
+    if (answer.op === wire.CONFLICT) return this.#finish(pending, answer);
+    if (answer.op !== wire.CLEAR && answer.op !== wire.ALONE) {
+      throw new FormatError(`FILE_LOCK response with operation ${answer.op}`);
+    }
+    if (question === wire.TEST) return this.#finish(pending, null);
+    file.listed = true;
+    file.alone = answer.op === wire.ALONE;
+    file.claim(lock);
+    this.#settle(file);
+  }
+
+  #tell(records: readonly FileLockRecord[]): void {
+    for (let i = 0; i < records.length && this.#failure === null; i += wire.MAX_RECORDS) {
+      this.parts.link!.send(wire.encodeRecords(records.slice(i, i + wire.MAX_RECORDS)), () => {});
+    }
+  }
+
+  #serve(want: FileLockRecord, respond: (payload: Uint8Array) => void): void {
+    if (want.op === wire.OUTSIDERS) {
+      this.scope.setOutsiders(want.ticket);
+      return respond(new Uint8Array(0));
+    }
+    if (!wire.isQuestion(want.op)) {
+      throw new FormatError(`FILE_LOCK request with operation ${want.op}`);
+    }
+    const answer = () => respond(wire.encodeRecords([this.#judge(want)]));
+    const file = this.#files.get(want.file);
+    if (file === undefined || file.blocker(want, null) === null) return answer();
+    if (want.op !== wire.TEST) file.giveWay(want);
+    // The holder may have closed the file before the other one asked.
+    const { epoch } = this.scope;
+    void this.holders.catchUp().then(() => this.#sweep(file, [want])).then(() => {
+      if (this.scope.epoch === epoch) answer();
+    });
+  }
+
+  /** The answer to another mount's question. */
+  #judge(want: FileLockRecord): FileLockRecord {
+    const file = this.#files.get(want.file);
+    if (file === undefined) return wire.record(wire.CLEAR, want.file);
+    if (want.op !== wire.TEST) file.giveWay(want);
+    const blocker = file.blocker(want, null);
+    if (blocker === null) {
+      const { mode } = file;
+      file.listed = mode !== wire.UNLOCKED;
+      return wire.modeRecord(wire.CLEAR, file.id, mode);
+    }
+    if (want.op === wire.WAIT) {
+      file.wanted = hull(file.wanted ?? want, want);
+      if (blocker.unflushed) this.#sweepLater(file);
+    }
+    return wire.record(wire.CONFLICT, file.id, blocker);
+  }
+
+  #newServer(takesPart: boolean): void {
+    this.scope.newServer(takesPart);
+    const files = [...this.#files.values()];
+    for (const file of files) {
+      file.dropClaims();
+      file.wanted = null;
+      file.questions = 0;
+      file.listed = takesPart && file.locks.length > 0;
+      for (const pending of file.pending) pending.ticket = 0;
+    }
+    this.#tell(files.filter((f) => f.listed).map((f) => wire.modeRecord(wire.HAVE, f.id, f.mode)));
+    for (const file of files) this.#settle(file);
+  }
+
+  // ---- the table ----
+
+  #file(id: number): File {
+    let file = this.#files.get(id);
+    if (file === undefined) {
+      this.#evict();
+      this.#files.set(id, file = new File(id));
+    }
+    file.recent = true;
+    return file;
+  }
+
+  /** Forgets idle files while there are too many; those that stay go to the end of the line. */
+  #evict(): void {
+    const files = this.#files, { lockIdleCount } = this.parts.limits;
+    for (let i = 0; i < EVICTION_STEPS && files.size >= lockIdleCount; i++) {
+      const file = files.values().next().value!;
+      files.delete(file.id);
+      if (file.recent || !file.idle) files.set(file.id, file);
+      else if (file.listed) this.#tell([wire.modeRecord(wire.HAVE, file.id, wire.UNLOCKED)]);
+      file.recent = false;
+    }
+  }
+}

@@ -1,0 +1,198 @@
+/**
+ * flock and fcntl locks (fs/engine/file_locks.ts), and the closes that end them.
+ *
+ * The kernel sends no unlock for a close. The locks of an open file description end with its RELEASE,
+ * so each open gets a number, in the upper half of its handle. Those of a process end with any close
+ * of the file, which only FLUSH tells: a round trip that an open must ask for in advance, or do
+ * without for good (from Linux 5.16 on). It is asked for where locks are likely: of files that are
+ * open for reading and writing, that another open writes, or that were locked before. A lock that is
+ * taken by any other open is `unflushed`: it ends with the RELEASE, or when it is in somebody's way
+ * and its process has the file open no longer.
+ */
+
+import { getU64 } from "../../format/bytes.ts";
+import { EAGAIN } from "../../format/errno.ts";
+import * as wire from "../../format/file_lock_wire.ts";
+import { O_ACCMODE, O_RDWR } from "../../format/linux.ts";
+import type { Blocker, FileLocks } from "../engine/file_locks.ts";
+import { type FileLock, overlap } from "../engine/locked_file.ts";
+import { type CallerThreads, type Purpose, settledPurpose } from "../io/caller_threads.ts";
+import * as abi from "./abi.ts";
+import type { HandlerTable, ServeContext } from "./handler.ts";
+import { isHiddenNode } from "./hidden_tree.ts";
+import { opensForWriting } from "./kernel_cache.ts";
+import type { FuseRequest } from "./request.ts";
+import type { Answer, Handler } from "./session.ts";
+
+/** Modes by F_RDLCK, F_WRLCK and F_UNLCK. */
+const MODES = [wire.SHARED, wire.EXCLUSIVE, wire.UNLOCKED];
+/** In the number of an open: it gets no FLUSH. */
+const UNFLUSHED = 1;
+
+export interface LockParts {
+  readonly threads: CallerThreads;
+  /** The request with that unique number, while it waits for its answer. */
+  readonly parked: (unique: number) => FuseRequest | undefined;
+  /** Handles the requests that have arrived. */
+  readonly receive: () => void;
+}
+
+/** What is known of an open by which locks were taken. */
+interface Locker {
+  /** Whose kind is known. */
+  owner: bigint | null;
+  ofProcess: boolean;
+}
+
+/** The number of the open; the handles of hidden_tree.ts are numbers already. */
+const handleOf = (req: FuseRequest): number => req.u32(4) || -req.u32(0);
+
+/** struct fuse_lk_in. */
+function decode(req: FuseRequest): { file: number; lock: FileLock } {
+  return {
+    file: (req.u32(40) & abi.LK_FLOCK) !== 0 ? -req.ino : req.ino,
+    lock: {
+      start: req.big(16),
+      end: req.big(24),
+      mode: MODES[req.u32(32)],
+      owner: req.big(8),
+      pid: req.u32(36),
+      handle: handleOf(req),
+      unflushed: false,
+    },
+  };
+}
+
+/** struct fuse_lk_out. */
+function putBlocker({ out: { view } }: FuseRequest, blocker: Blocker | null): number {
+  view.setBigUint64(0, blocker?.start ?? 0n, true);
+  view.setBigUint64(8, blocker?.end ?? 0n, true);
+  view.setUint32(16, MODES.indexOf(blocker?.mode ?? wire.UNLOCKED), true);
+  view.setUint32(20, blocker?.pid ?? 0, true);
+  return abi.LK_OUT;
+}
+
+const taken = (blocker: Blocker | null): number => blocker === null ? 0 : -EAGAIN;
+
+export class LockHandlers {
+  readonly #locks: FileLocks;
+  /** By the number of the open. */
+  readonly #lockers = new Map<number, Locker>();
+  #opens = 0;
+
+  constructor(private readonly context: ServeContext, private readonly parts: LockParts) {
+    this.#locks = context.fs.fileLocks;
+    this.#locks.holders = {
+      catchUp: () => context.notifier.answered().then(parts.receive),
+      hasOpen: (pid, ino) => parts.threads.hasOpen(pid, ino),
+    };
+  }
+
+  /** Puts itself before the handlers of `table`. */
+  begin(table: HandlerTable): void {
+    table[abi.OPEN] = this.#numbering(table[abi.OPEN]!, 0);
+    table[abi.CREATE] = this.#numbering(table[abi.CREATE]!, abi.ENTRY_OUT);
+    table[abi.TMPFILE] = this.#numbering(table[abi.TMPFILE]!, abi.ENTRY_OUT);
+    table[abi.GETLK] = (req) => this.#test(req);
+    table[abi.SETLK] = (req) => this.#set(req, wire.TRY);
+    table[abi.SETLKW] = (req) => this.#set(req, wire.WAIT);
+    table[abi.FLUSH] = (req) => this.#flush(req);
+    const release = table[abi.RELEASE]!;
+    table[abi.RELEASE] = (req) => {
+      if (this.#lockers.size > 0) this.#released(req);
+      return release(req);
+    };
+  }
+
+  /** `open`, whose answer has its struct fuse_open_out at byte `at`. */
+  #numbering(open: Handler, at: number): Handler {
+    return (req) => {
+      if (isHiddenNode(req.ino)) return open(req);
+      const answer = open(req);
+      return typeof answer === "number"
+        ? this.#number(req, at, answer)
+        : answer.then((length) => this.#number(req, at, length));
+    };
+  }
+
+  #number(req: FuseRequest, at: number, length: number): number {
+    if (length < 0) return length;
+    const { view } = req.out, flags = view.getUint32(at, true);
+    const ino = at === 0 ? req.ino : getU64(view, 0);
+    const unflushed = this.#goesUnflushed(ino, flags);
+    let nr: number;
+    do {
+      this.#opens = this.#opens % 0x7fff_ffff + 1;
+      nr = this.#opens * 2 + (unflushed ? UNFLUSHED : 0);
+    } while (this.#lockers.has(nr));
+    view.setUint32(at + 4, nr, true);
+    if (unflushed) view.setUint32(at + 8, view.getUint32(at + 8, true) | abi.FOPEN_NOFLUSH, true);
+    return length;
+  }
+
+  #goesUnflushed(ino: number, flags: number): boolean {
+    const { kernel, cache } = this.context;
+    return kernel.minor >= abi.NOFLUSH_MINOR && (flags & O_ACCMODE) !== O_RDWR &&
+      cache.writerCount(ino) <= (opensForWriting(flags) ? 1 : 0) && !this.#locks.knows(ino);
+  }
+
+  #flush(req: FuseRequest): number {
+    if (!this.#locks.knows(req.ino)) return 0;
+    const owner = req.big(16);
+    this.#locks.free(req.ino, (lock) => lock.owner === owner);
+    return 0;
+  }
+
+  #released(req: FuseRequest): void {
+    const handle = handleOf(req);
+    if (!this.#lockers.delete(handle)) return;
+    for (const file of [req.ino, -req.ino]) this.#locks.free(file, (l) => l.handle === handle);
+  }
+
+  #test(req: FuseRequest): Answer {
+    const { file, lock } = decode(req);
+    if (lock.mode === wire.UNLOCKED) {
+      // F_OFD_GETLK asks so for a lock of its own.
+      const own = this.#locks.locksOf(file).filter((l) => l.owner === lock.owner);
+      return putBlocker(req, own.find((l) => overlap(l, lock)) ?? null);
+    }
+    const found = this.#request(req, wire.TEST, file, lock);
+    return found instanceof Promise
+      ? found.then((blocker) => putBlocker(req, blocker))
+      : putBlocker(req, found);
+  }
+
+  #set(req: FuseRequest, question: wire.Question): Answer {
+    const { file, lock } = decode(req), { handle, owner } = lock;
+    if (lock.mode === wire.UNLOCKED) {
+      this.#locks.unlock(file, lock);
+      return 0;
+    }
+    let locker = this.#lockers.get(handle);
+    if (locker === undefined) this.#lockers.set(handle, locker = { owner: null, ofProcess: false });
+    const take = (unflushed: boolean): Answer => {
+      const blocker = this.#request(req, question, file, { ...lock, unflushed });
+      return blocker instanceof Promise ? blocker.then(taken) : taken(blocker);
+    };
+    if (file < 0 || handle < 0 || (handle & UNFLUSHED) === 0) return take(false);
+    if (locker.owner === owner) return take(locker.ofProcess);
+    return this.#purposeOf(req).then((call) => {
+      locker.owner = owner;
+      return take(locker.ofProcess = call === "process lock" && lock.pid !== 0);
+    });
+  }
+
+  #request(req: FuseRequest, question: wire.Question, file: number, lock: FileLock) {
+    const { cancel } = req;
+    const ofProcess = async () => file > 0 && await this.#purposeOf(req) !== "description lock";
+    return this.#locks.request({ question, file, lock, cancel, ofProcess });
+  }
+
+  /** Requests do not tell F_SETLK from F_OFD_SETLK. */
+  async #purposeOf({ pid, unique }: FuseRequest): Promise<Purpose["call"]> {
+    const { clock } = this.context.fs, { threads, parked } = this.parts;
+    let looks = 0;
+    const open = () => looks++ === 0 || parked(unique) !== undefined;
+    return (await settledPurpose(threads, clock, pid, open)).call;
+  }
+}
