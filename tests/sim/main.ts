@@ -97,12 +97,13 @@ async function report(seed: number, plan: Plan, first: Outcome): Promise<void> {
 }
 
 async function campaign(): Promise<number> {
-  let failed = 0, calls = 0;
+  let failed = 0, calls = 0, locked = 0;
   for (let i = 0; i < options.seeds; i += options.step) {
     const seed = options.from + i;
     const plan = planOf(seed);
     const outcome = await simulate(plan);
     calls += outcome.calls;
+    locked += outcome.locks.locked;
     if ((i / options.step + 1) % PROGRESS === 0) {
       console.error(`${i / options.step + 1} seeds done, ${failed} failed so far`);
     }
@@ -113,7 +114,7 @@ async function campaign(): Promise<number> {
   const ran = Math.ceil(options.seeds / options.step);
   console.log(
     `${ran} seeds from ${options.from}, ${options.minutes} virtual minutes each: ` +
-      `${calls} calls of processes, ${failed} failed`,
+      `${calls} calls of processes, ${locked} file locks, ${failed} failed`,
   );
   return failed;
 }

@@ -1,7 +1,7 @@
 /**
  * One simulated cluster from its first mount to its last unmount: a plan, made from a seed, of who
  * takes part and what goes wrong when; the run; and the judgement: invariants of cluster §28 as
- * they are met, a history that one order explains, nobody stuck, a sound volume.
+ * they are met, file locks that exclude, a history that one order explains, nobody stuck, a sound volume.
  */
 
 import { sleep } from "../../fs/io/env.ts";
@@ -9,6 +9,7 @@ import { checkVolume } from "../helpers/check_volume.ts";
 import { SimCluster, slotAddr } from "../helpers/sim_cluster.ts";
 import { SeededRandom } from "../helpers/sim_reactor.ts";
 import { Archive } from "./archive.ts";
+import { LOCK_FILES, Locker, LockJudge } from "./file_locks.ts";
 import { Aborted } from "./fuse_channel.ts";
 import { History } from "./history.ts";
 import { SimHost } from "./host.ts";
@@ -60,6 +61,7 @@ export interface Outcome {
   readonly timeline: string[];
   readonly calls: number;
   readonly archived: Archive["counts"];
+  readonly locks: LockJudge["counts"];
 }
 
 export interface PlanOptions {
@@ -73,7 +75,7 @@ export interface PlanOptions {
 export function makePlan(seed: number, options: PlanOptions): Plan {
   const random = new SeededRandom(seed * 7919 + 13);
   const nodes = options.minNodes + random.below(options.maxNodes - options.minNodes + 1);
-  const members = random.oneIn(4) ? nodes : Math.min(nodes, 3);
+  const members = Math.min(nodes, random.oneIn(4) ? 5 : 3);
   const faults: Fault[] = [];
   for (let at = 0;;) {
     at += random.below(2 * options.faultEveryMs);
@@ -105,11 +107,13 @@ interface Seat {
   readonly slot: number | null;
   readonly addr: number;
   host: SimHost | null;
-  processes: Process[];
+  processes: (Process | Locker)[];
   /** Their ends. */
   ended: Promise<void>[];
 }
 
+/** Above the numbers of all other threads. */
+const FIRST_LOCKER = 1 << 20;
 /** A host that died is back after this at the latest. */
 const REBOOT_MS = 45_000;
 /** How long a calm cluster may take for whatever still waits. */
@@ -119,11 +123,12 @@ class Run {
   readonly cluster: SimCluster;
   readonly history: History;
   readonly archive = new Archive();
+  readonly locks = new LockJudge();
   readonly timeline: string[] = [];
   readonly seats: Seat[] = [];
   readonly random: SeededRandom;
   /** Processes that have not ended, on hosts that live. */
-  readonly running = new Set<Process>();
+  readonly running = new Set<Process | Locker>();
   /** Hosts whose agents are at work. */
   readonly recalling = new Set<SimHost>();
   stopping = false;
@@ -205,6 +210,7 @@ class Run {
             stopped: () => this.stopping || !host.ready,
             note: (line) => this.note(seat.nr, `${nr}: ${line}`),
           }));
+        seat.processes.push(...this.#lockers(seat, host));
         seat.ended = seat.processes.map((p) => {
           this.running.add(p);
           return guard(p.run()).finally(() => this.running.delete(p));
@@ -214,8 +220,24 @@ class Run {
     );
   }
 
+  #lockers(seat: Seat, host: SimHost): Locker[] {
+    const { processes, pauseMs } = this.plan;
+    return Array.from({ length: processes }, (_, nr) =>
+      new Locker({
+        host,
+        owner: FIRST_LOCKER + nr,
+        random: new SeededRandom(this.random.u32()),
+        judge: this.locks,
+        pauseMs,
+        // Or the queues of a large cluster would never get shorter.
+        holdMs: Math.ceil(pauseMs * Math.min(1, 4 / this.seats.length)),
+        stopped: () => this.stopping || !host.ready,
+        note: (line) => this.note(seat.nr, `locker ${nr}: ${line}`),
+      }));
+  }
+
   /** The host's agent, for as long as it has processes. */
-  async #recall(host: SimHost, id: number, processes: readonly Process[]): Promise<void> {
+  async #recall(host: SimHost, id: number, processes: Seat["processes"]): Promise<void> {
     while (processes.some((p) => this.running.has(p))) {
       if (host.fs.waiters.size > 0) {
         this.recalling.add(host);
@@ -229,6 +251,7 @@ class Run {
 
   async #prepare({ kernel }: SimHost): Promise<void> {
     const a = await kernel.create(1, "a", true), b = await kernel.create(1, "b", true);
+    for (const name of LOCK_FILES) kernel.put(await kernel.create(1, name));
     this.dirs = [a.ino, b.ino];
   }
 
@@ -356,5 +379,6 @@ export async function simulate(plan: Plan): Promise<Outcome> {
     problems = [e instanceof Error ? e.stack ?? e.message : String(e)];
   }
   const calls = run.history.reads + run.history.writes;
-  return { problems, timeline: run.story(), calls, archived: run.archive.counts };
+  const { archive, locks } = run;
+  return { problems, timeline: run.story(), calls, archived: archive.counts, locks: locks.counts };
 }

@@ -10,11 +10,15 @@ async function all(from: number, to: number, ms: number, faultEveryMs: number, p
   const seen = new Set<string>();
   for (let seed = from; seed <= to; seed++) {
     const plan = makePlan(seed, { minNodes: 3, maxNodes: 4, ms, pauseMs, faultEveryMs });
-    const { problems, timeline, archived } = await simulate(plan);
+    const { problems, timeline, archived, locks } = await simulate(plan);
     assert.deepEqual(problems, [], `seed ${seed}:\n${timeline.slice(-60).join("\n")}`);
-    for (const [what, count] of Object.entries(archived)) if (count > 0) seen.add(what);
+    for (const [what, count] of Object.entries({ ...archived, ...locks })) {
+      if (count > 0) seen.add(what);
+    }
   }
-  assert.deepEqual([...seen].sort(), ["aliases", "killed", "released", "staged"]);
+  const expected = ["aliases", "killed", "released", "staged"]
+    .concat("locked", "refused", "tested", "interrupted", faultEveryMs < ms ? "inherited" : []);
+  assert.deepEqual([...seen].sort(), expected.sort());
 }
 
 Deno.test("three or four nodes in each other's files: one order explains what all saw", async () => {
