@@ -1,7 +1,10 @@
 /**
  * The packs that are being filled, one for each set of targets, and what happens when one is closed.
  *
- * Invariant: a file is stamped after all of its packs have a verified copy and a record of it.
+ * Three packs are under way at once: one is filled, one stored, and one's files are stamped.
+ *
+ * Invariant: a file is stamped after all of its packs have a verified copy and a record of it. So
+ * packs are stored in order, and none after one for the same targets has failed.
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
@@ -22,6 +25,8 @@ import type { Outcome, Tell } from "./survey.ts";
 
 /** A cold pack is thawed as a whole. */
 const COLD_PACK_BYTES = 512 << 20;
+/** Two members of this size gain nothing by sharing a pack, and apart one is stored sooner. */
+const LARGE_BYTES = 512 << 20;
 /** They bound the agent's memory. */
 const MAX_OPEN_PIECES = 10_000;
 const STORES_AT_ONCE = 2;
@@ -47,6 +52,12 @@ export interface OpenPack {
   readonly since: Position;
 }
 
+/** Work on a closed pack that goes on in the background. It stays if it fails. */
+interface Job {
+  readonly since: Position;
+  readonly done: Promise<void>;
+}
+
 /** None of a set of targets takes a pack now. */
 export class Blocked extends FsError {}
 
@@ -61,8 +72,8 @@ export class OpenPacks implements AsyncDisposable {
   /** A set of targets that failed is not tried again by this object. */
   readonly #blocked = new Map<string, Blocked>();
   #spoolBytes: number | null = null;
-  /** The mount stamps the files of one pack while the next is filled. It stays if that fails. */
-  #stamping: { since: Position; done: Promise<void> } | null = null;
+  #storing: Job & { readonly bytes: number } | null = null;
+  #stamping: Job | null = null;
 
   constructor(private readonly agent: Agent, private readonly tell: Tell) {}
 
@@ -70,8 +81,10 @@ export class OpenPacks implements AsyncDisposable {
   get stampedUpTo(): Position | null {
     const [oldest] = this.#open.values();
     if (this.#blocked.size > 0) return null;
-    const open = oldest?.since ?? this.position, stamping = this.#stamping?.since ?? open;
-    return isBefore(stamping, open) ? stamping : open;
+    return [this.#storing, this.#stamping].reduce(
+      (first, job) => job !== null && isBefore(job.since, first) ? job.since : first,
+      oldest?.since ?? this.position,
+    );
   }
 
   /** Whether no rule has a target left. */
@@ -104,24 +117,25 @@ export class OpenPacks implements AsyncDisposable {
   /** The pack that takes `length` more bytes for these targets. Throws `Blocked`. */
   async roomFor(names: readonly string[], length: number): Promise<OpenPack> {
     const key = keyOf(names);
-    let bytes = length, pieces = 0;
-    for (const { writer } of this.#open.values()) {
-      bytes += writer.size;
-      pieces += writer.pieces;
-    }
-    if (bytes > this.#spoolRoom() || pieces >= MAX_OPEN_PIECES) await this.#closeAll();
+    const isOver = (bytes: number) => this.#sum("size") + length + bytes > this.#spoolRoom();
+    if (isOver(0) || this.#sum("pieces") >= MAX_OPEN_PIECES) await this.#closeAll();
     const writer = this.#open.get(key)?.writer;
-    if (writer && (writer.isFull || writer.size + length > this.pieceLimit(names))) {
-      await this.#close(key);
-    }
+    const hasNoRoom = writer && (writer.isFull || writer.size + length > this.pieceLimit(names));
+    if (hasNoRoom || Math.min(writer?.size ?? 0, length) >= LARGE_BYTES) await this.#close(key);
+    if (this.#storing !== null && isOver(this.#storing.bytes)) await this.#storing.done;
+    if (this.#blocked.has(key)) throw this.#blocked.get(key);
     return this.#open.get(key) ?? await this.#begin(key, names);
+  }
+
+  #sum(what: "size" | "pieces"): number {
+    let sum = 0;
+    for (const { writer } of this.#open.values()) sum += writer[what];
+    return sum;
   }
 
   async #begin(key: string, names: readonly string[]): Promise<OpenPack> {
     const { destinations, spool, random, clock, id, volume } = this.agent;
-    if (!this.#blocked.has(key)) {
-      this.#blockIfNone(key, await Promise.all(names.map((name) => destinations.writable(name))));
-    }
+    this.#blockIfNone(key, await Promise.all(names.map((name) => destinations.writable(name))));
     if (this.#blocked.has(key)) throw this.#blocked.get(key);
     const era = (await this.agent.home.get<number>("era"))!;
     const writer = new PackWriter(spool.create(), {
@@ -146,6 +160,7 @@ export class OpenPacks implements AsyncDisposable {
   /** Resolves when all files are stamped or blocked. */
   async finish(): Promise<void> {
     await this.#closeAll();
+    await this.#storing?.done;
     await this.#stamping?.done;
   }
 
@@ -160,9 +175,17 @@ export class OpenPacks implements AsyncDisposable {
   }
 
   async #close(key: string): Promise<void> {
-    const { files, writer, since } = this.#open.get(key)!;
+    await this.#storing?.done;
+    const pack = this.#open.get(key)!, bytes = pack.writer.size;
+    const done = this.#settle(key, pack).then(() => void (this.#storing = null));
+    done.catch(() => {}); // The next `#close` throws it, or `finish`.
+    this.#storing = { since: pack.since, bytes, done };
+    this.#open.delete(key);
+  }
+
+  async #settle(key: string, { files, writer, since }: OpenPack): Promise<void> {
     try {
-      if (writer.pieces > 0) await this.#store(key, writer);
+      if (writer.pieces > 0 && !this.#blocked.has(key)) await this.#store(key, writer);
       const reason = this.#blocked.get(key)?.message;
       if (reason === undefined) await this.#beginStamping(files, since);
       else for (const { outcome } of files) this.tell({ ...outcome, result: "later", reason });
@@ -171,7 +194,6 @@ export class OpenPacks implements AsyncDisposable {
       if (e instanceof FsError) this.#blockIfNone(key, [e]);
       throw e;
     } finally {
-      this.#open.delete(key);
       writer[Symbol.dispose]();
     }
   }
@@ -220,6 +242,7 @@ export class OpenPacks implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
+    await Promise.allSettled([this.#storing?.done]);
     await Promise.allSettled([this.#stamping?.done]);
     for (const { writer } of this.#open.values()) writer[Symbol.dispose]();
   }

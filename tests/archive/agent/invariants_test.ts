@@ -242,3 +242,19 @@ for (const what of ["agent", "mount"]) {
     }
   });
 }
+
+Deno.test("2: no stamp when an earlier pack of the file failed while its last was filled", async () => {
+  const rig = await Rig.make(["a"], { packBytes: 16_384 }), f = rig.file("f", 20_000);
+  const lastIsRead = Promise.withResolvers<void>();
+  let reads = 0, stores = 0;
+  rig.step = async (what) => {
+    if (what === "read" && ++reads === 2) lastIsRead.resolve();
+    // The pause after a failure is over at once.
+    rig.now += 60_000;
+    if (!/^a: store packs/.test(what)) return;
+    await lastIsRead.promise;
+    rig.places.a.fault = ++stores === 1 ? "full" : null;
+  };
+  assert.match(await rig.copy(), /^f later: .*it is full/);
+  assert.equal(f.stamp(), null);
+});
