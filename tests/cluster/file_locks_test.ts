@@ -45,6 +45,12 @@ async function besideExt4(hosts: TestHost[], ext4: string, t: Deno.TestContext):
       assert.deepEqual((await script("random_calls", roots, "1")).split("\n"), model);
     }
   });
+  await t.step("a second inode in the kernel has the locks of the first", async () => {
+    await hosts[0].sh(`touch f; alias=.scoutfs/agent/$(stat -c %i f)
+      for other in f $alias ${b}/f; do
+        flock $alias flock -n -E 75 $other true; [ $? = 75 ] && flock -n $other true || exit 1
+      done`);
+  });
   await t.step("no lock is left", async () => {
     for (const host of hosts) await until(() => state(host, "file_locks") === 0, "no locks");
   });

@@ -53,6 +53,7 @@ export interface ClusterOptions {
   fence?: FenceMode;
   chunked?: boolean;
   udpLoss?: number;
+  metaBytes?: number;
   dataBytes?: number;
   /** Prints what nodes log. */
   verbose?: boolean;
@@ -107,7 +108,7 @@ export class SimCluster {
     });
     this.fence = options.fence ?? "kill";
     this.verbose = options.verbose ?? false;
-    const metaBytes = 256 << 20;
+    const metaBytes = options.metaBytes ?? 256 << 20;
     const dataBytes = options.dataBytes ?? 1 << 30;
     this.meta = new MemDevice(metaBytes, { name: "meta" });
     this.data = new MemDevice(dataBytes, { name: "data" });
@@ -151,7 +152,7 @@ export class SimCluster {
   judge(key: Key): void {
     const holders: SimNode[] = [];
     for (const node of this.nodes.values()) {
-      if (!node.left && !this.reclaimed.has(node.rid)) holders.push(node);
+      if (!node.left && !this.reclaimed.has(node.rid) && node.lockMode(key) > 0) holders.push(node);
     }
     for (const a of holders) {
       for (const b of holders) {

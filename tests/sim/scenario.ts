@@ -137,7 +137,13 @@ class Run {
   #prepared: Promise<void> | null = null;
 
   constructor(readonly plan: Plan) {
-    this.cluster = new SimCluster(plan.seed, { slots: plan.members, dataBytes: 2 ** 34 });
+    // Every mount keeps lists of free blocks.
+    const scale = Math.ceil((plan.members + plan.clients) / 5);
+    this.cluster = new SimCluster(plan.seed, {
+      slots: plan.members,
+      metaBytes: scale * 2 ** 28,
+      dataBytes: scale * 2 ** 34,
+    });
     this.history = new History(() => this.cluster.world.now);
     this.random = new SeededRandom(plan.seed * 31 + 5);
     for (let nr = 0; nr < plan.members + plan.clients; nr++) {
