@@ -169,6 +169,14 @@ export const COMMANDS: readonly CommandEntry[] = [
     load: () => import("./df.ts"),
   },
   {
+    name: "status",
+    group: "Core admin",
+    synopsis: "[--json] [MOUNTPOINT]",
+    summary: "Show a cluster's members, clients, leader and fencing, and whether all is well",
+    example: "status /mnt",
+    load: () => import("./status.ts"),
+  },
+  {
     name: "stats",
     group: "Core admin",
     synopsis: "[MOUNTPOINT]",

@@ -30,6 +30,7 @@ import { controlDir } from "./control_tree.ts";
 import { ownSlot } from "./guard.ts";
 import { counterValues, liveFiles } from "./live_files.ts";
 import type { SetOptions, ToFs, ToQuorum, ToServer } from "./messages.ts";
+import { guardedNetwork } from "./network.ts";
 import { scrape } from "./state.ts";
 import { isForced } from "./umount_helper.ts";
 import { failure, runWorker, type WorkerContext } from "./worker.ts";
@@ -43,6 +44,9 @@ const RELEASE_MS = 300;
 /** A cluster that owes an answer and is silent for so long is not waited for in the kernel. */
 const SILENCE_MS = 2_000;
 
+/** How old the record of the connection may be, for `scoutfs status`. */
+const LINK_MS = 250;
+
 /** Puts the filesystem together; `device` tells its MAJOR:MINOR once it is mounted. */
 function assemble(context: WorkerContext, device: () => string): Parts {
   const { init, reactor, gate, counters, log, tell } = context;
@@ -51,8 +55,14 @@ function assemble(context: WorkerContext, device: () => string): Parts {
   const volume = openVolume(meta, data);
   const random = new SystemRandom();
   const metaQueue = openQueue(context, meta, "meta");
-  const link = new ClientConnection({
-    reactor,
+  const network = guardedNetwork(context, {
+    // One that has been accepted before tries on: keys can be put right while it waits.
+    onRefused: ({ errno, message }) => {
+      if (link.serverTerm === 0) tell({ is: "refused", errno, message });
+    },
+  });
+  const link: ClientConnection = new ClientConnection({
+    reactor: network,
     device: meta,
     queue: metaQueue,
     dataDevice: data,
@@ -117,6 +127,8 @@ class FsWorker {
   #device = "";
   #started = false;
   #leaving = false;
+  /** What main was told last of the server's term. */
+  #linkedTerm = 0;
 
   constructor(context: WorkerContext) {
     const asKernel = Deno.env.get("SCOUTFS_AS_KERNEL");
@@ -128,12 +140,25 @@ class FsWorker {
   async start(): Promise<void> {
     try {
       this.#parts.link.start();
+      this.#watchLink();
       await this.#parts.fs.start();
       this.#started = true;
+      this.#tellLink();
       this.#context.tell({ is: "ready" });
     } catch (e) {
       if (!this.#leaving) this.#context.tell(failure(e));
     }
+  }
+
+  #watchLink(): void {
+    this.#tellLink();
+    this.#context.reactor.setTimer(LINK_MS, () => this.#watchLink());
+  }
+
+  #tellLink(): void {
+    const { state, serverTerm } = this.#parts.link, term = state === "active" ? serverTerm : 0;
+    if (term !== this.#linkedTerm) this.#context.tell({ is: "linked", term });
+    this.#linkedTerm = term;
   }
 
   receive(message: ToFs): void {

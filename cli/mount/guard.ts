@@ -24,6 +24,7 @@ import {
   slotsOf,
   SmallBlocks,
 } from "../../net/quorum/blocks.ts";
+import type { ClusterKey } from "../../net/keys/keyring.ts";
 import { claimSlot } from "../../net/quorum/claims.ts";
 import { rememberedMounts } from "../../net/store/mounted_clients.ts";
 import { runtimeDir } from "./paths.ts";
@@ -74,6 +75,7 @@ export const hasOneSlot = ({ meta }: Guarded, options: MountOptions): boolean =>
 export async function findOwnSlot(
   guarded: Guarded,
   addr: Ipv4Addr,
+  key: ClusterKey,
   log: (line: string) => void,
 ): Promise<number> {
   // A mistyped address must not take a slot for ever.
@@ -81,6 +83,7 @@ export async function findOwnSlot(
   const { fsid } = guarded.volume;
   const device = openDevice(guarded.meta.name, { write: true });
   const clock = new SystemClock(), random = new SystemRandom();
+  let refusal = "";
   try {
     const slot = await claimSlot({
       device,
@@ -94,11 +97,13 @@ export async function findOwnSlot(
       },
       sleep: pause,
       below: (n) => random.below(n),
+      key,
+      onRefused: (why) => refusal = ` (${why})`,
     });
     const at = `${ipv4Text(addr.addr)}:${addr.port}`;
     log(
       slot < 0
-        ? `scoutfs: no quorum slot for ${at}: mounts as a client`
+        ? `scoutfs: no quorum slot for ${at}: mounts as a client${refusal}`
         : `scoutfs: ${at} has quorum slot ${slot}`,
     );
     return slot;

@@ -11,6 +11,7 @@ import { FenceDirectory } from "../../net/fencing/agents.ts";
 import { HostRecords } from "../../fs/sys/host_record.ts";
 import { checkSlots, slotsOf } from "../../net/quorum/blocks.ts";
 import { checkNotLed, findOwnSlot, hasOneSlot, openGuarded, ownSlot } from "./guard.ts";
+import { keyFilePath, readKeys } from "./key_file.ts";
 import { checkNotCovered, runtimeDir, stateDir } from "./paths.ts";
 import { sweepDead } from "./record.ts";
 import { type MountEvents, type MountParams, RunningMount } from "./running.ts";
@@ -26,6 +27,9 @@ export async function runMount(params: MountParams, events: MountEvents): Promis
   const exposed = protectFromMemoryPressure();
   checkMountable(params.mountpoint);
   checkNotCovered(params.mountpoint);
+  if (options.clusterKey !== "") {
+    options.clusterKey = keyFilePath(options.clusterKey, params.mountpoint);
+  }
   await useFastCrc32c();
   const guarded = await openGuarded(options.metadevPath, params.dataPath);
   try {
@@ -33,11 +37,12 @@ export async function runMount(params: MountParams, events: MountEvents): Promis
     refuseReadOnly(guarded.meta);
     if (!isReadOnly(options.vfs)) refuseReadOnly(guarded.data);
     const { fsid } = guarded.volume;
+    const keys = await readKeys(options.clusterKey, fsid);
     const records = new HostRecords(stateDir(), fsid);
     sweepDead(runtimeDir());
     FenceDirectory.removeLeftovers(runtimeDir(), fsid, records.deadMounts());
     if (options.serverAddr !== null && options.quorumSlotNr < 0) {
-      options.quorumSlotNr = await findOwnSlot(guarded, options.serverAddr, events.log);
+      options.quorumSlotNr = await findOwnSlot(guarded, options.serverAddr, keys[0], events.log);
     }
     if (options.quorumSlotNr >= 0) {
       const slots = slotsOf(readSuperBlock(guarded.meta).qconf, ownSlot(options));
@@ -45,7 +50,7 @@ export async function runMount(params: MountParams, events: MountEvents): Promis
       if (hasOneSlot(guarded, options)) checkNotLed(guarded, options, records);
     }
     if (exposed !== null) events.log(`scoutfs: ${exposed}`);
-    await new RunningMount(params, guarded, records, events).run();
+    await new RunningMount({ ...params, keys }, guarded, records, events).run();
   } finally {
     guarded.meta.close();
     guarded.data.close();

@@ -7,6 +7,8 @@ import type { CacheSizes } from "../../fs/engine/cache_sizes.ts";
 import type { MountOptions } from "../../fs/engine/options.ts";
 import type { ThreadStart } from "../../fs/sys/blocking_calls.ts";
 import type { Scrape } from "./state.ts";
+import type { ClusterKey } from "../../net/keys/keyring.ts";
+import type { Report } from "../../net/quorum/report.ts";
 import type { ServerState } from "../../net/quorum/election.ts";
 
 /** What every worker is started with. */
@@ -16,6 +18,7 @@ export interface WorkerInit {
   fsid: bigint;
   rid: bigint;
   options: MountOptions;
+  keys: readonly ClusterKey[];
   caches: CacheSizes;
   /** Shared memory of what is counted (fs/io/counters.ts). */
   counters: SharedArrayBuffer;
@@ -45,6 +48,12 @@ export interface SetOptions {
   options: Partial<MountOptions>;
 }
 
+/** Main to all workers: the file of `cluster_key` has changed. */
+export interface SetKeys {
+  do: "setKeys";
+  keys: readonly ClusterKey[];
+}
+
 /** Main to the fs worker. */
 export type ToFs =
   /** `device`: the mount's number, MAJOR:MINOR. */
@@ -64,6 +73,9 @@ export type ToQuorum =
   | { do: "leaderRefuses"; slot: number }
   /** server: this mount, its rid in hexadecimal, was fenced and reclaimed. */
   | { do: "fenced"; rid: string }
+  /** server: a host asks for a slot. */
+  | { do: "callRoll" }
+  | { do: "reported"; report: Report }
   | { do: "stop" }
   | { do: "serverState"; state: ServerState };
 
@@ -73,6 +85,10 @@ export type ToServer =
   | { do: "start"; term: number; inherited: string[] }
   /** The flush that a commit waits for has ended (fs/io/flush_pact.ts). */
   | { do: "flushed" }
+  /** The answer to "callRoll". */
+  | { do: "rollCalled"; silent: number[] }
+  /** For `scoutfs status`. */
+  | { do: "report" }
   | { do: "stop" };
 
 /** Any worker to main. */
@@ -82,6 +98,8 @@ export type ToMain =
   | { is: "failed"; errno: number; message: string }
   /** quorum: the slot is bound and recorded. fs: the root inode was read. */
   | { is: "ready" }
+  /** fs: the term of the server that it is connected to has changed; 0: there is none. */
+  | { is: "linked"; term: number }
   /** server: a term could not begin. */
   | { is: "serverFailed"; errno: number; message: string }
   | { is: "shortOfThreads"; start: ThreadStart }

@@ -3,11 +3,14 @@
  * its metrics. Once it is mounted, a file that cannot be written does not end it.
  */
 
+import type { MountOptions } from "../../fs/engine/options.ts";
+import { realPath } from "../../fs/sys/paths.ts";
+import { type NodeRecord, removeNodeRecord, writeNodeRecord } from "./node_record.ts";
 import { printable } from "../../format/text.ts";
 import type { KernelMount } from "../../fs/fuse/mount.ts";
 import { mountName, ridText } from "../../format/mount_name.ts";
 import { controlDir, linkLiveFiles, serverState, writeControlTree } from "./control_tree.ts";
-import { deviceNumber, type Guarded } from "./guard.ts";
+import { deviceNumber, type Guarded, ownSlot } from "./guard.ts";
 import { rememberMount } from "./last_mounts.ts";
 import { runtimeDir, stateDir } from "./paths.ts";
 import { removeControlTree, removeRecord, safeguardsOf, writeRecord } from "./record.ts";
@@ -22,6 +25,7 @@ export class Publication {
   readonly #words: readonly string[];
   readonly #log: (line: string) => void;
   #record: MountRecord | null = null;
+  #node: NodeRecord | null = null;
   #stopMetrics = (): void => {};
 
   /** `words`: the mount's options as they were written. */
@@ -36,6 +40,28 @@ export class Publication {
     this.#ids = { fsid: ridText(guarded.volume.fsid), rid: ridText(rid) };
     this.#words = words;
     this.#log = log;
+  }
+
+  /** Before it looks for the cluster. */
+  joining(mountpoint: string, options: MountOptions): void {
+    this.#node = {
+      name: this.#name,
+      pid: Deno.pid,
+      pidNamespace: pidNamespace(),
+      ...this.#ids,
+      meta: this.#guarded.metaPath,
+      mountpoint: realPath(mountpoint),
+      clusterKey: options.clusterKey,
+      ownSlot: ownSlot(options),
+      serverTerm: 0,
+    };
+    writeNodeRecord(runtimeDir(), this.#node);
+  }
+
+  linked(serverTerm: number): void {
+    if (this.#node === null) return;
+    const node = this.#node = { ...this.#node, serverTerm };
+    this.#tryTo(() => writeNodeRecord(runtimeDir(), node));
   }
 
   mounted({ mountpoint, device, source }: KernelMount): void {
@@ -80,7 +106,10 @@ export class Publication {
 
   /** So that its line of /proc/mounts can mount it again. */
   remember(): void {
-    this.#renew((record) => rememberMount(stateDir(), record, this.#words));
+    const words = this.#words.map((word) =>
+      word.startsWith("cluster_key=") ? `cluster_key=${this.#node?.clusterKey}` : word
+    );
+    this.#renew((record) => rememberMount(stateDir(), record, words));
   }
 
   moved(mountpoint: string): void {
@@ -106,6 +135,8 @@ export class Publication {
     this.#stopMetrics();
     this.#stopMetrics = () => {};
     this.#record = null;
+    this.#node = null;
+    removeNodeRecord(runtimeDir(), this.#name);
     removeRecord(runtimeDir(), this.#name);
   }
 
@@ -115,8 +146,13 @@ export class Publication {
   }
 
   #renew(write: (record: MountRecord) => void): void {
+    const record = this.#record;
+    if (record !== null) this.#tryTo(() => write(record));
+  }
+
+  #tryTo(write: () => void): void {
     try {
-      if (this.#record !== null) write(this.#record);
+      write();
     } catch (e) {
       this.#log(`warning: its records are out of date: ${e instanceof Error ? e.message : e}`);
     }

@@ -10,12 +10,15 @@ import { readSuperBlock } from "../../fs/volume/open.ts";
 import { mountName } from "../../format/mount_name.ts";
 import type { ServerState } from "../../net/quorum/election.ts";
 import { slotsOf } from "../../net/quorum/blocks.ts";
+import type { Report } from "../../net/quorum/report.ts";
 import { QuorumService, type ServerControl } from "../../net/quorum/service.ts";
 import { writeQuorumFile } from "./control_tree.ts";
 import type { ToQuorum, ToServer } from "./messages.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { takeSlots } from "../../net/quorum/claims.ts";
 import { ownSlot } from "./guard.ts";
+import { guardedNetwork } from "./network.ts";
+import { Question } from "./question.ts";
 import { failure, runWorker } from "./worker.ts";
 
 /** How often the control file `quorum/status` is written. */
@@ -53,8 +56,10 @@ runWorker<ToQuorum>((context) => {
   const server = new RemoteServer(init.serverBox);
   const slots = slotsOf(readSuperBlock(device).qconf, ownSlot(init.options));
   const keepaliveMs = init.options.tcpKeepaliveTimeoutMs;
+  const tellServer = (message: ToServer) => post(init.serverBox, message);
+  const report = new Question<Report>(() => tellServer({ do: "report" }));
   const service = new QuorumService({
-    reactor,
+    reactor: guardedNetwork(context, { slots }),
     random: new SystemRandom(),
     device,
     fsid: init.fsid,
@@ -65,6 +70,7 @@ runWorker<ToQuorum>((context) => {
     gate,
     heartbeatTimeoutMs: () => init.options.quorumHeartbeatTimeoutMs,
     server,
+    report: () => report.ask(),
     knownDead,
     log,
     onFailure: (e) => tell(failure(e)),
@@ -103,6 +109,12 @@ runWorker<ToQuorum>((context) => {
         break;
       case "leaderRefuses":
         service.leaderRefuses(message.slot);
+        break;
+      case "callRoll":
+        void service.silentMembers().then((silent) => tellServer({ do: "rollCalled", silent }));
+        break;
+      case "reported":
+        report.answered(message.report);
         break;
       case "stop":
         reactor.clearTimer(statusTimer);

@@ -11,6 +11,7 @@ import {
 } from "../../fs/live/mount_records.ts";
 import { isRunning } from "../../fs/sys/host_record.ts";
 import { controlDir } from "./control_tree.ts";
+import { nodeRecords, removeNodeRecord } from "./node_record.ts";
 import { describeHolders } from "./holders.ts";
 import { removeIfThere, writeJsonFile } from "../../fs/sys/json_files.ts";
 import { pause } from "../../fs/sys/pause.ts";
@@ -39,6 +40,9 @@ export function sweepDead(runtimeDir: string): void {
     if (isRunning(pid)) continue;
     removeRecord(runtimeDir, name);
     removeControlTree(runtimeDir, name);
+  }
+  for (const { name, pid } of nodeRecords(runtimeDir)) {
+    if (!isRunning(pid)) removeNodeRecord(runtimeDir, name);
   }
 }
 
@@ -98,4 +102,4 @@ function askToEnd(pid: number): void {
 
 /** Of mount options, those that nobody may believe in force when they are not. */
 export const safeguardsOf = (words: readonly string[]): string[] =>
-  words.filter((word) => /^(allow_from=|fence_run=|archive_root_only$)/.test(word));
+  words.filter((word) => /^(allow_from=|cluster_key=|fence_run=|archive_root_only$)/.test(word));

@@ -22,9 +22,11 @@ import { startThread } from "../../fs/sys/blocking_calls.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import type { HostRecords } from "../../fs/sys/host_record.ts";
 import { mountName } from "../../format/mount_name.ts";
+import type { ClusterKey } from "../../net/keys/keyring.ts";
 import { rememberedMounts } from "../../net/store/mounted_clients.ts";
 import { Attachment } from "./attachment.ts";
 import { type Guarded, hasOneSlot, pruneRecords } from "./guard.ts";
+import { describeKeys, watchKeys } from "./key_file.ts";
 import { namedLine } from "./log.ts";
 import type { ToMain } from "./messages.ts";
 import { runtimeDir, stateDir } from "./paths.ts";
@@ -40,6 +42,9 @@ export interface MountParams {
   /** The options as they were written. */
   words: readonly string[];
 }
+
+/** With what was read of the file of `cluster_key`. */
+type KeyedParams = MountParams & { keys: readonly ClusterKey[] };
 
 export interface MountEvents {
   /** One line for the administrator. */
@@ -60,7 +65,7 @@ const LOOK_MS = 10;
 const ABORTED = "unmounted by force: what was not committed is lost, nothing more is written";
 
 export class RunningMount {
-  readonly #params: MountParams;
+  readonly #params: KeyedParams;
   readonly #guarded: Guarded;
   readonly #records: HostRecords;
   readonly #onReady: () => void;
@@ -85,7 +90,7 @@ export class RunningMount {
   /** Somebody may have to prove that this mount is dead: it left something undone behind it. */
   #leftUnfinished = false;
 
-  constructor(params: MountParams, guarded: Guarded, records: HostRecords, events: MountEvents) {
+  constructor(params: KeyedParams, guarded: Guarded, records: HostRecords, events: MountEvents) {
     const name = mountName(guarded.volume.fsid, this.#rid);
     this.#params = params;
     this.#guarded = guarded;
@@ -102,10 +107,12 @@ export class RunningMount {
 
   async run(): Promise<void> {
     const stopListening = onRequestToEnd(() => this.#askedToEnd());
+    const stopWatching = this.#watchKeys();
     try {
       this.#log(printable(`mounting ${this.#guarded.data.name} at ${this.#params.mountpoint}`));
       pruneRecords(this.#guarded, this.#records, this.#log);
       this.#records.record(this.#rid, Deno.pid);
+      this.#publication.joining(this.#params.mountpoint, this.#params.options);
       await this.#begin();
       this.#onReady();
       await this.#unlessFailed(this.#workers.said("fs", "unmounting"));
@@ -116,12 +123,26 @@ export class RunningMount {
     } finally {
       this.#attachment.abort();
       stopListening();
+      stopWatching();
       const isQuiet = await this.#lastWritesEnded();
       this.#workers.terminate();
       // Otherwise its record stays, as after kill -9, and the end of the process is the proof.
       if (isQuiet) this.#publication.close();
     }
     this.#log("unmounted");
+  }
+
+  #watchKeys(): () => void {
+    const { options, keys } = this.#params;
+    if (options.clusterKey === "") return () => {};
+    const names: WorkerName[] = options.quorumSlotNr < 0 ? ["fs"] : ["fs", "server", "quorum"];
+    this.#log(describeKeys(keys));
+    return watchKeys(keys, {
+      path: options.clusterKey,
+      fsid: this.#guarded.volume.fsid,
+      onChange: (keys) => this.#workers.broadcast(names, { do: "setKeys", keys }),
+      log: (line) => this.#log(printable(line)),
+    });
   }
 
   /** Up to the point where the mount is usable; one that does not come about leaves the cluster. */
@@ -171,7 +192,7 @@ export class RunningMount {
   }
 
   #workerInit(): CommonInit {
-    const { options, dataPath } = this.#params;
+    const { options, keys, dataPath } = this.#params;
     const { volume, meta } = this.#guarded;
     return {
       metaPath: meta.name,
@@ -179,6 +200,7 @@ export class RunningMount {
       fsid: volume.fsid,
       rid: this.#rid,
       options,
+      keys,
       caches: cacheSizes(options.cacheBytes ?? defaultCacheBytes(usableMemory())),
       counters: Counters.makeShared(),
       gate: this.#gate.shared,
@@ -272,6 +294,8 @@ export class RunningMount {
     switch (m.is) {
       case "log":
         return this.#log(m.line);
+      case "linked":
+        return this.#publication.linked(m.term);
       case "shortOfThreads":
         return startThread(m.start);
       case "failed":

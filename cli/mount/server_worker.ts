@@ -16,6 +16,8 @@ import { writeQuorumFile } from "./control_tree.ts";
 import type { ToQuorum, ToServer } from "./messages.ts";
 import { takeSlots } from "../../net/quorum/claims.ts";
 import { ownSlot } from "./guard.ts";
+import { guardedNetwork } from "./network.ts";
+import { Question } from "./question.ts";
 import { failure, runWorker } from "./worker.ts";
 import { openQueue } from "./queues.ts";
 import { waitAtMost } from "../../fs/io/env.ts";
@@ -41,8 +43,10 @@ runWorker<ToServer>((context) => {
     fenceAgents.push(new FenceHook(fenceRun, fenceRunArgs, log, (p) => reactor.outside(p)));
   }
   const slots = slotsOf(readSuperBlock(device).qconf, ownSlot(init.options));
+  const tellQuorum = (message: ToQuorum) => post(init.quorumBox, message);
+  const rollCall = new Question<number[]>(() => tellQuorum({ do: "callRoll" }));
   const server = new Server({
-    reactor,
+    reactor: guardedNetwork(context),
     device,
     fsid: init.fsid,
     slots,
@@ -66,6 +70,8 @@ runWorker<ToServer>((context) => {
         awaitData: () => pact.wait(doze),
         dataDeviceSize: () => data.sizeNow(),
       }),
+    keyring: context.keyring,
+    silentMembers: () => rollCall.ask(),
     fenceAgents,
     knownDead,
     log,
@@ -91,6 +97,10 @@ runWorker<ToServer>((context) => {
       server.start(message.term, message.inherited.map((rid) => BigInt(`0x${rid}`)));
     } else if (message.do === "flushed") {
       wake();
+    } else if (message.do === "rollCalled") {
+      rollCall.answered(message.silent);
+    } else if (message.do === "report") {
+      tellQuorum({ do: "reported", report: server.report() });
     } else {
       server.stop();
     }

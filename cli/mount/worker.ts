@@ -10,13 +10,15 @@ import { listen } from "../../fs/sys/mailbox.ts";
 import { lastingPath } from "../../fs/sys/paths.ts";
 import { SystemReactor } from "../../fs/sys/reactor.ts";
 import { HostRecords } from "../../fs/sys/host_record.ts";
+import { Keyring } from "../../net/keys/keyring.ts";
 import { isReplaced, presentSlots, slotsOf, SmallBlocks } from "../../net/quorum/blocks.ts";
 import { ownSlot } from "./guard.ts";
-import type { SetOptions, ToMain, WorkerInit } from "./messages.ts";
+import type { SetKeys, SetOptions, ToMain, WorkerInit } from "./messages.ts";
 
 export interface WorkerContext {
   readonly init: WorkerInit;
   readonly reactor: SystemReactor;
+  readonly keyring: Keyring;
   readonly gate: Gate;
   readonly counters: Counters;
   readonly tell: (message: ToMain) => void;
@@ -60,6 +62,7 @@ export function runWorker<M>(
     const context: WorkerContext = {
       init,
       reactor,
+      keyring: new Keyring(init.keys),
       gate,
       counters: new Counters(init.counters, init.thread),
       tell,
@@ -69,8 +72,9 @@ export function runWorker<M>(
     try {
       const receive = await start(context);
       listen(reactor, init.mailbox, (message) => {
-        const m = message as M | SetOptions;
+        const m = message as M | SetOptions | SetKeys;
         if (isSetOptions(m)) Object.assign(init.options, m.options);
+        else if (isSetKeys(m)) context.keyring.replace(m.keys);
         else receive(m);
       });
     } catch (error) {
@@ -83,6 +87,8 @@ export function runWorker<M>(
 
 const isSetOptions = (message: unknown): message is SetOptions =>
   (message as SetOptions).do === "setOptions";
+
+const isSetKeys = (message: unknown): message is SetKeys => (message as SetKeys).do === "setKeys";
 
 const REPLACED =
   "this host did not run for longer than the heartbeat timeout, and another leader " +

@@ -2,7 +2,7 @@
 
 import { EIO } from "../../format/errno.ts";
 import { openMailbox, post } from "../../fs/sys/mailbox.ts";
-import type { ToFs, ToMain, ToQuorum, WorkerInit } from "./messages.ts";
+import type { SetKeys, ToFs, ToMain, ToQuorum, WorkerInit } from "./messages.ts";
 
 const FILES = {
   quorum: "./quorum_worker.ts",
@@ -55,6 +55,11 @@ export class Workers {
 
   send<N extends "fs" | "quorum">(name: N, message: N extends "fs" ? ToFs : ToQuorum): void {
     post(this.#boxes[name].writeFd, message);
+  }
+
+  /** To these workers, also before they are started. */
+  broadcast(names: readonly WorkerName[], message: SetKeys): void {
+    for (const name of names) post(this.#boxes[name].writeFd, message);
   }
 
   /** Resolves when a worker has said `word`, also if that was before. */

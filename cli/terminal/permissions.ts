@@ -19,6 +19,7 @@ const DEVICE_COMMANDS = [
   "mount",
   "prepare-empty-data-device",
   "print",
+  "status",
 ];
 /** To fsck(8), 1 would say that the volume was repaired. */
 const FSCK_FAILURE = 8;

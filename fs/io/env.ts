@@ -35,6 +35,8 @@ export interface Timers extends Clock {
 /** One TCP connection. Callbacks run from the reactor's loop, never from inside a call. */
 export interface Stream {
   readonly peer: Ipv4Addr;
+  /** Of an accepted one: why its peer must not be served. Settled before the first `onData`. */
+  readonly distrust?: string | undefined;
   /** Bytes as they arrive; the buffer is only valid during the call. */
   onData: (bytes: Uint8Array) => void;
   /** Once, for end of stream, error, or after `close`. */
@@ -50,6 +52,7 @@ export interface Listener {
 }
 
 export interface UdpSocket {
+  readonly local: Ipv4Addr;
   /** Best effort: failures are ignored. */
   send(bytes: Uint8Array, to: Ipv4Addr): void;
   close(): void;

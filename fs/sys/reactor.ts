@@ -205,7 +205,7 @@ export class SystemReactor extends SystemClock implements Reactor {
     this.#timers.remove(id);
   }
 
-  listenTcp(at: Ipv4Addr, options: TcpOptions, accept: (s: Stream) => void): Listener {
+  listenTcp(at: Ipv4Addr, options: TcpOptions, accept: (s: TcpStream) => void): Listener {
     const fd = listenSocket(at);
     const handle = this.watch(fd, POLLIN, () => {
       for (;;) {
@@ -228,7 +228,7 @@ export class SystemReactor extends SystemClock implements Reactor {
     };
   }
 
-  connectTcp(to: Ipv4Addr, timeoutMs: number, options: TcpOptions): Promise<Stream> {
+  connectTcp(to: Ipv4Addr, timeoutMs: number, options: TcpOptions): Promise<TcpStream> {
     return new Promise((resolve, reject) => {
       const { fd, error } = startConnect(to);
       const where = `connect to ${formatAddr(to)}`;
@@ -276,6 +276,7 @@ export class SystemReactor extends SystemClock implements Reactor {
     let open = true;
     const target = new Uint8Array(16);
     return {
+      local: localAddr(fd),
       send: (bytes, to) => {
         if (!open) return;
         writeAddr(target, to);
@@ -402,6 +403,8 @@ export class SystemReactor extends SystemClock implements Reactor {
 export class TcpStream implements Stream {
   onData: (bytes: Uint8Array) => void = () => {};
   onClose: (why: string) => void = () => {};
+  distrust: string | undefined;
+  readonly local: Ipv4Addr;
   readonly #handle: FdHandle;
   /** Queued output, oldest first. */
   #queue: Uint8Array[] = [];
@@ -413,6 +416,7 @@ export class TcpStream implements Stream {
     private readonly fd: number,
     readonly peer: Ipv4Addr,
   ) {
+    this.local = localAddr(fd);
     this.#handle = reactor.watch(fd, POLLIN, (revents) => this.#ready(revents));
   }
 

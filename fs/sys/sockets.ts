@@ -5,15 +5,15 @@ import type { Ipv4Addr } from "../io/env.ts";
 import { FsError } from "../io/errors.ts";
 import { closeFd, errno, libc, sysError } from "./libc.ts";
 
-const AF_INET = 2;
+export const AF_INET = 2;
 const SOCK_STREAM = 1;
-const SOCK_DGRAM = 2;
+export const SOCK_DGRAM = 2;
 const SOCK_FLAGS = 0o2004000; // SOCK_NONBLOCK | SOCK_CLOEXEC
-const SOL_SOCKET = 1;
+export const SOL_SOCKET = 1;
 const SO_REUSEADDR = 2;
 const SO_ERROR = 4;
 const SO_KEEPALIVE = 9;
-const IPPROTO_TCP = 6;
+export const IPPROTO_TCP = 6;
 const TCP_NODELAY = 1;
 const TCP_KEEPIDLE = 4;
 const TCP_KEEPINTVL = 5;
@@ -53,13 +53,13 @@ function sockaddr(a: Ipv4Addr): Uint8Array<ArrayBuffer> {
   return bytes;
 }
 
-function newSocket(type: number): number {
-  const fd = libc.socket(AF_INET, type | SOCK_FLAGS, 0);
+export function newSocket(type: number, family = AF_INET, protocol = 0): number {
+  const fd = libc.socket(family, type | SOCK_FLAGS, protocol);
   if (fd < 0) throw sysError("socket");
   return fd;
 }
 
-function setOption(fd: number, level: number, option: number, value: number): boolean {
+export function setOption(fd: number, level: number, option: number, value: number): boolean {
   const bytes = new Uint8Array(new Int32Array([value]).buffer);
   return libc.setsockopt(fd, level, option, bytes, 4) === 0;
 }
@@ -106,6 +106,17 @@ export function startConnect(to: Ipv4Addr): { fd: number; error: number } {
     if (libc.connect(fd, address, 16) === 0) return { fd, error: 0 };
     const error = errno();
     if (error !== EINTR) return { fd, error };
+  }
+}
+
+/** The address of this host from which `to` is reached. Throws FsError where there is no route. */
+export function sourceFor(to: Ipv4Addr): number {
+  const fd = newSocket(SOCK_DGRAM);
+  try {
+    if (libc.connect(fd, sockaddr(to), 16) !== 0) throw sysError(formatAddr(to));
+    return localAddr(fd).addr;
+  } finally {
+    closeFd(fd);
   }
 }
 

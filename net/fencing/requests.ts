@@ -115,6 +115,9 @@ export class FenceRequests {
     }
   }
 
+  get all(): FenceRequest[] {
+    return [...this.#requests.values()];
+  }
   get isEmpty(): boolean {
     return this.#requests.size === 0;
   }

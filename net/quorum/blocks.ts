@@ -92,6 +92,10 @@ export interface SlotRecord {
   readonly events: readonly EventRecord[];
 }
 
+/** Begun and not recorded as ended (cluster §4.4). */
+export const mayRun = (r: SlotRecord): boolean =>
+  r.events[QUORUM_EVENT_BEGIN].writeNr > r.events[QUORUM_EVENT_END].writeNr;
+
 /** Elected and not recorded as stopped (cluster §4.4). */
 export const mayLead = (r: SlotRecord): boolean =>
   r.events[QUORUM_EVENT_ELECT].term > r.events[QUORUM_EVENT_STOP].term;

@@ -16,12 +16,28 @@ import { QUORUM_MAX_SLOTS, SM_SIZE } from "../../format/constants.ts";
 import { blockCrcOk, sealBlock } from "../../format/crc32c.ts";
 import type { Device } from "../../fs/io/device.ts";
 import type { Ipv4Addr } from "../../fs/io/env.ts";
+import {
+  addrBytes,
+  type ClusterKey,
+  type Keyring,
+  sumFor,
+  TAG_BYTES,
+  tagOf,
+} from "../keys/keyring.ts";
 import { slotsOf, type SmallBlocks } from "./blocks.ts";
 
 /** Where the first member is found, and where later ones ask: small blocks before the super block. */
 const FIRST_BLKNO = 15;
 const ASK_BLKNO = 1, ASK_BLOCKS = 14;
 const MAGIC = 0x4d4c4353; // "SCLM"
+/** Of the server's answer in the place of a question; its count is the reason's place in REFUSALS. */
+const REFUSAL_MAGIC = 0x524c4353; // "SCLR"
+const TAG_AT = 40;
+
+const REFUSALS = {
+  key: "the server does not accept this host's cluster key",
+  member: "a mounted member would not learn of it: one of the reference, or one that is down",
+};
 
 export const LATE_MS = 1_000;
 export const WAIT_MS = 1_500;
@@ -44,6 +60,10 @@ export interface ClaimEnv {
   readonly sleep: (ms: number) => Promise<void>;
   /** Uniform integer in [0, n). */
   readonly below: (n: number) => number;
+  /** The mount's first cluster key. */
+  readonly key?: ClusterKey;
+  /** Told why the server gives no slot although there is an open one. */
+  readonly onRefused?: (why: string) => void;
 }
 
 /** A claim or a question, as it stands in its block. */
@@ -52,38 +72,53 @@ export interface Claim {
   /** Grows with every question: who asks lives. */
   readonly count: number;
   readonly addr: Ipv4Addr;
+  /** Of a question, by the host's cluster key; zeros without one. */
+  readonly tag?: Uint8Array | undefined;
 }
 
-export function writeClaim(device: Device, fsid: bigint, blkno: number, claim: Claim): void {
+export function writeClaim(
+  device: Device,
+  fsid: bigint,
+  blkno: number,
+  claim: Claim,
+  magic = MAGIC,
+): void {
   const block = device.allocBuffer(SM_SIZE);
   block.fill(0);
   const v = new DataView(block.buffer, block.byteOffset, SM_SIZE);
-  v.setUint32(4, MAGIC, true);
+  v.setUint32(4, magic, true);
   v.setBigUint64(8, fsid, true);
   v.setBigUint64(16, claim.rid, true);
   v.setUint32(24, claim.count, true);
   v.setUint32(28, claim.addr.addr, true);
   v.setUint32(32, claim.addr.port, true);
+  block.set(claim.tag ?? [], TAG_AT);
   sealBlock(block);
   device.write(block, blkno * SM_SIZE);
   device.flush();
 }
 
 /** Null where there is none of this volume. */
-export function readClaim(device: Device, fsid: bigint, blkno: number): Claim | null {
+export function readClaim(
+  device: Device,
+  fsid: bigint,
+  blkno: number,
+  magic = MAGIC,
+): Claim | null {
   const block = device.allocBuffer(SM_SIZE);
   device.read(block, blkno * SM_SIZE);
   const v = new DataView(block.buffer, block.byteOffset, SM_SIZE);
-  if (v.getUint32(4, true) !== MAGIC || !blockCrcOk(block)) return null;
+  if (v.getUint32(4, true) !== magic || !blockCrcOk(block)) return null;
   if (v.getBigUint64(8, true) !== fsid) return null;
   return {
     rid: v.getBigUint64(16, true),
     count: v.getUint32(24, true),
     addr: { addr: v.getUint32(28, true), port: v.getUint32(32, true) },
+    tag: block.slice(TAG_AT, TAG_AT + TAG_BYTES),
   };
 }
 
-/** The slot of this address, after claiming one if there are open ones; −1: none is left. */
+/** The slot of this address, after claiming one if there are open ones; −1: it gets none. */
 export async function claimSlot(env: ClaimEnv): Promise<number> {
   const begun = env.now();
   for (let count = 1;; count++) {
@@ -97,10 +132,22 @@ export async function claimSlot(env: ClaimEnv): Promise<number> {
       continue;
     }
     if (env.now() - begun > ASK_LIMIT_MS) return -1;
-    const { device, fsid, rid, addr } = env;
-    writeClaim(device, fsid, ASK_BLKNO + env.below(ASK_BLOCKS), { rid, count, addr });
+    const { device, fsid, rid, addr, key = null } = env;
+    const tag = key === null ? undefined : tagOf(sumFor(key, "slot", addrBytes(addr)));
+    writeClaim(device, fsid, ASK_BLKNO + env.below(ASK_BLOCKS), { rid, count, addr, tag });
     await env.sleep(ASK_MS);
+    if (isRefused(env)) return -1;
   }
+}
+
+function isRefused({ device, fsid, rid, onRefused }: ClaimEnv): boolean {
+  for (let i = 0; i < ASK_BLOCKS; i++) {
+    const refusal = readClaim(device, fsid, ASK_BLKNO + i, REFUSAL_MAGIC);
+    if (refusal?.rid !== rid) continue;
+    onRefused?.(Object.values(REFUSALS)[refusal.count] ?? "the server refuses");
+    return true;
+  }
+  return false;
 }
 
 /** One attempt to become the first member. */
@@ -128,23 +175,46 @@ async function claimFirst(env: ClaimEnv): Promise<boolean> {
   return inTime && stands && !hasMember();
 }
 
+/** The address of a host that asks. */
+export interface Question extends Ipv4Addr {
+  readonly claim: Claim;
+  readonly blkno: number;
+}
+
 /** The server's side: finds hosts that ask for a slot. */
 export class SlotQuestions {
   readonly #counts = new Map<bigint, number>();
+  /** Who was refused may be a client by now: it never gets another answer. */
+  readonly #refused = new Map<bigint, keyof typeof REFUSALS>();
 
   constructor(private readonly device: Device, private readonly fsid: bigint) {}
 
-  /** Addresses of hosts that ask now: what was asked once may be a question of long ago. */
-  look(): Ipv4Addr[] {
-    const asking: Ipv4Addr[] = [];
-    for (let i = 0; i < ASK_BLOCKS; i++) {
-      const claim = readClaim(this.device, this.fsid, ASK_BLKNO + i);
+  /** Hosts that ask now: what was asked once may be a question of long ago. */
+  look(): Question[] {
+    const asking = new Map<bigint, Question>();
+    for (let blkno = ASK_BLKNO; blkno < ASK_BLKNO + ASK_BLOCKS; blkno++) {
+      const claim = readClaim(this.device, this.fsid, blkno);
       if (claim === null) continue;
       const before = this.#counts.get(claim.rid);
       if (before === undefined || claim.count > before) this.#counts.set(claim.rid, claim.count);
-      if (before !== undefined && claim.count > before) asking.push(claim.addr);
+      if (before === undefined || claim.count <= before) continue;
+      const question = { ...claim.addr, claim, blkno }, refused = this.#refused.get(claim.rid);
+      if (refused === undefined) asking.set(claim.rid, question);
+      else this.refuse(question, refused);
     }
-    return asking;
+    return [...asking.values()];
+  }
+
+  /** What is wrong with the key of who asks; undefined: nothing. */
+  distrust({ claim: { addr, tag } }: Question, keyring: Keyring): string | undefined {
+    if (tag === undefined || tag.every((byte) => byte === 0)) return keyring.withoutKey;
+    return keyring.find(tag, "slot", addrBytes(addr)) === undefined ? keyring.wrongKey : undefined;
+  }
+
+  refuse({ claim: { rid, addr }, blkno }: Question, why: keyof typeof REFUSALS): void {
+    this.#refused.set(rid, why);
+    const count = Object.keys(REFUSALS).indexOf(why);
+    writeClaim(this.device, this.fsid, blkno, { rid, count, addr }, REFUSAL_MAGIC);
   }
 }
 

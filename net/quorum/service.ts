@@ -26,7 +26,14 @@ import {
   QuorumMessage,
 } from "../../format/quorum.ts";
 import type { Device } from "../../fs/io/device.ts";
-import type { Ipv4Addr, Random, Reactor, TimerId, UdpSocket } from "../../fs/io/env.ts";
+import {
+  type Ipv4Addr,
+  type Random,
+  type Reactor,
+  type TimerId,
+  type UdpSocket,
+  waitAtMost,
+} from "../../fs/io/env.ts";
 import { assert, FsError } from "../../fs/io/errors.ts";
 import type { Gate } from "../../fs/io/gate.ts";
 import { type Access, isAllowed } from "../access.ts";
@@ -43,16 +50,21 @@ import {
 } from "./election.ts";
 import { Canvass, CANVASS_ASK, CANVASS_MS, CANVASS_NO, CANVASS_YES, MISSED_MS } from "./canvass.ts";
 import { copyError, HELLO, STRANGER, tagged, tagOf, untagged } from "./introduction.ts";
+import { BUSY_MS, encodeReport, type Report, STATUS } from "./report.ts";
+import { RollCall } from "./roll_call.ts";
 import { QuorumTraffic } from "./status.ts";
 import {
   checkSlots,
   mayLead,
+  mayRun,
   olderMayLead,
   presentSlots,
   previousLeaders,
   type SlotRecord,
+  slotsOf,
   SmallBlocks,
 } from "./blocks.ts";
+import { takeSlots } from "./claims.ts";
 
 /** The server as the quorum service sees it; a proxy when it runs in another worker. */
 export interface ServerControl {
@@ -92,6 +104,8 @@ export interface QuorumEnv extends Access {
   readonly onFailure: (error: unknown) => void;
   /** The service has left right after its start: the other members use other devices. */
   readonly onRejected?: (why: FsError) => void;
+  /** How the server of this mount is, for `scoutfs status`. */
+  readonly report?: () => Promise<Report>;
 }
 
 type Phase = "new" | "running" | "leaving" | "ended";
@@ -106,6 +120,7 @@ export class QuorumService {
   #timer: TimerId | null = null;
   #timerAt = 0;
   readonly #canvass: Canvass;
+  readonly #rollCall: RollCall;
   /** When a leader was heard last; when this service began, if none was. */
   #leaderHeard = 0;
   /** The slot of that leader; negative: none. */
@@ -128,6 +143,11 @@ export class QuorumService {
     this.#logRefusal = withoutRepeats(env.log);
     this.#blocks = new SmallBlocks(env.device, env.fsid);
     this.#canvass = new Canvass(env.slot);
+    this.#rollCall = new RollCall({
+      timers: env.reactor,
+      others: () => this.#otherSlots().map((nr) => this.#blocks.readSlot(nr)),
+      ask: (slot) => this.#sendCanvass(CANVASS_ASK, slot),
+    });
   }
 
   get role(): Role {
@@ -190,7 +210,7 @@ export class QuorumService {
   #bind(): UdpSocket {
     const { reactor, slots, slot } = this.#env;
     return reactor.bindUdp(slots[slot]!, (bytes, from) => {
-      if (isAllowed(this.#env, from.addr)) this.#receive(bytes);
+      if (isAllowed(this.#env, from.addr)) this.#receive(bytes, from);
     });
   }
 
@@ -243,10 +263,11 @@ export class QuorumService {
 
   /** Former members that are known to be dead; nobody may have been left to record their end. */
   #retireDead(): void {
-    for (const { slot, events } of this.#readableSlots().readable) {
-      const begin = events[QUORUM_EVENT_BEGIN];
-      const runs = begin.writeNr > events[QUORUM_EVENT_END].writeNr;
-      if (slot !== this.#env.slot && runs && this.#env.knownDead(begin.rid)) this.fenced(begin.rid);
+    for (const record of this.#readableSlots().readable) {
+      const { rid } = record.events[QUORUM_EVENT_BEGIN];
+      if (record.slot !== this.#env.slot && mayRun(record) && this.#env.knownDead(rid)) {
+        this.fenced(rid);
+      }
     }
   }
 
@@ -254,6 +275,23 @@ export class QuorumService {
   slotsFilled(): void {
     const count = presentSlots(this.#env.slots).length;
     this.#quorum?.reconfigure(votesNeeded(count), count === 1);
+  }
+
+  /** The slots of members that may not learn of a new slot; all others, where that is unknown. */
+  async silentMembers(): Promise<number[]> {
+    try {
+      takeSlots(this.#env.slots as (Ipv4Addr | null)[], slotsOf(this.#blocks.readSuper().qconf));
+      this.slotsFilled();
+      return await this.#rollCall.silent();
+    } catch (e) {
+      if (!(e instanceof FsError)) throw e;
+      this.#env.log(`quorum: ${e.message}`);
+      return this.#otherSlots();
+    }
+  }
+
+  #otherSlots(): number[] {
+    return presentSlots(this.#env.slots).filter((nr) => nr !== this.#env.slot);
   }
 
   /** All readable blocks of configured slots, and whether every one was. */
@@ -294,7 +332,7 @@ export class QuorumService {
   }
 
   /** Validates a datagram (cluster §5); what fails is as if it had not come. */
-  #receive(bytes: Uint8Array): void {
+  #receive(bytes: Uint8Array, source: Ipv4Addr): void {
     if (this.#phase !== "running" || bytes.length < QuorumMessage.SIZE) return;
     const message = QuorumMessage.at(bytes);
     if (!message.crcOk() || message.fsid !== this.#env.fsid) return;
@@ -303,7 +341,9 @@ export class QuorumService {
     const term = saneNumber(message, "term");
     if (term === null) return;
     const now = this.#env.reactor.now();
-    if (term === 0 && message.type === QUORUM_MSG_VOTE && this.#heardCanvass(message)) return;
+    if (term === 0 && message.type === QUORUM_MSG_VOTE && this.#heardCanvass(message, source)) {
+      return;
+    }
     this.#canvass.heard(message.from, message.type === QUORUM_MSG_HEARTBEAT);
     this.#traffic.received(message.from, term, message.type, now);
     if (message.type === QUORUM_MSG_HEARTBEAT) this.#traffic.heartbeat(now);
@@ -322,8 +362,8 @@ export class QuorumService {
     } else if (type === QUORUM_MSG_RESIGNATION) this.#leaderSlot = -1;
   }
 
-  /** Messages of canvass.ts and introduction.ts; false: an ordinary vote of term 0. */
-  #heardCanvass(message: QuorumMessage): boolean {
+  /** Messages of canvass.ts, introduction.ts and report.ts; false: an ordinary vote of term 0. */
+  #heardCanvass(message: QuorumMessage, source: Ipv4Addr): boolean {
     const { from } = message;
     const { kind, tag } = untagged(saneNumber(message, "version") ?? 0);
     switch (kind) {
@@ -333,6 +373,9 @@ export class QuorumService {
       case STRANGER:
         if (tag === tagOf(this.#env.rid)) this.#leaveAsStranger(from);
         return true;
+      case STATUS:
+        void this.#answerStatus(source);
+        return true;
       case CANVASS_ASK: {
         const missed = this.#env.reactor.now() - this.#leaderHeard >= MISSED_MS;
         const there = this.role === "leader" || (this.#leaderSlot >= 0 && !missed);
@@ -341,6 +384,7 @@ export class QuorumService {
       }
       case CANVASS_YES:
       case CANVASS_NO:
+        this.#rollCall.answered(from);
         this.#canvass.answered(from, kind === CANVASS_YES);
         break;
       default:
@@ -348,6 +392,14 @@ export class QuorumService {
     }
     if (this.#canvass.open) this.#turn(null);
     return true;
+  }
+
+  async #answerStatus(to: Ipv4Addr): Promise<void> {
+    const { report, reactor, gate } = this.#env;
+    if (report === undefined) return;
+    let answer: Report = { server: "busy", troubled: [] };
+    await waitAtMost(reactor, BUSY_MS, report().then((told) => void (answer = told)));
+    if (gate.open) this.#socket!.send(encodeReport(answer), to);
   }
 
   #checkNewcomer(slot: number, tag: number): void {
@@ -368,7 +420,7 @@ export class QuorumService {
    * missed by others too stands: a higher term ends a healthy leader.
    */
   #mayStand(quorum: Quorum, now: number): boolean {
-    const others = presentSlots(this.#env.slots).filter((nr) => nr !== this.#env.slot);
+    const others = this.#otherSlots();
     switch (this.#canvass.advise(now, others, votesNeeded(others.length + 1))) {
       case "stand":
         return true;

@@ -1,11 +1,15 @@
 /**
  * Accepted sockets until their greeting is handed to a server that is up (cluster §12.3).
  *
- * Invariant: whoever has not greeted costs a bounded number of sockets for a bounded time, and
- * cannot keep a client out: a new socket takes the place of the oldest.
+ * Invariants: whoever has not greeted costs a bounded number of sockets for a bounded time, and
+ * cannot keep a client out: a new socket takes the place of the oldest. The greeting of a peer that
+ * the network distrusts is refused here: the server never sees it.
  */
 
+import { ipv4Text } from "../../format/block.ts";
+import { EINVAL } from "../../format/errno.ts";
 import type { Stream, TimerId, Timers } from "../../fs/io/env.ts";
+import { type Log, withoutRepeats } from "../log.ts";
 import { ServerSocket, type SocketEvents } from "./greeting_socket.ts";
 
 /** A client greets as soon as it has connected, and comes again when it was sent away. */
@@ -22,10 +26,19 @@ export class Lobby implements SocketEvents {
   readonly #timers: Timers;
   /** The oldest first. */
   readonly #waiting = new Map<ServerSocket, Waiting>();
+  /** Open, and handed to the server. */
+  readonly #handed = new Set<ServerSocket>();
+  readonly #logRefusal: Log;
   #server: SocketEvents | null = null;
 
-  constructor(timers: Timers) {
+  constructor(timers: Timers, log: Log) {
     this.#timers = timers;
+    this.#logRefusal = withoutRepeats(log);
+  }
+
+  /** The mounts that have a socket now. */
+  connected(): Set<bigint> {
+    return new Set([...this.#handed].flatMap(({ client }) => client === null ? [] : [client.rid]));
   }
 
   accept(stream: Stream): void {
@@ -52,15 +65,23 @@ export class Lobby implements SocketEvents {
   }
 
   greeted(socket: ServerSocket, id: number, payload: Uint8Array): void {
+    const { distrust, peer } = socket.stream;
+    if (distrust !== undefined) {
+      this.#logRefusal(`refused a greeting from ${ipv4Text(peer.addr)}: ${distrust}`);
+      socket.answerGreeting(id, EINVAL, null);
+      return socket.fail(distrust);
+    }
     if (this.#server === null) {
       this.#waiting.get(socket)!.greeting = { id, payload };
       return;
     }
     this.#leave(socket);
+    this.#handed.add(socket);
     this.#server.greeted(socket, id, payload);
   }
 
   closed(socket: ServerSocket, why: string): void {
+    this.#handed.delete(socket);
     if (this.#waiting.has(socket)) this.#leave(socket);
     else this.#server?.closed(socket, why);
   }

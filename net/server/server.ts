@@ -11,12 +11,12 @@ import { SuperBlock } from "../../format/super.ts";
 import { ipv4Text } from "../../format/block.ts";
 import { EBUSY, EIO } from "../../format/errno.ts";
 import type { Device } from "../../fs/io/device.ts";
-import { type Ipv4Addr, type Listener, type Reactor, sleep } from "../../fs/io/env.ts";
+import { type Listener, type Reactor, sleep } from "../../fs/io/env.ts";
 import { assert, FsError } from "../../fs/io/errors.ts";
 import type { Gate } from "../../fs/io/gate.ts";
 import { type Access, isAllowed } from "../access.ts";
 import { FENCE_LIMIT_MS, type FenceAgent, FenceRequests } from "../fencing/requests.ts";
-import { mountName } from "../../format/mount_name.ts";
+import { mountName, ridText } from "../../format/mount_name.ts";
 import type { Log } from "../log.ts";
 import { type ServerState, votesNeeded } from "../quorum/election.ts";
 import {
@@ -27,9 +27,10 @@ import {
   slotsOf,
   SmallBlocks,
 } from "../quorum/blocks.ts";
-import { SlotQuestions, takeSlots } from "../quorum/claims.ts";
+import { MAX_TROUBLED, type Report, type Trouble } from "../quorum/report.ts";
 import type { ServerControl } from "../quorum/service.ts";
 import { Lobby } from "./lobby.ts";
+import { type GiverEnv, giveSlots } from "./slot_giver.ts";
 import { ServerTerm } from "./term.ts";
 import type { ServerStore } from "../store/interface.ts";
 
@@ -44,8 +45,8 @@ const NOTICE_MS = 150;
 const STOP_MS = 5_000;
 /** How often the blocks are read meanwhile. */
 const LOOK_MS = 20;
-/** How often questions for open quorum slots are looked for. */
-const GIVE_MS = 300;
+
+const FENCE_TROUBLES = { pending: "fencing", fenced: "fenced", error: "fencing failed" } as const;
 
 /** What the store needs of the server. */
 export interface StoreHooks {
@@ -53,7 +54,7 @@ export interface StoreHooks {
   readonly sendSync: (rid: bigint) => void;
 }
 
-export interface ServerEnv extends Access {
+export interface ServerEnv extends Access, GiverEnv {
   readonly reactor: Reactor;
   /** Metadata device: the super block and quorum blocks are read from it. */
   readonly device: Device;
@@ -107,6 +108,27 @@ export class Server implements ServerControl {
     return this.#state === "up" ? this.#term : null;
   }
 
+  /** For `scoutfs status`. */
+  report(): Report {
+    const troubled = new Map<bigint, { addr: number; trouble: Trouble }>();
+    for (const { rid, ip, state } of this.#fences.all) {
+      troubled.set(rid, { addr: ip, trouble: FENCE_TROUBLES[state] });
+    }
+    const term = this.running, connected = this.#lobby?.connected();
+    for (const { rid, addr: { addr } } of term === null ? [] : this.#store!.mountedClients()) {
+      if (troubled.has(rid)) continue;
+      if (!connected!.has(rid)) troubled.set(rid, { addr, trouble: "disconnected" });
+      else if (term!.recovery.hasLocksPending(rid)) {
+        troubled.set(rid, { addr, trouble: "recovering" });
+      }
+    }
+    const listed = [...troubled].slice(0, MAX_TROUBLED);
+    return {
+      server: this.#state,
+      troubled: listed.map(([rid, t]) => ({ rid: ridText(rid), ...t })),
+    };
+  }
+
   start(term: number, inherited: readonly bigint[]): void {
     assert(this.#state === "down", `server start while ${this.#state}`);
     this.#stopRequested = false;
@@ -140,7 +162,7 @@ export class Server implements ServerControl {
     );
     const blocks = new SmallBlocks(this.#env.device, fsid);
     await this.#fencePreviousLeaders(blocks, term, inherited);
-    const lobby = this.#lobby = new Lobby(reactor);
+    const lobby = this.#lobby = new Lobby(reactor, log);
     this.#listener = reactor.listenTcp(addr, { keepaliveMs }, (stream) => lobby.accept(stream));
     blocks.readSuper();
     const superBuf = blocks.copy();
@@ -174,9 +196,7 @@ export class Server implements ServerControl {
     this.#term.begin();
     log(`server of term ${term} ready at ${ipv4Text(addr.addr)}:${addr.port}`);
     lobby.open(this.#term);
-    if (store.openSlots.length > 0) {
-      this.#giveSlots(store, new SlotQuestions(this.#env.device, fsid));
-    }
+    void giveSlots(this.#env, store, () => this.#store === store && this.#state === "up");
   }
 
   /** The first member of a volume becomes an ordinary one with its server's first commit. */
@@ -189,31 +209,6 @@ export class Server implements ServerControl {
       throw new FsError(EBUSY, "another host has become the volume's first member");
     }
     qconf.slots(slot).addr.setIpv4(own.addr, own.port);
-  }
-
-  /** While slots are open, hosts that ask for one get it. */
-  #giveSlots(store: ServerStore, questions: SlotQuestions): void {
-    const { reactor, slots, log, device } = this.#env;
-    reactor.setTimer(GIVE_MS, async () => {
-      if (this.#store !== store || this.#state !== "up") return;
-      try {
-        for (const { addr, port } of questions.look()) {
-          const [nr] = store.openSlots;
-          if (nr === undefined) return;
-          if (slots.some((s) => s?.addr === addr && s.port === port)) continue;
-          await store.fillSlot(nr, addr, port);
-          takeSlots(
-            slots as (Ipv4Addr | null)[],
-            slotsOf(new SmallBlocks(device, store.fsid).readSuper().qconf),
-          );
-          log(`quorum slot ${nr} belongs to ${ipv4Text(addr)}:${port} from now on`);
-        }
-      } catch (e) {
-        if (!(e instanceof FsError)) throw e;
-        log(`quorum slots cannot be given now: ${e.message}`);
-      }
-      this.#giveSlots(store, questions);
-    });
   }
 
   /** cluster §8; an errored request fails the start before the super is touched (cluster H4). */

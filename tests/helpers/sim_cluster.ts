@@ -31,13 +31,16 @@ import {
   slotsOf,
   SmallBlocks,
 } from "../../net/quorum/blocks.ts";
+import { type ClusterKey, Keyring } from "../../net/keys/keyring.ts";
+import { KeyedReactor } from "../../net/keys/reactor.ts";
+import { withoutRepeats } from "../../net/log.ts";
 import { QuorumService } from "../../net/quorum/service.ts";
 import { Server } from "../../net/server/server.ts";
 import { openServerStore, type ServerStore } from "../../net/store/store.ts";
 import { compatible, ModelMount } from "./model_mount.ts";
 import { SeededRandom, type SimReactor, SimWorld } from "./sim_reactor.ts";
 import { ShuffledQueue } from "./shuffled_queue.ts";
-import { sleep } from "../../fs/io/env.ts";
+import { type Reactor, sleep } from "../../fs/io/env.ts";
 
 export const FSID = 0x0123456789abcdefn;
 export const FMT_VERS = 2;
@@ -55,6 +58,8 @@ export interface ClusterOptions {
   udpLoss?: number;
   metaBytes?: number;
   dataBytes?: number;
+  /** Cluster keys of every node that is not given its own. */
+  keys?: readonly ClusterKey[];
   /** Prints what nodes log. */
   verbose?: boolean;
 }
@@ -92,6 +97,7 @@ export class SimCluster {
   readonly nodes = new Map<bigint, SimNode>();
   fence: FenceMode;
   readonly verbose: boolean;
+  readonly keys: readonly ClusterKey[] | undefined;
   readonly log: string[] = [];
   /** Rids that completed a farewell, that were fenced, and that were reclaimed. */
   readonly farewells = new Set<bigint>();
@@ -109,6 +115,7 @@ export class SimCluster {
     this.fence = options.fence ?? "kill";
     this.verbose = options.verbose ?? false;
     const metaBytes = options.metaBytes ?? 256 << 20;
+    this.keys = options.keys;
     const dataBytes = options.dataBytes ?? 1 << 30;
     this.meta = new MemDevice(metaBytes, { name: "meta" });
     this.data = new MemDevice(dataBytes, { name: "data" });
@@ -186,6 +193,7 @@ export interface NodeOptions {
   /** Its metadata device, if not the cluster's. */
   meta: MemDevice;
   allowFrom: Network[];
+  keys: readonly ClusterKey[];
 }
 
 /** A device whose writes pass a node's gate and are watched. */
@@ -271,6 +279,8 @@ export class SimNode {
   quorumFailed = false;
   /** Why the cluster does not take this mount. */
   rejected: FsError | null = null;
+  /** One for each loop. */
+  readonly #keyrings: Keyring[] = [];
 
   constructor(
     readonly cluster: SimCluster,
@@ -278,7 +288,8 @@ export class SimNode {
     readonly addr: number,
     options: Partial<NodeOptions>,
   ) {
-    const { world, slots } = cluster;
+    const { world } = cluster, { qconf } = new SmallBlocks(cluster.meta, FSID).readSuper();
+    const slots = slotsOf(qconf);
     this.random = new SeededRandom(world.random.u32());
     this.rid = this.random.u64() | 1n;
     this.reactor = world.process(addr);
@@ -304,8 +315,17 @@ export class SimNode {
       }
       return dead;
     };
+    // Nonces of their own, so that a seed gives the same history with and without this layer.
+    const nonces = new SeededRandom(Number(this.rid >> 32n));
+    const keyed = (reactor: Reactor): Reactor => {
+      const keyring = new Keyring(options.keys ?? cluster.keys);
+      this.#keyrings.push(keyring);
+      const onRefused = (why: FsError) => this.client.serverTerm === 0 && onRejected(why);
+      const env = { keyring, random: nonces, log: withoutRepeats(log), onRefused };
+      return new KeyedReactor(reactor, env);
+    };
     this.server = new Server({
-      reactor: this.serverReactor,
+      reactor: keyed(this.serverReactor),
       device: this.device,
       fsid: FSID,
       slots,
@@ -323,6 +343,8 @@ export class SimNode {
         }));
         return this.store;
       },
+      keyring: this.#keyrings[0],
+      silentMembers: () => this.quorum!.silentMembers(),
       fenceAgents: [new FenceOracle(this)],
       allowFrom,
       onReclaimed: (rid) => tellQuorum(() => this.quorum?.fenced(rid)),
@@ -330,7 +352,7 @@ export class SimNode {
       log,
     });
     this.quorum = slot === null ? null : new QuorumService({
-      reactor: this.quorumReactor,
+      reactor: keyed(this.quorumReactor),
       random: this.random,
       device: this.device,
       fsid: FSID,
@@ -340,6 +362,7 @@ export class SimNode {
       gate: this.gate,
       heartbeatTimeoutMs: () => 10_000,
       server: this.#watchServer(),
+      report: () => Promise.resolve(this.server.report()),
       knownDead,
       log,
       onFailure: () => this.quorumFailed = true,
@@ -348,7 +371,7 @@ export class SimNode {
     });
     this.quorum?.start();
     this.client = new ClientConnection({
-      reactor: this.reactor,
+      reactor: keyed(this.reactor),
       device: this.device,
       queue: this.newQueue(this.device, this.reactor),
       random: this.random,
@@ -370,6 +393,10 @@ export class SimNode {
       options.pauseMs ?? 100,
     );
     if (options.noClient !== true) this.client.start();
+  }
+
+  setKeys(keys: readonly ClusterKey[]): void {
+    for (const keyring of this.#keyrings) keyring.replace(keys);
   }
 
   /** A queue of one of its loops, whose requests take up to `mostMs` each. */

@@ -72,6 +72,13 @@ export interface NetOptions {
   chunked: boolean;
 }
 
+/** A datagram, or what one call gave to a stream. */
+export interface Sent {
+  readonly by: SimStream | SimUdp;
+  readonly to: Ipv4Addr;
+  readonly bytes: Uint8Array;
+}
+
 const key = (a: Ipv4Addr): string => `${a.addr}:${a.port}`;
 
 export class SimWorld {
@@ -86,6 +93,8 @@ export class SimWorld {
   readonly #cuts = new Set<string>();
   /** A failure to report from `run`: an exception in some callback. */
   failure: unknown = null;
+  /** Sees what is sent, and may change the bytes. */
+  tap: (sent: Sent) => void = () => {};
 
   constructor(seed: number, net: Partial<NetOptions> = {}) {
     this.random = new SeededRandom(seed);
@@ -317,6 +326,7 @@ export class SimStream implements Stream {
     if (this.dead || this.#closed || bytes.length === 0) return;
     const { world } = this.host;
     const copy = bytes.slice();
+    world.tap({ by: this, to: this.peer, bytes: copy });
     for (let at = 0; at < copy.length;) {
       const n = world.net.chunked ? 1 + world.random.below(copy.length - at) : copy.length - at;
       const piece = copy.subarray(at, at + n);
@@ -422,6 +432,7 @@ export class SimUdp implements UdpSocket {
     const { world } = this.host;
     if (this.host.dead) return;
     const copy = bytes.slice();
+    world.tap({ by: this, to, bytes: copy });
     const copies = world.random.below(1000) < world.net.udpDuplicate ? 2 : 1;
     for (let i = 0; i < copies; i++) {
       if (world.random.below(1000) < world.net.udpLoss) continue;

@@ -35,6 +35,7 @@ const OURS = [
   "umount",
   "install-mount-helper",
   "stats",
+  "status",
   "top",
 ];
 

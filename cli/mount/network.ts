@@ -1,0 +1,36 @@
+/** The network as a mount's threads and `scoutfs status` use it: the host's, under both guards. */
+
+import type { Reactor } from "../../fs/io/env.ts";
+import type { FsError } from "../../fs/io/errors.ts";
+import { SystemRandom } from "../../fs/sys/clock.ts";
+import { OwnUsersOnly } from "../../fs/sys/peers/own_users.ts";
+import type { SystemReactor } from "../../fs/sys/reactor.ts";
+import type { Keyring } from "../../net/keys/keyring.ts";
+import { KeyedReactor } from "../../net/keys/reactor.ts";
+import { type Log, withoutRepeats } from "../../net/log.ts";
+import type { Slots } from "../../net/quorum/blocks.ts";
+
+export interface NetworkParts {
+  readonly reactor: SystemReactor;
+  readonly keyring: Keyring;
+  readonly log: Log;
+}
+
+export interface NetworkUse {
+  /** Who may send datagrams from this host; read at each. */
+  readonly slots?: Slots;
+  /** A server and this mount do not trust each other. */
+  readonly onRefused?: (why: FsError) => void;
+}
+
+export function guardedNetwork(
+  { reactor, keyring, log }: NetworkParts,
+  { slots = [], onRefused = () => {} }: NetworkUse = {},
+): Reactor {
+  const env = { log: withoutRepeats(log), onRefused };
+  const ownUsers = new OwnUsersOnly(reactor, {
+    ...env,
+    isMember: ({ addr, port }) => slots.some((slot) => slot?.addr === addr && slot.port === port),
+  });
+  return new KeyedReactor(ownUsers, { ...env, keyring, random: new SystemRandom() });
+}

@@ -1,0 +1,83 @@
+/** `scoutfs status [MOUNTPOINT]`: the clusters of this host's mounts, and whether all is well. */
+
+import { jsonText, printable } from "../format/text.ts";
+import { gather, localMounts } from "./status/gather.ts";
+import { HEALTHS, type Status, statusOf } from "./status/verdict.ts";
+import type { CommandSpec } from "./terminal/command.ts";
+import { printLine } from "./terminal/output.ts";
+
+const UNKNOWN = 3;
+
+export const command: CommandSpec = {
+  statuses: { usage: 64, failure: UNKNOWN },
+  setup(c) {
+    c.argument("[mountpoint]", "one mount, also one that waits (default: all of this host)")
+      .option("--json", "print one JSON object for each mount")
+      .addHelpText(
+        "after",
+        "\nExit status: 0 all is well, 1 warning, 2 critical: this host cannot use the volume,\n" +
+          `${UNKNOWN} the status is unknown.`,
+      )
+      .action(async (mountpoint, options) => {
+        const all: Status[] = [];
+        for (const mount of localMounts(mountpoint)) all.push(statusOf(await gather(mount)));
+        const worst = Math.max(...all.map(({ health }) => HEALTHS.indexOf(health)));
+        const lines = options.json
+          ? all.map((s) => JSON.stringify({ ...s, ...jsonText("mountpoint", s.mountpoint) }))
+          : [...all.flatMap(linesOf), lastLine(all, worst)];
+        for (const line of lines) printLine(line);
+        Deno.exitCode = worst;
+      });
+  },
+};
+
+function linesOf(status: Status): string[] {
+  const { leader, quorum, fencing, merge } = status;
+  const nodes = [...status.members, ...status.clients].map((
+    { role, slot, address, rid, state },
+  ) => [
+    role,
+    `${slot ?? "-"}`,
+    address,
+    rid ?? "-",
+    rid === status.rid ? `${state} (this mount)` : state,
+  ]);
+  const requests = fencing.map(({ rid, address, state }) => `${rid} at ${address}: ${state}`);
+  const unasked = leader?.answers === false ? "unknown: only the leader's host shows it" : "none";
+  const facts = [
+    ["leader:", leader ? `${leader.address}, slot ${leader.slot}, term ${leader.term}` : "none"],
+    [
+      "quorum:",
+      `${quorum.mounted} of ${quorum.slots} members, ${quorum.needed} needed` +
+      (quorum.open_slots > 0 ? `; open slots: ${quorum.open_slots}` : ""),
+    ],
+    ["fencing:", requests.join("; ") || unasked],
+    [
+      "merging:",
+      `${merge.running ? "running" : "idle"}; log trees that wait: ${merge.finalized_log_trees}`,
+    ],
+  ];
+  return [
+    `${printable(status.mountpoint)}  fsid ${status.fsid}`,
+    ...columns([["ROLE", "SLOT", "ADDRESS", "RID", "STATE"], ...nodes]),
+    ...columns(facts),
+  ];
+}
+
+function columns(rows: readonly string[][]): string[] {
+  const widths = rows[0].map((_, i) => Math.max(...rows.map((row) => row[i].length)));
+  return rows.map((row) =>
+    `  ${row.map((cell, i) => cell.padEnd(widths[i])).join("  ")}`.trimEnd()
+  );
+}
+
+function lastLine(all: readonly Status[], worst: number): string {
+  if (worst === 0) {
+    const isSure = all.every(({ leader }) => leader?.answers);
+    return `ok: all is well${isSure ? "" : ", as far as this host can see"}`;
+  }
+  const problems = all.flatMap(({ mountpoint, problems }) =>
+    problems.map((problem) => all.length > 1 ? `${printable(mountpoint)}: ${problem}` : problem)
+  );
+  return `${HEALTHS[worst]}: ${problems.join("; ")}`;
+}

@@ -1,0 +1,110 @@
+/** What `scoutfs status` knows: from this host's records, the metadata device, and the leader. */
+
+import { ENOENT } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { parseIpv4 } from "../../fs/io/networks.ts";
+import { allRecords, recordAt } from "../../fs/live/mount_records.ts";
+import { SystemRandom } from "../../fs/sys/clock.ts";
+import { openDevice } from "../../fs/sys/device.ts";
+import { isRunning, readFile } from "../../fs/sys/host_record.ts";
+import { realPath } from "../../fs/sys/paths.ts";
+import { SystemReactor } from "../../fs/sys/reactor.ts";
+import { sourceFor } from "../../fs/sys/sockets.ts";
+import { type Census, takeCensus } from "../../net/census.ts";
+import { Keyring } from "../../net/keys/keyring.ts";
+import type { Leader } from "../../net/quorum/leader.ts";
+import { askLeader, type Report } from "../../net/quorum/report.ts";
+import { controlDir } from "../mount/control_tree.ts";
+import { readKeys } from "../mount/key_file.ts";
+import { guardedNetwork } from "../mount/network.ts";
+import { type NodeRecord, nodeRecords } from "../mount/node_record.ts";
+import { runtimeDir } from "../mount/paths.ts";
+import type { Facts, LocalMount } from "./verdict.ts";
+
+/** One of an older version has no record as a node. */
+type Found =
+  & LocalMount
+  & Pick<NodeRecord, "meta">
+  & Partial<Pick<NodeRecord, "clusterKey" | "ownSlot">>;
+
+/** The mounts of this host, or the one at `mountpoint`; ENOENT when there is none. */
+export function localMounts(mountpoint: string | undefined): Found[] {
+  const all = new Map<string, Found>();
+  for (const node of nodeRecords(runtimeDir())) {
+    all.set(node.name, { ...node, phase: isRunning(node.pid) ? "joining" : "dead" });
+  }
+  for (const record of allRecords(runtimeDir())) {
+    const isServing = (record.phase ?? "serving") === "serving";
+    const phase = !isRunning(record.pid) ? "dead" : isServing ? "mounted" : "leaving";
+    all.set(record.name, { serverTerm: null, ...all.get(record.name), ...record, phase });
+  }
+  let found = [...all.values()].sort((a, b) => a.mountpoint < b.mountpoint ? -1 : 1);
+  if (mountpoint !== undefined) {
+    const path = realPath(mountpoint.replace(/(?<=.)\/+$/, ""));
+    const serving = all.get(recordAt(runtimeDir(), path)?.name ?? "");
+    found = serving === undefined ? found.filter((m) => m.mountpoint === path) : [serving];
+  }
+  if (found.length > 0) return found;
+  throw new FsError(
+    ENOENT,
+    mountpoint === undefined
+      ? "no ScoutFS volume is mounted on this host"
+      : `${mountpoint}: no ScoutFS volume is mounted there`,
+  );
+}
+
+/** Throws FsError when the device cannot be read. */
+export async function gather(mount: Found): Promise<Facts> {
+  const { leader } = censusOf(mount);
+  const report = leader === null ? null : await reportOf(mount, leader);
+  // Again, since an answer that does not come takes its time.
+  const census = censusOf(mount), dir = controlDir(runtimeDir(), mount.name);
+  return {
+    mount,
+    census,
+    report: census.leader?.term === leader?.term ? report ?? publishedReport(dir) : null,
+    leaderSilentSecs: census.leader === null ? null : silenceOf(dir, census.leader.slot),
+  };
+}
+
+function censusOf({ meta, fsid, ownSlot }: Found): Census {
+  const device = openDevice(meta, { write: false });
+  try {
+    return takeCensus(device, BigInt(`0x${fsid}`), new SystemRandom(), ownSlot);
+  } finally {
+    device.close();
+  }
+}
+
+async function reportOf(mount: Found, leader: Leader): Promise<Report | null> {
+  const fsid = BigInt(`0x${mount.fsid}`), reactor = new SystemReactor();
+  const keyring = new Keyring(await readKeys(mount.clusterKey ?? "", fsid));
+  const network = guardedNetwork({ reactor, keyring, log: () => {} });
+  try {
+    return await reactor.runUntil(askLeader(network, sourceFor(leader.addr), fsid, leader));
+  } catch (e) {
+    if (e instanceof FsError) return null; // No route leads there.
+    throw e;
+  } finally {
+    reactor.dispose();
+  }
+}
+
+/** A leader of an older version on this host shows its fence requests as files (interfaces §4.5). */
+function publishedReport(dir: string): Report | null {
+  if (readFile(`${dir}/quorum/is_leader`) !== "1") return null;
+  const troubled = [...Deno.readDirSync(`${dir}/fence`)].flatMap(({ name }) => {
+    const addr = parseIpv4(readFile(`${dir}/fence/${name}/ipv4_addr`) ?? "");
+    return addr === null || name.startsWith(".")
+      ? []
+      : [{ rid: name, addr, trouble: "fencing" as const }];
+  });
+  return troubled.length === 0 ? null : { server: "up", troubled };
+}
+
+/** Since this host's member has heard from that slot; null: it is none, or never has. */
+function silenceOf(dir: string, slot: number): number | null {
+  const heard = new RegExp(`^last_recv from ${slot} term [1-9].* secs_since (\\S+)$`, "m")
+    .exec(readFile(`${dir}/quorum/status`) ?? "");
+  return heard === null ? null : Number(heard[1]);
+}

@@ -1,0 +1,186 @@
+/**
+ * From the facts about a cluster to its status: what `scoutfs status --json` prints.
+ *
+ * Invariant: "ok" needs a leader whose server has started, this host's mount connected to it, and
+ * every member mounted. What could not be learnt is said, in `leader.answers`.
+ */
+
+import { ipv4Text } from "../../format/block.ts";
+import { QUORUM_EVENT_BEGIN, QUORUM_EVENT_FENCE } from "../../format/constants.ts";
+import { ridText } from "../../format/mount_name.ts";
+import { formatAddr } from "../../fs/sys/sockets.ts";
+import type { Census } from "../../net/census.ts";
+import { mayRun, previousLeaders } from "../../net/quorum/blocks.ts";
+import { votesNeeded } from "../../net/quorum/election.ts";
+import type { Report, Trouble } from "../../net/quorum/report.ts";
+
+/** A leader sends ten heartbeats a second. */
+const SILENT_SECS = 2;
+/** A round of merging finalizes one log tree of each mount; so many rounds behind is a backlog. */
+const BACKLOG_ROUNDS = 8, LEAST_BACKLOG = 64;
+
+export interface LocalMount {
+  readonly name: string;
+  readonly fsid: string;
+  readonly rid: string;
+  readonly mountpoint: string;
+  readonly phase: "joining" | "mounted" | "leaving" | "dead";
+  /** Of the server that it is connected to; 0: there is none; null: its version does not say. */
+  readonly serverTerm: number | null;
+}
+
+export interface Facts {
+  readonly mount: LocalMount;
+  readonly census: Census;
+  readonly report: Report | null;
+  readonly leaderSilentSecs: number | null;
+}
+
+/** By their exit status, as monitoring plugins have it. */
+export const HEALTHS = ["ok", "warning", "critical"] as const;
+
+export interface Node {
+  readonly role: "leader" | "member" | "client";
+  readonly slot: number | null;
+  readonly address: string;
+  readonly rid: string | null;
+  readonly state: "mounted" | "joining" | "not mounted" | Trouble;
+}
+
+export interface Status {
+  readonly mountpoint: string;
+  readonly fsid: string;
+  readonly rid: string;
+  readonly health: typeof HEALTHS[number];
+  /** The gravest first. */
+  readonly problems: readonly string[];
+  readonly leader:
+    | { slot: number; address: string; rid: string; term: number; answers: boolean }
+    | null;
+  readonly quorum: { slots: number; mounted: number; needed: number; open_slots: number };
+  readonly members: readonly Node[];
+  readonly clients: readonly Node[];
+  readonly fencing: readonly { rid: string; address: string; state: Trouble }[];
+  readonly merge: { finalized_log_trees: number; running: boolean };
+}
+
+type Findings = Omit<Status, "health" | "problems">;
+
+export function statusOf(facts: Facts): Status {
+  const findings = findingsOf(facts);
+  const critical = criticalProblems(facts, findings), warnings = warningsOf(facts, findings);
+  const health = critical.length > 0 ? "critical" : warnings.length > 0 ? "warning" : "ok";
+  return { ...findings, health, problems: [...critical, ...warnings] };
+}
+
+function findingsOf(facts: Facts): Findings {
+  const { mount, census, report } = facts, { leader, slots } = census;
+  const troubled = troubledOf(facts), mounted = new Set(census.mounts.map((m) => ridText(m.rid)));
+  const stateOf = (rid: string): Node["state"] =>
+    troubled.find((t) => t.rid === rid)?.trouble ??
+      (rid === mount.rid && mount.phase === "dead"
+        ? "disconnected"
+        : mounted.has(rid)
+        ? "mounted"
+        : "joining");
+  const members = slots.map((record): Node => {
+    const { slot, addr, events } = record;
+    const rid = mayRun(record) ? ridText(events[QUORUM_EVENT_BEGIN].rid) : null;
+    const role = leader !== null && rid === ridText(leader.rid) ? "leader" : "member";
+    const state = rid === null ? "not mounted" : stateOf(rid);
+    return { role, slot, address: formatAddr(addr), rid, state };
+  });
+  const clients = census.mounts.map(({ rid, addr }) => ({ rid: ridText(rid), addr }))
+    .filter(({ rid }) => !members.some((member) => member.rid === rid))
+    .sort((a, b) => a.addr - b.addr)
+    .map(({ rid, addr }): Node => ({
+      role: "client",
+      slot: null,
+      address: ipv4Text(addr),
+      rid,
+      state: stateOf(rid),
+    }));
+  return {
+    mountpoint: mount.mountpoint,
+    fsid: mount.fsid,
+    rid: mount.rid,
+    leader: leader && {
+      slot: leader.slot,
+      address: formatAddr(leader.addr),
+      rid: ridText(leader.rid),
+      term: leader.term,
+      answers: report !== null,
+    },
+    quorum: {
+      slots: slots.length,
+      mounted: members.filter(({ state }) => ["mounted", "joining", "recovering"].includes(state))
+        .length,
+      needed: votesNeeded(Math.max(1, slots.length)),
+      open_slots: census.openSlots,
+    },
+    members,
+    clients,
+    fencing: troubled.filter(({ trouble }) => trouble.startsWith("fenc"))
+      .map(({ rid, addr, trouble }) => ({ rid, address: ipv4Text(addr), state: trouble })),
+    merge: { finalized_log_trees: census.finalizedLogTrees, running: census.isMerging },
+  };
+}
+
+/** Without a report the device still shows the former leaders that a new one has to fence. */
+function troubledOf({ census: { leader, slots }, report }: Facts): Report["troubled"] {
+  if (report !== null || leader === null) return report?.troubled ?? [];
+  return previousLeaders(slots, leader.term, leader.rid).map(({ slot, rid }) => ({
+    rid: ridText(rid),
+    addr: slots.find((s) => s.slot === slot)!.addr.addr,
+    trouble: "fencing",
+  }));
+}
+
+/** What keeps this host from using the volume. */
+function criticalProblems(facts: Facts, { quorum, fencing }: Findings): string[] {
+  const { mount, census: { leader } } = facts;
+  const problems = fencing.filter(({ state }) => state === "fencing failed")
+    .map(({ address }) => `the mount at ${address} could not be fenced`);
+  if (mount.phase === "dead") problems.push("the process of this mount has ended");
+  const ofLeader = leader === null
+    ? `there is no leader: ${quorum.mounted} of ${quorum.slots} members are mounted, ` +
+      `an election takes ${quorum.needed}`
+    : leaderProblem(facts, leader);
+  if (ofLeader !== null) problems.push(ofLeader);
+  if (mount.phase === "joining") problems.push("this mount waits for the cluster");
+  else if (mount.phase === "mounted" && mount.serverTerm === 0) {
+    problems.push("this mount is not connected to a server");
+  }
+  return problems;
+}
+
+function leaderProblem(facts: Facts, leader: NonNullable<Census["leader"]>): string | null {
+  const { mount, census, report, leaderSilentSecs } = facts;
+  const { events } = census.slots.find(({ slot }) => slot === leader.slot)!;
+  const name = `the leader at ${formatAddr(leader.addr)}`;
+  if (report !== null) {
+    return ["up", "busy"].includes(report.server)
+      ? null
+      : `the server of ${name} is ${report.server}`;
+  }
+  if (events[QUORUM_EVENT_BEGIN].rid !== leader.rid) return `${name} is gone`;
+  if (events[QUORUM_EVENT_FENCE].term < leader.term) return `${name} has not started its server`;
+  const isSilent = ridText(leader.rid) !== mount.rid && (leaderSilentSecs ?? 0) >= SILENT_SECS;
+  return isSilent || mount.serverTerm === 0 ? `${name} does not answer` : null;
+}
+
+function warningsOf({ mount, census, report }: Facts, { members, clients }: Findings): string[] {
+  const words: Partial<Record<Node["state"], string>> = { fencing: "being fenced" };
+  const warnings = [...members, ...clients]
+    .filter(({ state }) => state !== "mounted" && state !== "fencing failed")
+    .filter(({ rid }) => rid !== mount.rid || mount.phase === "mounted")
+    .map(({ slot, address, state }) =>
+      `the ${slot === null ? "client" : "member"} at ${address} is ${words[state] ?? state}`
+    );
+  if (mount.phase === "leaving") warnings.push("this mount is leaving the cluster");
+  if (report?.server === "busy") warnings.push("the server was busy for over a second");
+  if (census.finalizedLogTrees >= Math.max(LEAST_BACKLOG, BACKLOG_ROUNDS * census.mounts.length)) {
+    warnings.push(`${census.finalizedLogTrees} log trees wait to be merged`);
+  }
+  return warnings;
+}

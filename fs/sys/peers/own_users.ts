@@ -1,0 +1,137 @@
+/**
+ * The layer around the host's sockets that keeps its other users out (cluster §32): a peer at an
+ * address of this host counts only if it is root's or of the user that we run as. Peers on other
+ * hosts pass as they are, and nothing is added to what goes over TCP or UDP.
+ *
+ * Invariant: a peer of this host whose user cannot be seen is not trusted.
+ */
+
+import { ipv4Text } from "../../../format/block.ts";
+import { EACCES, ETIMEDOUT } from "../../../format/errno.ts";
+import {
+  type Ipv4Addr,
+  type Listener,
+  sleep,
+  type Stream,
+  type TcpOptions,
+  type UdpSocket,
+} from "../../io/env.ts";
+import { FsError } from "../../io/errors.ts";
+import { type Receiver, WrappedReactor } from "../../io/wrapped_reactor.ts";
+import type { SystemReactor, TcpStream } from "../reactor.ts";
+import { formatAddr } from "../sockets.ts";
+import { SocketOwners } from "./owners.ts";
+import { vouch, Vouchers, vouches } from "./vouchers.ts";
+
+/** A member closes its socket right after its resignation, which still counts. */
+const LAST_WORDS_MS = 1_000;
+
+export interface OwnUsersEnv {
+  /** Whether a quorum slot has this address. */
+  readonly isMember: (at: Ipv4Addr) => boolean;
+  /** Gets a line for each refusal, however many there are. */
+  readonly log: (line: string) => void;
+  /** The server that was connected to is another user's. */
+  readonly onRefused: (why: FsError) => void;
+}
+
+export class OwnUsersOnly extends WrappedReactor<SystemReactor> {
+  readonly #env: OwnUsersEnv;
+  readonly #owners = new SocketOwners();
+  readonly #uid = Deno.uid();
+  /** Who had the socket of each member that does not vouch when it was seen last. */
+  readonly #seen = new Map<string, { uid: number; at: number }>();
+
+  constructor(inner: SystemReactor, env: OwnUsersEnv) {
+    super(inner);
+    this.#env = env;
+  }
+
+  listenTcp(at: Ipv4Addr, options: TcpOptions, accept: (s: Stream) => void): Listener {
+    return this.inner.listenTcp(at, options, (stream) => {
+      if (this.#owners.isOwnAddress(stream.peer.addr)) {
+        stream.distrust = this.#distrust(this.#owners.ofStream(stream.peer, stream.local));
+      }
+      accept(stream);
+    });
+  }
+
+  async connectTcp(to: Ipv4Addr, timeoutMs: number, options: TcpOptions): Promise<Stream> {
+    const stream = await this.inner.connectTcp(to, timeoutMs, options);
+    if (!this.#owners.isOwnAddress(to.addr)) return stream;
+    const uid = await this.#acceptor(stream, timeoutMs);
+    if (uid !== null && this.#trusts(uid)) return stream;
+    stream.close();
+    if (uid === null) throw new FsError(ETIMEDOUT, "it did not take the connection");
+    const error = new FsError(
+      EACCES,
+      `the server at ${formatAddr(to)} is not trusted: ${this.#distrust(uid)}`,
+    );
+    this.#env.onRefused(error);
+    throw error;
+  }
+
+  bindUdp(at: Ipv4Addr, receive: Receiver): UdpSocket {
+    const udp = this.inner.bindUdp(at, (bytes, from) => {
+      const passes = !this.#owners.isOwnAddress(from.addr) || vouchers.redeem(bytes, from);
+      const distrust = passes ? undefined : this.#distrustSource(from);
+      if (distrust === undefined) receive(bytes, from);
+      else this.#env.log(`refused an election message from ${ipv4Text(from.addr)}: ${distrust}`);
+    });
+    let vouchers: Vouchers;
+    try {
+      vouchers = new Vouchers(this.inner, udp.local, (uid) => this.#trusts(uid));
+    } catch (e) {
+      udp.close();
+      throw e;
+    }
+    return {
+      local: udp.local,
+      send: (bytes, to) => {
+        if (this.#owners.isOwnAddress(to.addr)) vouch(bytes, udp.local, to);
+        udp.send(bytes, to);
+      },
+      close: () => {
+        udp.close();
+        vouchers.close();
+      },
+    };
+  }
+
+  #trusts(uid: number): boolean {
+    return uid === 0 || uid === this.#uid;
+  }
+
+  #distrust(uid: number | null): string | undefined {
+    if (uid === null) return "it is of this host, and was gone before its user could be seen";
+    return this.#trusts(uid) ? undefined : `it belongs to user ${uid} of this host`;
+  }
+
+  /** The user who accepts a connection of ours; null if nobody does in time and keeps it open. */
+  async #acceptor(stream: TcpStream, timeoutMs: number): Promise<number | null> {
+    let isOpen = true;
+    stream.onClose = () => isOpen = false;
+    const end = this.now() + timeoutMs;
+    for (let ms = 1; isOpen; ms *= 2) {
+      const uid = this.#owners.ofStream(stream.peer, stream.local);
+      if (uid !== null || this.now() >= end) return uid;
+      await sleep(this, Math.min(ms, end - this.now()));
+    }
+    return null;
+  }
+
+  /**
+   * Members of the reference and of older versions do not vouch: they are known by the socket at
+   * their slot's address. Any other socket of root's may be a source that somebody has forged.
+   */
+  #distrustSource(from: Ipv4Addr): string | undefined {
+    const uid = this.#owners.ofDatagrams(from);
+    if (!this.#env.isMember(from) || vouches(from)) {
+      return this.#distrust(uid) ?? "it is of this host, and no mount vouches for it";
+    }
+    const name = formatAddr(from), now = this.now();
+    if (uid !== null) this.#seen.set(name, { uid, at: now });
+    const seen = this.#seen.get(name);
+    return this.#distrust(seen !== undefined && now - seen.at < LAST_WORDS_MS ? seen.uid : null);
+  }
+}

@@ -1,0 +1,105 @@
+/**
+ * How mounts of one host vouch for their datagrams. The source of a UDP datagram proves nothing: any
+ * user can give it another address of the host (IP_PKTINFO). So each UDP socket has a Unix socket
+ * beside it, with an abstract name made of its address, and a sender puts a copy of its datagram
+ * there first: of that the kernel tells the user, also after the sender is gone. Abstract names,
+ * like addresses, belong to a network namespace.
+ */
+
+import { Buffer } from "node:buffer";
+import { ECONNREFUSED } from "../../../format/errno.ts";
+import type { Ipv4Addr } from "../../io/env.ts";
+import { addressOf, closeFd, errno, Iovecs, libc, POLLIN, sysError } from "../libc.ts";
+import type { FdHandle, SystemReactor } from "../reactor.ts";
+import { formatAddr, newSocket, setOption, SOCK_DGRAM, SOL_SOCKET } from "../sockets.ts";
+
+const { symbols: { recvmsg } } = Deno.dlopen("libc.so.6", {
+  recvmsg: { parameters: ["i32", "buffer", "i32"], result: "i32" },
+});
+
+const AF_UNIX = 1;
+const SO_PASSCRED = 16;
+const SCM_CREDENTIALS = 2;
+/** Room for the credentials alone: descriptors that somebody sends along are dropped. */
+const CONTROL_BYTES = 32;
+const MAX_BYTES = 2048;
+/** Vouchers that are read at once, and kept for datagrams that have not come. */
+const MAX_KEPT = 1024;
+
+const nameOf = (at: Ipv4Addr): Uint8Array<ArrayBuffer> =>
+  new TextEncoder().encode(`${String.fromCharCode(AF_UNIX)}\0\0scoutfs/${formatAddr(at)}`);
+
+const voucherFor = (bytes: Uint8Array, from: Ipv4Addr): Buffer<ArrayBuffer> =>
+  Buffer.concat([Buffer.from(`${formatAddr(from)} `), bytes]);
+
+/** Whether the UDP socket at this address of our host is one that vouches for what it sends. */
+export function vouches(at: Ipv4Addr): boolean {
+  const fd = newSocket(SOCK_DGRAM, AF_UNIX), name = nameOf(at);
+  const isThere = libc.connect(fd, name, name.length) === 0 || errno() !== ECONNREFUSED;
+  closeFd(fd);
+  return isThere;
+}
+
+/** Best effort, as UDP. By a socket of its own, whose buffer no stopped receiver has filled. */
+export function vouch(bytes: Uint8Array, from: Ipv4Addr, to: Ipv4Addr): void {
+  const fd = newSocket(SOCK_DGRAM, AF_UNIX), name = nameOf(to), voucher = voucherFor(bytes, from);
+  libc.sendto(fd, voucher, voucher.length, 0, name, name.length);
+  closeFd(fd);
+}
+
+/** The vouchers for datagrams to one UDP socket. */
+export class Vouchers {
+  readonly #fd = newSocket(SOCK_DGRAM, AF_UNIX);
+  readonly #handle: FdHandle;
+  readonly #trusts: (uid: number) => boolean;
+  readonly #data = Buffer.alloc(MAX_BYTES);
+  readonly #control = new Uint32Array(CONTROL_BYTES / 4);
+  readonly #iovecs = new Iovecs(1);
+  /** Of trusted users, the oldest first. */
+  readonly #kept: string[] = [];
+  #open = true;
+
+  /** Throws FsError when the name is taken. */
+  constructor(reactor: SystemReactor, at: Ipv4Addr, trusts: (uid: number) => boolean) {
+    const fd = this.#fd, name = nameOf(at);
+    if (!setOption(fd, SOL_SOCKET, SO_PASSCRED, 1) || libc.bind(fd, name, name.length) !== 0) {
+      const error = sysError(`cannot bind to the Unix socket @scoutfs/${formatAddr(at)}`);
+      closeFd(fd);
+      throw error;
+    }
+    this.#trusts = trusts;
+    this.#iovecs.set(0, this.#data);
+    this.#handle = reactor.watch(fd, POLLIN, () => this.#read());
+  }
+
+  /** Whether a trusted user has vouched for this datagram; each voucher counts once. */
+  redeem(bytes: Uint8Array, from: Ipv4Addr): boolean {
+    this.#read();
+    const at = this.#kept.indexOf(voucherFor(bytes, from).toString("latin1"));
+    if (at >= 0) this.#kept.splice(at, 1);
+    return at >= 0;
+  }
+
+  close(): void {
+    if (!this.#open) return;
+    this.#open = false;
+    this.#handle.remove();
+    closeFd(this.#fd);
+  }
+
+  /** True: there may be more. */
+  #read(): boolean {
+    const iovecs = addressOf(this.#iovecs.bytes);
+    const control = addressOf(new Uint8Array(this.#control.buffer));
+    for (let i = 0; i < MAX_KEPT; i++) {
+      this.#control.fill(0);
+      const msghdr = BigUint64Array.of(0n, 0n, iovecs, 1n, control, BigInt(CONTROL_BYTES), 0n);
+      const n = recvmsg(this.#fd, msghdr, 0);
+      if (n < 0) return false;
+      const [, , level, type, , uid] = this.#control;
+      if (level !== SOL_SOCKET || type !== SCM_CREDENTIALS || !this.#trusts(uid)) continue;
+      if (this.#kept.push(this.#data.toString("latin1", 0, n)) > MAX_KEPT) this.#kept.shift();
+    }
+    return true;
+  }
+}

@@ -1,0 +1,79 @@
+/**
+ * A cluster as its metadata device shows it, whoever leads and whether anybody does: slots, mounts,
+ * the leader, and what waits to be merged. Nothing is written and no lock is taken.
+ */
+
+import { ZONE_LOG_MERGE_STATUS } from "../format/constants.ts";
+import type { BtreeRoot } from "../format/btree.ts";
+import { FormatError } from "../format/bytes.ts";
+import { Key } from "../format/key.ts";
+import { LogTrees } from "../format/log_trees.ts";
+import { MountedClientBtreeVal } from "../format/mounted_client.ts";
+import type { Device } from "../fs/io/device.ts";
+import type { Ipv4Addr, Random } from "../fs/io/env.ts";
+import { FsError } from "../fs/io/errors.ts";
+import { BlockCache } from "../fs/trees/block_cache.ts";
+import { forEachItem } from "../fs/trees/btree.ts";
+import {
+  type OwnSlot,
+  presentSlots,
+  type SlotRecord,
+  slotsOf,
+  SmallBlocks,
+} from "./quorum/blocks.ts";
+import { findLeader, type Leader } from "./quorum/leader.ts";
+import { exactly } from "./store/transaction.ts";
+
+/** A server rewrites these blocks while they are read. */
+const TRIES = 10;
+
+export interface Census {
+  readonly slots: readonly (SlotRecord & { readonly addr: Ipv4Addr })[];
+  readonly openSlots: number;
+  readonly leader: Leader | null;
+  /** Members too; `addr` is where the first greeting came from. */
+  readonly mounts: readonly { readonly rid: bigint; readonly addr: number }[];
+  readonly finalizedLogTrees: number;
+  readonly isMerging: boolean;
+}
+
+/** Throws FsError. */
+export function takeCensus(
+  device: Device,
+  fsid: bigint,
+  random: Random,
+  own: OwnSlot | null = null,
+): Census {
+  for (let tries = 1;; tries++) {
+    try {
+      const cache = new BlockCache(device, fsid, { random, limitBytes: 0 });
+      return read(new SmallBlocks(device, fsid), cache, own);
+    } catch (e) {
+      if (tries === TRIES || !(e instanceof FsError || e instanceof FormatError)) throw e;
+    }
+  }
+}
+
+function read(blocks: SmallBlocks, cache: BlockCache, own: OwnSlot | null): Census {
+  const items = <T>(root: BtreeRoot, of: (key: Key, val: Uint8Array) => T): T[] => {
+    const all: T[] = [];
+    forEachItem({ cache }, root, Key.ZEROS, ({ key, val }) => void all.push(of(key, val)));
+    return all;
+  };
+  const sb = blocks.readSuper(), { fmtVers } = sb, addrs = slotsOf(sb.qconf, own);
+  const ofSuper = {
+    openSlots: sb.qconf.openSlots().filter((nr) => addrs[nr] === null).length,
+    mounts: items(sb.mountedClients, (key, val) => ({
+      rid: key.firstBig,
+      addr: MountedClientBtreeVal.at(exactly(val, MountedClientBtreeVal.SIZE, key)).addr.addr,
+    })),
+    finalizedLogTrees: items(
+      sb.logsRoot,
+      (key, val) => LogTrees.at(exactly(val, LogTrees.SIZE, key)).isFinalized,
+    ).filter(Boolean).length,
+    isMerging: items(sb.logMerge, (key) => key.zone).includes(ZONE_LOG_MERGE_STATUS),
+  };
+  // These reads take the buffer of `sb`.
+  const slots = presentSlots(addrs).map((nr) => ({ ...blocks.readSlot(nr), addr: addrs[nr]! }));
+  return { ...ofSuper, slots, leader: findLeader(blocks, fmtVers, own) };
+}

@@ -1,0 +1,91 @@
+/**
+ * The cluster keys of a mount (cluster §32), and the one primitive that everything is built of:
+ * HMAC-SHA-256. What a mount sends is authenticated by its first key; it accepts any of them.
+ */
+
+import { Buffer } from "node:buffer";
+import { createHmac, hkdfSync, timingSafeEqual } from "node:crypto";
+import type { Ipv4Addr, Random } from "../../fs/io/env.ts";
+
+/** 32 bytes in hexadecimal; null stands for no key: the wire of the reference. */
+export type ClusterKey = string | null;
+
+export const NO_KEYS: readonly ClusterKey[] = [null];
+export const TAG_BYTES = 16;
+export const NONCE_BYTES = 16;
+
+/** Volumes that share a secret have different keys. */
+export function deriveKey(secret: string, fsid: bigint): string {
+  const salt = Buffer.alloc(8);
+  salt.writeBigUInt64LE(fsid);
+  return Buffer.from(hkdfSync("sha256", secret, salt, "scoutfs cluster key", 32)).toString("hex");
+}
+
+export function hmac(key: Uint8Array, ...parts: readonly Uint8Array[]): Uint8Array {
+  const sum = createHmac("sha256", key);
+  for (const part of parts) sum.update(part);
+  return sum.digest();
+}
+
+/** What a cluster key is used for: no sum of one use is good for another. */
+export type Use = "hello" | "welcome" | "to server" | "to client" | "datagram" | "slot";
+
+export const sumFor = (key: string, use: Use, ...parts: readonly Uint8Array[]): Uint8Array =>
+  hmac(Buffer.from(key, "hex"), Buffer.from(`${use}\0`), ...parts);
+
+export const tagOf = (sum: Uint8Array): Uint8Array => sum.subarray(0, TAG_BYTES);
+
+export const isTagOf = (sum: Uint8Array, tag: Uint8Array): boolean =>
+  tag.length === TAG_BYTES && timingSafeEqual(tagOf(sum), tag);
+
+export const newNonce = (random: Random): Uint8Array =>
+  new Uint8Array(Uint32Array.from({ length: NONCE_BYTES / 4 }, () => random.u32()).buffer);
+
+export function addrBytes({ addr, port }: Ipv4Addr): Uint8Array {
+  const bytes = Buffer.alloc(6);
+  bytes.writeUInt32LE(addr);
+  bytes.writeUInt16LE(port, 4);
+  return bytes;
+}
+
+export class Keyring {
+  /** Called after `replace`. */
+  onChange: () => void = () => {};
+  #keys: readonly ClusterKey[];
+
+  /** There is at least one. */
+  constructor(keys: readonly ClusterKey[] = NO_KEYS) {
+    this.#keys = keys;
+  }
+
+  get first(): ClusterKey {
+    return this.#keys[0];
+  }
+
+  has(key: ClusterKey): boolean {
+    return this.#keys.includes(key);
+  }
+
+  /** The key that made `tag`, if it is one of these. */
+  find(tag: Uint8Array, use: Use, ...parts: readonly Uint8Array[]): string | undefined {
+    return this.#keys.filter((key) => key !== null)
+      .find((key) => isTagOf(sumFor(key, use, ...parts), tag));
+  }
+
+  /** Why a peer is refused that shows no key; undefined if it is not. */
+  get withoutKey(): string | undefined {
+    return this.has(null) ? undefined : "it has no cluster key";
+  }
+
+  /** Why a peer is refused whose tag no key has made. */
+  get wrongKey(): string {
+    return this.#keys.some((key) => key !== null)
+      ? "its cluster key is not one of ours"
+      : "it has a cluster key, and this member has none";
+  }
+
+  replace(keys: readonly ClusterKey[]): void {
+    this.#keys = keys;
+    this.onChange();
+  }
+}

@@ -1,0 +1,89 @@
+/**
+ * What a leader tells `scoutfs status` (cluster §32): the state of its server, and the mounts that it
+ * misses or fences. The question is a datagram that other versions ignore, as those of canvass.ts.
+ *
+ *      0 le32   STATUS
+ *      4 u8     the server's state, by its place in SERVER_STATES
+ *      5        for each mount: le64 rid, le32 address, u8 by its place in TROUBLES
+ */
+
+import { ridText } from "../../format/mount_name.ts";
+import { QUORUM_MSG_VOTE, QuorumMessage } from "../../format/quorum.ts";
+import type { Reactor, TimerId } from "../../fs/io/env.ts";
+import type { Leader } from "./leader.ts";
+
+/** What `version` says in the question. */
+export const STATUS = 0x5343_0006;
+/** More are not reported: a datagram, and a message between threads, have an end. */
+export const MAX_TROUBLED = 48;
+/** A server that does not say how it is within so long is "busy". */
+export const BUSY_MS = 1_000;
+
+const SERVER_STATES = ["down", "starting", "up", "stopping", "busy"] as const;
+const TROUBLES = ["disconnected", "recovering", "fencing", "fenced", "fencing failed"] as const;
+const HEAD_BYTES = 5, ENTRY_BYTES = 13;
+const ASK_MS = 250, ASKS = 8;
+
+export type Trouble = typeof TROUBLES[number];
+
+export interface Report {
+  readonly server: typeof SERVER_STATES[number];
+  /** `rid` in 16 hexadecimal digits. */
+  readonly troubled: readonly { rid: string; addr: number; trouble: Trouble }[];
+}
+
+export function encodeReport({ server, troubled }: Report): Uint8Array {
+  const v = new DataView(new ArrayBuffer(HEAD_BYTES + troubled.length * ENTRY_BYTES));
+  v.setUint32(0, STATUS, true);
+  v.setUint8(4, SERVER_STATES.indexOf(server));
+  troubled.forEach(({ rid, addr, trouble }, i) => {
+    const at = HEAD_BYTES + i * ENTRY_BYTES;
+    v.setBigUint64(at, BigInt(`0x${rid}`), true);
+    v.setUint32(at + 8, addr, true);
+    v.setUint8(at + 12, TROUBLES.indexOf(trouble));
+  });
+  return new Uint8Array(v.buffer);
+}
+
+/** Null where it is none. */
+function decodeReport(bytes: Uint8Array): Report | null {
+  const v = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
+  if (bytes.length % ENTRY_BYTES !== HEAD_BYTES || v.getUint32(0, true) !== STATUS) return null;
+  const server = SERVER_STATES.at(v.getUint8(4)), troubled = [];
+  for (let at = HEAD_BYTES; at < bytes.length; at += ENTRY_BYTES) {
+    const trouble = TROUBLES.at(v.getUint8(at + 12));
+    if (trouble === undefined) return null;
+    const rid = ridText(v.getBigUint64(at, true));
+    troubled.push({ rid, addr: v.getUint32(at + 8, true), trouble });
+  }
+  return server === undefined ? null : { server, troubled };
+}
+
+/** Asks from the address `source` of this host; null: no answer came. */
+export async function askLeader(
+  reactor: Reactor,
+  source: number,
+  fsid: bigint,
+  leader: Leader,
+): Promise<Report | null> {
+  const question = QuorumMessage.alloc(), answer = Promise.withResolvers<Report | null>();
+  Object.assign(question, { fsid, version: STATUS, type: QUORUM_MSG_VOTE, from: leader.slot });
+  question.seal();
+  const socket = reactor.bindUdp({ addr: source, port: 0 }, (bytes, { addr, port }) => {
+    const isLeader = addr === leader.addr.addr && port === leader.addr.port;
+    if (isLeader) answer.resolve(decodeReport(bytes));
+  });
+  let timer: TimerId = 0;
+  const ask = (left: number): void => {
+    if (left === 0) return answer.resolve(null);
+    socket.send(question.bytes, leader.addr);
+    timer = reactor.setTimer(ASK_MS, () => ask(left - 1));
+  };
+  ask(ASKS);
+  try {
+    return await answer.promise;
+  } finally {
+    reactor.clearTimer(timer);
+    socket.close();
+  }
+}

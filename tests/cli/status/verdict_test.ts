@@ -1,0 +1,58 @@
+/** The status of simulated clusters: with a leader that reports, and with one that cannot. */
+
+import assert from "node:assert/strict";
+import { type Facts, statusOf } from "../../../cli/status/verdict.ts";
+import { ridText } from "../../../format/mount_name.ts";
+import { takeCensus } from "../../../net/census.ts";
+import { askLeader, type Report } from "../../../net/quorum/report.ts";
+import { FSID, SimCluster, type SimNode } from "../../helpers/sim_cluster.ts";
+
+async function cluster(): Promise<{ c: SimCluster; clients: SimNode[] }> {
+  const c = new SimCluster(1, { slots: 3, fence: "absent" });
+  for (const slot of [0, 1, 2]) c.node(slot);
+  const clients = [0x0a000101, 0x0a000102].map((addr) => c.node(null, { addr }));
+  await c.world.run(5_000);
+  return { c, clients };
+}
+
+async function factsOf(c: SimCluster, { rid, client, addr }: SimNode): Promise<Facts> {
+  const census = takeCensus(c.meta, FSID, c.world.random);
+  let report: Report | null | undefined;
+  void askLeader(c.world.process(addr), addr, FSID, census.leader!).then((r) => report = r);
+  await c.world.until(5_000, () => report !== undefined, "an answer, or none");
+  const serverTerm = client.state === "active" ? client.serverTerm : 0;
+  const names = { name: "", fsid: "", rid: ridText(rid), mountpoint: "/mnt" };
+  const mount = { ...names, phase: "mounted" as const, serverTerm };
+  return { mount, census, report: report ?? null, leaderSilentSecs: null };
+}
+
+function verdict(facts: Facts): string {
+  const { health, problems } = statusOf(facts);
+  return [health, ...problems].join("; ");
+}
+
+Deno.test("a dead client is seen from another: disconnected, then being fenced", async () => {
+  const { c, clients: [own, other] } = await cluster();
+  assert.equal(verdict(await factsOf(c, own)), "ok");
+  other.crash();
+  await c.world.run(100);
+  assert.equal(verdict(await factsOf(c, own)), "warning; the client at 10.0.1.2 is disconnected");
+  await c.world.run(21_000);
+  assert.equal(verdict(await factsOf(c, own)), "warning; the client at 10.0.1.2 is being fenced");
+});
+
+Deno.test("without a report the device, the connection and heartbeats decide", async () => {
+  const { c, clients: [own] } = await cluster();
+  const facts = { ...await factsOf(c, own), report: null };
+  assert.deepEqual([verdict(facts), statusOf(facts).leader?.answers], ["ok", false]);
+  assert.match(verdict({ ...facts, leaderSilentSecs: 3 }), /^critical; the leader .* not answer$/);
+  const behind = { ...facts, census: { ...facts.census, finalizedLogTrees: 64 } };
+  assert.equal(verdict(behind), "warning; 64 log trees wait to be merged");
+  c.leader!.crash();
+  await c.world.run(10);
+  assert.match(verdict(await factsOf(c, own)), /does not answer; this mount is not connected/);
+  assert.match(
+    verdict({ ...await factsOf(c, own), report: null }),
+    /^critical; .* has not started its server; .* is being fenced$/,
+  );
+});

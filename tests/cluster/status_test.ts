@@ -1,0 +1,69 @@
+/** `scoutfs status` on real mounts: while one waits, when all is well, and when a host has died. */
+
+import assert from "node:assert/strict";
+import type { Status } from "../../cli/status/verdict.ts";
+import { hostsTest, leaderOf, leaveClean, type TestHost } from "../helpers/hosts.ts";
+import { until } from "../helpers/volume.ts";
+
+/** Asks until the last line is this one; gives all that was printed. */
+async function says(host: TestHost, code: number, last: RegExp): Promise<string> {
+  for (let tries = 1;; tries++) {
+    const ran = await host.scoutfs("status", host.mnt);
+    if (ran.code === code && last.test(ran.out.trimEnd().split("\n").at(-1)!)) return ran.out;
+    assert.ok(tries < 200, `status ${ran.code}: ${ran.out}${ran.err}`);
+  }
+}
+
+const json = async (host: TestHost): Promise<Status> =>
+  JSON.parse((await host.scoutfs("status", "--json")).out);
+
+hostsTest(
+  "status tells on every host how the cluster is",
+  { count: 4, members: 3 },
+  async (hosts) => {
+    const [a, b, c, client] = hosts, dir = `${a.dir}/..`;
+    const none = await a.scoutfs("status");
+    assert.deepEqual([none.code, none.out], [3, ""]);
+    assert.match(none.err, /^no ScoutFS volume is mounted on this host\n/);
+
+    Deno.writeTextFileSync(`${dir}/key`, "k".repeat(32), { mode: 0o600 });
+    const fence = `#!/bin/sh\nuntil [ -e ${dir}/off ]; do sleep .1; done\n`;
+    Deno.writeTextFileSync(`${dir}/fence`, fence, { mode: 0o755 });
+    const options = `cluster_key=${dir}/key,fence_run=${dir}/fence`;
+    const mount = (host: TestHost) => host.mount(`quorum_slot_nr=${host.nr},${options}`);
+    const waiting = [mount(a), client.mount(options)];
+    for (const host of [a, client]) {
+      await says(host, 2, /^critical: there is no leader: 1 of 3 .* takes 2; this mount waits/);
+    }
+    await Promise.all([...waiting, mount(b)]);
+    await says(client, 1, /^warning: the member at 127.0.0.3:\d+ is not mounted$/);
+    await mount(c);
+    const leader = await leaderOf(hosts), rid = (await leader.control("rid")).trim();
+    for (const host of [c, client]) {
+      const out = await says(host, 0, /^ok: all is well$/);
+      assert.match(
+        out,
+        new RegExp(`^  leader +${leader.nr} +${leader.addr}:\\d+ +${rid} +mounted`, "m"),
+      );
+    }
+    const well = await json(leader);
+    assert.deepEqual(
+      [well.health, well.leader?.rid, well.members.length, well.clients.length, well.fencing],
+      ["ok", rid, 3, 1, []],
+    );
+
+    await leader.crash();
+    await says(leader, 2, /the process of this mount has ended/);
+    await until(() => hosts.some((host) => host.logged(`fencing ${rid}`)), "the request");
+    await says(client, 2, /^critical: the server of .* is starting.* is being fenced/);
+    assert.deepEqual((await json(client)).fencing, [{
+      rid,
+      address: leader.addr,
+      state: "fencing",
+    }]);
+    Deno.writeTextFileSync(`${dir}/off`, "");
+    await says(client, 1, /^warning: the member at \S+ is not mounted$/);
+    await mount(leader);
+    await leaveClean(hosts.toReversed());
+  },
+);

@@ -1,0 +1,74 @@
+/** Who gets an open quorum slot: nobody while a member would not learn of it, or without the key. */
+
+import assert from "node:assert/strict";
+import {
+  QUORUM_EVENT_BEGIN,
+  QUORUM_EVENT_END,
+  SM_SIZE,
+  SUPER_BLKNO,
+} from "../../../format/constants.ts";
+import { sealBlock } from "../../../format/crc32c.ts";
+import { SuperBlock } from "../../../format/super.ts";
+import { sleep } from "../../../fs/io/env.ts";
+import { type ClusterKey, deriveKey } from "../../../net/keys/keyring.ts";
+import { SmallBlocks } from "../../../net/quorum/blocks.ts";
+import { claimSlot } from "../../../net/quorum/claims.ts";
+import { FSID, SimCluster, slotAddr } from "../../helpers/sim_cluster.ts";
+
+/** Slots 0 and 1 are claimed, 2 is open; the member of slot 0 leads. */
+async function cluster(key: ClusterKey): Promise<SimCluster> {
+  const c = new SimCluster(1, { slots: 2, keys: [key] }), block = new Uint8Array(SM_SIZE);
+  c.meta.read(block, SUPER_BLKNO * SM_SIZE);
+  SuperBlock.at(block).qconf.setOpen(2);
+  sealBlock(block);
+  c.meta.write(block, SUPER_BLKNO * SM_SIZE);
+  c.node(0);
+  await c.world.run(2_000);
+  return c;
+}
+
+/** The slot that a third host gets, or why it gets none. */
+async function claim(c: SimCluster, key: ClusterKey): Promise<number | string> {
+  const { world, meta } = c, reactor = world.process(slotAddr(2));
+  let outcome: number | string | undefined;
+  void claimSlot({
+    device: meta,
+    blocks: new SmallBlocks(meta, FSID),
+    fsid: FSID,
+    rid: world.random.u64(),
+    addr: { addr: slotAddr(2), port: 42000 },
+    now: () => reactor.now(),
+    sleep: (ms) => sleep(reactor, ms),
+    below: (n) => world.random.below(n),
+    key,
+    onRefused: (why) => outcome = why,
+  }).then((slot) => outcome ??= slot);
+  await world.until(10_000, () => outcome !== undefined, "an answer");
+  return outcome!;
+}
+
+const openSlots = (c: SimCluster) => new SmallBlocks(c.meta, FSID).readSuper().qconf.openSlots();
+
+Deno.test("no slot is given while a member of the reference is mounted", async () => {
+  const c = await cluster(null), reference = new SmallBlocks(c.meta, FSID);
+  // As a follower it records its begin, and answers nothing.
+  const record = (event: number) => reference.record(1, event, 1, 77n, c.world.process(1));
+  record(QUORUM_EVENT_BEGIN);
+  assert.match(`${await claim(c, null)}`, /a mounted member would not learn of it/);
+  record(QUORUM_EVENT_END);
+  await c.world.run(5_000);
+  assert.deepEqual(openSlots(c), [2], "nor later, to a host that has become a client");
+  assert.equal(c.log.filter((line) => line.includes("member in slot 1 would not")).length, 1);
+  c.node(1);
+  assert.equal(await claim(c, null), 2);
+  assert.deepEqual([c.leader!.term, c.fenced.size], [1, 0]);
+});
+
+Deno.test("no slot is given to a host without the cluster's key", async () => {
+  const [key, other] = ["one", "other"].map((secret) => deriveKey(secret, FSID));
+  const c = await cluster(key);
+  c.node(1);
+  for (const wrong of [null, other]) assert.match(`${await claim(c, wrong)}`, /cluster key/);
+  assert.deepEqual(openSlots(c), [2]);
+  assert.equal(await claim(c, key), 2);
+});
