@@ -5,9 +5,9 @@
  * so each open gets a number, in the upper half of its handle. Those of a process end with any close
  * of the file, which only FLUSH tells: a round trip that an open must ask for in advance, or do
  * without for good (from Linux 5.16 on). It is asked for where locks are likely: of files that are
- * open for reading and writing, that another open writes, or that were locked before. A lock that is
- * taken by any other open is `unflushed`: it ends with the RELEASE, or when it is in somebody's way
- * and its process has the file open no longer.
+ * open for reading and writing (except as mkstemp(3) makes them), that another open writes, or that
+ * were locked before. A lock that is taken by any other open is `unflushed`: it ends with the RELEASE,
+ * or when it is in somebody's way and its process has the file open no longer.
  */
 
 import { getU64 } from "../../format/bytes.ts";
@@ -17,6 +17,7 @@ import { O_ACCMODE, O_RDWR } from "../../format/linux.ts";
 import type { Blocker, FileLocks } from "../engine/file_locks.ts";
 import { type FileLock, overlap } from "../engine/locked_file.ts";
 import { type CallerThreads, type Purpose, settledPurpose } from "../io/caller_threads.ts";
+import { O_EXCL } from "../sys/libc.ts";
 import * as abi from "./abi.ts";
 import type { HandlerTable, ServeContext } from "./handler.ts";
 import { isHiddenNode } from "./hidden_tree.ts";
@@ -132,7 +133,7 @@ export class LockHandlers {
 
   #goesUnflushed(ino: number, flags: number): boolean {
     const { kernel, cache } = this.context;
-    return kernel.minor >= abi.NOFLUSH_MINOR && (flags & O_ACCMODE) !== O_RDWR &&
+    return kernel.minor >= abi.NOFLUSH_MINOR && (flags & (O_ACCMODE | O_EXCL)) !== O_RDWR &&
       cache.writerCount(ino) <= (opensForWriting(flags) ? 1 : 0) && !this.#locks.knows(ino);
   }
 

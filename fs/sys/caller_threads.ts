@@ -130,15 +130,15 @@ export class ProcThreads implements CallerThreads {
   async hasOpen(process: number, ino: number): Promise<boolean> {
     const threads = namesIn(`/proc/${process}/task`);
     if (threads === null) return true;
-    // They share their descriptors, but one that ends shows none.
+    // One that ends shows no descriptors, and one may have its own.
     for (const thread of threads) {
       const dir = `/proc/${process}/task/${thread}/fdinfo`, names = namesIn(dir);
       if (names === null) return true;
       for (const name of names) {
         const info = await this.#read(`${dir}/${name}`);
-        if (info === "" || info?.includes(`\nino:\t${ino}\n`)) return true;
+        if (info === null) continue;
+        if (!info.includes("\nino:") || info.includes(`\nino:\t${ino}\n`)) return true;
       }
-      if (names.length > 0 && namesIn(dir)?.length) return false;
     }
     return false;
   }

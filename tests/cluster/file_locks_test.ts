@@ -62,6 +62,22 @@ testUnless(whyNoMounts() ?? whyNoExt4(), "file locks are those of ext4", async (
   assert.ok(await withHosts({ count: 2 }, compare), "no loop device could be attached");
 });
 
+hostsTest(
+  "closes of files that nobody is likely to lock send no FLUSH",
+  { count: 1 },
+  async (hosts) => {
+    const [host] = hosts, flushes = async () => (await host.log()).match(/request FLUSH/g)?.length;
+    await host.mount("quorum_slot_nr=0,log_requests=1");
+    const opens = ["'w', O_WRONLY | O_CREAT", "'r', O_RDONLY", "'x', O_RDWR | O_CREAT | O_EXCL"];
+    const calls = [...opens, "'r', O_RDWR"].map((args) => `close(open(${args}))`);
+    await host.sh(`python3 -c "from os import *; mknod('r'); ${calls.join("; ")}"`);
+    await leaveClean(hosts);
+    const [major, minor] = Deno.osRelease().split(".").map(Number);
+    if (major * 100 + minor >= 516) assert.equal(await flushes(), 1);
+    else assert.ok(await flushes());
+  },
+);
+
 hostsTest("local_locks keeps them on their host, and all say so", { count: 2 }, async (hosts) => {
   const [a, b] = hosts, everywhere = (host: TestHost) => state(host, "file_locks_everywhere");
   await a.mount();
