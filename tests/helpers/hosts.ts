@@ -23,11 +23,13 @@ import {
 } from "./volume.ts";
 import { testUnless, whyNoLoops } from "./needs.ts";
 
-const PROGRAM = new URL("../../scoutfs.ts", import.meta.url).pathname;
+export const PROGRAM = new URL("../../scoutfs.ts", import.meta.url).pathname;
 
 export class TestHost {
   /** More variables for its commands. */
   variables: Record<string, string> = {};
+  /** The version that its commands run. */
+  program = PROGRAM;
 
   constructor(
     readonly nr: number,
@@ -50,7 +52,7 @@ export class TestHost {
   }
 
   async scoutfs(...args: string[]): Promise<Ran> {
-    const command = ["run", "-A", "--no-check", PROGRAM, ...args];
+    const command = ["run", "-A", "--no-check", this.program, ...args];
     return withoutPatience(
       await run(Deno.execPath(), command, { env: { ...this.env, ...this.variables } }),
     );
@@ -130,17 +132,21 @@ export interface HostsOptions {
   bytes?: number;
   /** Where the images are made. */
   store?: string;
+  /** Another version's scoutfs.ts, which the hosts begin with. */
+  program?: string;
 }
 
 /** Runs `body` with hosts on one new volume; false where there are no loop devices to be had. */
 export async function withHosts(
-  { count, members = count, mkfs, bytes = 256 << 20, store = tmpdir() }: HostsOptions,
+  { count, members = count, mkfs, bytes = 256 << 20, store = tmpdir(), program = PROGRAM }:
+    HostsOptions,
   body: (hosts: TestHost[]) => Promise<void>,
 ): Promise<boolean> {
   const dir = await Deno.realPath(await Deno.makeTempDir({ dir: store, prefix: "scoutfs-hosts-" }));
   const hosts: TestHost[] = [];
   try {
     if (!await attach(dir, count, bytes, hosts)) return false;
+    for (const host of hosts) host.program = program;
     const port = freePort();
     const slots = hosts.slice(0, members).flatMap((h) => ["-Q", `${h.nr},${h.addr},${port}`]);
     const [first] = hosts;

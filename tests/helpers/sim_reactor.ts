@@ -93,13 +93,14 @@ export class SimWorld {
   readonly #cuts = new Set<string>();
   /** A failure to report from `run`: an exception in some callback. */
   failure: unknown = null;
-  /** Sees what is sent, and may change the bytes. */
-  tap: (sent: Sent) => void = () => {};
 
   constructor(seed: number, net: Partial<NetOptions> = {}) {
     this.random = new SeededRandom(seed);
     this.net = { minDelay: 0.1, maxDelay: 2, udpLoss: 0, udpDuplicate: 0, chunked: true, ...net };
   }
+
+  /** For tests to replace: it sees what is sent, and may change the bytes. */
+  tap(_sent: Sent): void {}
 
   /** The reactor of a new process on the host with address `addr`. */
   process(addr: number): SimReactor {
