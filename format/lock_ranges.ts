@@ -55,6 +55,9 @@ export function indexLockRange(type: number, seq: number): LockRange {
   };
 }
 
+/** No transaction gets this number: its meta_seq lock covers no items (cluster §32). */
+export const TRANS_LOCK_SEQ = 2 ** 52;
+
 export const ORPHAN_LOCK_RANGE: LockRange = {
   start: Key.of(ZONE_ORPHAN, 0, TYPE_ORPHAN),
   end: Key.of(ZONE_ORPHAN, 0, TYPE_ORPHAN, U64_MAX),

@@ -62,6 +62,7 @@ function mountOptions({ fs, tellOptions, log }: LiveParts): HiddenDirectory {
         }
         log(`mount option ${name} is now ${liveOption(options, name)}`);
         if (name === "orphan_scan_delay_ms") fs.orphans.reschedule();
+        if (name === "commit") fs.trans.reschedule();
       },
     });
   }

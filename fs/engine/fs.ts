@@ -224,6 +224,8 @@ export abstract class Fs {
       clock: parts.clock,
       items: this.items,
       roots: this.roots,
+      locks: this.locks,
+      options: this.options,
       limits: this.limits,
       log: this.log,
       onDefect: (e) => this.#defect(e),

@@ -37,6 +37,7 @@ import {
   QUOTA_LOCK_RANGE,
   RENAME_LOCK_RANGE,
   TOTL_LOCK_RANGE,
+  TRANS_LOCK_SEQ,
 } from "../../format/lock_ranges.ts";
 import {
   CMD_LOCK,
@@ -72,6 +73,9 @@ import {
 function reduced(mode: number, next: number): number {
   return next === LOCK_READ && readable(mode) ? LOCK_READ : LOCK_NULL;
 }
+
+const isOfTransactions = (lock: ClusterLock): boolean =>
+  lock.rank === RANK_INDEX && lock.start.second === TRANS_LOCK_SEQ;
 
 function use(lock: ClusterLock, mode: number): void {
   lock.users[mode]!++;
@@ -129,6 +133,8 @@ export class LockClient {
   #stopped = false;
   /** Counts grants and root fetches, to tell which came first. */
   tick = 0;
+  /** The lock of open transactions is to go: commits, and calls `release` before the next opens. */
+  onLoseTransactions: (release: () => void) => Promise<void> | void = (release) => release();
 
   constructor(
     private readonly link: ServerLink,
@@ -175,6 +181,11 @@ export class LockClient {
       `no index of type ${type}`,
     );
     return this.#add(map, group, new ClusterLock(RANK_INDEX, indexLockRange(type, seq), -1));
+  }
+
+  /** READ or WRITE; it covers no items (trans_lock.ts). */
+  transactions(): ClusterLock {
+    return this.index(TYPE_INODE_INDEX_META_SEQ, TRANS_LOCK_SEQ);
   }
 
   /** WRITE_ONLY only. */
@@ -421,7 +432,7 @@ export class LockClient {
     for (let looked = 0; looked < 64 && ring.length > 0; looked++) {
       if (this.#hand >= ring.length) this.#hand = 0;
       const lock = ring[this.#hand]!;
-      if (!lock.idle) {
+      if (!lock.idle || isOfTransactions(lock)) {
         this.#hand++;
       } else if (lock.mode === LOCK_NULL) {
         this.#freeIfIdle(lock);
@@ -455,7 +466,7 @@ export class LockClient {
 
   /** An invalidation has become the first: the lock stays open for what is to be waited out. */
   #defer(lock: ClusterLock): void {
-    if (this.#stopped) return this.#advance(lock);
+    if (this.#stopped || isOfTransactions(lock)) return this.#advance(lock);
     const tenure = lock.tenure.keep(this.clock, lock);
     const losesInodes = lock.firstIno >= 0 && lock.invalidations[0]!.next === LOCK_NULL;
     const names = losesInodes ? this.hooks.recallNames(lock.firstIno) : null;
@@ -536,6 +547,13 @@ export class LockClient {
       if (lock.rank === RANK_QUOTA && !readable(next)) this.hooks.onInvalidateQuota();
     }
     if (next !== LOCK_READ) this.hooks.dropItems(lock);
+    const release = () => this.#finish(lock, inv, closedAt);
+    if (next === LOCK_NULL && !this.#stopped && isOfTransactions(lock)) {
+      await this.onLoseTransactions(release);
+    } else release();
+  }
+
+  #finish(lock: ClusterLock, inv: Invalidation, closedAt: number): void {
     lock.invalidatingMode = LOCK_NULL;
     lock.working = false;
     lock.invalidations.shift();

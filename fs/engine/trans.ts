@@ -1,6 +1,7 @@
 /**
  * The client's transaction (transactions-and-logs §11, §12): one is open at any time after mount; a
- * commit writes it and opens the next.
+ * commit writes it and opens the next. After a commit for a walk (trans_lock.ts) the mount rests in
+ * "reopening", until somebody needs a transaction or one is due.
  *
  *   none ─ open() ─► open ─ commit ─► draining ─► writing ─ COMMIT_LOG_TREES ─► reopening ─► open
  *
@@ -58,10 +59,13 @@ import { appendSrch } from "../trees/srch_file.ts";
 import { type CommitEnv, CommitSteps } from "./commit_steps.ts";
 import { SyncLoop } from "./sync_loop.ts";
 import { Room } from "./trans_room.ts";
+import { TransLock } from "./trans_lock.ts";
+import type { LockClient } from "./lock_client.ts";
 import type { DeferredWrites } from "./deferred_writes.ts";
 
 /**
- * A commit's deadline after the previous one, even when nothing is dirty: the cluster relies on it.
+ * How long a transaction without changes stays open, which the cluster relies on; also one with
+ * changes, unless the option `commit` says otherwise.
  */
 const COMMIT_INTERVAL_MS = 10_000;
 /** What others get of the server's time before it opens a transaction that nobody waits for. */
@@ -83,6 +87,8 @@ export interface TransEnv extends CommitEnv {
   readonly data: Device;
   readonly deferred: DeferredWrites;
   readonly roots: Roots;
+  readonly locks: LockClient;
+  readonly options: { readonly commitSeconds: number };
   readonly limits: { readonly dirtyItemBytes: number };
   /**
    * A commit met something that cannot be, or damage that no repetition gets around; the
@@ -140,6 +146,7 @@ export class Trans implements Transactions {
   onNewLogTree: () => void = () => {};
   /** Holds that were asked for: while it stays the same no operation changed an item. */
   holds = 0;
+  readonly lock: TransLock;
   #state: State = "none";
   #open: Opened | null = null;
   #seq = 0;
@@ -148,12 +155,20 @@ export class Trans implements Transactions {
   #srch: SrchEntry[] = [];
   #inodeDelta = 0;
   #deadline: TimerId | null = null;
+  #openedAt = 0;
   #closing = false;
+  #isLast = false;
   #reclaiming: Promise<void> | null = null;
   /** The next transaction was asked for and is not open yet. */
   #nextAsked = false;
   /** The server has asked for the commit of the transaction that is about to open. */
   #syncAsked = false;
+  /** The first transaction is open, or will never be. */
+  #began: Promise<unknown> = Promise.resolve();
+  /** The transaction ends, or has ended, for a walk. */
+  #resting = false;
+  /** While the lock of open transactions is being given up, the next one is not asked for. */
+  #barred: Promise<void> | null = null;
   #endPause: () => void = () => {};
   readonly #writer: BlockWriter;
   readonly #steps: CommitSteps;
@@ -163,11 +178,14 @@ export class Trans implements Transactions {
   constructor(private readonly env: TransEnv) {
     this.#writer = new BlockWriter(env.cache);
     this.#steps = new CommitSteps(env, this);
+    this.lock = new TransLock(env.locks, env.clock);
+    env.locks.onLoseTransactions = (release) => this.#endForWalk(release);
     env.link.setHandler(CMD_SYNC_LOG_TREES, (_payload, respond) => {
       respond(NO_PAYLOAD);
       if (this.#state === "open" && !this.#closing) this.#start();
       // A commit that has not asked for the next transaction yet is what the server wants.
       else this.#syncAsked = this.#nextAsked;
+      if (this.#resting && this.#cycle !== null) this.#want(this.#cycle);
     });
   }
 
@@ -200,6 +218,11 @@ export class Trans implements Transactions {
   /** A commit is being written: no item can change. */
   get isFrozen(): boolean {
     return this.#state === "writing" || this.#state === "reopening";
+  }
+
+  /** No transaction will be opened before one is needed. */
+  get isResting(): boolean {
+    return this.#resting;
   }
 
   /** Whether the next transaction can be counted on to have so many data blocks, and metadata. */
@@ -379,7 +402,13 @@ export class Trans implements Transactions {
   }
 
   /** Opens the first transaction; an error fails the mount. */
-  async open(): Promise<void> {
+  open(): Promise<void> {
+    const opened = this.#openFirst();
+    this.#began = opened.catch(() => {});
+    return opened;
+  }
+
+  async #openFirst(): Promise<void> {
     assert(this.#state === "none", "a transaction is opened twice");
     const lt = await this.#getLogTrees();
     try {
@@ -389,15 +418,17 @@ export class Trans implements Transactions {
     }
   }
 
-  /** Unmount: one last whole commit; no operations any more. */
+  /**
+   * Unmount: one last commit; no operations any more. It opens no transaction, which would hold the
+   * indexes back for as long as a member has to stay for the quorum.
+   */
   async close(): Promise<void> {
     this.#closing = true;
     if (this.#state === "none" || this.#state === "dead") return;
     // One that is under way may have begun before the last change.
     while (this.#cycle !== null) await this.#want(this.#cycle).opened.promise;
-    for (let c: Cycle | null = this.#start(); c !== null; c = this.#cycle) await c.opened.promise;
-    this.#clearDeadline();
-    this.#state = "none";
+    this.#isLast = true;
+    await this.#start().opened.promise;
   }
 
   /** Forced unmount: nothing is written any more, everything that waits fails. */
@@ -405,12 +436,33 @@ export class Trans implements Transactions {
     if (this.#state === "dead") return;
     this.#state = "dead";
     this.#clearDeadline();
+    this.#endPause();
     const error = errnoError(ENOLINK);
     const cycle = this.#cycle;
     if (cycle !== null) {
       for (const g of [cycle.durable, cycle.itemsClean, cycle.opened]) {
         g.fail(error);
       }
+    }
+  }
+
+  /** Commits all that was done up to now, and calls `release` while no transaction is open. */
+  async #endForWalk(release: () => void): Promise<void> {
+    await this.#began;
+    await this.env.deferred.applied;
+    const barred = Promise.withResolvers<void>();
+    this.#barred = barred.promise;
+    try {
+      if (this.#nextAsked) await this.#cycle?.opened.promise;
+      this.checkAlive();
+      if (this.#state !== "none") {
+        this.#resting = true;
+        await (this.#cycle ?? this.#start()).durable.promise;
+      }
+      release();
+    } finally {
+      this.#barred = null;
+      barred.resolve();
     }
   }
 
@@ -464,7 +516,7 @@ export class Trans implements Transactions {
     if (wrote && !env.link.ownServer) {
       await this.#steps.run("flushing the metadata device", () => env.cache.queue.flush());
     }
-    let { opened } = await this.#steps.run(
+    const { opened } = await this.#steps.run(
       "COMMIT_LOG_TREES",
       () => this.#commitLogTrees(lt, promised),
     );
@@ -475,18 +527,23 @@ export class Trans implements Transactions {
     while (!items.markClean(CLEAN_CHUNK_PAGES)) await this.#steps.slice();
     this.#state = "reopening";
     cycle.itemsClean.pass();
-    if (opened === null) await this.#pause(cycle);
+    const next = this.#isLast ? null : await this.#getNext(cycle, opened);
+    if (next === null) this.#state = "none";
+    else this.#install(next);
+    this.#cycle = null;
+    cycle.opened.pass();
+  }
 
-    const next = await this.#steps.run("GET_LOG_TREES", async () => {
+  /** `opened`: the answer to a request that went with the commit. */
+  async #getNext(cycle: Cycle, opened: Promise<LogTrees> | null): Promise<LogTrees> {
+    if (opened === null) await this.#pause(cycle);
+    return await this.#steps.run("GET_LOG_TREES", async () => {
       const asked = opened ?? this.#getLogTrees();
       opened = null;
       const lt = await asked;
       // A server that took the two requests in the other order told of the transaction that ends.
       return this.#follows(lt) ? lt : await this.#getLogTrees();
     });
-    this.#install(next);
-    this.#cycle = null;
-    cycle.opened.pass();
   }
 
   /** Writes file data and metadata: in this order, or at the same time. */
@@ -537,9 +594,20 @@ export class Trans implements Transactions {
    * first who waited for this commit elsewhere: they get their lock and read what is under it.
    */
   async #pause(cycle: Cycle): Promise<void> {
-    if (cycle.wanted || this.#closing) return await sleep(this.env.clock, 0);
+    if (cycle.wanted || this.#closing) await sleep(this.env.clock, 0);
+    else await this.#untilWanted(PAUSE_MS);
+    if (this.#resting && !cycle.wanted && !this.#closing) {
+      await this.#untilWanted(COMMIT_INTERVAL_MS - PAUSE_MS);
+    }
+    while (this.#barred !== null) await this.#barred;
+    this.#resting = false;
+    // At once: nothing may take the lock away between the bar and the request.
+    this.#nextAsked = true;
+  }
+
+  async #untilWanted(ms: number): Promise<void> {
     await new Promise<void>((resolve) => {
-      const timer = this.env.clock.setTimer(PAUSE_MS, resolve);
+      const timer = this.env.clock.setTimer(ms, resolve);
       this.#endPause = () => {
         this.env.clock.clearTimer(timer);
         resolve();
@@ -573,7 +641,9 @@ export class Trans implements Transactions {
     // On small devices a pool is flagged long before it runs out.
     const lacksData = lt.dataAvail.isLow && lt.dataAvail.totalLen < DATA_REFILL_BLOCKS / 4;
     // A repetition stays paired, whoever leads now: it may need the second answer as its proof.
-    const paired = this.#nextAsked || (link.ownServer && !lt.metaAvail.isLow && !lacksData);
+    const goesOn = !this.#resting && !this.#isLast;
+    const paired = this.#nextAsked ||
+      (link.ownServer && goesOn && !lt.metaAvail.isLow && !lacksData);
     const committed = link.request(CMD_COMMIT_LOG_TREES, lt.bytes);
     committed.catch(() => {}); // Looked at below.
     const opened = paired ? this.#getLogTrees() : null;
@@ -603,6 +673,7 @@ export class Trans implements Transactions {
 
   async #getLogTrees(): Promise<LogTrees> {
     this.#nextAsked = true;
+    this.lock.cover();
     const payload = await this.env.link.request(CMD_GET_LOG_TREES, NO_PAYLOAD);
     if (payload.length !== LogTrees.SIZE) throw new FormatError("a log tree of a wrong size");
     return LogTrees.at(payload);
@@ -632,13 +703,27 @@ export class Trans implements Transactions {
     this.#seq = lt.getTransSeq;
     env.items.beginTransaction(this.#seq, lt.nr);
     this.#state = "open";
-    const delay = this.#syncAsked ? 0 : COMMIT_INTERVAL_MS;
+    this.#openedAt = env.clock.now();
+    if (this.#syncAsked) this.#deadline = env.clock.setTimer(0, () => this.#start());
+    else this.#commitWhenDue();
     this.#nextAsked = this.#syncAsked = false;
     if (isNew) this.onNewLogTree();
-    this.#deadline = env.clock.setTimer(delay, () => {
-      this.#deadline = null;
-      if (this.#state === "open") this.#start();
-    });
+  }
+
+  /** The option `commit` has changed. */
+  reschedule(): void {
+    if (this.#state !== "open") return;
+    this.#clearDeadline();
+    this.#commitWhenDue();
+  }
+
+  #commitWhenDue(): void {
+    const { clock, options } = this.env, age = clock.now() - this.#openedAt;
+    const chosen = options.commitSeconds * 1000 || COMMIT_INTERVAL_MS, isEmpty = this.#isEmpty;
+    const left = (isEmpty ? COMMIT_INTERVAL_MS : chosen) - age;
+    // An empty one may get a change at any moment.
+    const ms = Math.max(0, Math.min(left, chosen));
+    this.#deadline = clock.setTimer(ms, () => left <= 0 ? this.#start() : this.#commitWhenDue());
   }
 
   #clearDeadline(): void {

@@ -48,15 +48,18 @@ import { Walks } from "./walks.ts";
 /** interfaces §9.1. */
 export async function walkInodesIoctl(fs: Fs, rq: IoctlRequest): Promise<IoctlReply> {
   const arg = argument(rq, IocWalkInodes);
-  const { index } = arg, walks = rq.syncArrives ? null : Walks.of(fs);
+  const { index } = arg, walks = Walks.of(fs);
   const first = { seq: arg.first.major, ino: arg.first.ino };
   const last = { seq: arg.last.major, ino: arg.last.ino };
-  if (walks !== null && !walks.resume(index, first)) await commitOwnChanges(fs);
-  const found = await walkInodes(fs, index, first, last, Math.min(arg.nrEntries, MAX_ENTRIES));
+  const call = walks.resume(index, first, fs.clock.now());
+  if (call === "begins" && !rq.syncArrives) await commitOwnChanges(fs);
+  const beginning = call === "continues" ? null : { cancel: rq.cancel };
+  const max = Math.min(arg.nrEntries, MAX_ENTRIES);
+  const found = await walkInodes(fs, index, first, last, max, beginning);
   await fs.callerMemory.write(rq.caller.pid, arg.entriesPtr, found.bytes);
-  if (walks !== null && found.count > 0) {
+  if (found.count > 0) {
     const end = IocWalkInodesEntry.at(found.bytes, (found.count - 1) * IocWalkInodesEntry.SIZE);
-    walks.pause(index, { seq: end.major, ino: end.ino + 1n });
+    walks.pause(index, { seq: end.major, ino: end.ino + 1n }, found.isFull ? null : fs.clock.now());
   }
   return returns(found.count);
 }

@@ -3,7 +3,8 @@
  * number.
  *
  * Guarantee: nothing is returned above the stable cutoff, the greatest sequence number at or below
- * which no mount has an open transaction; so what was walked once never grows behind the walker.
+ * which no mount has an open transaction; so what was walked once never grows behind the walker. A
+ * walk that begins has the cutoff raised first, above all that was synced before.
  */
 
 import {
@@ -19,7 +20,7 @@ import { errnoError, StaleError } from "../io/errors.ts";
 import { TimeSlice } from "../io/time_slice.ts";
 import { nextKeyHint } from "../trees/forest.ts";
 import type { Fs } from "../engine/fs.ts";
-import type { Op } from "../engine/op.ts";
+import type { Cancel, Op } from "../engine/op.ts";
 import { whenLoaded } from "../trees/block_miss.ts";
 
 /** Index numbers of the interface (interfaces §9.1). */
@@ -72,8 +73,31 @@ const U64_MAX = 0xffff_ffff_ffff_ffffn;
 export async function stableSeq(fs: Fs): Promise<number> {
   // A sync returns before the next transaction is open, and until then the server's answer may be one
   // short of what was just committed: its inodes would be in no place of an index.
-  if (fs.trans.isFrozen) await fs.trans.commit();
-  return NetU64.at(await fs.link.request(CMD_GET_LAST_SEQ, new Uint8Array(0))).value;
+  const { trans } = fs;
+  if (trans.isFrozen && !trans.isResting) await trans.commit();
+  const rested = trans.isResting;
+  const { value } = NetU64.at(await fs.link.request(CMD_GET_LAST_SEQ, new Uint8Array(0)));
+  if (!rested && !trans.isResting) return value;
+  // With no transaction open anywhere, the answer counts grants that the next server will not know of.
+  return Math.min(value, (await fs.committed.superBlock()).seq);
+}
+
+/** As `stableSeq`, but no less than any transaction of index `type` that was synced before. */
+async function currentSeq(fs: Fs, type: number, cancel?: Cancel): Promise<number> {
+  const ended = fs.trans.lock.endOthers();
+  await (cancel?.unless(ended) ?? ended);
+  const cutoff = await stableSeq(fs);
+  if (cutoff + 1 !== fs.trans.seq) return cutoff;
+  // Our own transaction is the oldest. It need not end unless it hides an entry.
+  const next = await nextKey(fs, Key.of(ZONE_INODE_INDEX, 0, type, cutoff + 1));
+  if (next?.zone !== ZONE_INODE_INDEX || next.type !== type) return cutoff;
+  await fs.trans.commit();
+  return await stableSeq(fs);
+}
+
+/** A call that begins a walk, as opposed to one that continues it. */
+export interface WalkBeginning {
+  readonly cancel: Cancel | undefined;
 }
 
 /**
@@ -86,10 +110,14 @@ export async function walkInodes(
   first: IndexPosition,
   last: IndexPosition,
   max: number,
+  beginning: WalkBeginning | null = null,
 ): Promise<IndexEntries> {
   if (index !== WALK_META_SEQ && index !== WALK_DATA_SEQ) throw errnoError(EINVAL);
   const type = index === WALK_META_SEQ ? TYPE_INODE_INDEX_META_SEQ : TYPE_INODE_INDEX_DATA_SEQ;
-  const cutoff = await stableSeq(fs);
+  let cutoff = await stableSeq(fs);
+  if (beginning !== null && last.seq > cutoff) {
+    cutoff = await currentSeq(fs, type, beginning.cancel);
+  }
   const end = BigInt(last.seq) > BigInt(cutoff)
     ? Key.of(ZONE_INODE_INDEX, 0, type, cutoff, U64_MAX)
     : Key.of(ZONE_INODE_INDEX, 0, type, last.seq, last.ino);
