@@ -16,6 +16,7 @@ import { outlastKeptNames } from "./fresh_offline.ts";
 import type { HandlerTable, ServeContext } from "./handler.ts";
 import { requestHandlers } from "./handlers.ts";
 import { addHiddenTree, type HiddenDirectory } from "./hidden_tree.ts";
+import { InodesInUse, type Refresher } from "./in_use.ts";
 import { IoctlMemory } from "./ioctl_memory.ts";
 import { KernelCache } from "./kernel_cache.ts";
 import { Listers } from "./listers.ts";
@@ -37,6 +38,8 @@ export interface FrontParts
   /** What `.scoutfs` has besides inodes by number. */
   readonly hiddenFiles: HiddenDirectory;
   readonly copyMemory: CopyMemory;
+  /** None for a kernel that asks for whatever it uses. */
+  readonly refresher?: Refresher;
   /** So many requests wait for offline data now. */
   readonly onWaiters: (count: number) => void;
 }
@@ -51,6 +54,7 @@ export interface Front {
 export function assembleFront(parts: FrontParts): Front {
   const { fs, threads } = parts, context = contextOf(parts);
   const handlers = requestHandlers(context);
+  if (parts.refresher !== undefined) new InodesInUse(context, parts.refresher).begin(handlers);
   const memory = fs.callerMemory = new IoctlMemory(context, parts.copyMemory);
   handlers[abi.IOCTL] = memory.around(withoutPages(context, handlers[abi.IOCTL]!));
   const rules = new AliasRules(fs, threads);

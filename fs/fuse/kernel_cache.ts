@@ -151,6 +151,11 @@ export class KernelCache {
     return this.#writers.has(ino) ? LOCK_WRITE : LOCK_READ;
   }
 
+  /** Requests that wait keep pages of `ino` locked. */
+  hasLockedPages(ino: number): boolean {
+    return this.#pages.hasLocked(ino);
+  }
+
   /** A READ that fills pages is about to be answered. */
   filled(ino: number): void {
     this.#filled.add(ino);

@@ -9,7 +9,7 @@
  */
 
 import { setU64 } from "../../format/bytes.ts";
-import { ENOENT } from "../../format/errno.ts";
+import { EFAULT, ENOENT } from "../../format/errno.ts";
 import { sleep } from "../io/env.ts";
 import type { FsError } from "../io/errors.ts";
 import { type BlockingCalls, SYS } from "../sys/blocking_calls.ts";
@@ -17,6 +17,7 @@ import { errno, libc, sysError } from "../sys/libc.ts";
 import type { SystemReactor } from "../sys/reactor.ts";
 import { RingWriter } from "../sys/ring_writer.ts";
 import { NOTIFY_INVAL_ENTRY, NOTIFY_INVAL_INODE, NOTIFY_PRUNE, OUT_HEADER } from "./abi.ts";
+import { allocSizeNotice, putSizeNotice } from "./size_notice.ts";
 
 const INVAL_INODE = OUT_HEADER + 24;
 const INVAL_ENTRY = OUT_HEADER + 16;
@@ -65,6 +66,7 @@ export interface NotifierParts {
 export class Notifier implements KernelNotifier, NameNotifier {
   readonly #attributes = invalInode(0, -1, 0);
   readonly #ring: RingWriter | null;
+  readonly #spareNotices: Uint8Array<ArrayBuffer>[] = [];
 
   constructor(private readonly parts: NotifierParts) {
     this.#ring = RingWriter.open(parts.reactor, parts.fd);
@@ -84,6 +86,15 @@ export class Notifier implements KernelNotifier, NameNotifier {
     // Length 0: to the end.
     const length = to === Number.MAX_SAFE_INTEGER ? 0 : to - from;
     this.#check(await this.#write(invalInode(ino, from, length).bytes), ino);
+  }
+
+  /** Raises the kernel's size of a file, and then waits for an unanswered READ of its last page. */
+  async growTo(ino: number, size: number): Promise<void> {
+    const notice = this.#spareNotices.pop() ?? allocSizeNotice();
+    putSizeNotice(notice, ino, size);
+    const code = await this.#write(notice, EFAULT);
+    this.#spareNotices.push(notice);
+    this.#check(code, ino);
   }
 
   async dropName(dir: number, name: Uint8Array): Promise<void> {
@@ -107,14 +118,15 @@ export class Notifier implements KernelNotifier, NameNotifier {
     return new Promise((resolve) => this.parts.reactor.defer(resolve));
   }
 
-  /** From another thread; its errno, or 0. */
-  async #write(bytes: Uint8Array<ArrayBuffer>): Promise<number> {
+  /** From another thread; its errno, or 0, also for the one that is `expected`. */
+  async #write(bytes: Uint8Array<ArrayBuffer>, expected = 0): Promise<number> {
     const { reactor, fd, calls } = this.parts;
     for (let tried = 0;; tried++) {
       const written = tried === 0 && this.#ring !== null
         ? this.#ring.write(bytes)
         : calls.call(SYS.write, [fd, bytes, bytes.length]);
       const code = Math.max(0, -await written);
+      if (code === expected) return 0;
       if (tried === TRIES || this.#isDone(code)) return code;
       if (tried > 0) await sleep(reactor, RETRY_MS);
     }

@@ -26,6 +26,11 @@ export class Remounts {
     return this.#options = ["strictatime", ...entry.options, entry.readOnly ? "ro" : "rw"];
   }
 
+  /** Where the root is mounted; undefined once it is detached. */
+  get target(): string | undefined {
+    return this.#watch.entries().find(({ root }) => root === "/")?.target;
+  }
+
   get readOnly(): boolean {
     return isReadOnly(this.options());
   }

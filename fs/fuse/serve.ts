@@ -15,6 +15,7 @@ import { answerInit, type KernelFeatures, newestKernel } from "./init.ts";
 import type { KernelOffer } from "./kernels.ts";
 import { NameLeases } from "./name_leases.ts";
 import { Notifier } from "./notify.ts";
+import { systemRefresher } from "./refresher.ts";
 import type { Remounts } from "./remounts.ts";
 import { RequestLog } from "./request_log.ts";
 import { FuseSession, type Handler } from "./session.ts";
@@ -54,10 +55,12 @@ export function serve(options: ServeOptions): FuseSession {
   const receive = () => session.receive();
   const watch = leaseHost(reactor);
   if (watch === null) log("names are not cached: /proc hides threads or their stacks");
+  const notifier = new Notifier({ reactor, fd, calls, receive, onFailed: (e) => fs.fail(e) });
   const { handlers, onInterrupt } = assembleFront({
     fs,
     kernel,
-    notifier: new Notifier({ reactor, fd, calls, receive, onFailed: (e) => fs.fail(e) }),
+    notifier,
+    refresher: systemRefresher(notifier, options),
     leases: new NameLeases(reactor, fs.refs, watch),
     remounts: options.remounts,
     getsSync: options.blockDevice && options.imageFile !== true,

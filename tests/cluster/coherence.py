@@ -1,5 +1,6 @@
 """coherence.py CASE A B: what is done in directory A is seen in B, the same one on another host."""
 
+import ctypes
 import mmap
 import os
 import sys
@@ -7,7 +8,6 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-case, a, b = sys.argv[1], Path(sys.argv[2]), Path(sys.argv[3])
 PAGE = mmap.PAGESIZE
 
 
@@ -20,6 +20,23 @@ def together(*jobs):
     with ThreadPoolExecutor(len(jobs)) as pool:
         for done in [pool.submit(job) for job in jobs]:
             done.result()
+
+
+def eventually(holds):
+    deadline = time.monotonic() + 60
+    while not holds():
+        assert time.monotonic() < deadline
+        time.sleep(0.1)
+
+
+def map_unchecked(fd, length):
+    """What reads a byte of the mapping, or gives None for SIGBUS. Python's own mmap calls fstat."""
+    libc = ctypes.CDLL(None)
+    libc.mmap.restype = ctypes.c_void_p
+    none, zero = ctypes.c_void_p(), ctypes.c_long()
+    start = libc.mmap(none, ctypes.c_size_t(length), mmap.PROT_READ, mmap.MAP_SHARED, fd, zero)
+    out, into = os.pipe()
+    return lambda at: os.read(out, 1) if libc.write(into, ctypes.c_void_p(start + at), 1) > 0 else None
 
 
 def an_open_file_shows_every_change():
@@ -152,6 +169,59 @@ def a_mapped_file_is_written_anew():
         assert mapping[::PAGE] == letter * 4
 
 
+def a_mapping_grows_with_what_its_first_page_says():
+    writer, reader = both(b"0" * PAGE)
+    peek = map_unchecked(reader, 10 * PAGE)
+    for i in range(1, 9):
+        os.pwrite(writer, b"x" * PAGE, i * PAGE)
+        os.pwrite(writer, b"%d" % i, 0)
+        assert [peek(0), peek(i * PAGE), peek((i + 1) * PAGE)] == [b"%d" % i, b"x", None]
+
+
+def a_mapping_grows_unasked():
+    writer, reader = both(b"")
+    peek = map_unchecked(reader, 2 * PAGE)
+    for at in 0, PAGE:
+        os.pwrite(writer, b"x", at)
+        os.fsync(writer)
+        eventually(lambda: peek(at) == b"x")
+
+
+def seeking_the_end_beside_a_busy_neighbour():
+    writer, reader = both(b"")
+    neighbour, size = os.open(a / "neighbour", os.O_CREAT | os.O_WRONLY), 0
+
+    def disturb():
+        while size < 40:
+            os.pwrite(neighbour, b"x", 0)
+            time.sleep(0.001)
+
+    def seek():
+        nonlocal size
+        try:
+            for size in range(1, 41):
+                os.pwrite(writer, b"x", size - 1)
+                assert os.lseek(reader, 0, os.SEEK_END) == size
+        finally:
+            size = 40
+
+    together(disturb, seek)
+
+
+def a_working_directory_follows_moves():
+    (a / "old/here").mkdir(parents=True)
+    os.chdir(b / "old/here")
+    for moves, place in (
+        ([("old", "new")], "new/here"),
+        ([("new/here", "up"), ("new", "up/down")], "up"),
+    ):
+        for old, new in moves:
+            (a / old).rename(a / new)
+        os.fsync(os.open(a, os.O_RDONLY))
+        eventually(lambda: Path.cwd() == b / place)
+    assert os.listdir("..") == ["up"]
+
+
 def a_directory_in_use_is_renamed():
     (a / "old").mkdir()
     os.chdir(b / "old")
@@ -190,4 +260,6 @@ def files_that_were_looked_at_are_deleted():
         time.sleep(0.2)
 
 
-globals()[case]()
+if __name__ == "__main__":
+    a, b = Path(sys.argv[2]), Path(sys.argv[3])
+    globals()[sys.argv[1]]()

@@ -24,6 +24,7 @@ for (const kernel of [null, "6.12", "5.15"]) {
         assert.equal(ran.code, 0, ran.err);
       });
     }
+    for (const host of hosts) assert.doesNotMatch(await host.log(), /defect/);
     await leaveClean(hosts);
   });
 }
