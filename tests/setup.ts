@@ -51,6 +51,10 @@ const PACKAGES = {
   fusedev: { name: "libfuse3-dev", probes: ["/usr/include/fuse3/fuse.h"] },
   gxx: { name: "g++", probes: program("g++") },
   pkgconfig: { name: "pkg-config", probes: program("pkg-config") },
+  qemu: { name: "qemu-system-x86", probes: program("qemu-system-x86_64") },
+  busybox: { name: "busybox-static", probes: ["/usr/share/doc/busybox-static"] },
+  cpio: { name: "cpio", probes: program("cpio") },
+  xz: { name: "xz-utils", probes: program("xz") },
 } satisfies Record<string, Package>;
 
 export type PackageName = keyof typeof PACKAGES;

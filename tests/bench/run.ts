@@ -19,6 +19,7 @@ import { benchAging } from "./aging.ts";
 import { benchArchive } from "./archive.ts";
 import { type Bed, beds, folder, must, ROOT, tmpfs } from "./beds.ts";
 import { benchCluster } from "./cluster.ts";
+import { benchMounts } from "./many_mounts.ts";
 import { benchDevices } from "./devices.ts";
 import { benchPopulation } from "./population.ts";
 import { benchTools } from "./tools.ts";
@@ -60,6 +61,7 @@ const OTHERS = new Map([
   ["aging", benchAging],
   ["archive", benchArchive],
   ["cluster", benchCluster],
+  ["mounts", benchMounts],
   ["devices", benchDevices],
   ["population", benchPopulation],
   ["tools", benchTools],

@@ -6,27 +6,20 @@
  *     apt-get download linux-image-6.1.0-50-cloud-amd64
  *     deno run -A tests/kernels/boot.ts linux-image-*.deb
  *
- * Needs the packages qemu-system-x86, busybox-static, cpio and xz-utils. The system in memory is
- * busybox, this program as `install-mount-helper` copies it, and the libraries of its runtime.
+ * Needs the packages qemu-system-x86, busybox-static, cpio and xz-utils.
  */
 
-const ROOT = new URL("../..", import.meta.url).pathname;
+import { GuestSystem, type Kernel, machineArguments } from "./system.ts";
+
 const BOOT_MS = 20 * 60_000;
 
 /** What the booted system does. Each line that begins with `==` is printed here. */
-const INIT = `#!/bin/sh
-export PATH=/bin:/sbin HOME=/ DENO_NO_UPDATE_CHECK=1
-mount -t proc proc /proc; mount -t sysfs sysfs /sys; mount -t devtmpfs dev /dev
-mount -t tmpfs -o size=1500m tmpfs /tmp; mkdir -p /run /mnt /var/cache
-for m in /modules/*.ko; do [ -e $m ] && insmod $m; done
-ip link set lo up
-cd /tmp
-scoutfs=/lib/scoutfs/packaging/launcher.sh
+const INIT = `cd /tmp
 say() { echo "== $*"; }
 end() { say "$1"; cat /run/scoutfs/mount.log 2>/dev/null | tail -20; poweroff -f; }
 must() { "$@" >out 2>&1 || { cat out; end "FAILED: $*"; }; }
 say "Linux $(uname -r)"
-must $scoutfs mkfs -Q 0,127.0.0.1,47000 --size 256M meta data
+must scoutfs mkfs -Q 0,127.0.0.1,47000 --size 256M meta data
 must /sbin/mount.scoutfs data /mnt -o rw,relatime,metadev_path=meta,quorum_slot_nr=0
 say "$(grep /mnt /proc/mounts)"
 cd /mnt
@@ -41,7 +34,7 @@ must /sbin/mount.scoutfs data /mnt -o metadev_path=meta,quorum_slot_nr=0
 cd /mnt
 [ "$sums" = "$(find . -type f | sort | xargs cksum | cksum)" ] || end "FAILED: contents differ"
 [ "$names" = "$(ls -lR | grep -v ^total | cksum)" ] || end "FAILED: names or attributes differ"
-must $scoutfs walk-inodes -p /mnt meta_seq 0 -- -1
+must scoutfs walk-inodes -p /mnt meta_seq 0 -- -1
 say "$(grep -vc '^#' out) inodes in the index"
 cd /tmp
 server() { sed 's/.*"pid":\\([0-9]*\\).*/\\1/' /run/scoutfs/mounts/*.json; }
@@ -57,55 +50,14 @@ say "SIGTERM and kill -9 end it"
 must /sbin/mount.scoutfs data /mnt -o metadev_path=meta,quorum_slot_nr=0
 pid=$(server); must umount /mnt; must ends $pid
 grep "warning\\|error" /run/scoutfs/mount.log | cut -d' ' -f4- | sort -u | while read -r line; do say "log: $line"; done
-must $scoutfs fsck -n meta data
+must scoutfs fsck -n meta data
 end "all is well"
 `;
 
-function sh(script: string): string {
-  const { success, stdout, stderr } = new Deno.Command("bash", {
-    args: ["-euc", script],
-    stdout: "piped",
-    stderr: "piped",
-  }).outputSync();
-  const text = new TextDecoder();
-  if (!success) throw new Error(`${script}: ${text.decode(stderr)}`);
-  return text.decode(stdout);
-}
-
-/** The system in memory, but for the kernel's modules. */
-function makeSystem(dir: string): void {
-  sh(`mkdir -p ${dir}/{bin,sbin,lib,lib64,proc,sys,dev,tmp,modules}
-    cp $(command -v busybox) ${dir}/bin/busybox
-    for name in $(busybox --list); do [ -e ${dir}/bin/$name ] || ln -s busybox ${dir}/bin/$name; done
-    ${Deno.execPath()} run -A ${ROOT}scoutfs.ts install-mount-helper -d ${dir}/sbin
-    sed -i "s#${dir}/#/#g" ${dir}/sbin/*
-    ldd ${Deno.execPath()} | grep -o '/[^ ]*' | sort -u | while read -r file; do
-      mkdir -p ${dir}$(dirname $file); cp -L $file ${dir}$file
-    done
-    cp -L /lib/*-linux-gnu/libc.so.6 ${dir}/lib/ || true`);
-  Deno.writeTextFileSync(`${dir}/init`, INIT, { mode: 0o755 });
-  Deno.chmodSync(`${dir}/init`, 0o755);
-}
-
 /** Boots one kernel; true when all was well. */
-async function boot(deb: string, system: string, dir: string): Promise<boolean> {
-  sh(`rm -rf ${dir}/kernel ${system}/modules/*; dpkg -x '${deb}' ${dir}/kernel
-    for name in fuse loop; do
-      for file in $(find ${dir}/kernel -name "$name.ko*"); do
-        case $file in
-        *.xz) xz -dc $file >${system}/modules/$name.ko ;;
-        *) cp $file ${system}/modules/ ;;
-        esac
-      done
-    done
-    cd ${system}; find . | cpio -o -H newc --quiet >${dir}/initramfs`);
-  const kernel = sh(`ls ${dir}/kernel/boot/vmlinuz*`).trim();
+async function boot(kernel: Kernel): Promise<boolean> {
   const child = new Deno.Command("qemu-system-x86_64", {
-    args: [
-      ...["-accel", "tcg", "-cpu", "max", "-smp", "2", "-m", "4096", "-nographic", "-no-reboot"],
-      ...["-nic", "none", "-kernel", kernel, "-initrd", `${dir}/initramfs`],
-      ...["-append", "console=ttyS0 quiet panic=-1"],
-    ],
+    args: [...machineArguments(kernel, 4096), "-serial", "stdio"],
     stdin: "null",
     stdout: "piped",
     stderr: "inherit",
@@ -130,9 +82,9 @@ async function boot(deb: string, system: string, dir: string): Promise<boolean> 
 
 const dir = Deno.makeTempDirSync({ prefix: "scoutfs-kernels-" });
 try {
-  makeSystem(`${dir}/system`);
+  const system = new GuestSystem(dir, INIT);
   let well = Deno.args.length > 0;
-  for (const deb of Deno.args) well = await boot(deb, `${dir}/system`, dir) && well;
+  for (const deb of Deno.args) well = await boot(system.withKernel(deb)) && well;
   Deno.exitCode = well ? 0 : 1;
 } finally {
   Deno.removeSync(dir, { recursive: true });
