@@ -1,6 +1,7 @@
 /** `scoutfs status [MOUNTPOINT]`: the clusters of this host's mounts, and whether all is well. */
 
 import { jsonText, printable } from "../format/text.ts";
+import { FsError } from "../fs/io/errors.ts";
 import { gather, localMounts } from "./status/gather.ts";
 import { HEALTHS, type Status, statusOf } from "./status/verdict.ts";
 import type { CommandSpec } from "./terminal/command.ts";
@@ -19,13 +20,22 @@ export const command: CommandSpec = {
           `${UNKNOWN} the status is unknown.`,
       )
       .action(async (mountpoint, options) => {
-        const all: Status[] = [];
-        for (const mount of localMounts(mountpoint)) all.push(statusOf(await gather(mount)));
-        const worst = Math.max(...all.map(({ health }) => HEALTHS.indexOf(health)));
-        const lines = options.json
-          ? all.map((s) => JSON.stringify({ ...s, ...jsonText("mountpoint", s.mountpoint) }))
-          : [...all.flatMap(linesOf), lastLine(all, worst)];
-        for (const line of lines) printLine(line);
+        const all: Status[] = [], failures: FsError[] = [];
+        for (const mount of localMounts(mountpoint)) {
+          try {
+            all.push(statusOf(await gather(mount)));
+          } catch (e) {
+            if (!(e instanceof FsError)) throw e;
+            failures.push(new FsError(e.errno, `${mount.mountpoint}: ${e.message}`));
+          }
+        }
+        const json = (s: Status) =>
+          JSON.stringify({ ...s, ...jsonText("mountpoint", s.mountpoint) });
+        for (const line of options.json ? all.map(json) : all.flatMap(linesOf)) printLine(line);
+        const worst = Math.max(0, ...all.map(({ health }) => HEALTHS.indexOf(health)));
+        const isAllKnown = failures.length === 0;
+        if (!options.json && (isAllKnown || worst > 0)) printLine(lastLine(all, worst));
+        if (!isAllKnown) throw failures[0];
         Deno.exitCode = worst;
       });
   },

@@ -21,17 +21,14 @@ export function deriveKey(secret: string, fsid: bigint): string {
   return Buffer.from(hkdfSync("sha256", secret, salt, "scoutfs cluster key", 32)).toString("hex");
 }
 
-export function hmac(key: Uint8Array, ...parts: readonly Uint8Array[]): Uint8Array {
-  const sum = createHmac("sha256", key);
-  for (const part of parts) sum.update(part);
-  return sum.digest();
-}
-
 /** What a cluster key is used for: no sum of one use is good for another. */
 export type Use = "hello" | "welcome" | "to server" | "to client" | "datagram" | "slot";
 
-export const sumFor = (key: string, use: Use, ...parts: readonly Uint8Array[]): Uint8Array =>
-  hmac(Buffer.from(key, "hex"), Buffer.from(`${use}\0`), ...parts);
+export function sumFor(key: string, use: Use, ...parts: readonly Uint8Array[]): Uint8Array {
+  const sum = createHmac("sha256", Buffer.from(key, "hex")).update(`${use}\0`);
+  for (const part of parts) sum.update(part);
+  return sum.digest();
+}
 
 export const tagOf = (sum: Uint8Array): Uint8Array => sum.subarray(0, TAG_BYTES);
 

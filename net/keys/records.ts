@@ -5,33 +5,46 @@
  */
 
 import { Buffer } from "node:buffer";
-import { hmac, isTagOf, TAG_BYTES, tagOf } from "./keyring.ts";
+import { hash, timingSafeEqual } from "node:crypto";
+import { TAG_BYTES } from "./keyring.ts";
 
 const LENGTH_BYTES = 2;
 const MAX_BYTES = 0xffff;
 const EMPTY = new Uint8Array(0);
+/** Of SHA-256. */
+const BLOCK_BYTES = 64, SUM_BYTES = 32;
+const NUMBER_BYTES = 8;
+
+/** What is hashed: the padded key, the record's number, the record. One for all of a thread. */
+const input = Buffer.alloc(BLOCK_BYTES + NUMBER_BYTES + LENGTH_BYTES + MAX_BYTES);
+const output = new Uint8Array(LENGTH_BYTES + MAX_BYTES + TAG_BYTES);
+const tag = Buffer.alloc(TAG_BYTES);
 
 export class Records {
-  readonly #key: Uint8Array;
-  readonly #number = Buffer.alloc(8);
+  readonly #innerPad = Buffer.alloc(BLOCK_BYTES, 0x36);
+  /** The padded key, and room for the inner sum. */
+  readonly #outer = Buffer.alloc(BLOCK_BYTES + SUM_BYTES, 0x5c);
   #count = 0;
   /** The beginning of a record whose end has not arrived. */
   #partial: Uint8Array = EMPTY;
 
+  /** `key`: 32 bytes. */
   constructor(key: Uint8Array) {
-    this.#key = key;
+    key.forEach((byte, i) => {
+      this.#innerPad[i] ^= byte;
+      this.#outer[i] ^= byte;
+    });
   }
 
-  /** Hands `bytes` to `send` as records. */
+  /** Hands `bytes` to `send` as records, each valid only during the call. */
   seal(bytes: Uint8Array, send: (record: Uint8Array) => void): void {
     for (let at = 0; at < bytes.length; at += MAX_BYTES) {
       const piece = bytes.subarray(at, at + MAX_BYTES), end = LENGTH_BYTES + piece.length;
-      const record = new Uint8Array(end + TAG_BYTES);
-      record[0] = piece.length;
-      record[1] = piece.length >>> 8;
-      record.set(piece, LENGTH_BYTES);
-      record.set(tagOf(this.#nextSum(record.subarray(0, end))), end);
-      send(record);
+      output[0] = piece.length;
+      output[1] = piece.length >>> 8;
+      output.set(piece, LENGTH_BYTES);
+      output.set(this.#nextTag(output.subarray(0, end)), end);
+      send(output.subarray(0, end + TAG_BYTES));
     }
   }
 
@@ -42,8 +55,8 @@ export class Records {
     while (at + LENGTH_BYTES <= bytes.length) {
       const end = at + LENGTH_BYTES + (bytes[at] | bytes[at + 1] << 8);
       if (end + TAG_BYTES > bytes.length) break;
-      const tag = bytes.subarray(end, end + TAG_BYTES);
-      if (!isTagOf(this.#nextSum(bytes.subarray(at, end)), tag)) return false;
+      const given = bytes.subarray(end, end + TAG_BYTES);
+      if (!timingSafeEqual(this.#nextTag(bytes.subarray(at, end)), given)) return false;
       deliver(bytes.subarray(at + LENGTH_BYTES, end));
       at = end + TAG_BYTES;
     }
@@ -51,9 +64,22 @@ export class Records {
     return true;
   }
 
-  #nextSum(record: Uint8Array): Uint8Array {
-    this.#number.writeUIntLE(this.#count++, 0, 6);
-    return hmac(this.#key, this.#number, record);
+  /**
+   * HMAC (RFC 2104) of two one-shot hashes with sums as text: `createHmac` builds three streams for
+   * each message and takes four times as long. Valid until the next call.
+   */
+  #nextTag(record: Uint8Array): Uint8Array {
+    input.set(this.#innerPad);
+    input.writeUIntLE(this.#count++, BLOCK_BYTES, 6);
+    input.set(record, BLOCK_BYTES + NUMBER_BYTES);
+    const inner = new Uint8Array(
+      input.buffer,
+      input.byteOffset,
+      BLOCK_BYTES + NUMBER_BYTES + record.length,
+    );
+    this.#outer.write(hash("sha256", inner), BLOCK_BYTES, "hex");
+    tag.write(hash("sha256", this.#outer), "hex");
+    return tag;
   }
 }
 

@@ -2,12 +2,14 @@
 
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
+import { createHmac } from "node:crypto";
 import { SM_SIZE, SUPER_BLKNO } from "../../../format/constants.ts";
 import { CMD_GET_ROOTS } from "../../../format/wire.ts";
 import type { Ipv4Addr, Stream } from "../../../fs/io/env.ts";
 import { MAX_SENDERS } from "../../../net/keys/datagrams.ts";
 import { type ClusterKey, deriveKey, Keyring } from "../../../net/keys/keyring.ts";
 import { KeyedReactor } from "../../../net/keys/reactor.ts";
+import { Records } from "../../../net/keys/records.ts";
 import { FSID, SimCluster, type SimNode } from "../../helpers/sim_cluster.ts";
 import { type Sent, SimStream, SimUdp, SimWorld } from "../../helpers/sim_reactor.ts";
 
@@ -184,6 +186,20 @@ Deno.test("a recorded connection is good neither to a server nor to a client", a
     await refused;
     listener.close();
   }
+});
+
+Deno.test("a record's tag is the runtime's HMAC of its number, length and bytes", () => {
+  const key = Buffer.from(KEY, "hex"), records = new Records(key), sent: Uint8Array[] = [];
+  const sizes = [...Array.from({ length: 300 }, (_, i) => i + 1), 0xffff, 1];
+  for (const size of sizes) records.seal(Buffer.alloc(size, size), (r) => sent.push(r.slice()));
+  sizes.forEach((size, nr) => {
+    const head = Buffer.alloc(10);
+    head.writeUInt32LE(nr);
+    head.writeUInt16LE(size, 8);
+    const signed = Buffer.concat([head, Buffer.alloc(size, size)]);
+    const tag = createHmac("sha256", key).update(signed).digest().subarray(0, 16);
+    assert.ok(Buffer.concat([signed.subarray(8), tag]).equals(sent[nr]), `${size} bytes`);
+  });
 });
 
 Deno.test("what is larger than a record arrives whole", async () => {
