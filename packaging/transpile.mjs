@@ -59,7 +59,22 @@ export function transpile(to) {
   writeFileSync(`${to}/deno.json`, JSON.stringify({ name, version, license }) + "\n");
 }
 
+/**
+ * A global install from git without `--install-links` leaves a link to npm's temporary clone, which
+ * npm then removes, and reports success.
+ */
+function refuseLinkToClone() {
+  const { npm_config_global, npm_config_location, npm_config_install_links } = process.env;
+  const isGlobal = npm_config_global === "true" || npm_config_location === "global";
+  if (!isGlobal || npm_config_install_links === "true" || !/\/git-clone[^/]*$/.test(ROOT)) return;
+  console.error(
+    "scoutfs: to install from git, run: npm install -g --install-links --allow-scripts=scoutfs git+URL",
+  );
+  process.exit(1);
+}
+
 if (process.argv[1] === fileURLToPath(import.meta.url)) {
+  refuseLinkToClone();
   const to = resolve(process.argv[2] ?? `${ROOT}/dist`);
   transpile(to);
   declare(to);

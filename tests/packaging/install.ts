@@ -64,7 +64,10 @@ printf "manual pages and completion work; "
 const work = Deno.makeTempDirSync({ prefix: "scoutfs-install-" });
 try {
   let [system] = Deno.args;
-  await sh("packages", `cd ${ROOT}; deno run -A packaging/package.ts ${work}/packages`);
+  await sh(
+    "packages",
+    `cd ${ROOT}; ${Deno.execPath()} run -A packaging/package.ts ${work}/packages`,
+  );
   await sh("lintian", "lintian --fail-on error packages/*.deb; echo no error");
   if (system === undefined) {
     system = `${work}/debian`;
@@ -102,6 +105,11 @@ END
   await sh("npm pack", `cd ${ROOT}; npm pack --pack-destination ${work} 2>/dev/null | tail -1`);
   await npm("npm, from the packed file", `${work}/scoutfs-0.1.0.tgz`);
   await npm("npm, from a git URL", `git+file://${ROOT.replace(/\/$/, "")}`);
+  await sh(
+    "npm, from a git URL without the flags",
+    `if npm install -g --prefix ${work}/prefix git+file://${ROOT} >npm.log 2>&1; then exit 1; fi
+     grep -m1 -o "to install from git, run: .*--install-links.*" npm.log`,
+  );
 } finally {
   Deno.removeSync(work, { recursive: true });
 }
