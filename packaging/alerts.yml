@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. What each means for the administrator: docs/operating.md, Watching.
+# Alert rules for Prometheus. What each means for the administrator: docs/monitoring.md.
 groups:
   - name: scoutfs
     rules:

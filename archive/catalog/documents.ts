@@ -1,4 +1,4 @@
-/** Labels and the heads of points (docs/archive-format.md). */
+/** Labels and the heads of points (docs/spec/archive-format.md). */
 
 import type { Target } from "../targets/target.ts";
 import {

@@ -1,5 +1,5 @@
 /**
- * The two kinds of objects that labels and catalog consist of (docs/archive-format.md): documents,
+ * The two kinds of objects that labels and catalog consist of (docs/spec/archive-format.md): documents,
  * which carry their own sum, and compressed segments, whose sum is in a document.
  *
  * Invariant: no byte is parsed or decompressed before its sum was checked. The runtime's zstd returns

@@ -1,4 +1,4 @@
-/** What the catalog keeps of an inode: a line of JSON (docs/archive-format.md). */
+/** What the catalog keeps of an inode: a line of JSON (docs/spec/archive-format.md). */
 
 import * as linux from "../../format/linux.ts";
 import { bytesOfText, textOfBytes } from "../../format/text.ts";

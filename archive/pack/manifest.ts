@@ -1,5 +1,5 @@
 /**
- * A pack's last member, which lists what it holds: lines of JSON (docs/archive-format.md). A head, an
+ * A pack's last member, which lists what it holds: lines of JSON (docs/spec/archive-format.md). A head, an
  * entry for each piece of a file, and a trailer by which the manifest is found and checked alone.
  *
  * The trailer's *seal* is the SHA-256 of all bytes before that line except the files' data, whose

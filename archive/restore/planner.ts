@@ -1,6 +1,6 @@
 /**
  * Decides what a path was: from the newest era that knows it, and from earlier ones as far as that
- * era's volume had not restored them (docs/archive-format.md).
+ * era's volume had not restored them (docs/spec/archive-format.md).
  */
 
 import { ROOT_INO } from "../../format/constants.ts";

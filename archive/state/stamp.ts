@@ -1,6 +1,6 @@
 /**
  * Stamps: the attributes by which a file says where the contents of a version are
- * (docs/archive-format.md).
+ * (docs/spec/archive-format.md).
  *
  * Invariants:
  * - A piece is named by its offset, and pieces are set from the last to the first. So whatever
