@@ -350,8 +350,8 @@ export class ClientConnection implements ServerLink {
   /** cluster §13.2. */
   #greeted(leader: Leader, h: FrameHeader, payload: Uint8Array): void {
     if (h.errno === EINVAL && this.#serverTerm === 0) {
-      const why = `the server at ${addrText(leader)} refuses this mount: it serves another ` +
-        "volume or format version, or its allow_from leaves this host out; its log says which";
+      const why = `the server at ${addrText(leader)} refuses this mount: its cluster key, ` +
+        "user, address, volume or format version does not fit; the server's log says which";
       return this.#reject(new FsError(EINVAL, why));
     }
     if (h.errno !== 0) {

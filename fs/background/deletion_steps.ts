@@ -153,5 +153,6 @@ export class DeletionSteps {
     fs.items.deleteForce(op, fs.locks.orphan(), orphanKey(ino), lock);
     fs.items.delete(op, lock, inodeKey(ino), h.item);
     fs.trans.addInodes(op, -1);
+    fs.counters.add("inode_deleted");
   }
 }

@@ -138,6 +138,7 @@ export class OrphanScan {
       }
       if (map.test(ino % INODE_GROUP_SIZE)) continue;
       batch.push(ino);
+      this.fs.counters.add("orphan_scan_attempts");
       if (batch.length < deleter.batch) continue;
       await deleter.deleteAll(batch);
       batch = [];

@@ -1,20 +1,24 @@
 /**
  * How often things happened in a mount since it began (interfaces §16). The threads of a mount share the
  * memory; each adds to numbers of its own, so that none is lost, and readers sum them up. An addition
- * costs some nanoseconds: for what happens once a block, a commit or a message, not for each item.
+ * costs some nanoseconds: for what happens once a block, a commit, a message or a deleted inode, not for each item.
  */
 
 /** The reference's names, for what is counted here. */
 export const COUNTERS = [
+  "inode_deleted",
   "log_merge_complete",
+  "log_merge_no_finalized",
   "log_merge_start",
   "net_recv_messages",
   "net_send_messages",
   "orphan_scan",
+  "orphan_scan_attempts",
   "orphan_scan_empty",
   "orphan_scan_error",
   "orphan_scan_item",
   "quorum_elected",
+  "reclaimed_open_logs",
   "server_commit_worker",
   "srch_compact_error",
   "srch_rotate_log",

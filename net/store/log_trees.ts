@@ -162,5 +162,6 @@ export function retireLogTrees(core: StoreCore, rid: bigint): boolean {
   lt.commitTransSeq = lt.getTransSeq;
   lt.flags |= LOG_TREES_FINALIZED;
   lt.finalizeSeq = core.counterNext();
+  core.options.counters?.add("reclaimed_open_logs");
   return true;
 }

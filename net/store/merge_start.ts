@@ -73,6 +73,7 @@ export class MergeStart {
       return;
     }
     const { newest, greatest, finalized } = this.#survey();
+    if (!finalized) core.options.counters?.add("log_merge_no_finalized");
     const own = newest.find((n) => n.rid === rid);
     // What departed mounts, or the round of a former server, have left is merged at once.
     if (this.#round === null && !this.#isWanted(newest, own) && !finalized) return;
