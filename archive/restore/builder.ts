@@ -39,8 +39,6 @@ export interface Building {
 }
 
 const IN_FLIGHT = 16;
-/** Once all in flight have paused, the progress line gets its turn. */
-const STEPS_PER_PAUSE = 32;
 /** The inode of what a dry run would have made. */
 const IMAGINED = 0;
 
@@ -76,7 +74,6 @@ const wouldExpose = (info: InodeInfo, record: InodeRecord): boolean =>
 
 export class Builder {
   readonly counts = { restored: 0, bytes: 0, present: 0 };
-  #steps = 0;
 
   constructor(private readonly env: ArchiveEnv, private readonly building: Building) {}
 
@@ -101,7 +98,9 @@ export class Builder {
   #each<T>(items: Iterable<T>, pathOf: (item: T) => string, work: (item: T) => Promise<void>) {
     return inFlight(IN_FLIGHT, items, async (item) => {
       this.env.signal.throwIfAborted();
-      if (++this.#steps % STEPS_PER_PAUSE === 0) await this.env.clock.sleep(0);
+      // Calls to the mount may block the event loop. A request to a target takes many of its turns,
+      // and has a deadline.
+      await this.env.clock.sleep(0);
       try {
         await work(item);
       } catch (e) {
