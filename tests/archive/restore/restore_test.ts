@@ -260,3 +260,18 @@ Deno.test("paths in a manifest lead nowhere else", async () => {
   assert.deepEqual(await s.restore(), [...bad.map(() => "damage"), "differs odd/symlink"]);
   assert.ok(s.disk.nodes.values().every((node) => !node.entries.has("x")));
 });
+
+Deno.test("a restore lets the event loop turn, which its requests to targets need", async () => {
+  const s = await Scene.begin();
+  for (let i = 0; i < 300; i++) s.put(`f${i}`, "text");
+  await s.run();
+  s.lose();
+  let sinceTurn = 0, most = 0;
+  const step = (what: string) => {
+    if (!what.startsWith("rename")) return;
+    if (sinceTurn === 0) setImmediate(() => sinceTurn = 0);
+    most = Math.max(most, ++sinceTurn);
+  };
+  assert.deepEqual(await s.restore({ all: true }, s.env({ step })), []);
+  assert.ok(most >= 1 && most <= 32, `${most} files in one turn`);
+});
