@@ -722,7 +722,8 @@ export class Trans implements Transactions {
     const chosen = options.commitSeconds * 1000 || COMMIT_INTERVAL_MS, isEmpty = this.#isEmpty;
     const left = (isEmpty ? COMMIT_INTERVAL_MS : chosen) - age;
     // An empty one may get a change at any moment.
-    const ms = Math.max(0, Math.min(left, chosen));
+    // Rounded up: a remainder too small for the clock to add would never pass.
+    const ms = Math.ceil(Math.max(0, Math.min(left, chosen)));
     this.#deadline = clock.setTimer(ms, () => left <= 0 ? this.#start() : this.#commitWhenDue());
   }
 
