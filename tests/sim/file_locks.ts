@@ -20,6 +20,8 @@ export const LOCK_FILES = ["lock0", "lock1"];
 const F_WRLCK = 1, F_UNLCK = 2;
 /** Ranges lie in so many bytes, or go to the end. */
 const BYTES = 6;
+/** Mostly enough for a new leader to fence whom it must, and to grant locks. */
+const RECOVERY_MS = 10_000;
 const END = 2n ** 63n - 1n;
 
 interface Lock {
@@ -46,7 +48,14 @@ const text = (l: Lock): string =>
 
 export class LockJudge {
   /** Proof that a run got there. */
-  readonly counts = { locked: 0, refused: 0, tested: 0, interrupted: 0, inherited: 0 };
+  readonly counts = {
+    locked: 0,
+    refused: 0,
+    tested: 0,
+    interrupted: 0,
+    inherited: 0,
+    recovered: 0,
+  };
   readonly attempts: Attempt[] = [];
 
   #rivals(a: Attempt): Attempt[] {
@@ -125,16 +134,26 @@ export class Locker {
   }
 
   async #use(file: OpenFile, lock: Lock): Promise<void> {
-    const { random, host, holdMs } = this.env;
-    const hold = () => sleep(host.node.reactor, random.below(holdMs));
+    const { random } = this.env;
     if (!lock.flock && random.oneIn(5)) return await this.#test(file, lock);
     if (!await this.#take(file, random.oneIn(3) ? abi.SETLK : abi.SETLKW, lock)) return;
-    await hold();
+    await this.#hold();
     if (!random.oneIn(3)) return;
     // The other mode. Linux gives up a shared flock before it tries.
     if (lock.flock || lock.type === F_WRLCK) this.#doubt();
     await this.#take(file, abi.SETLK, { ...lock, type: F_WRLCK - lock.type });
-    await hold();
+    await this.#hold();
+  }
+
+  /** Through a change of leader, which takes longer than most locks are held. */
+  async #hold(): Promise<void> {
+    const { random, holdMs, judge, host: { node } } = this.env, { client, reactor } = node;
+    const term = client.serverTerm;
+    await sleep(reactor, random.below(holdMs));
+    while (client.state !== "active" && !this.env.stopped()) await sleep(reactor, 100);
+    if (client.serverTerm === term) return;
+    await sleep(reactor, random.below(RECOVERY_MS));
+    judge.counts.recovered++;
   }
 
   #attempt(lock: Lock): Attempt {

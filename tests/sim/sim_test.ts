@@ -17,7 +17,13 @@ async function all(from: number, to: number, ms: number, faultEveryMs: number, p
     }
   }
   const expected = ["aliases", "killed", "released", "staged"]
-    .concat("locked", "refused", "tested", "interrupted", faultEveryMs < ms ? "inherited" : []);
+    .concat(
+      "locked",
+      "refused",
+      "tested",
+      "interrupted",
+      faultEveryMs < ms ? ["inherited", "recovered"] : [],
+    );
   assert.deepEqual([...seen].sort(), expected.sort());
 }
 
