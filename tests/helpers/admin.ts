@@ -8,9 +8,15 @@ import { mountTest, run, type VolumeOptions } from "./volume.ts";
 
 const PROGRAM = new URL("../../scoutfs.ts", import.meta.url).pathname;
 const WORDS = new URL("./admin.sh", import.meta.url).pathname;
-const BOUNDED = ["-k", "10", "240", "unshare", "--mount", "--propagation", "private"];
+const OWN_MOUNTS = ["unshare", "--mount", "--propagation", "private"];
 
-export function adminTest(name: string, script: string, options: VolumeOptions = {}): void {
+/** A script that takes more than `seconds` hangs. */
+export function adminTest(
+  name: string,
+  script: string,
+  { seconds = 240, ...options }: VolumeOptions & { seconds?: number } = {},
+): void {
+  const bounded = ["-k", "10", `${seconds}`, ...OWN_MOUNTS];
   mountTest(name, options, async (v) => {
     await Deno.mkdir(`${v.dir}/bin`);
     const command = `#!/bin/sh\nexec '${Deno.execPath()}' run -A --no-check '${PROGRAM}' "$@"\n`;
@@ -19,7 +25,7 @@ export function adminTest(name: string, script: string, options: VolumeOptions =
     const env = { ...v.env, PATH, META: v.meta, DATA: v.data, MNT: v.mnt, OPTIONS: v.options };
     // Into a file: a process that hangs would keep a pipe open.
     const whole = `exec >said 2>&1; . '${WORDS}'\n${script}`;
-    const { code } = await run("timeout", [...BOUNDED, "bash", "-c", whole], { env, cwd: v.dir });
+    const { code } = await run("timeout", [...bounded, "bash", "-c", whole], { env, cwd: v.dir });
     const log = (await v.log()).split("\n").slice(-8).join("\n");
     assert.equal(code, 0, `${await Deno.readTextFile(`${v.dir}/said`)}\n${log}`);
   });

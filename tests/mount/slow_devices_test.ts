@@ -28,7 +28,13 @@ const SLOW = `
 `;
 
 function slowTest(name: string, script: string): void {
-  adminTest(name, SLOW + script, { metaBytes: 2 ** 31, dataBytes: 2 ** 33, unless: whyNoLoops() });
+  const long = Deno.env.has("SCOUTFS_TREE") ? { seconds: 1800 } : {};
+  adminTest(name, SLOW + script, {
+    metaBytes: 2 ** 31,
+    dataBytes: 2 ** 33,
+    unless: whyNoLoops(),
+    ...long,
+  });
 }
 
 slowTest(
