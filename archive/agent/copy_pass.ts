@@ -18,7 +18,7 @@ import { requeueMoved } from "./requeue.ts";
 import { failureOf, uncopiedSince } from "./retries.ts";
 import { nameOf, type Outcome, type Subject, survey } from "./survey.ts";
 
-/** Other nodes commit every ten seconds. */
+/** Nodes of the reference commit only by themselves, every ten seconds. */
 const CATCH_UP_TRIES = 150;
 const CATCH_UP_MS = 200;
 
@@ -40,7 +40,10 @@ export async function catchUp({ home, volume, clock, monitor }: Archive): Promis
     if (tries === CATCH_UP_TRIES) {
       return monitor.log("warning: another node does not commit: the latest changes are left out");
     }
-    await clock.sleep(CATCH_UP_MS);
+    // A walk that begins has the other nodes commit.
+    if (tries === 0) {
+      await Array.fromAsync(volume.walk("meta_seq", { seq: metaSeq, ino: 0 }, FOREVER));
+    } else await clock.sleep(CATCH_UP_MS);
   }
 }
 

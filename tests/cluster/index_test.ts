@@ -15,7 +15,15 @@ hostsTest("after sync a walk on any host lists the change", { count: 3 }, async 
     }
   }
 
-  const [host] = hosts, counter = `${host.mnt}/.scoutfs/counters/trans_commit_written`;
+  const [host] = hosts, config = ["-c", `${host.dir}/archive.toml`];
+  const places = ["--directory", `${host.dir}/copies`, "--spool", `${host.dir}/spool`];
+  await host.scoutfs("archive", "init", "--mount", host.mnt, ...places, ...config);
+  await hosts[1].sh("echo uncommitted >>two");
+  const pass = await host.scoutfs("archive", "run", "--once", ...config);
+  assert.equal(pass.code, 0, pass.err);
+  assert.doesNotMatch(pass.out + pass.err, /does not commit/);
+
+  const counter = `${host.mnt}/.scoutfs/counters/trans_commit_written`;
   // Beyond the time after which an empty transaction would end.
   await host.sh("touch three; sleep 11");
   const before = Deno.readTextFileSync(counter);
