@@ -1,7 +1,8 @@
 /**
  * What each client costs the server, as a cluster grows to 16 mounts on one machine. Three are members
  * of the quorum. The leader's mount does no work, so what its process uses is the server's. Only
- * counts, processor time and memory are printed: the mounts share the processors.
+ * counts, processor time and memory are printed: the mounts share the processors. Each row includes
+ * what idle mounts cost while it ran.
  *
  * `deno task bench mounts [COUNT…]`
  */
@@ -52,7 +53,7 @@ const ROWS: Record<string, Work> = {
     for (let i = 0; i < WALKS; i++) {
       const ino = await writer.sh(`: >${dir}/${i}; sync ${dir}; stat -c %i ${dir}/${i}`);
       const { out } = await walker.scoutfs("walk-inodes", "data_seq", "0", "-1", walker.mnt);
-      assert.ok(out.endsWith(` ${ino}`), "the walk lists the file");
+      assert.equal(out.trim().split(/\s+/).at(-1), ino.trim(), "the last entry of the walk");
     }
     return WALKS;
   },

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 PAGE = mmap.PAGESIZE
+ROUNDS = 100
 
 
 def both(content, flags=os.O_RDONLY):
@@ -52,12 +53,12 @@ def reading_while_another_overwrites():
 
     def write():
         nonlocal written
-        for i in range(1, 101):
+        for i in range(1, ROUNDS + 1):
             os.pwrite(writer, bytes([i]) * 64 * PAGE, 0)
             written = i
 
     def read():
-        while (before := written) < 100:
+        while (before := written) < ROUNDS:
             assert min(os.pread(reader, 64 * PAGE, 0)[::PAGE]) >= before
 
     together(write, read, read)
@@ -65,7 +66,7 @@ def reading_while_another_overwrites():
 
 def following_a_log():
     _, reader = both(b"")
-    lines = [b"line %d\n" % i for i in range(300)]
+    lines = [b"line %d\n" % i for i in range(3 * ROUNDS)]
     whole = b"".join(lines)
 
     def write():
@@ -86,11 +87,11 @@ def following_a_log():
 def appends_of_both_are_kept():
     def append(where, who):
         with open(where / "f", "ab", buffering=0) as log:
-            for i in range(100):
+            for i in range(ROUNDS):
                 log.write(b"%s%d\n" % (who * 999, i))
 
     together(lambda: append(a, b"a"), lambda: append(b, b"b"))
-    wanted = sorted(f"{who * 999}{i}" for who in "ab" for i in range(100))
+    wanted = sorted(f"{who * 999}{i}" for who in "ab" for i in range(ROUNDS))
     for where in a, b:
         assert sorted((where / "f").read_text().split()) == wanted
 
@@ -99,7 +100,7 @@ def both_write_into_one_page():
     fds, counts = both(bytes(PAGE), os.O_RDWR), [0, 0]
 
     def count(me):
-        for i in range(1, 151):
+        for i in range(1, 3 * ROUNDS // 2 + 1):
             os.pwrite(fds[me], bytes([i]), me)
             counts[me], other = i, counts[1 - me]
             seen = os.pread(fds[me], 2, 0)
@@ -123,7 +124,7 @@ def a_dirty_page_does_not_undo_writes_of_another():
     mapping = mmap.mmap(here, PAGE)
 
     def count(fd, at):
-        for i in range(1, 201):
+        for i in range(1, 2 * ROUNDS + 1):
             assert os.pread(fd, 1, at)[0] == i - 1
             if fd == here:
                 mapping[0] = i
@@ -131,12 +132,12 @@ def a_dirty_page_does_not_undo_writes_of_another():
             os.pwrite(fd, bytes([i]), at)
 
     together(lambda: count(here, 1), lambda: count(there, 2))
-    assert os.pread(there, 3, 0) == bytes([200] * 3)
+    assert os.pread(there, 3, 0) == bytes([2 * ROUNDS] * 3)
 
 
 def both_create_and_remove_one_name():
     def fight(where):
-        for _ in range(150):
+        for _ in range(3 * ROUNDS // 2):
             (where / "f").write_bytes(b"x")
             (where / "f").unlink(missing_ok=True)
 
@@ -190,20 +191,21 @@ def a_mapping_grows_unasked():
 def seeking_the_end_beside_a_busy_neighbour():
     writer, reader = both(b"")
     neighbour, size = os.open(a / "neighbour", os.O_CREAT | os.O_WRONLY), 0
+    last = ROUNDS // 2
 
     def disturb():
-        while size < 40:
+        while size < last:
             os.pwrite(neighbour, b"x", 0)
             time.sleep(0.001)
 
     def seek():
         nonlocal size
         try:
-            for size in range(1, 41):
+            for size in range(1, last + 1):
                 os.pwrite(writer, b"x", size - 1)
                 assert os.lseek(reader, 0, os.SEEK_END) == size
         finally:
-            size = 40
+            size = last
 
     together(disturb, seek)
 

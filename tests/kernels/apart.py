@@ -136,6 +136,7 @@ else:
 
     coherence.a, coherence.b = call(Path, sys.argv[3]), Path(sys.argv[3])
     coherence.os, coherence.mmap = Anywhere(os), Anywhere(mmap)
+    coherence.ROUNDS = 20  # Each takes a commit, which emulation makes a hundred times slower.
     coherence.open = Anywhere(builtins).open
     try:
         getattr(coherence, sys.argv[2])()

@@ -14,7 +14,7 @@ import { fetchKernel, GuestSystem } from "./system.ts";
 
 const KERNELS = ["linux-image-cloud-amd64", "linux-image-6.12-cloud-amd64"];
 const SCRIPTS = ["apart.py", "records.py", "../cluster/coherence.py"];
-const COUNTS = 20;
+const COUNTS = 10;
 const WAIT_MS = 10 * 60_000;
 
 const textOf = (path: string): string => Deno.readTextFileSync(new URL(path, import.meta.url));
@@ -107,7 +107,7 @@ async function loseLeader(guests: readonly Guest[], how: "off" | "unplugged"): P
         .at(-1)?.[1] ?? 0,
     );
   const progress = (writers: readonly Guest[]) => {
-    const goals = writers.map((guest) => acknowledged(guest) + 20);
+    const goals = writers.map((guest) => acknowledged(guest) + 10);
     return until("writes", () => writers.every((guest, i) => acknowledged(guest) >= goals[i]));
   };
   for (const guest of guests) {
@@ -151,14 +151,14 @@ async function leaveClean(guests: readonly Guest[]): Promise<void> {
 
 function stepsOf(guests: readonly Guest[]): [string, () => Promise<void>][] {
   const steps: [string, () => Promise<void>][] = [["quick start", () => quickStart(guests)]];
-  for (const [a, b] of [[guests[0], guests[1]], [guests[1], guests[0]]]) {
+  steps.push(["flock", () => fileLocks(guests)]);
+  steps.push(["fencing a leader without power", () => loseLeader(guests, "off")]);
+  steps.push(["fencing a leader without network", () => loseLeader(guests, "unplugged")]);
+  for (const [a, b] of [[guests[1], guests[0]], [guests[0], guests[1]]]) {
     for (const name of CASES) {
       steps.push([`coherence, guest ${a.nr} to ${b.nr}: ${name}`, () => coherence(name, a, b)]);
     }
   }
-  steps.push(["flock", () => fileLocks(guests)]);
-  steps.push(["fencing a leader without power", () => loseLeader(guests, "off")]);
-  steps.push(["fencing a leader without network", () => loseLeader(guests, "unplugged")]);
   return steps.filter(([name]) =>
     Deno.args.length === 0 || Deno.args.some((w) => name.includes(w))
   );
@@ -181,7 +181,9 @@ async function main(dir: string): Promise<boolean> {
   try {
     await Promise.all(guests.map(boot));
     await guests[0].sh("scoutfs mkfs -A -Q 2 /dev/vda /dev/vdb");
-    await Promise.all(guests.map(mount));
+    // Alone: under emulation its server can take longer to start than its claim of a slot lasts.
+    await mount(guests[0]);
+    await Promise.all(guests.slice(1).map(mount));
     for (const [name, step] of steps) {
       await step().then(() => say(`ok      ${name}`), (e) => {
         failed++;

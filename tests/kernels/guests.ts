@@ -59,8 +59,10 @@ export class Guest {
   async powerOn(): Promise<void> {
     const { dir, disks } = this.rack, path = (name: string) => `${dir}/${name}${this.nr}`;
     const lines = ["commands", "power", "network"].map((name) => accept(path(name)));
-    const qemu = this.#qemu = new Deno.Command("qemu-system-x86_64", {
+    // In a session of its own, as a mount is, for the same share of a busy machine. It ends with us.
+    const qemu = this.#qemu = new Deno.Command("setsid", {
       args: [
+        ...["setpriv", "--pdeathsig", "KILL", "qemu-system-x86_64"],
         ...machineArguments(this.kernel, 2048),
         ...["-serial", `file:${this.console}`],
         ...["commands", "power"].flatMap((name) => ["-serial", `unix:${path(name)}`]),

@@ -112,7 +112,7 @@ export function fetchKernel(metapackage: string, dir: string): string {
 
 /** Of QEMU: software emulation, and no devices but those that are added. */
 export const machineArguments = ({ image, initramfs }: Kernel, megabytes: number): string[] => [
-  ...["-accel", "tcg", "-cpu", "Westmere", "-smp", "1", "-m", `${megabytes}`, "-no-reboot"],
+  ...["-accel", "tcg", "-cpu", "max", "-smp", "2", "-m", `${megabytes}`, "-no-reboot"],
   ...["-nodefaults", "-display", "none", "-kernel", image, "-initrd", initramfs],
   ...["-append", "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests"],
 ];
