@@ -1,6 +1,6 @@
 /** The network as a mount's threads and `scoutfs status` use it: the host's, under both guards. */
 
-import type { Reactor } from "../../fs/io/env.ts";
+import type { Ipv4Addr, Reactor } from "../../fs/io/env.ts";
 import type { FsError } from "../../fs/io/errors.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { OwnUsersOnly } from "../../fs/sys/peers/own_users.ts";
@@ -21,16 +21,18 @@ export interface NetworkUse {
   readonly slots?: Slots;
   /** A server and this mount do not trust each other. */
   readonly onRefused?: (why: FsError) => void;
+  /** A datagram was refused for its key. */
+  readonly onStranger?: (from: Ipv4Addr) => void;
 }
 
 export function guardedNetwork(
   { reactor, keyring, log }: NetworkParts,
-  { slots = [], onRefused = () => {} }: NetworkUse = {},
+  { slots = [], onRefused = () => {}, onStranger }: NetworkUse = {},
 ): Reactor {
   const env = { log: withoutRepeats(log), onRefused };
   const ownUsers = new OwnUsersOnly(reactor, {
     ...env,
     isMember: ({ addr, port }) => slots.some((slot) => slot?.addr === addr && slot.port === port),
   });
-  return new KeyedReactor(ownUsers, { ...env, keyring, random: new SystemRandom() });
+  return new KeyedReactor(ownUsers, { ...env, onStranger, keyring, random: new SystemRandom() });
 }

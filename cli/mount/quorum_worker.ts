@@ -58,8 +58,8 @@ runWorker<ToQuorum>((context) => {
   const keepaliveMs = init.options.tcpKeepaliveTimeoutMs;
   const tellServer = (message: ToServer) => post(init.serverBox, message);
   const report = new Question<Report>(() => tellServer({ do: "report" }));
-  const service = new QuorumService({
-    reactor: guardedNetwork(context, { slots }),
+  const service: QuorumService = new QuorumService({
+    reactor: guardedNetwork(context, { slots, onStranger: (from) => service.heardStranger(from) }),
     random: new SystemRandom(),
     device,
     fsid: init.fsid,

@@ -40,6 +40,8 @@ export interface DatagramEnv {
   readonly random: Random;
   /** Gets a line for each refusal, however many there are. */
   readonly log: Log;
+  /** A datagram was refused for its key, or for having none. */
+  readonly onStranger?: ((from: Ipv4Addr) => void) | undefined;
 }
 
 interface Peer {
@@ -99,8 +101,10 @@ export class KeyedDatagrams implements UdpSocket {
 
   #arrived(bytes: Uint8Array, from: Ipv4Addr): void {
     const { keyring, log } = this.#env;
-    const refuse = (why: string) =>
+    const refuse = (why: string) => {
       log(`refused an election message from ${ipv4Text(from.addr)}: ${why}`);
+      this.#env.onStranger?.(from);
+    };
     if (bytes.length < MESSAGE_AT + TAG_BYTES || !MAGIC.equals(bytes.subarray(0, SENDER_AT))) {
       const why = keyring.withoutKey;
       return why === undefined ? this.#receive(bytes, from) : refuse(why);

@@ -125,6 +125,8 @@ export class QuorumService {
   #leaderHeard = 0;
   /** The slot of that leader; negative: none. */
   #leaderSlot = -1;
+  /** No other member has sent a message that counts. */
+  #isAlone = true;
   #serverDown: (() => void)[] = [];
   /**
    * Unstopped leaders of our own slot. Our ELECT overwrites theirs, and a STOP of ours would hide
@@ -226,6 +228,20 @@ export class QuorumService {
     if (quorum.deadline <= now || this.#canvass.open) return;
     quorum.deadline = now;
     this.#turn(null);
+  }
+
+  /**
+   * A message was refused for its key. If it came from a member, and no member has ever shared our
+   * key, ours is likely the wrong one: with two slots we would elect ourselves and have a healthy
+   * leader fenced.
+   */
+  heardStranger({ addr, port }: Ipv4Addr): void {
+    const quorum = this.#quorum, { slots, reactor, heartbeatTimeoutMs } = this.#env;
+    if (this.#phase !== "running" || quorum?.role !== "follower" || !this.#isAlone) return;
+    if (!this.#otherSlots().some((nr) => slots[nr]!.addr === addr && slots[nr]!.port === port)) {
+      return;
+    }
+    quorum.deadline = Math.max(quorum.deadline, reactor.now() + heartbeatTimeoutMs());
   }
 
   /**
@@ -340,6 +356,7 @@ export class QuorumService {
     if (this.#env.slots[message.from] === null) return;
     const term = saneNumber(message, "term");
     if (term === null) return;
+    if (message.from !== this.#env.slot) this.#isAlone = false;
     const now = this.#env.reactor.now();
     if (term === 0 && message.type === QUORUM_MSG_VOTE && this.#heardCanvass(message, source)) {
       return;

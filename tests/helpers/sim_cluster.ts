@@ -322,7 +322,10 @@ export class SimNode {
       this.#keyrings.push(keyring);
       const onRefused = (why: FsError) => this.client.serverTerm === 0 && onRejected(why);
       const env = { keyring, random: nonces, log: withoutRepeats(log), onRefused };
-      return new KeyedReactor(reactor, env);
+      return new KeyedReactor(reactor, {
+        ...env,
+        onStranger: (from) => this.quorum?.heardStranger(from),
+      });
     };
     this.server = new Server({
       reactor: keyed(this.serverReactor),

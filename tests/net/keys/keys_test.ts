@@ -263,3 +263,14 @@ Deno.test("a datagram counts once, unchanged, and only where it was sent to", as
   await world.run(100);
   assert.deepEqual(heard, ["2:third"]);
 });
+
+Deno.test("of two members, one that comes with another key does not elect itself", async () => {
+  for (const [ours, theirs] of [[KEY, OTHER], [KEY, null], [null, KEY]]) {
+    const c = new SimCluster(4, { slots: 2, keys: [ours] }), leader = c.node(0);
+    await mounted(c, leader);
+    const { term } = c.leader!, stranger = c.node(1, { keys: [theirs] });
+    await c.world.run(60_000);
+    assert.deepEqual([stranger.quorum!.role, stranger.quorum!.term], ["follower", term]);
+    assert.deepEqual([c.leader === leader, c.fenced.size], [true, 0]);
+  }
+});
