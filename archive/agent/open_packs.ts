@@ -192,7 +192,8 @@ export class OpenPacks implements AsyncDisposable {
     } catch (e) {
       // Its files are not stamped, whatever the caller makes of the error.
       if (e instanceof FsError) this.#blockIfNone(key, [e]);
-      throw e;
+      // Whichever file is being added when this comes out is not to blame.
+      throw e instanceof FsError && !(e instanceof SpoolError) ? this.#blocked.get(key) : e;
     } finally {
       writer[Symbol.dispose]();
     }

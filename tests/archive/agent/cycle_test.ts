@@ -239,3 +239,19 @@ Deno.test("dry runs change nothing, and an idle agent stores nothing", async () 
   await rig.whileRunning(() => rig.sleep(200_000));
   assert.equal(objects.size, before);
 });
+
+Deno.test("a pack whose record cannot be written fails no file of another pack", async () => {
+  const rig = await Rig.make(["a"], { packBytes: 8192 });
+  const files = ["f", "g", "h", "i"].map((name) => rig.file(name, 6000));
+  let isStored = false;
+  rig.step = (what) => {
+    isStored ||= what.startsWith("a: store packs");
+    if (!isStored || !what.startsWith("create")) return;
+    rig.step = () => {};
+    throw new FsError(EIO, "no record");
+  };
+  assert.match(await rig.once(), /no record/);
+  assert.deepEqual(rig.log.filter((line) => line.includes("cannot copy")), []);
+  assert.equal(await rig.once(), "");
+  assert.ok(files.every((file) => file.stamp() !== null));
+});
