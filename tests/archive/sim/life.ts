@@ -156,8 +156,9 @@ export class Life {
     this.#points.set(site.now++, picture(site.disk, (node) => this.#users.expected(node)));
   }
 
-  async #stageAll(disk: ModelDisk, targets: string[]): Promise<void> {
+  async #stageAll(disk: ModelDisk, targets: string[], excused = new Set<string>()): Promise<void> {
     await stageFiles(await openArchive(this.site.env({ disk, targets })), [1], NOW, (outcome) => {
+      if (excused.has(outcome.path)) return;
       assert.equal(outcome.reason, null, `${outcome.path}: ${outcome.reason}`);
     });
   }
@@ -165,10 +166,15 @@ export class Life {
   /** A point of a storm may name packs that only one of the targets ever got. */
   async #restore(at: number, tree: string[] | null): Promise<void> {
     const disk = this.site.newDisk(), targets = tree ? ["b"] : ["a", "b"];
+    // No rule asks for a copy of these on b. If one lies elsewhere only, the restore must say so.
+    const excused = new Set<string>();
     await restore(this.site.env({ disk, targets }), { all: true, at }, (event) => {
       assert.notEqual(event.kind, "failed", `at ${at}: ${event.path}: ${event.message}`);
+      if (tree && event.kind === "damage" && event.path?.startsWith("scratch/")) {
+        excused.add(event.path);
+      }
     });
-    await this.#stageAll(disk, targets);
+    await this.#stageAll(disk, targets, excused);
     this.tally.points++;
     if (tree) return assert.deepEqual(picture(disk, (node) => disk.read(node.ino)), tree);
     for (const [path, node] of disk.tree()) {
