@@ -3,6 +3,8 @@
  * anything is written to them.
  */
 
+import { accessSync, constants } from "node:fs";
+import { printable } from "../../format/text.ts";
 import { ipv4Text } from "../../format/block.ts";
 import { EBUSY } from "../../format/errno.ts";
 import type { MountOptions } from "../../fs/engine/options.ts";
@@ -173,4 +175,14 @@ export function deviceNumber({ fd, isBlockDevice }: BlockDevice): string {
   const dev = (isBlockDevice ? info.rdev : info.dev) ?? 0;
   const major = Math.floor(dev / 256) % 4096, minor = dev % 256 + Math.floor(dev / 2 ** 20) * 256;
   return `${major}:${minor}`;
+}
+
+/** Not a refusal: the command may lie on a filesystem that is mounted later. */
+export function warnOfFenceCommand(path: string, log: (line: string) => void): void {
+  if (path === "") return;
+  try {
+    accessSync(path, constants.X_OK);
+  } catch {
+    log(`warning: fence_run: ${printable(path)} is missing or not executable: fencing will fail`);
+  }
 }

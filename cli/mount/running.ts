@@ -25,7 +25,7 @@ import { mountName } from "../../format/mount_name.ts";
 import type { ClusterKey } from "../../net/keys/keyring.ts";
 import { rememberedMounts } from "../../net/store/mounted_clients.ts";
 import { Attachment } from "./attachment.ts";
-import { type Guarded, hasOneSlot, pruneRecords } from "./guard.ts";
+import { type Guarded, hasOneSlot, pruneRecords, warnOfFenceCommand } from "./guard.ts";
 import { describeKeys, watchKeys } from "./key_file.ts";
 import { namedLine } from "./log.ts";
 import type { ToMain } from "./messages.ts";
@@ -110,6 +110,7 @@ export class RunningMount {
     const stopWatching = this.#watchKeys();
     try {
       this.#log(printable(`mounting ${this.#guarded.data.name} at ${this.#params.mountpoint}`));
+      warnOfFenceCommand(this.#params.options.fenceRun, this.#log);
       pruneRecords(this.#guarded, this.#records, this.#log);
       this.#records.record(this.#rid, Deno.pid);
       this.#publication.joining(this.#params.mountpoint, this.#params.options);

@@ -153,6 +153,11 @@ mountTest("a volume that another host may have mounted is left alone", {}, async
   const asked = await Deno.readTextFile(`${v.dir}/fenced`);
   assert.match(asked, /^[0-9a-f]{16} 127\.0\.0\.1 -x now\n$/);
   assert.equal(rid.slice(-6), asked.slice(0, 6));
+  await v.umountAndWait();
+  assert.doesNotMatch(await v.log(), /fencing will fail/);
+  await Deno.chmod(`${v.dir}/fence`, 0o644);
+  await v.mount(`fence_run=${v.dir}/fence`);
+  assert.match(await v.log(), /warning: fence_run: .* not executable: fencing will fail/);
   await v.umount();
 });
 
