@@ -6,6 +6,7 @@
  * farewell, tell main "stopped".
  */
 
+import "./any_cwd.ts";
 import { EINTR, EIO } from "../../format/errno.ts";
 import { procCredentials } from "../../fs/engine/caller.ts";
 import { type KernelOffer, offerOf } from "../../fs/fuse/kernels.ts";

@@ -3,6 +3,7 @@
  * but its own socket and block.
  */
 
+import "./any_cwd.ts";
 import { openDevice } from "../../fs/sys/device.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { post } from "../../fs/sys/mailbox.ts";

@@ -1,5 +1,6 @@
 /** The server of a quorum member, while this node leads, in its own isolate. */
 
+import "./any_cwd.ts";
 import { errnoOf, FsError } from "../../fs/io/errors.ts";
 import { FlushPact } from "../../fs/io/flush_pact.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";

@@ -23,7 +23,8 @@ for (const [loop, name] of [[1, String.raw`caf\xe9`], [0, String.raw`\xff\xc3 %s
     fails 1 '' scoutfs fsck -y --trust-data-device --temp-dir "$PWD" --undo "undo$n" "meta$n" "data$n"
     scoutfs fsck --undo-apply "undo$n" "meta$n" "data$n"
     fails 1 '' scoutfs fsck -y --trust-data-device "meta$n" "data$n"
-    scoutfs mount -o "metadev_path=copy$n,quorum_slot_nr=0" "data$n" "mnt$n"
+    (umask 077; head -c 32 /dev/urandom | base64 >../key)
+    scoutfs mount -o "metadev_path=copy$n,quorum_slot_nr=0,cluster_key=$(dirname $MNT)/key" "data$n" "mnt$n"
     is "$(cat "mnt$n/$n")" kept
     kill $(server); released
     is "$(echo *)" "copy$n data$n dump$n meta$n mnt$n undo$n"`,
