@@ -29,8 +29,9 @@ eventually() {
 up() { scoutfs mount -o "$OPTIONS,${1-}" "$DATA" "$MNT"; }
 server() { cat "$SCOUTFS_RUNTIME_DIR"/mounts/*.json 2>/dev/null | sed 's/.*"pid":\([0-9]*\).*/\1/'; }
 logged() { grep -aq "$1" "$SCOUTFS_RUNTIME_DIR/mount.log"; }
-# No thread of a process is left but a zombie.
-ended() { ! grep -qs '^State:.[^ZX]' /proc/"$1"/task/*/status; }
+# No thread of a process is left but a zombie. A listing of /proc/PID/task cannot tell: it skips
+# threads while others exit.
+ended() { ! grep -Eqs '^(State:.[^ZX]|Threads:.([2-9]|1.))' /proc/"$1"/status; }
 child_of() { grep -ls "^PPid:.$1$" /proc/[0-9]*/status | cut -d/ -f3; }
 released() { eventually '[ -z "$(server)" ]'; }
 down() { umount "${1-$MNT}"; released; }

@@ -39,7 +39,7 @@ say "$(grep -vc '^#' out) inodes in the index"
 cd /tmp
 server() { sed 's/.*"pid":\\([0-9]*\\).*/\\1/' /run/scoutfs/mounts/*.json; }
 ends() {
-  for i in $(seq 60); do grep -qs '^State:.[^Z]' /proc/$1/task/*/status || return 0; sleep 1; done
+  for i in $(seq 60); do grep -Eqs '^(State:.[^Z]|Threads:.([2-9]|1.))' /proc/$1/status || return 0; sleep 1; done
   cat /proc/$1/task/*/stack; return 1
 }
 pid=$(server); kill $pid; must ends $pid

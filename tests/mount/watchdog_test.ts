@@ -40,7 +40,8 @@ adminTest(
   `device=$(unshare -m sh -c 'scoutfs mount -o $OPTIONS $DATA $MNT && mountpoint -d $MNT'); ${SAFETY}
   kill -9 $watchdog; eventually "ended $watchdog"
   kill -9 $pid; eventually "ended $pid"
-  is "$(cat <&9)" ""`,
+  # Whoever looks at the process in /proc holds its namespace for that long.
+  eventually 'waiting=$(cat /proc/self/fd/9) && [ -z "$waiting" ]'`,
 );
 
 adminTest(
