@@ -38,7 +38,7 @@ function agentCommands(c: Command, perform: Perform): void {
     .action((o) => perform(async (r) => (await import("./archive/init.ts")).init(r, o)));
   c.command("run").description("Run the agent in the foreground")
     .option("--once", "copy what is due, release, write a catalog point and exit")
-    .option("--stage-only", "only stage for this node's readers: for the other nodes of a cluster")
+    .option("--stage-only", "only stage for this node's readers: never copy or be the keeper")
     .action(({ once, stageOnly = false }) => {
       if (once && stageOnly) throw new UsageError("--once and --stage-only exclude each other");
       return perform(async (r) => {

@@ -54,6 +54,10 @@ const PACKAGES = {
   qemu: { name: "qemu-system-x86", probes: program("qemu-system-x86_64") },
   busybox: { name: "busybox-static", probes: ["/usr/share/doc/busybox-static"] },
   cpio: { name: "cpio", probes: program("cpio") },
+  ganesha: { name: "nfs-ganesha-vfs", probes: inLibraries("ganesha/libfsalvfs.so") },
+  libnfs: { name: "libnfs-utils", probes: program("nfs-cat") },
+  samba: { name: "samba", probes: program("smbd") },
+  smbclient: { name: "smbclient", probes: program("smbclient") },
   xz: { name: "xz-utils", probes: program("xz") },
 } satisfies Record<string, Package>;
 

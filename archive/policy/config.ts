@@ -151,6 +151,10 @@ export function parseConfig(name: string, bytes: Uint8Array, uidOf: UserLookup):
   const policy: Policy = {
     settleMs: given.settle,
     packBytes: given.pack_size,
+    keepers: given.keeper ?? null,
+    takeoverMs: given.takeover,
+    copyRate: given.copy_rate ?? Infinity,
+    samFlags: given.sam_flags,
     release: { above, downTo },
     catalog: {
       targets: targetNames(context, ["catalog", "targets"], catalog.targets),

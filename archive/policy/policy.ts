@@ -28,6 +28,14 @@ export interface Policy {
   };
   /** A pack is closed at this size. */
   readonly packBytes: number;
+  /** The hosts whose agents may be the keeper; null: all. */
+  readonly keepers: readonly string[] | null;
+  /** An agent that gives no sign of life for so long is replaced. */
+  readonly takeoverMs: number;
+  /** Bytes a second that one process reads for copying. */
+  readonly copyRate: number;
+  /** Whether the flags of Versity's S3 gateway are served. */
+  readonly samFlags: boolean;
   /** The first that matches counts. A file that matches none gets no copies. */
   readonly rules: readonly Rule[];
 }

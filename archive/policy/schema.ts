@@ -39,7 +39,8 @@ const list = <T extends v.GenericSchema>(item: T) =>
 const some = <T extends v.GenericSchema>(item: T) =>
   v.pipe(list(item), v.nonEmpty("the list is empty"));
 
-const TOP_KEYS = ["mount", "spool", "settle", "pack_size", "metrics", "release", "catalog"];
+const TOP_KEYS = ["mount", "spool", "settle", "pack_size", "metrics", "release", "catalog"]
+  .concat("keeper", "takeover", "copy_rate", "sam_flags");
 export const misplaced = (key: string): string | null =>
   TOP_KEYS.includes(key) ? "move it above the first [table]" : null;
 
@@ -126,6 +127,16 @@ export const FILE = table({
     "4 GiB",
   ),
   metrics: v.optional(address),
+  keeper: v.optional(some(scalar("a host name", (text) => /^[\w.-]+$/.test(text) ? text : null))),
+  takeover: v.optional(
+    scalar('a duration of at least "5s"', within(5000, Infinity, parseDuration)),
+    "1m",
+  ),
+  copy_rate: v.optional(scalar(
+    'a rate of at least 64 KiB/s, such as "100 MiB/s"',
+    within(2 ** 16, Infinity, (text) => parseBytes(text.replace(/\/s$/, ""))),
+  )),
+  sam_flags: v.optional(flag, false),
   release: v.optional(table({ above: v.optional(share, "85%"), down_to: v.optional(share) }), {}),
   catalog: v.optional(
     table({

@@ -8,6 +8,7 @@ const NUMBERS = {
   faccessat: [269, 48],
   fchmodat: [268, 53],
   fchownat: [260, 54],
+  fcntl: [72, 25],
   fdatasync: [75, 83],
   fsetxattr: [190, 7],
   fstatfs: [138, 44],

@@ -42,6 +42,10 @@ export class Site {
       release: { above: 0.85, downTo: 0.7 },
       catalog: { targets: names, everyMs: 60_000, keepMs: 2 ** 40 },
       packBytes: 1 << 20,
+      keepers: null,
+      takeoverMs: 60_000,
+      copyRate: Infinity,
+      samFlags: false,
       rules: [rule("", names)],
     };
   }

@@ -39,6 +39,10 @@ Deno.test("a full file, with any line ends and byte order mark", () => {
     assert.deepEqual({ ...policy, rules: [] }, {
       settleMs: 600_000,
       packBytes: 2 ** 32,
+      keepers: null,
+      takeoverMs: 60_000,
+      copyRate: Infinity,
+      samFlags: false,
       release: { above: 0.85, downTo: 0.7 },
       catalog: { targets: ["nas", "cloud"], everyMs: 900_000, keepMs: 90 * DAY_MS },
       rules: [],
