@@ -96,7 +96,7 @@ export class DirectoryTarget implements Target {
   async prepare(): Promise<void> {
     await this.#call("create", this.root, makeRoot);
     const key = probeKey();
-    await proveTarget(this, key, () => this.#remove(this.#pathOf(key)));
+    await proveTarget(this, key, () => this.remove(key));
   }
 
   async store(key: string, source: Source): Promise<void> {
@@ -205,6 +205,13 @@ export class DirectoryTarget implements Target {
     }
   }
 
+  async remove(key: string): Promise<void> {
+    const path = this.#pathOf(key);
+    await this.#find(path, Deno.remove, "remove");
+    // Also where it was gone: whoever removed it may have died before this.
+    await this.#find(dirname(path), syncDirectory, "sync");
+  }
+
   #pathOf(key: string): string {
     return `${this.root}/${checkedKey(this.name, key)}`;
   }
@@ -214,8 +221,12 @@ export class DirectoryTarget implements Target {
   }
 
   /** Null: the root is there, and `path` is not. */
-  async #find<T>(path: string, call: (path: string) => Promise<T>): Promise<T | null> {
-    const found = await this.#call("read", path, () => call(path).catch(except(ENOENT)));
+  async #find<T>(
+    path: string,
+    call: (path: string) => Promise<T>,
+    verb = "read",
+  ): Promise<T | null> {
+    const found = await this.#call(verb, path, () => call(path).catch(except(ENOENT)));
     if (found === null) await this.#call("read", this.root, Deno.stat);
     return found;
   }

@@ -27,6 +27,7 @@ function lazyS3(name: string, settings: S3Settings): Target {
     async *list(prefix) {
       yield* (await loaded()).list(prefix);
     },
+    remove: async (key) => (await loaded()).remove(key),
     [Symbol.dispose]: () => target?.[Symbol.dispose](),
   };
 }

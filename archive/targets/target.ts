@@ -21,10 +21,19 @@ export interface ReadOptions {
   readonly uncached?: boolean;
 }
 
+/** The cartridges of a target whose objects lie on media that come and go. */
+export interface Media {
+  /** The barcode of the cartridge that has the object. */
+  mediumOf(key: string): Promise<string>;
+  /** Moves all objects of a cartridge onto others of the target, and tells how much that is. */
+  drain(barcode: string, options: { dryRun: boolean }): Promise<{ objects: number; bytes: number }>;
+}
+
 export interface Target extends Disposable {
   readonly name: string;
   /** Keys below `packs/` go to a class that must be thawed; the server checks their sums. */
   readonly isCold: boolean;
+  readonly media?: Media;
   /** For `init`: makes the place if need be, and proves that it keeps the promises above. */
   prepare(): Promise<void>;
   store(key: string, source: Source): Promise<void>;
@@ -33,6 +42,8 @@ export interface Target extends Disposable {
   read(key: string, options?: ReadOptions): AsyncIterable<Uint8Array>;
   /** The keys that begin with `prefix`, sorted. */
   list(prefix: string): AsyncIterable<string>;
+  /** Afterwards the object is gone; it is no failure if it was before. A tape only forgets it. */
+  remove(key: string): Promise<void>;
 }
 
 export const sourceOf = (bytes: Uint8Array): Source => ({

@@ -50,10 +50,13 @@ export class S3Target implements Target {
 
   /** Keys that may not delete are good keys for an archive. */
   #remove(key: string): Promise<unknown> {
+    return this.remove(key).catch(except(403));
+  }
+
+  async remove(key: string): Promise<void> {
     const object = this.#connection.object(key);
-    return this.#connection.request("remove", key, (s3) => s3.deleteObject(object)).catch(
-      except(403),
-    );
+    await this.#connection.request("remove", key, (s3) => s3.deleteObject(object))
+      .catch(except("NoSuchKey"));
   }
 
   async store(key: string, source: Source): Promise<void> {

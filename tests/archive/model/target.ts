@@ -82,6 +82,10 @@ export function modelTarget(name: string, place: ModelPlace, step: Step): Target
       yield* [...(await objects(`list ${prefix}`)).keys()].filter((k) => k.startsWith(prefix))
         .sort();
     },
+    async remove(key) {
+      (await objects(`remove ${key}`)).delete(key);
+      if (place.fault === "timeout") throw new TargetError(name, "unavailable", "no answer");
+    },
     [Symbol.dispose]() {},
   };
 }
