@@ -9,6 +9,7 @@ import {
   type DirectorySettings,
   FILE,
   misplaced,
+  paidMsOf,
   type RuleSettings,
   S3,
   type S3Settings,
@@ -161,6 +162,13 @@ export function parseConfig(name: string, bytes: Uint8Array, uidOf: UserLookup):
       everyMs: catalog.every,
       keepMs: catalog.keep,
     },
+    reclaim: {
+      everyMs: given.reclaim.every ?? null,
+      graceMs: given.reclaim.grace,
+      waste: given.reclaim.waste,
+      paidMs: new Map([...targets].map(([name, t]) => [name, "s3" in t ? paidMsOf(t) : 0])),
+    },
+    verify: { everyMs: given.verify.every, bytesPerSecond: given.verify.rate },
     rules: rules.map((rule, nr) => ruleOf(context, rule, nr)),
   };
   if (policy.rules.every(({ copies }) => copies.length === 0)) {

@@ -26,6 +26,18 @@ export interface Policy {
     readonly everyMs: number;
     readonly keepMs: number;
   };
+  readonly reclaim: {
+    /** Null: only the command reclaims. */
+    readonly everyMs: number | null;
+    /** From finding a pack unneeded to removing it. */
+    readonly graceMs: number;
+    /** Packs are repacked while more than this share of all is dead. */
+    readonly waste: number;
+    /** By target: the shortest time for which a pack is charged. */
+    readonly paidMs: ReadonlyMap<string, number>;
+  };
+  /** At a rate of 0 the agent verifies nothing. */
+  readonly verify: { readonly everyMs: number; readonly bytesPerSecond: number };
   /** A pack is closed at this size. */
   readonly packBytes: number;
   /** The hosts whose agents may be the keeper; null: all. */

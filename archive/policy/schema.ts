@@ -3,7 +3,7 @@
 import { resolve } from "node:path";
 import * as v from "valibot";
 import { suggestion } from "./document.ts";
-import { parseBytes, parseDuration, parseShare } from "./units.ts";
+import { DAY_MS, parseBytes, parseDuration, parseShare } from "./units.ts";
 
 /** What `read` makes of a text or number. The message leaves the value out: it may be a secret. */
 const unquoted = <T>(expected: string | ((text: string) => string), read: Reader<T>) =>
@@ -39,8 +39,21 @@ const list = <T extends v.GenericSchema>(item: T) =>
 const some = <T extends v.GenericSchema>(item: T) =>
   v.pipe(list(item), v.nonEmpty("the list is empty"));
 
-const TOP_KEYS = ["mount", "spool", "settle", "pack_size", "metrics", "release", "catalog"]
-  .concat("keeper", "takeover", "copy_rate", "sam_flags");
+const TOP_KEYS = [
+  "mount",
+  "spool",
+  "settle",
+  "pack_size",
+  "metrics",
+  "release",
+  "catalog",
+  "reclaim",
+  "verify",
+  "keeper",
+  "takeover",
+  "copy_rate",
+  "sam_flags",
+];
 export const misplaced = (key: string): string | null =>
   TOP_KEYS.includes(key) ? "move it above the first [table]" : null;
 
@@ -105,6 +118,7 @@ export const S3 = table({
   thaw_tier: v.optional(word("Standard", "Bulk", "Expedited"), "Standard"),
   thaw_for: v.optional(interval, "3d"),
   thaw_per_day: v.optional(scalar('a size such as "1 TiB"', parseBytes)),
+  paid_for: v.optional(duration),
 });
 
 const RULE = table({
@@ -146,6 +160,21 @@ export const FILE = table({
     }),
     {},
   ),
+  reclaim: v.optional(
+    table({
+      every: v.optional(interval),
+      grace: v.optional(interval, "7d"),
+      waste: v.optional(share, "10%"),
+    }),
+    {},
+  ),
+  verify: v.optional(
+    table({
+      every: v.optional(interval, "90d"),
+      rate: v.optional(scalar('a size such as "10 MiB"', parseBytes), "10 MiB"),
+    }),
+    {},
+  ),
   target: v.optional(anyTable, {}),
   rule: v.optional(list(RULE), []),
 });
@@ -156,3 +185,14 @@ export type RuleSettings = v.InferOutput<typeof RULE>;
 
 export const isCold = (settings: S3Settings): boolean =>
   settings.cold ?? /^(GLACIER|DEEP_ARCHIVE)$/i.test(settings.class ?? "");
+
+const PAID_DAYS = new Map([
+  ["STANDARD_IA", 30],
+  ["ONEZONE_IA", 30],
+  ["GLACIER_IR", 90],
+  ["GLACIER", 90],
+  ["DEEP_ARCHIVE", 180],
+]);
+
+export const paidMsOf = (settings: S3Settings): number =>
+  settings.paid_for ?? (PAID_DAYS.get(settings.class?.toUpperCase() ?? "") ?? 0) * DAY_MS;

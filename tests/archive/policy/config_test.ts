@@ -45,6 +45,13 @@ Deno.test("a full file, with any line ends and byte order mark", () => {
       samFlags: false,
       release: { above: 0.85, downTo: 0.7 },
       catalog: { targets: ["nas", "cloud"], everyMs: 900_000, keepMs: 90 * DAY_MS },
+      reclaim: {
+        everyMs: null,
+        graceMs: 7 * DAY_MS,
+        waste: 0.1,
+        paidMs: new Map([["nas", 0], ["cloud", 90 * DAY_MS]]),
+      },
+      verify: { everyMs: 90 * DAY_MS, bytesPerSecond: 10 << 20 },
       rules: [],
     });
     assert.deepEqual(judge(policy, FILE, ["scratch/.a"]).copies, []);
