@@ -1,5 +1,5 @@
 /**
- * The event loop of a worker: one poll(2) on everything (sockets, wake-ups from other threads, and
+ * The event loop of a worker: one wait for everything (sockets, wake-ups from other threads, and
  * whatever file descriptors are added, such as the FUSE session), timers, and promise jobs.
  *
  * The loop blocks its isolate while it waits. It runs as ordinary (macro-task) code and drains
@@ -26,6 +26,7 @@ import { assert, FsError } from "../io/errors.ts";
 import { SystemClock } from "./clock.ts";
 import { closeFd, errno, libc, POLLERR, POLLHUP, POLLIN, POLLOUT, sysError } from "./libc.ts";
 import { mapMemory } from "./memory.ts";
+import { Poller } from "./poller.ts";
 import {
   acceptSocket,
   formatAddr,
@@ -44,7 +45,7 @@ import { TimerHeap } from "./timers.ts";
 export interface FdHandle {
   /** Which of POLLIN and POLLOUT to wait for. */
   setEvents(events: number): void;
-  /** Stops watching; does not close the descriptor. */
+  /** Stops watching; to be called before the descriptor is closed. */
   remove(): void;
 }
 
@@ -62,10 +63,12 @@ export interface ReactorOptions {
 }
 
 interface Watch {
-  fd: number;
   events: number;
   ready: OnReady;
-  more: boolean;
+  /** What the last wait found. */
+  revents: number;
+  /** It stands in the list of those to be called. */
+  isDue: boolean;
   removed: boolean;
 }
 
@@ -74,7 +77,6 @@ const TURN_MS = 20;
 /** A runtime that never sleeps looks for results of its other threads once in so many turns. */
 const TURNS_TO_NOTICE = 32;
 const RECEIVE_BYTES = 256 << 10;
-const POLLFD = 8;
 
 /**
  * Runs promise jobs to their end. The runtime's own function, as no public one exists; null where a
@@ -99,10 +101,12 @@ export class SystemReactor extends SystemClock implements Reactor {
   onWake: () => void = () => {};
 
   readonly #timers = new TimerHeap();
-  #watches: Watch[] = [];
-  #pollfds = new DataView(new ArrayBuffer(POLLFD * 16));
-  #pollBytes = new Uint8Array(this.#pollfds.buffer);
-  #watchesChanged = true;
+  readonly #poller = new Poller();
+  /** By descriptor. */
+  readonly #watches: (Watch | undefined)[] = [];
+  /** The first `#dueCount` are ready, or have more to do. */
+  readonly #due: Watch[] = [];
+  #dueCount = 0;
   readonly #dirty: TcpStream[] = [];
   readonly #deferred: (() => void)[] = [];
   readonly #receiveBuffer = mapMemory(RECEIVE_BYTES);
@@ -113,7 +117,6 @@ export class SystemReactor extends SystemClock implements Reactor {
   #running = false;
   #lastTurn = 0;
   #outsiders = 0;
-  #slept = false;
 
   constructor(options: ReactorOptions = {}) {
     super();
@@ -173,26 +176,27 @@ export class SystemReactor extends SystemClock implements Reactor {
     this.#stopped = true;
   }
 
-  /** Releases the wake-up descriptor; the reactor is not used again. */
+  /** Releases its own descriptors; the reactor is not used again. */
   dispose(): void {
     assert(!this.#running, "dispose of a running reactor");
+    this.#poller.close();
     closeFd(this.wakeFd);
   }
 
   /** Watches `fd` for `events` (POLLIN, POLLOUT). */
   watch(fd: number, events: number, ready: OnReady): FdHandle {
-    const w: Watch = { fd, events, ready, more: false, removed: false };
-    this.#watches.push(w);
-    this.#watchesChanged = true;
+    const w: Watch = { events, ready, revents: 0, isDue: false, removed: false };
+    this.#poller.add(fd, events);
+    this.#watches[fd] = w;
     return {
       setEvents: (e) => {
-        if (w.events === e) return;
-        w.events = e;
-        this.#watchesChanged = true;
+        if (w.events !== e && !w.removed) this.#poller.modify(fd, w.events = e);
       },
       remove: () => {
+        if (w.removed) return;
         w.removed = true;
-        this.#watchesChanged = true;
+        this.#watches[fd] = undefined;
+        this.#poller.remove(fd);
       },
     };
   }
@@ -331,10 +335,13 @@ export class SystemReactor extends SystemClock implements Reactor {
         return true;
       }
       const limit = this.#outsiders > 0 ? Math.min(1, this.#maxSleepMs) : this.#maxSleepMs;
-      const wait = Math.min(this.#timers.nextAt() - now, limit);
-      this.#poll(wait <= 0 ? 0 : wait);
+      const until = Math.min(this.#timers.nextAt(), now + limit);
+      const sleeps = this.#dueCount === 0 && until > now;
+      if (sleeps) this.#poller.wakeBy(until);
+      this.#poller.wait(sleeps, this.#found);
+      this.#callDue();
       // While requests keep coming without a sleep, the time of the round's beginning will do.
-      this.#timers.fireDue(this.#slept ? this.now() : now);
+      this.#timers.fireDue(sleeps ? this.now() : now);
       if (this.#drain === null) return true;
     }
   }
@@ -357,45 +364,23 @@ export class SystemReactor extends SystemClock implements Reactor {
     return false;
   }
 
-  #poll(waitMs: number): void {
-    if (this.#watchesChanged) this.#rebuild();
-    const watches = this.#watches;
-    let again = false;
-    for (let i = 0; i < watches.length; i++) again ||= watches[i]?.more === true;
-    // Rounded up: waking a moment early would only poll again.
-    const timeout = again ? 0 : waitMs > 0x7fffffff ? -1 : Math.ceil(waitMs);
-    this.#slept = timeout !== 0;
-    const n = libc.poll(this.#pollBytes, watches.length, timeout);
-    if (n < 0) {
-      if (errno() !== EINTR) throw sysError("poll");
-      return;
-    }
-    if (n === 0 && !again) return;
-    const count = watches.length;
-    for (let i = 0; i < count; i++) {
-      const w = watches[i];
-      if (w === undefined || w.removed) continue;
-      const revents = this.#pollfds.getInt16(i * POLLFD + 6, true);
-      if (revents === 0 && !w.more) continue;
-      w.more = w.ready(revents);
-    }
-  }
+  readonly #found = (fd: number, revents: number): void => {
+    const w = this.#watches[fd]!;
+    w.revents = revents;
+    if (!w.isDue) this.#due[this.#dueCount++] = w;
+    w.isDue = true;
+  };
 
-  #rebuild(): void {
-    this.#watches = this.#watches.filter((w) => !w.removed);
-    const count = this.#watches.length;
-    if (count * POLLFD > this.#pollBytes.length) {
-      this.#pollfds = new DataView(new ArrayBuffer(count * POLLFD * 2));
-      this.#pollBytes = new Uint8Array(this.#pollfds.buffer);
+  #callDue(): void {
+    const due = this.#due;
+    let kept = 0;
+    for (let i = 0; i < this.#dueCount; i++) {
+      const w = due[i]!, { revents } = w;
+      w.revents = 0;
+      w.isDue = !w.removed && w.ready(revents);
+      if (w.isDue) due[kept++] = w;
     }
-    for (let i = 0; i < count; i++) {
-      const w = this.#watches[i];
-      assert(w !== undefined, "sparse watch list");
-      this.#pollfds.setInt32(i * POLLFD, w.fd, true);
-      this.#pollfds.setInt16(i * POLLFD + 4, w.events, true);
-      this.#pollfds.setInt16(i * POLLFD + 6, 0, true);
-    }
-    this.#watchesChanged = false;
+    this.#dueCount = kept;
   }
 }
 

@@ -220,3 +220,37 @@ Deno.test("a watcher that has more to do is called again while others get their 
     assert.ok(rounds > 1);
   });
 });
+
+Deno.test("a sleep ends for a timer that is nearer, and for one behind a cleared one", async () => {
+  await withReactor(async (r) => {
+    r.setTimer(3_600_000, () => assert.fail("fired an hour early"));
+    await sleep(r, 1);
+    const cleared = r.setTimer(30, () => {});
+    await sleep(r, 1);
+    r.clearTimer(cleared);
+    const began = r.now();
+    await sleep(r, 60);
+    assert.ok(r.now() >= began + 60);
+  });
+});
+
+Deno.test("a descriptor's number that is used again gets no event of the closed one", async () => {
+  await withReactor(async (r) => {
+    const fds = [0, 1].map(() => libc.eventfd(1, 0o2004000)), called: string[] = [];
+    const handles = fds.map((fd) =>
+      r.watch(fd, 1, () => {
+        called.push("old");
+        handles.forEach((handle, i) => (handle.remove(), libc.close(fds[i])));
+        fds.forEach((_, i) => {
+          fds[i] = libc.eventfd(0, 0o2004000);
+          r.watch(fds[i], 1, () => called.push("new") < 0);
+        });
+        return false;
+      })
+    );
+    await sleep(r, 5);
+    await sleep(r, 5);
+    fds.forEach((fd) => libc.close(fd));
+    assert.deepEqual(called, ["old"]);
+  });
+});

@@ -1,0 +1,87 @@
+/**
+ * Waiting for descriptors and a deadline, at a cost that depends on neither. A mount sleeps after
+ * nearly every request: poll(2) would queue at each descriptor each time, and a timeout that is
+ * nearer than the kernel's next tick would program the processor's timer twice.
+ *
+ * Invariant: a descriptor is removed before it is closed.
+ */
+
+import { EINTR } from "../../format/errno.ts";
+import { CLOCK_MONOTONIC, closeFd, errno, O_CLOEXEC, POLLIN, sysError } from "./libc.ts";
+
+const { symbols: calls } = Deno.dlopen("libc.so.6", {
+  epoll_create1: { parameters: ["i32"], result: "i32" },
+  epoll_ctl: { parameters: ["i32", "i32", "i32", "buffer"], result: "i32" },
+  epoll_wait: { parameters: ["i32", "buffer", "i32", "i32"], result: "i32" },
+  timerfd_create: { parameters: ["i32", "i32"], result: "i32" },
+  timerfd_settime: { parameters: ["i32", "i32", "buffer", "pointer"], result: "i32" },
+});
+
+const [ADD, DELETE, MODIFY] = [1, 2, 3];
+const EPOLLET = 1 << 31;
+const TFD_TIMER_ABSTIME = 1;
+/** struct epoll_event in 32-bit words, and where its data is: only x86-64 packs it. */
+const [EVENT_WORDS, DATA] = Deno.build.arch === "aarch64" ? [4, 2] : [3, 1];
+/** The kernel hands out the others first at the next call. */
+const MAX_EVENTS = 64;
+
+export class Poller {
+  readonly #fd = calls.epoll_create1(O_CLOEXEC);
+  readonly #timer = calls.timerfd_create(CLOCK_MONOTONIC, O_CLOEXEC);
+  readonly #events = new Int32Array(MAX_EVENTS * EVENT_WORDS);
+  readonly #eventBytes = new Uint8Array(this.#events.buffer);
+  /** When the timer expires. It is never put off: waking early is cheaper. */
+  #alarm = Infinity;
+
+  constructor() {
+    if (this.#fd < 0 || this.#timer < 0) throw sysError("cannot make an event loop");
+    this.add(this.#timer, POLLIN | EPOLLET);
+  }
+
+  /** `events`: POLLIN, POLLOUT. */
+  add(fd: number, events: number): void {
+    this.#control(ADD, fd, events);
+  }
+
+  modify(fd: number, events: number): void {
+    this.#control(MODIFY, fd, events);
+  }
+
+  remove(fd: number): void {
+    this.#control(DELETE, fd, 0);
+  }
+
+  /** A `wait` that sleeps ends at `at`, in ms of CLOCK_MONOTONIC, or earlier. */
+  wakeBy(at: number): void {
+    if (at >= this.#alarm) return;
+    this.#alarm = at;
+    const ns = BigInt(Math.ceil(at * 1000) + 1) * 1000n, second = 1_000_000_000n;
+    const times = new BigInt64Array([0n, 0n, ns / second, ns % second]);
+    if (calls.timerfd_settime(this.#timer, TFD_TIMER_ABSTIME, times, null) !== 0) {
+      throw sysError("timerfd_settime");
+    }
+  }
+
+  /** Tells `found` of each descriptor that is ready; it must not close any. */
+  wait(sleeps: boolean, found: (fd: number, revents: number) => void): void {
+    const count = calls.epoll_wait(this.#fd, this.#eventBytes, MAX_EVENTS, sleeps ? -1 : 0);
+    if (count < 0 && errno() !== EINTR) throw sysError("epoll_wait");
+    for (let at = 0; at < count * EVENT_WORDS; at += EVENT_WORDS) {
+      const fd = this.#events[at + DATA]!;
+      if (fd === this.#timer) this.#alarm = Infinity;
+      else found(fd, this.#events[at]!);
+    }
+  }
+
+  close(): void {
+    closeFd(this.#timer);
+    closeFd(this.#fd);
+  }
+
+  #control(operation: number, fd: number, events: number): void {
+    const event = new Int32Array(EVENT_WORDS);
+    event[0] = events;
+    event[DATA] = fd;
+    if (calls.epoll_ctl(this.#fd, operation, fd, event) !== 0) throw sysError("epoll_ctl");
+  }
+}
