@@ -109,7 +109,7 @@ export class DataCache {
   /** Windows given before are not used any more. `isKept`: the reader caches what it reads. */
   begin(isKept = false): void {
     // A slow device needs the memory for reading ahead.
-    this.#finished = isKept && !this.#queue.readsDirectly ? [] : null;
+    this.#finished = isKept && !this.#queue.isQuick ? [] : null;
     this.#epoch++;
     this.#missing = null;
     if (this.#awaited.length > 0) this.#awaited = [];

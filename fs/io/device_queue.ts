@@ -20,6 +20,8 @@ export interface DeviceQueue {
   /** Whether `readNow` works, and whether `writeNow` does and `write` is no other, at present. */
   readonly readsDirectly: boolean;
   readonly writesDirectly: boolean;
+  /** The device can read a block in less time than any array does. */
+  readonly isQuick: boolean;
   /** Reads at once if the device is fast enough for that; false: nothing was done. */
   readNow(pieces: readonly Piece[]): boolean;
   /** Writes at once if the device is fast enough for that; false: nothing was done. */
@@ -33,6 +35,7 @@ export interface DeviceQueue {
 export class DirectQueue implements DeviceQueue {
   readonly readsDirectly = true;
   readonly writesDirectly = true;
+  readonly isQuick = true;
 
   constructor(readonly dev: Device) {}
 

@@ -15,6 +15,7 @@ type Kind = "read" | "write" | "flush";
 
 export class ShuffledQueue implements DeviceQueue {
   readonly readsDirectly = false;
+  readonly isQuick = false;
   readonly writesDirectly = false;
   readonly reading = new Set<Piece>();
   readonly writing = new Set<Piece>();

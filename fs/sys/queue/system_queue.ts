@@ -20,6 +20,8 @@ import { answersInMicroseconds, DirectCalls } from "./direct_calls.ts";
 import { THREAD_DEPTH, transferOnThread } from "./threads.ts";
 import { KernelTransfers, MAX_BUFFERS, type TransferKind } from "./transfers.ts";
 
+const QUICK_READ_MS = 0.2;
+
 /** Neighbouring bytes of the device that one transfer takes. */
 interface Run {
   readonly bufs: Uint8Array[];
@@ -49,8 +51,9 @@ export class SystemQueue implements DeviceQueue {
   readonly #depth: Depth;
   readonly #reads: Lane;
   readonly #writes: Lane;
-  readonly #watched = new Set<KernelTransfers>();
   readonly #direct: Record<TransferKind, DirectCalls>;
+  /** Learnt from any read: the probe at mounting can meet a busy host. */
+  #isQuick: boolean;
   /** Of an image without direct I/O; rejected for good by the first failure. */
   #cachedFlushes = Promise.resolve();
 
@@ -64,10 +67,18 @@ export class SystemQueue implements DeviceQueue {
     const isFast = method === "auto" && answersInMicroseconds(dev, reactor);
     const calls = () => new DirectCalls(reactor, isFast);
     this.#reactor = reactor;
+    this.#isQuick = isFast;
     this.#depth = aio === null ? { ...depth, requests: THREAD_DEPTH } : depth;
     this.#reads = { kernel: ring ?? aio, waiting: [], underWay: 0 };
     this.#writes = { kernel: aio, waiting: [], underWay: 0 };
     this.#direct = { read: calls(), write: calls(), flush: calls() };
+    for (const kernel of [aio, ring]) {
+      if (kernel === null) continue;
+      reactor.watch(kernel.fd, POLLIN, () => {
+        kernel.reap(false);
+        return false;
+      });
+    }
   }
 
   /** How the device is used, for the log. */
@@ -84,6 +95,10 @@ export class SystemQueue implements DeviceQueue {
 
   get writesDirectly(): boolean {
     return this.#direct.write.allowed;
+  }
+
+  get isQuick(): boolean {
+    return this.#isQuick;
   }
 
   readNow(pieces: readonly Piece[]): boolean {
@@ -162,8 +177,11 @@ export class SystemQueue implements DeviceQueue {
     gate?.beginWrite();
     lane.underWay++;
     request.underWay++;
+    const began = this.#reactor.now();
     const done = (result: number): void => {
       gate?.endWrite();
+      this.#isQuick ||= kind === "read" && result > 0 &&
+        this.#reactor.now() - began < QUICK_READ_MS;
       lane.underWay--;
       request.underWay--;
       if (result !== run.bytes) request.failure ??= failureOf(dev, kind, run, result);
@@ -173,22 +191,7 @@ export class SystemQueue implements DeviceQueue {
     };
     const transfer = { kind, bufs: run.bufs, off: run.off, done };
     // The kernel also refuses single transfers, when it is short of memory.
-    if (lane.kernel?.start(transfer)) this.#watch(lane.kernel);
-    else void transferOnThread(this.#reactor, dev.fd, transfer);
-  }
-
-  /** Only while something is under way: each descriptor makes every poll of the loop slower. */
-  #watch(kernel: KernelTransfers): void {
-    if (this.#watched.has(kernel)) return;
-    this.#watched.add(kernel);
-    const handle = this.#reactor.watch(kernel.fd, POLLIN, () => {
-      kernel.reap(false);
-      if (kernel.isIdle) {
-        handle.remove();
-        this.#watched.delete(kernel);
-      }
-      return false;
-    });
+    if (!lane.kernel?.start(transfer)) void transferOnThread(this.#reactor, dev.fd, transfer);
   }
 }
 

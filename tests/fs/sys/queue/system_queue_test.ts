@@ -109,3 +109,28 @@ Deno.test("through the page cache, no flush succeeds after one has failed", () =
     Object.assign(queue.dev, { fd });
     await assert.rejects(queue.flush(), /flush failed/);
   }));
+
+Deno.test("a device counts as quick once a read has shown that, and not for a write", async () => {
+  const path = Deno.makeTempFileSync();
+  Deno.truncateSync(path, SIZE);
+  const dev = openDevice(path, { write: true }), reactor = new SystemReactor({ maxSleepMs: 5 });
+  let now = 0, step = 1;
+  const timed = {
+    now: () => now += step,
+    watch: reactor.watch.bind(reactor),
+    outside: reactor.outside.bind(reactor),
+  } as SystemReactor;
+  const queue = new SystemQueue(dev, timed, "auto", 1);
+  const pieces = [{ buf: dev.allocBuffer(4096), off: 0 }];
+  try {
+    await reactor.runUntil(queue.read(pieces));
+    step = 0.1;
+    await reactor.runUntil(queue.write(pieces));
+    assert.ok(!queue.isQuick);
+    await reactor.runUntil(queue.read(pieces));
+    assert.ok(queue.isQuick && !queue.readsDirectly);
+  } finally {
+    dev.close();
+    Deno.removeSync(path);
+  }
+});
