@@ -3,7 +3,7 @@
  * program starts with the kernel's caches dropped, and times include its start. Nothing is pinned.
  *
  * `deno task bench agent [--files N] [--peers A,B] [small|large|growth]…`. `growth` goes on from
- * `small` with nine times as many empty files.
+ * `small` with nine times as many empty files, and takes turns with a volume that has not grown.
  */
 
 import assert from "node:assert/strict";
@@ -13,7 +13,7 @@ import { freePort, loopDevice, must, ROOT, serve, tmpfs } from "./beds.ts";
 
 const PROGRAM = ["run", "-A", `${ROOT}/scoutfs.ts`];
 const SCOUTFS = [Deno.execPath(), ...PROGRAM].join(" ");
-const CHANGES = 100, LARGE_FILES = 2, FIRST_READS = 41;
+const CHANGES = 100, LARGE_FILES = 2, FIRST_READS = 41, TURNS = 20;
 const ours = (words: string) => `${SCOUTFS} archive ${words} -c archive.toml`;
 const RESTIC = "RESTIC_PASSWORD=bench restic -q -r restic --cache-dir restic-cache";
 const RCLONE = "rclone -q --config /dev/null";
@@ -73,17 +73,18 @@ class Bench {
     }
   }
 
+  #change(files: number): void {
+    for (let i = 0; i < CHANGES; i++) {
+      const bytes = crypto.getRandomValues(new Uint8Array(4096));
+      Deno.writeFileSync(this.#path(i * files / CHANGES), bytes);
+    }
+  }
+
   #pass(files: number): void {
     // The first pass behind a large one records the stamps' leftovers, and lets merging end.
-    for (const isMeasured of [false, true]) {
-      for (let i = 0; i < CHANGES; i++) {
-        Deno.writeFileSync(
-          this.#path(i * files / CHANGES),
-          crypto.getRandomValues(new Uint8Array(4096)),
-        );
-      }
-      if (!isMeasured) this.sh(ours("run --once"));
-    }
+    this.#change(files);
+    this.sh(ours("run --once"));
+    this.#change(files);
     this.#row(`${CHANGES} changes among ${files} files`, "scoutfs", ours("run --once"));
     if (this.peers.includes("restic")) this.#row("", "restic", PEERS.restic[0]);
   }
@@ -117,6 +118,24 @@ class Bench {
     this.#row(`${9 * files} more, empty`, "scoutfs", ours("run --once"));
     if (this.peers.includes("restic")) this.#row("", "restic, copy alone", PEERS.restic[0]);
     this.#pass(10 * files);
+  }
+
+  /** Single passes differ by more than the two volumes do. `other` is empty. */
+  takeTurns(other: Bench, files: number): void {
+    other.#make(0, files, 4096);
+    other.sh(ours("run --once"));
+    const volumes = [{ bench: other, files }, { bench: this as Bench, files: 10 * files }]
+      .map((volume) => ({ ...volume, times: [] as number[] }));
+    for (let turn = 0; turn < TURNS; turn++) {
+      for (const { bench, files, times } of turn % 2 === 0 ? volumes : volumes.toReversed()) {
+        bench.#change(files);
+        times.push(bench.#time(ours("run --once")).seconds);
+      }
+    }
+    for (const { files, times } of volumes) {
+      const seconds = `${median(times)}, from ${Math.min(...times)} to ${Math.max(...times)}`;
+      printRow(`${TURNS} passes in turns, among ${files} files`, "scoutfs", seconds, "", "");
+    }
   }
 
   large(): void {
@@ -177,6 +196,8 @@ export async function benchAgent(args: string[]): Promise<void> {
   if (!wants("small") && !wants("growth")) return;
   await withBench(peers, async (bench) => {
     await bench.small(files);
-    if (wants("growth")) bench.growth(files);
+    if (!wants("growth")) return;
+    bench.growth(files);
+    await withBench([], (other) => bench.takeTurns(other, files));
   });
 }
