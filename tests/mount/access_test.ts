@@ -9,8 +9,10 @@ import { mountTest, run } from "../helpers/volume.ts";
 
 const SCRIPT = new URL("./access.py", import.meta.url).pathname;
 const page = Deno.readTextFileSync(new URL("../../docs/access-table.md", import.meta.url));
-const [head, , ...rows] = /^\| way .*(\n\|.*)*/m.exec(page)![0].split("\n")
+const [head, , ...lines] = /^\| way .*(\n\|.*)*/m.exec(page)![0].split("\n")
   .map((line) => line.replaceAll("`", "").split("|").slice(1, -1).map((cell) => cell.trim()));
+/** One for each way. */
+const rows = lines.flatMap(([ways, ...cells]) => ways.split("; ").map((way) => [way, ...cells]));
 
 type Column = Record<string, string>;
 
