@@ -94,13 +94,41 @@ function catalogCommands(c: Command, perform: Perform): void {
     .action((o) => perform(async (r) => (await catalog()).adoptTargets(r, o)));
 }
 
+const TAPE_COMMANDS = [
+  ["label", "[barcode...]", "Label blank cartridges; without barcodes, all new ones"],
+  ["list", null, "List the cartridges"],
+  ["export", "<barcode...>", "Move cartridges to the mail slots"],
+  ["import", "[barcode...]", "Take cartridges in from the mail slots; check the named ones"],
+  ["save", null, "Write the catalog to tape now"],
+  ["rebuild", "[barcode...]", "Rebuild the records of cartridges by reading them"],
+  ["forget", "<barcode...>", "Drop the records of cartridges that are lost"],
+] as const;
+
+function tapeCommands(c: Command, perform: Perform): void {
+  const tape = c.command("tape").description("Label, list and move cartridges");
+  for (const [verb, barcodes, description] of TAPE_COMMANDS) {
+    const sub = tape.command(verb).description(description)
+      .option("--target <name>", "the tape target, if there are several");
+    if (barcodes !== null) sub.argument(barcodes);
+    if (verb === "label") sub.option("--reuse", "erase cartridges that have no pack any more");
+    if (verb !== "list") sub.option(...DRY_RUN);
+    sub.action(() =>
+      perform(async (r) => (await import("./archive/tape.ts")).tape(r, verb, sub.args, sub.opts()))
+    );
+  }
+  tape.exitOverride((e) => {
+    if (e.code !== "commander.help" || e.exitCode === 0) throw e;
+    throw new UsageError(`must provide one of: ${TAPE_COMMANDS.map(([verb]) => verb).join(", ")}`);
+  });
+}
+
 export const command: CommandSpec = {
   setup(c) {
     const common = c.configureHelp({ showGlobalOptions: true })
       .option("-c, --config <file>", "the configuration", "/etc/scoutfs/archive.toml")
       .option("--json", "print one JSON object a line");
     const perform = performer(() => common.opts());
-    for (const add of [agentCommands, fileCommands, catalogCommands]) add(c, perform);
+    for (const add of [agentCommands, fileCommands, catalogCommands, tapeCommands]) add(c, perform);
     c.exitOverride((e) => {
       if (e.code !== "commander.help" || e.exitCode === 0) throw e;
       throw new UsageError(`must provide one of: ${c.commands.map((s) => s.name()).join(", ")}`);

@@ -13,9 +13,11 @@ import {
   type RuleSettings,
   S3,
   type S3Settings,
+  tapeSchema,
+  type TapeSettings,
 } from "./schema.ts";
 
-export type TargetSettings = DirectorySettings | S3Settings;
+export type TargetSettings = DirectorySettings | S3Settings | TapeSettings;
 
 export interface Config {
   readonly mount: string;
@@ -54,6 +56,14 @@ function checked<T>(
   refuse(file, [...place, ...keys], message);
 }
 
+function tapeOf(file: TomlDocument, name: string, value: unknown): TapeSettings {
+  const settings = checked(file, ["target", name], tapeSchema(name), value);
+  const { drives, changer } = settings, place = ["target", name, "drives"];
+  if (new Set(drives).size < drives.length) refuse(file, place, "a drive is listed twice");
+  if (changer === undefined && drives.length > 1) refuse(file, place, "several need a changer");
+  return settings;
+}
+
 function targetOf(file: TomlDocument, name: string, value: unknown): TargetSettings {
   const place = ["target", name], has = (key: string) => key in Object(value);
   if (typeof value !== "object") {
@@ -62,7 +72,7 @@ function targetOf(file: TomlDocument, name: string, value: unknown): TargetSetti
   if (!/^[a-z][\w-]{0,31}$/i.test(name)) {
     refuse(file, place, "a name is a letter and up to 31 more of A-Z, a-z, 0-9, _ and -");
   }
-  if (TAPE_KEYS.some(has)) refuse(file, place, "tape is not supported; use a directory or S3");
+  if (TAPE_KEYS.some(has)) return tapeOf(file, name, value);
   if (has("s3") && has("directory")) refuse(file, place, "give either directory or s3");
   const isS3 = !has("directory") && ["s3", "credentials", "credentials_command"].some(has);
   if (!isS3) return checked(file, place, DIRECTORY, value);
@@ -82,13 +92,19 @@ function targetOf(file: TomlDocument, name: string, value: unknown): TargetSetti
 const locationOf = (target: TargetSettings): string =>
   "directory" in target
     ? target.directory
+    : "drives" in target
+    ? target.records
     : `${target.s3.endpoint}/${target.s3.bucket}/${target.s3.prefix}`.slice(0, -1);
 
 function targetsOf(file: TomlDocument, table: object, mount: string): Config["targets"] {
   const targets = new Map<string, TargetSettings>();
   for (const [name, value] of Object.entries(table)) {
     const target = targetOf(file, name, value), here = locationOf(target);
-    const place = ["target", name, "s3" in target ? "s3" : "directory"];
+    const place = [
+      "target",
+      name,
+      "s3" in target ? "s3" : "drives" in target ? "records" : "directory",
+    ];
     if (isWithin(here, mount)) refuse(file, place, IN_THE_VOLUME);
     for (const [other, settings] of targets) {
       const there = locationOf(settings);

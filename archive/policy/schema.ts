@@ -102,7 +102,24 @@ const bucket = unquoted('expected "https://HOST/BUCKET[/PREFIX]", without keys',
   return bucket === undefined ? null : { endpoint: url.origin, bucket, prefix };
 });
 
-export const DIRECTORY = table({ directory: path }, ["directory", "s3"]);
+export const DIRECTORY = table({ directory: path }, ["directory", "s3", "drives"]);
+
+const barcodes = scalar(
+  'a pattern such as "A0*"',
+  (text) =>
+    /^[\w*?-]+$/.test(text)
+      ? new RegExp(`^${text.replaceAll("?", ".").replaceAll("*", ".*")}$`)
+      : null,
+);
+
+export const tapeSchema = (name: string) =>
+  table({
+    drives: some(path),
+    changer: v.optional(path),
+    barcodes: v.optional(some(barcodes), "*"),
+    records: v.optional(path, `/var/lib/scoutfs/tape/${name}.db`),
+    save_every: v.optional(interval, "1d"),
+  });
 
 export const S3 = table({
   s3: bucket,
@@ -181,6 +198,7 @@ export const FILE = table({
 
 export type DirectorySettings = v.InferOutput<typeof DIRECTORY>;
 export type S3Settings = v.InferOutput<typeof S3>;
+export type TapeSettings = v.InferOutput<ReturnType<typeof tapeSchema>>;
 export type RuleSettings = v.InferOutput<typeof RULE>;
 
 export const isCold = (settings: S3Settings): boolean =>

@@ -1,12 +1,30 @@
 /** Targets from their settings. Opening one touches nothing, so it cannot fail. */
 
+import type { ArchiveEnv } from "../env.ts";
 import type { TargetSettings } from "../policy/config.ts";
-import { isCold, type S3Settings } from "../policy/schema.ts";
+import { isCold, type S3Settings, type TapeSettings } from "../policy/schema.ts";
 import { DirectoryTarget } from "./directory.ts";
+import { systemHost } from "./tape/host.ts";
+import { TapeTarget } from "./tape/target.ts";
 import type { Target } from "./target.ts";
 
-export const openTarget = (name: string, settings: TargetSettings): Target =>
-  "s3" in settings ? lazyS3(name, settings) : new DirectoryTarget(name, settings.directory);
+type Surroundings = Pick<ArchiveEnv, "clock" | "monitor" | "random" | "spool">;
+
+export function openTarget(name: string, settings: TargetSettings, env: Surroundings): Target {
+  if ("drives" in settings) return openTapes(name, settings, env);
+  return "s3" in settings ? lazyS3(name, settings) : new DirectoryTarget(name, settings.directory);
+}
+
+export const openTapes = (name: string, settings: TapeSettings, env: Surroundings): TapeTarget =>
+  new TapeTarget({
+    ...env,
+    name,
+    host: systemHost(settings),
+    // CLN begins the barcodes of cleaning cartridges.
+    owns: (barcode) =>
+      !barcode.startsWith("CLN") && settings.barcodes.some((pattern) => pattern.test(barcode)),
+    saveEveryMs: settings.save_every,
+  });
 
 /** The SDK takes longer to load than many commands take to run. */
 function lazyS3(name: string, settings: S3Settings): Target {

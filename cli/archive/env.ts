@@ -49,6 +49,7 @@ const deviceOf = (path: string): Promise<number> =>
 async function requireOutside({ spool, targets }: Config, device: number): Promise<void> {
   const places = new Map([["spool", spool]]);
   for (const [name, t] of targets) if ("directory" in t) places.set(`target ${name}`, t.directory);
+  for (const [name, t] of targets) if ("drives" in t) places.set(`target ${name}`, t.records);
   const checks = places.entries().map(async ([what, path]) => {
     if (await deviceOf(path) === device) {
       throw new FsError(EINVAL, `${what}: ${path} ${IN_THE_VOLUME}`);
@@ -70,18 +71,16 @@ export async function openEnv(
   await using opening = new AsyncDisposableStack();
   const volume = opening.use(await openMountedVolume(config.mount, { blocking }));
   await requireOutside(config, (await volume.mount.stat()).device);
-  const opened = opening.move();
+  const opened = opening.move(), spool = new DirectorySpool(config.spool, volume.fsid, clock);
+  const around = { spool, clock, random: new SystemRandom(), monitor };
   return {
     config,
     policy: config.policy,
     volume,
     targets: new Map(
-      config.targets.entries().map(([name, t]) => [name, opened.use(openTarget(name, t))]),
+      config.targets.entries().map(([name, t]) => [name, opened.use(openTarget(name, t, around))]),
     ),
-    spool: new DirectorySpool(config.spool, volume.fsid, clock),
-    clock,
-    random: new SystemRandom(),
-    monitor,
+    ...around,
     signal,
     [Symbol.asyncDispose]: () => opened.disposeAsync(),
   };

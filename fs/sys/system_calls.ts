@@ -35,6 +35,7 @@ const NUMBERS = {
   sync_file_range: [277, 84],
   unlinkat: [263, 35],
   utimensat: [280, 88],
+  write: [1, 64],
 } as const;
 const PROCESSOR = Deno.build.arch === "aarch64" ? 1 : 0;
 

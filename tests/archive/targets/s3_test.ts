@@ -8,6 +8,7 @@ import { openTarget } from "../../../archive/targets/open.ts";
 import { S3Target } from "../../../archive/targets/s3/bucket.ts";
 import { parseKeys } from "../../../archive/targets/s3/credentials.ts";
 import { sourceOf } from "../../../archive/targets/target.ts";
+import { Site } from "../model/site.ts";
 import { FaultyS3, refusal } from "../../helpers/faulty_s3.ts";
 import { testUnless } from "../../helpers/needs.ts";
 import { startRadosgw, whyNoRadosgw } from "../../helpers/radosgw.ts";
@@ -36,7 +37,7 @@ function faultTest(
 testUnless(whyNoRadosgw(), "radosgw", async (t) => {
   await using server = await startRadosgw();
   const settings = { s3: `${server.endpoint}/vault/a/b`, credentials: server.credentials };
-  using target = openTarget("t", v.parse(S3, settings));
+  using target = openTarget("t", v.parse(S3, settings), new Site().env());
   await assert.rejects(target.sizeOf("a"), unavailable(/NoSuchBucket/));
   await targetSuite(t, target);
   using cold = targetAt(server, { ...settings, cold: true });

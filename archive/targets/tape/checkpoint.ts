@@ -1,0 +1,160 @@
+/**
+ * The records as a file on tape: an index of all cartridges, packs and held objects, and the held
+ * objects that this cartridge does not have yet. So one cartridge has the whole catalog.
+ *
+ * Invariants:
+ * - Nothing of a checkpoint counts before its sum was checked.
+ * - It decides only about the files that it accounts for: packs behind them stay.
+ */
+
+import { bytesOfText, textOfBytes } from "../../../format/text.ts";
+import { DamageError } from "../../errors.ts";
+import { paddingOf, parseHeader, TAR_BLOCK, TYPE_PAX } from "../../pack/tar.ts";
+import { FOLDER, type Head, memberHeader } from "./layout.ts";
+import { type Cartridge, PAGE_ROWS, type Place, type Records } from "./records.ts";
+import type { Sink } from "./tape.ts";
+
+const OBJECTS = "objects/", INDEX = "index/";
+
+type Line = ["cartridge", Cartridge] | ["pack", Place] | ["held", string];
+
+/** Of the held objects it lists those up to the id `upTo`, and includes those above `after`. */
+export function* checkpointBody(records: Records, head: Head, after: number, upTo: number) {
+  function* member(name: string, bytes: Uint8Array) {
+    yield* [memberHeader(name, bytes.length, head), bytes, new Uint8Array(paddingOf(bytes.length))];
+  }
+  let pages = 0;
+  const page = (lines: Line[]) =>
+    member(
+      `${INDEX}${head.serial}.${pages++}.jsonl`,
+      bytesOfText(lines.map((line) => `${JSON.stringify(line)}\n`).join("")),
+    );
+  yield* page(
+    records.cartridges().map(({ barcode, id, serial, state, files, last, bytes, isUnread }) => [
+      "cartridge",
+      { barcode, id, serial, state, files, last, bytes, ...isUnread && { isUnread } },
+    ]),
+  );
+  const packs = `SELECT * FROM packs WHERE key > ? ORDER BY key LIMIT ${PAGE_ROWS}`;
+  for (let rows, key = ""; (rows = records.all<Place>(packs, key)).length > 0;) {
+    yield* page(rows.map((place) => ["pack", place]));
+    key = rows.at(-1)!.key;
+  }
+  const held = `SELECT id, key FROM held WHERE id > ? AND id <= ? ORDER BY id LIMIT ${PAGE_ROWS}`;
+  for (let last = 0;;) {
+    const rows = records.all<{ id: number; key: string }>(held, last, upTo), lines: Line[] = [];
+    if (rows.length === 0) return;
+    for (const { id, key } of rows) {
+      const bytes = id > after ? records.held(key) : null;
+      if (bytes !== null) yield* member(OBJECTS + key, bytes);
+      lines.push(["held", key]);
+      last = id;
+    }
+    yield* page(lines);
+  }
+}
+
+/** Takes a tar archive of ours apart. It stops at the end, or at damage, which the file's sum tells. */
+function memberSink(keep: (path: string, bytes: Uint8Array) => void): Sink {
+  const block = new Uint8Array(TAR_BLOCK);
+  let member: { type: string; size: number } | null = null, longPath: string | null = null;
+  let into: Uint8Array | null = block, filled = 0;
+  const advance = (full: Uint8Array): Uint8Array | null => {
+    if (member === null) {
+      try {
+        member = parseHeader(block, 0);
+        return new Uint8Array(member.size + paddingOf(member.size));
+      } catch (e) {
+        if (!(e instanceof DamageError)) throw e;
+        return null;
+      }
+    }
+    const bytes = full.subarray(0, member.size), isPax = member.type === TYPE_PAX;
+    if (!isPax) keep(longPath ?? textOfBytes(block.subarray(0, 100)).replace(/\0+$/, ""), bytes);
+    longPath = isPax ? / path=(.*)/.exec(textOfBytes(bytes))?.[1] ?? null : null;
+    member = null;
+    return block;
+  };
+  return (chunk) => {
+    for (let at = 0; into !== null;) {
+      const part: Uint8Array = chunk.subarray(at, at + into.length - filled);
+      into.set(part, filled);
+      at += part.length;
+      if ((filled += part.length) < into.length) return;
+      into = advance(into);
+      filled = 0;
+    }
+  };
+}
+
+/** Whether the records have yet to learn what a checkpoint says. */
+export const isNews = (records: Records, head: Head): boolean =>
+  head.kind === "checkpoint" && head.serial > (records.get("checkpoint") ?? 0);
+
+/** Keeps the members of a checkpoint aside, for `takeOver`. */
+export function arrivalOf(records: Records, { serial }: Head): Sink {
+  records.run("DELETE FROM arriving WHERE serial = ?", serial);
+  return memberSink((path, bytes) => {
+    records.runLazily("REPLACE INTO arriving VALUES (?, ?, ?)", serial, path, bytes);
+  });
+}
+
+function* linesOf(records: Records, { serial }: Head): Generator<Line> {
+  const sql = "SELECT bytes FROM arriving WHERE serial = ? AND name = ?";
+  for (let page = 0;; page++) {
+    const name = `${FOLDER}${INDEX}${serial}.${page}.jsonl`;
+    const [row] = records.all<{ bytes: Uint8Array }>(sql, serial, name);
+    if (row === undefined) return;
+    for (const line of textOfBytes(row.bytes).split("\n").slice(0, -1)) yield JSON.parse(line);
+  }
+}
+
+/** Returns who knew more of it. `newer`: the records have a later label. */
+function takeCartridge(records: Records, told: Cartridge): "newer" | "records" | "checkpoint" {
+  const { barcode } = told, own = records.cartridge(barcode);
+  if (own !== null && own.serial > told.serial) return "newer";
+  if (own?.id !== told.id) records.forget(barcode);
+  records.run("DELETE FROM packs WHERE barcode = ? AND file < ?", barcode, told.files);
+  if (own?.id === told.id && own.files >= told.files) {
+    if (own.state === "open") records.update(barcode, { state: told.state });
+    return "records";
+  }
+  records.put({ ...told, isUnread: told.isUnread || told.state === "open" });
+  return "checkpoint";
+}
+
+/** Within a transaction. Returns the keys of held objects that an unreadable checkpoint had. */
+export function takeOver(records: Records, head: Head): string[] {
+  const taken = new Map<string, ReturnType<typeof takeCartridge>>(), lacking: string[] = [];
+  const saved = records.get("saved");
+  const isUnsaved = records.get("unsavedSince") !== null;
+  const lastStale = isUnsaved ? saved?.upTo ?? 0 : records.lastHeld();
+  records.run("CREATE TEMP TABLE IF NOT EXISTS listed (key TEXT PRIMARY KEY) WITHOUT ROWID");
+  const prefix = FOLDER + OBJECTS;
+  records.run(
+    `REPLACE INTO held SELECT NULL, substr(name, ?), bytes FROM arriving
+      WHERE serial = ? AND name GLOB ?`,
+    ...[prefix.length + 1, head.serial, `${prefix}*`],
+  );
+  for (const [kind, value] of linesOf(records, head)) {
+    if (kind === "cartridge") taken.set(value.barcode, takeCartridge(records, value));
+    if (kind === "pack" && (taken.get(value.barcode) ?? "newer") !== "newer") {
+      records.addPlace(value);
+    }
+    if (kind !== "held") continue;
+    records.run("REPLACE INTO listed VALUES (?)", value);
+    if (records.sizeOf(value) === null) lacking.push(value);
+  }
+  records.run("DELETE FROM held WHERE id <= ? AND key NOT IN listed", lastStale);
+  records.run("DELETE FROM listed");
+  records.run("DELETE FROM arriving WHERE serial <= ?", head.serial);
+  records.set("checkpoint", head.serial);
+  records.set("saved", { cartridge: null, upTo: isUnsaved ? lastStale : records.lastHeld() });
+  for (const [barcode, knower] of taken) {
+    // One without packs may have been labelled anew and filled since.
+    if (knower === "checkpoint" && records.amountOn(barcode).objects === 0) {
+      records.update(barcode, { isUnread: true });
+    }
+  }
+  return lacking;
+}

@@ -1,0 +1,279 @@
+/**
+ * Who gets which drive. A drive serves one cartridge for one purpose at a time, its *turn*. While
+ * others wait, in this process or another, a turn ends when it falls idle or has had its time.
+ *
+ * Invariants:
+ * - A drive is open only under its lock, and one lease at a time moves its tape.
+ * - Those who wait for a drive get it in the order in which they came.
+ */
+
+import { ageOf, POLL_MS, type TapeEnv, TapeError, turnstileOf } from "./hardware.ts";
+import type { Loader } from "./loader.ts";
+import type { Tape } from "./tape.ts";
+
+const MINUTE_MS = 60_000;
+/** Changing cartridges takes minutes. Readers wait for one turn of copying, at most. */
+const TURN_MS = 5 * MINUTE_MS, RECALL_TURN_MS = 60 * MINUTE_MS;
+/** A turn is idle when no lease has followed the last for so long. */
+const LINGER_MS = 3000;
+/** An idle drive is kept open so long: opening it anew means a rewind to the label. */
+const KEEP_MS = 5 * MINUTE_MS;
+
+export interface Want {
+  readonly barcode: string;
+  /** `recall` is reading, in a long turn. */
+  readonly purpose: "read" | "recall" | "write" | "label";
+  /** It ends what the last lease began, so it gets into a turn that has had its time. */
+  readonly continues?: boolean;
+}
+
+export interface Lease extends Disposable {
+  readonly tape: Tape;
+  /** Takes the cartridge out of the drive. */
+  unload(): Promise<void>;
+}
+
+interface Turn {
+  readonly barcode: string;
+  readonly purpose: Want["purpose"];
+  since: number;
+  lengthMs: number;
+}
+
+function unlock(lock: Disposable | null): null {
+  lock?.[Symbol.dispose]();
+  return null;
+}
+
+/** A drive, as this process has it. */
+class Bay {
+  lock: Disposable | null = null;
+  /** Held while we wait for the lock. */
+  turnstile: Disposable | null = null;
+  turn: Turn | null = null;
+  mounted: { readonly barcode: string; readonly tape: Tape } | null = null;
+  isBusy = false;
+  usedAt = 0;
+  /** When loading failed last: other drives are tried first. */
+  failedAt = 0;
+
+  constructor(readonly nr: number) {}
+
+  async close(): Promise<void> {
+    const { mounted } = this;
+    this.mounted = null;
+    await mounted?.tape.drive.close();
+  }
+}
+
+interface Ticket {
+  readonly want: Want;
+  /** The drive that had the cartridge when the waiting began. */
+  readonly at: number | null;
+  readonly granted: PromiseWithResolvers<Bay>;
+  /** When the log is to say that other processes have the drives; null once it has. */
+  tellAt: number | null;
+}
+
+export class Drives implements Disposable {
+  readonly #bays: Bay[];
+  #waiting: Ticket[] = [];
+  #isWatching = false;
+  /** Why nothing more is granted. */
+  #end: { reason: unknown } | null = null;
+
+  constructor(private readonly env: TapeEnv, private readonly loader: Loader) {
+    this.#bays = env.host.drives.map((_, nr) => new Bay(nr));
+  }
+
+  /** Whether this process has a cartridge in a drive, at the end where it is written. */
+  get isWriting(): boolean {
+    return this.#bays.some(({ turn }) => turn?.purpose === "write");
+  }
+
+  async lease(want: Want): Promise<Lease> {
+    for (;;) {
+      const bay = await this.#wait(want);
+      using granted = new DisposableStack();
+      granted.defer(() => this.#giveBack(bay));
+      const tape = await this.#mount(bay, want);
+      if (tape === null) continue;
+      const held = granted.move();
+      const unload = async () => {
+        bay.turn = null;
+        await bay.close();
+        await this.loader.unload(bay.nr);
+      };
+      return { tape, unload, [Symbol.dispose]: () => held.dispose() };
+    }
+  }
+
+  async #wait(want: Want): Promise<Bay> {
+    const own = this.#bays.find(({ turn }) => turn?.barcode === want.barcode);
+    const at = own?.nr ?? await this.loader.driveOf(want.barcode);
+    const tellAt = this.env.clock.now() + MINUTE_MS;
+    const ticket = { want, at, granted: Promise.withResolvers<Bay>(), tellAt };
+    if (want.continues) this.#waiting.unshift(ticket);
+    else this.#waiting.push(ticket);
+    this.#dispatch();
+    if (!this.#isWatching) void this.#watch();
+    return await ticket.granted.promise;
+  }
+
+  async #mount(bay: Bay, { barcode, purpose }: Want): Promise<Tape | null> {
+    const { mounted, turn } = bay, isToBeLabelled = purpose === "label";
+    if (mounted?.barcode === barcode && !mounted.tape.isLost && !isToBeLabelled) {
+      return mounted.tape;
+    }
+    try {
+      await bay.close();
+      const tape = await this.loader.mount(bay.nr, barcode, isToBeLabelled);
+      bay.mounted = tape && { barcode, tape };
+      // Else a slow load would use up the turn.
+      if (mounted?.barcode !== barcode) turn!.since = this.env.clock.now();
+      bay.failedAt = 0;
+      return tape;
+    } catch (e) {
+      bay.failedAt = this.env.clock.now();
+      throw e;
+    } finally {
+      if (bay.mounted === null) bay.turn = null;
+    }
+  }
+
+  #giveBack(bay: Bay): void {
+    bay.isBusy = false;
+    bay.usedAt = this.env.clock.now();
+    this.#dispatch();
+  }
+
+  async #watch(): Promise<void> {
+    this.#isWatching = true;
+    try {
+      while (this.#end === null && (this.#waiting.length > 0 || this.#bays.some((b) => b.lock))) {
+        await this.env.clock.sleep(POLL_MS);
+        this.#dispatch();
+      }
+    } catch (reason) {
+      this.#stop(reason);
+    }
+    this.#isWatching = false;
+  }
+
+  #dispatch(): void {
+    const awaited = new Set<Bay>();
+    this.#waiting = this.#waiting.filter((ticket) => {
+      try {
+        if (this.#end !== null) throw this.#end.reason;
+        return !this.#serve(ticket, awaited);
+      } catch (e) {
+        ticket.granted.reject(e);
+        return false;
+      }
+    });
+    for (const bay of this.#bays) {
+      if (!awaited.has(bay)) bay.turnstile = unlock(bay.turnstile);
+      if (bay.lock !== null && !bay.isBusy && this.#isToBeReleased(bay)) void this.#release(bay);
+    }
+  }
+
+  /** `awaited`: the drives that earlier tickets wait for. */
+  #serve(ticket: Ticket, awaited: Set<Bay>): boolean {
+    const { want, at, granted } = ticket;
+    const own = this.#bays.find(({ turn }) => turn?.barcode === want.barcode);
+    const purpose = want.purpose === "recall" ? "read" : want.purpose;
+    const joins = own?.turn?.purpose === purpose;
+    const isThere = at !== null && (this.#bays[at].mounted ?? want).barcode === want.barcode;
+    const bays = own ? [own] : isThere ? [this.#bays[at]] : this.#byPreference();
+    const bay = bays.find((bay) => {
+      if (bay.isBusy) return false;
+      if (joins && (want.continues || !this.#hasHadItsTime(bay))) return true;
+      if (awaited.has(bay)) return false;
+      if (bay.lock === null) return this.#tryToLock(bay);
+      return (joins || this.#isFree(bay)) && !this.#isWantedElsewhere(bay);
+    });
+    if (bay === undefined) {
+      for (const bay of bays) awaited.add(bay);
+      if (bays.every(({ lock }) => lock === null)) this.#tellOfWaiting(ticket);
+      return false;
+    }
+    const since = this.env.clock.now(), { barcode } = want;
+    if (!joins) bay.turn = { barcode, purpose, since, lengthMs: TURN_MS };
+    if (want.purpose === "recall") bay.turn!.lengthMs = RECALL_TURN_MS;
+    bay.isBusy = true;
+    granted.resolve(bay);
+    return true;
+  }
+
+  #tellOfWaiting(ticket: Ticket): void {
+    const { clock, monitor, name } = this.env;
+    if (clock.now() < (ticket.tellAt ?? Infinity)) return;
+    ticket.tellAt = null;
+    monitor.log(`target ${name}: ${ticket.want.barcode} waits for a drive that has other work`);
+  }
+
+  #byPreference(): Bay[] {
+    return this.#bays.toSorted((a, b) => a.failedAt - b.failedAt || a.usedAt - b.usedAt);
+  }
+
+  #hasHadItsTime({ turn }: Bay): boolean {
+    return turn === null || ageOf(this.env.clock, turn.since) >= turn.lengthMs;
+  }
+
+  /** A writer is about to read back what it wrote, which is worth the moment that it takes to ask. */
+  #isFree(bay: Bay): boolean {
+    const idleMs = ageOf(this.env.clock, bay.usedAt);
+    if (bay.turn === null || idleMs >= LINGER_MS) return true;
+    return this.#hasHadItsTime(bay) && (idleMs >= POLL_MS || bay.turn.purpose !== "write");
+  }
+
+  #lockName({ nr }: Bay): string {
+    return this.env.host.drives[nr].lockName();
+  }
+
+  #tryToLock(bay: Bay): boolean {
+    const { host } = this.env;
+    try {
+      bay.turnstile ??= host.tryLock(turnstileOf(this.#lockName(bay)));
+      bay.lock = bay.turnstile && host.tryLock(this.#lockName(bay));
+    } catch (e) {
+      bay.failedAt = this.env.clock.now();
+      throw e;
+    }
+    if (bay.lock === null) return false;
+    bay.turnstile = unlock(bay.turnstile);
+    return true;
+  }
+
+  #isWantedElsewhere(bay: Bay): boolean {
+    try {
+      using turnstile = this.env.host.tryLock(turnstileOf(this.#lockName(bay)));
+      return turnstile === null;
+    } catch (e) {
+      if (!(e instanceof TapeError)) throw e;
+      return true; // The device is gone: it is let go, and its next user hears why.
+    }
+  }
+
+  #isToBeReleased(bay: Bay): boolean {
+    return this.#end !== null || ageOf(this.env.clock, bay.usedAt) >= KEEP_MS ||
+      (this.#isFree(bay) && this.#isWantedElsewhere(bay));
+  }
+
+  async #release(bay: Bay): Promise<void> {
+    bay.isBusy = true;
+    bay.turn = null;
+    await bay.close();
+    bay.lock = unlock(bay.lock);
+    bay.isBusy = false;
+  }
+
+  #stop(reason: unknown): void {
+    this.#end ??= { reason };
+    this.#dispatch();
+  }
+
+  [Symbol.dispose](): void {
+    this.#stop(new TapeError("it is closed"));
+  }
+}

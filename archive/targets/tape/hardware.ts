@@ -1,0 +1,96 @@
+/** All that a tape target takes from its host, so that a model can stand in for it. */
+
+import type { DatabaseSync } from "node:sqlite";
+import { EIO } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { ArchiveEnv, WallClock } from "../../env.ts";
+
+/** A failure of a drive, the changer or the records. It says nothing of any object. */
+export class TapeError extends FsError {
+  constructor(message: string, errno = EIO) {
+    super(errno, message);
+  }
+}
+
+/** A drive with a cartridge in it. After a failure its position is unknown until `rewind`. */
+export interface OpenDrive {
+  readonly isProtected: boolean;
+  rewind(): Promise<void>;
+  /** Forwards it stops behind the last file mark that it passes, backwards before it. */
+  spaceFiles(count: number): Promise<void>;
+  spaceRecords(count: number): Promise<void>;
+  /** The next record's length, Infinity if it does not fit. `end`: nothing is recorded from here. */
+  read(into: Uint8Array): Promise<number | "mark" | "end">;
+  /** Destroys all that follows. ENOSPC: the cartridge is full. */
+  write(record: Uint8Array): Promise<void>;
+  /** Returns when all before it is on the tape. */
+  writeMark(): Promise<void>;
+  eject(): Promise<void>;
+  close(): Promise<void>;
+}
+
+export interface Drive {
+  readonly path: string;
+  /** The same for all names of one device. */
+  lockName(): string;
+  /** Null: no cartridge is ready in it. It can be open only once. */
+  open(): Promise<OpenDrive | null>;
+}
+
+export interface Element {
+  readonly kind: "drive" | "slot" | "mail";
+  /** Drives count from 0; slots and mail slots together from 1. */
+  readonly nr: number;
+  /** Null: it is empty. An empty text: its cartridge has no barcode. */
+  readonly barcode: string | null;
+  /** Of a full drive: the slot that its cartridge came from, if that is known. */
+  readonly source?: number | undefined;
+}
+
+export interface Changer {
+  lockName(): string;
+  status(): Promise<Element[]>;
+  move(from: Element, to: Element): Promise<void>;
+}
+
+export interface TapeHost {
+  readonly drives: readonly Drive[];
+  /** Null: an operator serves the one drive. */
+  readonly changer: Changer | null;
+  /** Among all processes of the host; a process that ends loses its locks. */
+  tryLock(name: string): Disposable | null;
+  readonly recordsPath: string;
+  /** Null: there are none, and `creates` is false. */
+  openRecords(creates: boolean): DatabaseSync | null;
+  closeRecords(database: DatabaseSync): void;
+}
+
+export interface TapeEnv extends Pick<ArchiveEnv, "clock" | "monitor" | "random"> {
+  /** Of the target. */
+  readonly name: string;
+  readonly host: TapeHost;
+  readonly spool: Pick<ArchiveEnv["spool"], "create" | "freeBytes">;
+  /** Whether a cartridge is the target's to use. */
+  readonly owns: (barcode: string) => boolean;
+  /** How long a change of the records may stay off the tapes. */
+  readonly saveEveryMs: number;
+}
+
+export const POLL_MS = 250;
+
+/** The clock can jump either way. */
+export const ageOf = (clock: WallClock, time: number): number => Math.abs(clock.now() - time);
+
+/** Held by whoever is next for a lock: its holder sees that, and cannot take the lock again first. */
+export const turnstileOf = (name: string): string => `${name}.next`;
+
+export async function waitForLock({ host, clock }: TapeEnv, name: string): Promise<Disposable> {
+  const take = async (name: string) => {
+    for (;; await clock.sleep(POLL_MS)) {
+      const lock = host.tryLock(name);
+      if (lock !== null) return lock;
+    }
+  };
+  using _next = await take(turnstileOf(name));
+  return await take(name);
+}

@@ -1,0 +1,17 @@
+/** What the agent asks of a tape target beyond `Target`. */
+
+import type { Media, Target } from "../target.ts";
+
+export interface Tapes extends Media {
+  /** How many cartridges can be read at once. */
+  readonly drives: number;
+  /** Where a pack is. Null if that is not known: reading it then says why, and loads nothing. */
+  placeOf(key: string): { readonly barcode: string; readonly file: number } | null;
+  /** Gets a cartridge ready for reads that follow each other closely. Those tell of any failure. */
+  load(barcode: string): Promise<void>;
+  /** Keeps the alerts of cartridges current, and writes the catalog to tape when due, or `now`. */
+  tend(now: boolean): Promise<void>;
+}
+
+export const tapesOf = ({ media }: Target): Tapes | null =>
+  media !== undefined && "tend" in media ? media as Tapes : null;

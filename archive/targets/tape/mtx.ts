@@ -1,0 +1,58 @@
+/** A library's changer through mtx(1). */
+
+import { type Changer, type Element, TapeError } from "./hardware.ts";
+import { deviceNumbers } from "./st.ts";
+
+const SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin";
+const ELEMENT = /^\s*(Data Transfer|Storage) Element (\d+)( IMPORT\/EXPORT)?:(Full|Empty)(.*)$/gm;
+
+/** Of the output of `mtx status`. */
+export function parseStatus(text: string): Element[] {
+  return [...text.matchAll(ELEMENT)].map(([, type, nr, mail, state, rest]) => {
+    const source = /Storage Element (\d+) Loaded/.exec(rest)?.[1];
+    return {
+      kind: type !== "Storage" ? "drive" : mail ? "mail" : "slot",
+      nr: Number(nr),
+      barcode: state === "Empty" ? null : /:VolumeTag ?= ?([^\s:]*)/.exec(rest)?.[1] ?? "",
+      source: source === undefined ? undefined : Number(source),
+    };
+  });
+}
+
+export class MtxChanger implements Changer {
+  constructor(private readonly path: string) {}
+
+  lockName(): string {
+    return `changer-${deviceNumbers(this.path).join("-")}`;
+  }
+
+  async status(): Promise<Element[]> {
+    const elements = parseStatus(await this.#run("status"));
+    if (elements.length > 0) return elements;
+    throw new TapeError(`${this.path} has no slots: is it the changer?`);
+  }
+
+  async move(from: Element, to: Element): Promise<void> {
+    if (from.kind === "drive") await this.#run("unload", to.nr, from.nr);
+    else await this.#run(to.kind === "drive" ? "load" : "transfer", from.nr, to.nr);
+  }
+
+  async #run(...words: (string | number)[]): Promise<string> {
+    const args = ["-f", this.path, ...words.map(String)], text = new TextDecoder();
+    const env = {
+      PATH: [Deno.env.get("PATH"), SYSTEM_PATH].filter(Boolean).join(":"),
+      LC_ALL: "C",
+    };
+    let output: Deno.CommandOutput;
+    try {
+      output = await new Deno.Command("mtx", { args, env, stdin: "null", cwd: "/" }).output();
+    } catch (e) {
+      const isMissing = e instanceof Deno.errors.NotFound;
+      throw new TapeError(`cannot run mtx: ${isMissing ? "install it" : (e as Error).message}`);
+    }
+    if (output.success) return text.decode(output.stdout);
+    // A page of sense data comes before the reason.
+    const reason = text.decode(output.stderr).trim().split("\n").at(-1);
+    throw new TapeError(`mtx ${args.join(" ")}: ${reason}`);
+  }
+}

@@ -1,0 +1,260 @@
+/**
+ * What the host of the drives knows of a set of cartridges, in one SQLite file: where each pack is,
+ * and the bytes of all other objects, which are *held*. So only reading a pack loads a tape.
+ *
+ * Invariant: the tapes can give it all back, as of their newest checkpoint and with all packs.
+ */
+
+import type { DatabaseSync, SQLInputValue, StatementSync } from "node:sqlite";
+import { EINVAL } from "../../../format/errno.ts";
+import { type TapeEnv, TapeError } from "./hardware.ts";
+
+export interface Cartridge {
+  readonly barcode: string;
+  /** Those of its label. */
+  readonly id: string;
+  readonly serial: number;
+  /** `closed`: by a drain, or for a fault. */
+  readonly state: "open" | "full" | "closed";
+  /** The files that are accounted for, the last whole one of them, and the bytes of their packs. */
+  readonly files: number;
+  readonly last: number;
+  readonly bytes: number;
+  /** It may have packs behind `files`: a checkpoint told of it, and it has not been read. */
+  readonly isUnread?: boolean;
+  /** Why it is not written, and what to do. */
+  readonly trouble?: string | null;
+  /** When another tape was found under its barcode. */
+  readonly mistakenAt?: number | null;
+  readonly writeFailures?: number;
+}
+
+export interface Place {
+  readonly key: string;
+  readonly size: number;
+  readonly barcode: string;
+  readonly file: number;
+  readonly serial: number;
+}
+
+interface Facts {
+  set: string;
+  /** The highest of any file. */
+  serial: number;
+  /** The serial of the newest checkpoint that was begun or taken over. */
+  checkpoint: number;
+  /** Of the last one that was written: its cartridge's id, and the last held object in it. */
+  saved: { cartridge: string | null; upTo: number };
+  /** The first change that no checkpoint has, and a count of all. */
+  unsavedSince: number;
+  changes: number;
+  /** A rebuild has begun from nothing, and not ended. */
+  isPartial: boolean;
+  /** A cartridge was closed for failing writes, and no write has worked since. */
+  suspectsDrive: boolean;
+}
+
+const SCHEMA = `
+  PRAGMA busy_timeout = 600000; PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;
+  PRAGMA journal_size_limit = 67108864;
+  CREATE TABLE IF NOT EXISTS facts (name TEXT PRIMARY KEY, value TEXT) WITHOUT ROWID;
+  CREATE TABLE IF NOT EXISTS cartridges (barcode TEXT PRIMARY KEY, value TEXT) WITHOUT ROWID;
+  CREATE TABLE IF NOT EXISTS packs (
+    key TEXT PRIMARY KEY, size INT, barcode TEXT, file INT, serial INT) WITHOUT ROWID;
+  CREATE INDEX IF NOT EXISTS packs_by_place ON packs (barcode, file, size);
+  CREATE TABLE IF NOT EXISTS held (id INTEGER PRIMARY KEY AUTOINCREMENT, key TEXT UNIQUE, bytes BLOB);
+  CREATE TABLE IF NOT EXISTS arriving (serial INT, name TEXT, bytes BLOB, UNIQUE (serial, name))`;
+
+export const PAGE_ROWS = 5000;
+
+export const isPackKey = (key: string): boolean => key.startsWith("packs/");
+
+export class Records implements Disposable {
+  #database: DatabaseSync | null = null;
+  readonly #statements = new Map<string, StatementSync>();
+
+  constructor(private readonly env: Pick<TapeEnv, "host" | "clock">) {}
+
+  /** Whether they belong to a set. Nothing else may be called before that, or `create`. */
+  exist(): boolean {
+    return this.#open(false) && this.get("set") !== null;
+  }
+
+  create(): void {
+    this.#open(true);
+  }
+
+  #open(creates: boolean): boolean {
+    this.#database ??= this.#guarded(() => {
+      using opening = new DisposableStack();
+      const database = this.env.host.openRecords(creates);
+      if (database === null) return null;
+      opening.adopt(database, this.env.host.closeRecords).exec(SCHEMA);
+      opening.move();
+      return database;
+    });
+    return this.#database !== null;
+  }
+
+  #guarded<T>(call: () => T): T {
+    try {
+      return call();
+    } catch (e) {
+      if ((e as { code?: string }).code !== "ERR_SQLITE_ERROR") throw e;
+      const { message } = e as Error,
+        advice = /malformed|not a database/.test(message)
+          ? ": move it away, and run `scoutfs archive tape rebuild`"
+          : "";
+      throw new TapeError(`${this.env.host.recordsPath}: ${message}${advice}`, EINVAL);
+    }
+  }
+
+  all<T>(sql: string, ...values: SQLInputValue[]): T[] {
+    return this.#guarded(() => {
+      if (this.#database === null) throw new TapeError("it is closed", EINVAL);
+      if (!this.#statements.has(sql)) this.#statements.set(sql, this.#database.prepare(sql));
+      return this.#statements.get(sql)!.all(...values) as T[];
+    });
+  }
+
+  run(sql: string, ...values: SQLInputValue[]): void {
+    this.all(sql, ...values);
+  }
+
+  /** Without waiting for the disk: durable with the next change. */
+  runLazily(sql: string, ...values: SQLInputValue[]): void {
+    // It takes effect when it is prepared.
+    const setMode = (mode: string) =>
+      this.#guarded(() => this.#database?.exec(`PRAGMA synchronous = ${mode}`));
+    setMode("NORMAL");
+    try {
+      this.run(sql, ...values);
+    } finally {
+      setMode("FULL");
+    }
+  }
+
+  /** All of `change` or nothing, durably. */
+  atomically<T>(change: () => T): T {
+    this.run("BEGIN IMMEDIATE");
+    try {
+      const result = change();
+      this.run("COMMIT");
+      return result;
+    } finally {
+      if (this.#database!.isTransaction) this.run("ROLLBACK");
+    }
+  }
+
+  get<K extends keyof Facts>(name: K): Facts[K] | null {
+    const [row] = this.all<{ value: string }>("SELECT value FROM facts WHERE name = ?", name);
+    return row === undefined ? null : JSON.parse(row.value);
+  }
+
+  set<K extends keyof Facts>(name: K, value: Facts[K] | null): void {
+    this.run("REPLACE INTO facts VALUES (?, ?)", name, JSON.stringify(value));
+  }
+
+  /** The time, so that it also follows files of which lost records knew. */
+  nextSerial(): number {
+    return this.atomically(() => {
+      const serial = Math.max((this.get("serial") ?? 0) + 1, this.env.clock.now());
+      this.set("serial", serial);
+      return serial;
+    });
+  }
+
+  /** `atomically`, for what the next checkpoint has to tell. */
+  change(change: () => void): void {
+    this.atomically(() => {
+      change();
+      this.set("changes", (this.get("changes") ?? 0) + 1);
+      this.set("unsavedSince", this.get("unsavedSince") ?? this.env.clock.now());
+    });
+  }
+
+  // ---- cartridges ----
+
+  /** By barcode. `where`: a condition on `value`, their JSON. */
+  cartridges(where = "TRUE", ...values: SQLInputValue[]): Cartridge[] {
+    const sql = `SELECT value FROM cartridges WHERE ${where} ORDER BY barcode`;
+    return this.all<{ value: string }>(sql, ...values).map(({ value }) => JSON.parse(value));
+  }
+
+  cartridge(barcode: string): Cartridge | null {
+    return this.cartridges("barcode = ?", barcode).at(0) ?? null;
+  }
+
+  put(cartridge: Cartridge): void {
+    this.run("REPLACE INTO cartridges VALUES (?, ?)", cartridge.barcode, JSON.stringify(cartridge));
+  }
+
+  update(barcode: string, fields: Partial<Cartridge>): void {
+    const sql = "UPDATE cartridges SET value = json_patch(value, ?) WHERE barcode = ?";
+    this.run(sql, JSON.stringify(fields), barcode);
+  }
+
+  forget(barcode: string): void {
+    this.run("DELETE FROM packs WHERE barcode = ?", barcode);
+    this.run("DELETE FROM cartridges WHERE barcode = ?", barcode);
+  }
+
+  // ---- objects ----
+
+  placeOf(key: string): Place | null {
+    return this.all<Place>("SELECT * FROM packs WHERE key = ?", key).at(0) ?? null;
+  }
+
+  /** Of two places of one pack, the later counts. */
+  addPlace({ key, size, barcode, file, serial }: Place): void {
+    this.run(
+      `INSERT INTO packs VALUES (?, ?, ?, ?, ?) ON CONFLICT DO UPDATE
+        SET (size, barcode, file, serial) = (?2, ?3, ?4, ?5) WHERE serial < ?5`,
+      ...[key, size, barcode, file, serial],
+    );
+  }
+
+  packsOn(barcode: string): Place[] {
+    return this.all<Place>("SELECT * FROM packs WHERE barcode = ? ORDER BY file", barcode);
+  }
+
+  amountOn(barcode: string): { objects: number; bytes: number } {
+    const sql = "SELECT count(*) AS objects, total(size) AS bytes FROM packs WHERE barcode = ?";
+    return { ...this.all<{ objects: number; bytes: number }>(sql, barcode)[0] };
+  }
+
+  held(key: string): Uint8Array | null {
+    const [row] = this.all<{ bytes: Uint8Array | null }>(
+      "SELECT bytes FROM held WHERE key = ?",
+      key,
+    );
+    return row === undefined ? null : row.bytes ?? new Uint8Array(0);
+  }
+
+  /** Ids of held objects only grow. */
+  lastHeld(): number {
+    return this.all<{ id: number }>("SELECT ifnull(max(id), 0) AS id FROM held")[0].id;
+  }
+
+  sizeOf(key: string): number | null {
+    if (isPackKey(key)) return this.placeOf(key)?.size ?? null;
+    const sql = "SELECT ifnull(length(bytes), 0) AS size FROM held WHERE key = ?";
+    return this.all<{ size: number }>(sql, key).at(0)?.size ?? null;
+  }
+
+  /** A page of the keys that begin with `prefix`. No key has a character above `z`. */
+  keys(prefix: string, after: string): string[] {
+    const page = (table: string) =>
+      `SELECT * FROM (SELECT key FROM ${table} WHERE key >= ?1 AND key < ?2
+        ORDER BY key LIMIT ${PAGE_ROWS})`;
+    const sql = `${page("packs")} UNION ALL ${page("held")} ORDER BY key LIMIT ${PAGE_ROWS}`;
+    const first = after === "" ? prefix : `${after} `;
+    return this.all<{ key: string }>(sql, first, `${prefix}~`).map(({ key }) => key);
+  }
+
+  [Symbol.dispose](): void {
+    if (this.#database !== null) this.env.host.closeRecords(this.#database);
+    this.#database = null;
+    this.#statements.clear();
+  }
+}

@@ -1,0 +1,253 @@
+/**
+ * A cartridge in a drive, as files that are read and appended. It keeps the position, and the last
+ * record, which often has the next file's data too.
+ *
+ * Invariants:
+ * - It writes only where the drive has just said that nothing is recorded, but for `overwrite`.
+ * - No byte of a file is returned before its head was read and is the expected one.
+ * - Only a read that fails twice, on a drive that reads the label before and after, proves damage.
+ */
+
+import { EIO, ENOSPC } from "../../../format/errno.ts";
+import { assert } from "../../../fs/io/errors.ts";
+import { DamageError } from "../../errors.ts";
+import { type OpenDrive, TapeError } from "./hardware.ts";
+import { decodeHead, FileSum, type Head, HEAD_BYTES, RECORD_BYTES, recordsOf } from "./layout.ts";
+
+export type Body = AsyncIterable<Uint8Array> | Iterable<Uint8Array>;
+type Where = Pick<Head, "file" | "serial">;
+/** Takes what follows a head, with the padding. */
+export type Sink = (chunk: Uint8Array) => void | Promise<void>;
+
+/**
+ * What stands at a file's number. `cut`: what an interrupted write left. `unmarked`: the same
+ * without a file mark. `end`: nothing.
+ */
+export type Found = Head | "cut" | "unmarked" | "end";
+
+/** The cartridge's fault, or the drive's. */
+export class UnreadableLabel extends TapeError {}
+
+const isDriveFailure = (e: unknown): e is TapeError => e instanceof TapeError && e.errno === EIO;
+export const isFull = (e: unknown): boolean => e instanceof TapeError && e.errno === ENOSPC;
+
+export class Tape {
+  /** A head of the cartridge, which says whose it is. */
+  label: Head | "blank" | "foreign" = "foreign";
+  /** The file and record that are read next; null after a failure. */
+  #at: { file: number; record: number } | null = null;
+  /** Of the file at `#at`, if it was read. */
+  #head: Head | null = null;
+  readonly #buffer = new Uint8Array(RECORD_BYTES);
+  /** `#buffer` has the record before `#at`. */
+  #isBuffered = false;
+  #isAtEnd = false;
+  /** The highest file whose head was found where it belongs. */
+  #recognized = -1;
+  /** By place: trying costs two passes over the tape. */
+  readonly #damages = new Map<string, DamageError>();
+
+  private constructor(readonly drive: OpenDrive) {}
+
+  /** Reads the label. Closes the drive if that fails. */
+  static async open(drive: OpenDrive): Promise<Tape> {
+    const tape = new Tape(drive);
+    try {
+      tape.label = await tape.#identify();
+      return tape;
+    } catch (e) {
+      await drive.close();
+      throw isDriveFailure(e) ? new UnreadableLabel(`no label can be read: ${e.message}`) : e;
+    }
+  }
+
+  /** A call has failed: the drive is to be opened anew. */
+  get isLost(): boolean {
+    return this.#at === null;
+  }
+
+  async #identify(): Promise<Tape["label"]> {
+    this.#at = null;
+    try {
+      const first = await this.#begin(0);
+      return first === "end" ? "blank" : this.#head ?? "foreign";
+    } catch (e) {
+      // Every head names its cartridge, so a bad spot in the label does not lose the others.
+      await this.#begin(1).catch(() => Promise.reject(e));
+      if (this.#head?.file !== 1) throw e;
+      return this.#head;
+    }
+  }
+
+  /** The position is unknown meanwhile, and stays so after a failure. */
+  async #move(call: () => Promise<void>, file: number, record: number): Promise<void> {
+    if (file !== this.#at?.file) this.#head = null;
+    this.#at = null;
+    this.#isBuffered = this.#isAtEnd = false;
+    await call();
+    this.#at = { file, record };
+  }
+
+  async #toFile(file: number): Promise<void> {
+    const { drive } = this;
+    if (this.#at === null || file === 0) await this.#move(() => drive.rewind(), 0, 0);
+    const { file: from, record } = this.#at!;
+    if (from === file && record === 0) return;
+    await this.#move(
+      async () => {
+        if (from >= file) await drive.spaceFiles(file - from - 1);
+        await drive.spaceFiles(Math.max(1, file - from));
+      },
+      file,
+      0,
+    );
+  }
+
+  async #next(): Promise<"record" | "other" | "mark" | "end"> {
+    const { file, record } = this.#at!;
+    this.#at = null;
+    this.#isBuffered = this.#isAtEnd = false;
+    const result = await this.drive.read(this.#buffer);
+    this.#isBuffered = result === RECORD_BYTES;
+    this.#isAtEnd = result === "end";
+    if (result === "mark") this.#head = null;
+    this.#at = result === "mark"
+      ? { file: file + 1, record: 0 }
+      : { file, record: record + Number(result !== "end") };
+    return typeof result === "string" ? result : this.#isBuffered ? "record" : "other";
+  }
+
+  /** Reads a file's first record. */
+  async #begin(file: number) {
+    this.#head = null;
+    await this.#toFile(file);
+    const first = await this.#next();
+    this.#head = first === "record" ? decodeHead(this.#buffer) : null;
+    if (this.#isOwn(this.#head, file)) this.#recognized = Math.max(this.#recognized, file);
+    return first;
+  }
+
+  #isOwn(head: Head | null, file: number): head is Head {
+    return head?.file === file && head.cartridge === (this.label as Head).cartridge;
+  }
+
+  async #twice<T>(place: string, read: () => Promise<T>): Promise<T> {
+    const label = this.label as Head;
+    if (this.#damages.has(place)) throw this.#damages.get(place);
+    for (let tries = 1;; tries++) {
+      try {
+        return await read();
+      } catch (e) {
+        if (!isDriveFailure(e)) throw e;
+        if ((await this.#identify() as Head).cartridge !== label.cartridge) {
+          this.#at = null;
+          throw new TapeError(`cartridge ${label.barcode} was changed while it was read`);
+        }
+        if (tries === 1) continue;
+        const damage = new DamageError(`cartridge ${label.barcode}, ${place}: ${e.message}`);
+        this.#damages.set(place, damage);
+        throw damage;
+      }
+    }
+  }
+
+  async #enter(file: number): Promise<void> {
+    if (this.#at?.file === file && this.#isOwn(this.#head, file)) return;
+    await this.#begin(file);
+    if (!this.#isOwn(this.#head, file)) throw new TapeError("it is not the file that was written");
+  }
+
+  async #fetch({ file, serial }: Where, record: number): Promise<void> {
+    await this.#enter(file);
+    if (this.#head!.serial !== serial) throw new TapeError("it is another file");
+    const distance = record - this.#at!.record;
+    if (distance === -1 && this.#isBuffered) return;
+    if (distance !== 0) await this.#move(() => this.drive.spaceRecords(distance), file, record);
+    if (await this.#next() !== "record") throw new TapeError("the file is cut off");
+  }
+
+  /** A part of a file's body. Each chunk is good until the next is asked for. */
+  async *read(where: Where, offset: number, length: number, uncached: boolean) {
+    if (uncached) this.#isBuffered = false;
+    for (let at = HEAD_BYTES + offset, end = at + length; at < end;) {
+      const record = Math.floor(at / RECORD_BYTES), start = record * RECORD_BYTES;
+      await this.#twice(`file ${where.file}, record ${record}`, () => this.#fetch(where, record));
+      yield this.#buffer.subarray(at - start, end - start);
+      at = start + RECORD_BYTES;
+    }
+  }
+
+  /** DamageError unless the file, or a later one, begins as it was written. */
+  async recognize(file: number): Promise<void> {
+    if (file <= this.#recognized) return;
+    await this.#twice(`file ${file}, record 0`, () => this.#enter(file));
+  }
+
+  /** Reads a whole file and checks its sum. After a failure `sinkOf` is asked for a new sink. */
+  scan(file: number, sinkOf: (head: Head) => Sink | null = () => null): Promise<Found> {
+    return this.#twice(`file ${file}`, async () => {
+      let next = await this.#begin(file);
+      if (next === "end") return "end";
+      const head = this.#isOwn(this.#head, file) ? this.#head : null;
+      const sink = head && sinkOf(head), sum = new FileSum();
+      for (let from = HEAD_BYTES; next !== "mark"; from = 0, next = await this.#next()) {
+        if (next === "end") return "unmarked";
+        sum.add(this.#buffer);
+        await sink?.(this.#buffer.subarray(from));
+      }
+      return head !== null && sum.matches() ? head : "cut";
+    });
+  }
+
+  /** Whether a file mark follows a file that cannot be read. */
+  async canPass(file: number): Promise<boolean> {
+    try {
+      await this.#toFile(file + 1);
+      return true;
+    } catch (e) {
+      if (!isDriveFailure(e)) throw e;
+      return false;
+    }
+  }
+
+  /** Ends an `unmarked` file. */
+  async mark(): Promise<void> {
+    assert(this.#isAtEnd, "a file mark is written before the end of a tape");
+    await this.#move(() => this.drive.writeMark(), this.#at!.file + 1, 0);
+    this.#isAtEnd = true;
+  }
+
+  /** Returns when it is on the tape. */
+  async append(head: Head, body: Body): Promise<void> {
+    const isThere = this.#isAtEnd && this.#at?.file === head.file && this.#at.record === 0;
+    assert(isThere, "a file is written before the end of a tape");
+    let writing = Promise.resolve();
+    const write = async () => {
+      try {
+        // The next record is made while the drive takes this one.
+        for await (const record of recordsOf(head, body)) {
+          await writing;
+          (writing = this.drive.write(record)).catch(() => {});
+        }
+        await writing;
+      } catch (e) {
+        await writing.catch(() => {});
+        // So that tar's user gets past it. `scan` does without.
+        if (isFull(e)) await this.drive.writeMark().catch(() => {});
+        throw e;
+      }
+      await this.drive.writeMark();
+    };
+    await this.#move(write, head.file + 1, 0);
+  }
+
+  /** Begins the cartridge anew: all that it had is lost. */
+  async overwrite(label: Head): Promise<void> {
+    await this.#toFile(0);
+    this.#isAtEnd = true;
+    this.#damages.clear();
+    this.label = label;
+    this.#recognized = -1;
+    await this.append(label, []);
+  }
+}

@@ -1,0 +1,233 @@
+/**
+ * A set of cartridges as a target. A pack goes to tape at once. All other objects (labels, catalog,
+ * manifests) are held in the records, which answer for them, and reach tape in checkpoints.
+ *
+ * Invariants:
+ * - Only the bytes of a pack need a drive.
+ * - A pack is `missing` only if no cartridge can have it.
+ */
+
+import { DamageError, TargetError } from "../../errors.ts";
+import { manifestKey, packOfKey, packPrefix } from "../../pack/manifest.ts";
+import { checkedKey } from "../keys.ts";
+import type { ReadOptions, Source, Target } from "../target.ts";
+import { drain } from "./drain.ts";
+import { ageOf, type TapeEnv, TapeError } from "./hardware.ts";
+import type { Tapes } from "./media.ts";
+import { isPackKey, PAGE_ROWS, type Place } from "./records.ts";
+import { command, Shelf } from "./shelf.ts";
+import { UnreadableLabel } from "./tape.ts";
+import { Writer } from "./writer.ts";
+
+const CHUNK_BYTES = 4 << 20;
+/** While a cartridge is being written anyway, a checkpoint costs no load. */
+const CHEAP_SAVE_MS = 3600_000;
+const SAVE_PAUSE_MS = 300_000;
+
+export class TapeTarget implements Target, Tapes {
+  readonly name: string;
+  readonly isCold = false;
+  readonly media: Tapes = this;
+  readonly drives: number;
+  readonly shelf: Shelf;
+  readonly writer: Writer;
+  /** Packs that were stored and not yet read back. */
+  readonly #unchecked = new Set<string>();
+  #saveFailedAt: number | null = null;
+
+  constructor(private readonly env: TapeEnv) {
+    this.name = env.name;
+    this.drives = env.host.drives.length;
+    this.shelf = new Shelf(env);
+    this.writer = new Writer(this.shelf);
+  }
+
+  #translated(e: unknown): unknown {
+    return e instanceof TapeError ? new TargetError(this.name, "unavailable", e.message) : e;
+  }
+
+  /** Failures of drives, changer and records become the target's. */
+  async attempt<T>(work: () => T | Promise<T>): Promise<T> {
+    try {
+      return await work();
+    } catch (e) {
+      throw this.#translated(e);
+    }
+  }
+
+  /** Labelling a cartridge has proved that it is written and read. */
+  prepare(): Promise<void> {
+    return this.attempt(async () => {
+      this.shelf.requireRecords();
+      for (const drive of this.env.host.drives) drive.lockName();
+      await this.writer.choose();
+    });
+  }
+
+  store(key: string, source: Source): Promise<void> {
+    return this.attempt(async () => {
+      if (!isPackKey(checkedKey(this.name, key))) return await this.#hold(key, source);
+      await this.writer.alone(() => this.writer.storePack(key, source));
+      this.#unchecked.add(key);
+    });
+  }
+
+  async #hold(key: string, source: Source): Promise<void> {
+    const records = this.shelf.requireRecords(), bytes = new Uint8Array(source.size);
+    for (let at = 0; at < bytes.length; at += CHUNK_BYTES) {
+      await source.read(bytes.subarray(at, at + CHUNK_BYTES), at);
+    }
+    records.change(() => {
+      if (records.sizeOf(key) !== null) throw new TargetError(this.name, "exists", `${key} exists`);
+      records.run("INSERT INTO held VALUES (NULL, ?, ?)", key, bytes);
+    });
+    // Records that are rebuilt without the newest label would belong to a former volume.
+    if (key.startsWith("labels/")) await this.tend(true);
+  }
+
+  sizeOf(key: string): Promise<number> {
+    return this.attempt(() =>
+      this.shelf.requireRecords().sizeOf(checkedKey(this.name, key)) ?? this.#missing(key)
+    );
+  }
+
+  #missing(key: string): never {
+    const [unread] = isPackKey(key) ? this.shelf.records.cartridges("value ->> 'isUnread'") : [];
+    if (unread === undefined) throw new TargetError(this.name, "missing", `${key} is missing`);
+    const { barcode } = unread;
+    const advice = `run ${command(`rebuild ${barcode}`)}, or \`forget\` if it is lost`;
+    throw new TapeError(`${key} may be on cartridge ${barcode}, which was not read: ${advice}`);
+  }
+
+  #place(key: string): Place {
+    return this.shelf.requireRecords().placeOf(key) ?? this.#missing(key);
+  }
+
+  async *read(key: string, { range, uncached = false }: ReadOptions = {}) {
+    const { offset, length } = range ?? { offset: 0, length: Infinity };
+    try {
+      if (isPackKey(checkedKey(this.name, key))) {
+        return yield* this.#readPack(key, offset, length, uncached);
+      }
+      const all = this.shelf.requireRecords().held(key) ?? this.#missing(key);
+      const bytes = all.subarray(offset, offset + length);
+      for (let at = 0; at < bytes.length; at += CHUNK_BYTES) {
+        yield bytes.subarray(at, at + CHUNK_BYTES);
+      }
+    } catch (e) {
+      throw this.#translated(e);
+    }
+  }
+
+  async *#readPack(key: string, offset: number, most: number, uncached: boolean) {
+    const continues = uncached && this.#unchecked.delete(key);
+    for (;;) {
+      const place = this.#place(key), { barcode } = place;
+      const length = Math.min(most, place.size - offset);
+      if (length <= 0) return;
+      try {
+        const purpose = continues ? "write" : "read";
+        using lease = await this.shelf.open({ barcode, purpose, continues });
+        // A drain may have moved it while we waited.
+        if (this.#place(key).serial !== place.serial) continue;
+        return yield* lease.tape.read(place, offset, length, uncached);
+      } catch (e) {
+        if (e instanceof DamageError) this.shelf.noteDamage(barcode, e);
+        if (!(e instanceof UnreadableLabel)) throw e;
+        throw new TapeError(`cartridge ${barcode}: ${e.message}: check it and the drive`);
+      }
+    }
+  }
+
+  async *list(prefix: string): AsyncIterable<string> {
+    for (let after = "";;) {
+      const keys = await this.attempt(() => this.shelf.requireRecords().keys(prefix, after));
+      yield* keys;
+      if (keys.length < PAGE_ROWS) return;
+      after = keys.at(-1)!;
+    }
+  }
+
+  remove(key: string): Promise<void> {
+    const { records } = this.shelf;
+    const forget = () => {
+      const pack = packOfKey(key), table = isPackKey(key) ? "packs" : "held";
+      records.run(`DELETE FROM ${table} WHERE key = ?`, key);
+      if (pack === null || records.keys(packPrefix(pack), "").length > 0) return;
+      records.run("DELETE FROM held WHERE key = ?", manifestKey(pack));
+    };
+    return this.attempt(async () => {
+      if (this.shelf.requireRecords().sizeOf(checkedKey(this.name, key)) === null) return;
+      using _lock = isPackKey(key) ? null : await this.writer.lockHeld();
+      records.change(forget);
+    });
+  }
+
+  // ---- media ----
+
+  /** A held object counts as being on the cartridge that has the newest checkpoint, or will get it. */
+  mediumOf(key: string): Promise<string> {
+    return this.attempt(async () => {
+      if (isPackKey(key)) return this.#place(key).barcode;
+      await this.sizeOf(key);
+      const { records } = this.shelf, id = records.get("saved")?.cartridge ?? null;
+      return (records.cartridges("value ->> 'id' = ?", id).at(0) ?? await this.writer.choose())
+        .barcode;
+    });
+  }
+
+  drain(barcode: string, { dryRun }: { dryRun: boolean }) {
+    return this.attempt(async () => {
+      const amount = this.shelf.records.amountOn(this.shelf.known(barcode).barcode);
+      if (!dryRun) await drain(this.shelf, this.writer, barcode);
+      return amount;
+    });
+  }
+
+  placeOf(key: string): Place | null {
+    try {
+      return this.shelf.requireRecords().placeOf(key);
+    } catch (e) {
+      if (!(e instanceof TapeError)) throw e;
+      return null;
+    }
+  }
+
+  async load(barcode: string): Promise<void> {
+    try {
+      using _lease = await this.shelf.open({ barcode, purpose: "recall" });
+    } catch (e) {
+      if (!(e instanceof TapeError)) throw e;
+    }
+  }
+
+  async tend(now: boolean): Promise<void> {
+    const { shelf, writer, env: { clock, monitor }, name } = this, subject = `saving on ${name}`;
+    if (!now && this.#saveFailedAt !== null && ageOf(clock, this.#saveFailedAt) < SAVE_PAUSE_MS) {
+      return;
+    }
+    try {
+      // Without records every use of the target says so.
+      if (!shelf.records.exist() || shelf.records.get("isPartial")) return;
+      shelf.showTroubles();
+      if (this.#isSaveDue(now)) await writer.alone(() => writer.save());
+      this.#saveFailedAt = null;
+      monitor.clear(subject);
+    } catch (e) {
+      if (!(e instanceof TapeError)) throw e;
+      this.#saveFailedAt = clock.now();
+      monitor.raise(subject, `the catalog is not on tape yet: target ${name}: ${e.message}`);
+    }
+  }
+
+  #isSaveDue(now: boolean): boolean {
+    const { records, drives } = this.shelf, since = records.get("unsavedSince");
+    if (since === null) return false;
+    const age = ageOf(this.env.clock, since);
+    return now || age >= this.env.saveEveryMs || (age >= CHEAP_SAVE_MS && drives.isWriting);
+  }
+
+  [Symbol.dispose](): void {
+    this.shelf[Symbol.dispose]();
+  }
+}

@@ -1,0 +1,92 @@
+/** `scoutfs archive tape SUBCOMMAND`. They need the configuration and the drives, and no mount. */
+
+import { suggestion } from "../../archive/policy/document.ts";
+import type { TapeSettings } from "../../archive/policy/schema.ts";
+import { openTapes } from "../../archive/targets/open.ts";
+import { DirectorySpool } from "../../archive/targets/spool.ts";
+import { type Deed, type Listed, TapeAdmin } from "../../archive/targets/tape/admin.ts";
+import { SystemRandom } from "../../fs/sys/clock.ts";
+import { invalidValue, UsageError } from "../terminal/command.ts";
+import { readConfig } from "./env.ts";
+import { amountText } from "./progress.ts";
+import type { DryRun, Report } from "./report.ts";
+import { systemWallClock } from "./wall_clock.ts";
+
+export interface TapeOptions extends DryRun {
+  readonly target?: string;
+  readonly reuse?: boolean;
+}
+
+export type TapeVerb = "label" | "list" | "export" | "import" | "save" | "rebuild" | "forget";
+
+function chosen(path: string, all: Map<string, TapeSettings>, name?: string) {
+  const names = [...all.keys()];
+  if (all.size === 0) throw invalidValue(`${path} has no tape target`);
+  if (name === undefined && all.size > 1) {
+    throw new UsageError(`give --target with one of: ${names.join(", ")}`);
+  }
+  if (name !== undefined && !all.has(name)) {
+    throw invalidValue(`unknown tape target '${name}'; ${suggestion(name, names)}`);
+  }
+  return name ?? names[0];
+}
+
+const PLACES = { drive: "drive", slot: "slot", mail: "mail slot" };
+
+const row = (barcode: string, state: string, place: string, rest: string): string =>
+  `${barcode.padEnd(11)} ${state.padEnd(8)} ${place.padEnd(14)} ${rest}`;
+
+function listRow({ barcode, state, place, packs, bytes, written, trouble }: Listed): string {
+  const living = amountText({ files: packs, bytes }, "pack");
+  const dead = written > bytes ? `, ${Math.round(100 - 100 * bytes / written)}% removed` : "";
+  const where = place === null ? "outside" : `${PLACES[place.kind]} ${place.nr}`;
+  return row(barcode, state, where, `${living}${dead}${trouble === null ? "" : `; ${trouble}`}`);
+}
+
+async function perform(
+  report: Report,
+  admin: TapeAdmin,
+  verb: TapeVerb,
+  barcodes: readonly string[],
+  { reuse = false, dryRun = false }: TapeOptions,
+): Promise<void> {
+  if (verb === "label") return await admin.label(barcodes, reuse);
+  if (verb === "list") {
+    report.result(null, row("BARCODE", "STATE", "PLACE", "CONTENTS"));
+    for (const cartridge of await admin.list()) report.result(cartridge, listRow(cartridge));
+  } else if (verb === "save") {
+    const saved = await admin.save(),
+      done = `${dryRun ? "would write" : "wrote"} the catalog to tape`;
+    report.result({ saved }, saved ? done : "the catalog is on tape already");
+  } else await admin[verb](barcodes);
+}
+
+export async function tape(
+  report: Report,
+  verb: TapeVerb,
+  barcodes: readonly string[],
+  options: TapeOptions,
+): Promise<void> {
+  if (options.reuse && barcodes.length === 0) throw new UsageError("--reuse needs barcodes");
+  const { monitor, options: { config: path } } = report, config = readConfig(path);
+  const all = new Map<string, TapeSettings>();
+  for (const [name, settings] of config.targets) if ("drives" in settings) all.set(name, settings);
+  const name = chosen(path, all, options.target);
+  const clock = systemWallClock(new AbortController().signal);
+  const spool = new DirectorySpool(config.spool, "tape", clock), random = new SystemRandom();
+  using target = openTapes(name, all.get(name)!, { clock, spool, monitor, random });
+  let deeds = 0;
+  const tell = (deed: Deed) => {
+    deeds++;
+    report.result(deed, ...deed.result === "failed" ? [] : [deed.message]);
+    if (deed.result !== "failed") return;
+    // An alert has said it.
+    if (monitor.alerts.has(`cartridge ${deed.barcode}`)) Deno.exitCode = 1;
+    else report.problem(deed.message);
+  };
+  const admin = new TapeAdmin(target.shelf, target.writer, options.dryRun ?? false, tell);
+  await target.attempt(() => perform(report, admin, verb, barcodes, options));
+  if (deeds === 0 && verb !== "list" && verb !== "save") {
+    report.result(null, `no cartridge to ${verb === "rebuild" ? "read" : verb}`);
+  }
+}
