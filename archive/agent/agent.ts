@@ -7,7 +7,7 @@ import { newestPointTime, writePoint } from "../catalog/point.ts";
 import { SpoolError, survivable } from "../errors.ts";
 import type { Archive } from "../state/home.ts";
 import { catchUp, copyPass, copyQueued } from "./copy_pass.ts";
-import { type Agent, agentOf } from "./destinations.ts";
+import { type Agent, agentOf, tendTapes } from "./destinations.ts";
 import { releasePass } from "./release.ts";
 import { requeueChanged } from "./requeue.ts";
 import { Stager } from "./stager.ts";
@@ -71,6 +71,7 @@ export async function runOnce(archive: Archive): Promise<{ hasUnsettled: boolean
     await point(agent);
   }
   await agent.volume.sync();
+  await tendTapes(agent, { now: true });
   return { hasUnsettled };
 }
 
@@ -125,7 +126,7 @@ class Keeper {
     // What cannot get on rereads the same backlog each time: it gets a fifth of the time.
     const rest = (took: number) => monitor.alerts.size > 0 ? 4 * took : 0;
     const usual = Math.min(Math.max(policy.settleMs / 2, 1000), MAX_COPY_PAUSE_MS);
-    const requests = () => attempt(agent, "requests", () => this.stager.serveRequests());
+    const requests = () => attempt(agent, "requests", () => this.stager.takeRequests());
     return [
       repeat(agent, (took) => this.#isShort ? rest(took) : 0, () => this.#release()),
       repeat(
@@ -135,6 +136,7 @@ class Keeper {
       ),
       repeat(agent, (took) => CHORES_MS + rest(took), () => mend(agent)),
       repeat(agent, () => CHORES_MS, requests),
+      repeat(agent, () => CHORES_MS, () => tendTapes(agent)),
       repeat(
         agent,
         (took) =>

@@ -144,10 +144,9 @@ export const releaseFiles: Command = command(
 export const stageFiles: Command = command(
   ({ info }) => info.offlineBlocks,
   async (agent, roots, { dryRun }, tell) => {
-    const stager = new Stager(agent);
+    if (!dryRun) return await new Stager(agent).requestAll(filesOf(agent, roots, tell), tell);
     for await (const files of filesOf(agent, roots, tell)) {
-      if (!dryRun) await stager.request(files, tell);
-      else for (const f of files) tell(outcome(f, f.info.offlineBlocks > 0 ? "done" : "already"));
+      for (const f of files) tell(outcome(f, f.info.offlineBlocks > 0 ? "done" : "already"));
     }
   },
 );

@@ -16,6 +16,7 @@ import type { SealedPack } from "../pack/writer.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
 import type { Copy, PackFacts } from "../state/pack_records.ts";
+import { tapesOf } from "../targets/tape/media.ts";
 import { type Source, sourceOf, type Target } from "../targets/target.ts";
 import { together } from "./together.ts";
 
@@ -39,6 +40,11 @@ export const agentOf = (archive: Archive): Agent => ({
   staging: new Set(),
   change: together((changes) => archive.volume.change(changes)),
 });
+
+/** Writes the catalog to the tapes when that is due, or `now`. What fails is an alert. */
+export async function tendTapes({ targets }: Archive, { now = false } = {}): Promise<void> {
+  for (const target of targets.values()) await tapesOf(target)?.tend(now);
+}
 
 interface Trouble {
   readonly error: FsError;
@@ -100,14 +106,18 @@ async function storeVerified(target: Target, pack: SealedPack): Promise<string> 
   let generation = 0;
   while (taken.includes(packKey(pack.id, generation))) generation++;
   const key = packKey(pack.id, generation);
-  if (target.isCold) await storeManifest(target, pack, key);
+  if (target.isCold) await storeManifest(target, pack, key, await checkPack(chunksOf(pack), pack));
   await target.store(key, pack);
-  await checkCopy(target, key, pack);
+  if (target.media === undefined) await checkCopy(target, key, pack);
+  else {
+    // A restore reads every manifest, and must not load every tape for that.
+    const manifest = await checkPack(target.read(key, { uncached: true }), pack);
+    await storeManifest(target, pack, key, manifest);
+  }
   return key;
 }
 
-async function storeManifest(target: Target, pack: SealedPack, key: string): Promise<void> {
-  const manifest = await checkPack(chunksOf(pack), pack);
+async function storeManifest(target: Target, pack: SealedPack, key: string, manifest: Uint8Array) {
   try {
     await target.store(manifestKey(pack.id), sourceOf(manifest));
     await readManifest(target, key);

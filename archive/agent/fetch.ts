@@ -10,7 +10,7 @@ import type { FsError } from "../../fs/io/errors.ts";
 import type { Range } from "../../fs/live/volume.ts";
 import { readLabelling } from "../catalog/documents.ts";
 import { DamageError, isTargetFailure, survivable, TargetError } from "../errors.ts";
-import { packPrefix, type Piece, sha256Of } from "../pack/manifest.ts";
+import { packKey, packPrefix, type Piece, sha256Of } from "../pack/manifest.ts";
 import { decodeMap } from "../pack/sparse_map.ts";
 import type { Archive } from "../state/home.ts";
 import type { PackRecord } from "../state/pack_records.ts";
@@ -71,12 +71,21 @@ export async function markBad(
   await copies.records.setCopy(record, copies.ids.get(name)!, bad);
 }
 
+/** Decides when `read` may read a piece from the copy at `key`. */
+export type Via = <T>(
+  target: Target,
+  key: string,
+  piece: Piece,
+  read: () => Promise<T>,
+) => Promise<T>;
+
 export class Fetcher {
   /** `preferred`: names of targets that are read first. */
   constructor(
     private readonly archive: Archive,
     private readonly copies: Copies,
     private readonly preferred: readonly string[] = [],
+    private readonly via: Via = (_target, _key, _piece, read) => read(),
   ) {}
 
   /**
@@ -88,7 +97,9 @@ export class Fetcher {
     let obstacle: TargetError | null = null;
     for (const name of this.#order(record)) {
       try {
-        return await this.#fetchFrom(name, record, piece, use);
+        const key = this.copies.on(name, record)?.key ?? packKey(piece.pack, 0);
+        const read = () => this.#fetchFrom(name, record, piece, use);
+        return await this.via(this.archive.targets.get(name)!, key, piece, read);
       } catch (e) {
         if (e instanceof DamageError) damages.push(`${name}: ${e.message}`);
         else if (e instanceof TargetError) obstacle ??= e;

@@ -13,11 +13,12 @@ import { DamageError } from "../errors.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { endOf } from "../pack/sparse_map.ts";
 import type { Archive } from "../state/home.ts";
+import { describeOne } from "../state/inodes.ts";
 import { FOREVER, RELEASABLE } from "../state/queues.ts";
 import { type Stamp, stampForStaging } from "../state/stamp.ts";
 import { Copies } from "./copies.ts";
 import type { Agent } from "./destinations.ts";
-import { type Fetched, Fetcher } from "./fetch.ts";
+import { type Fetched, Fetcher, type Via } from "./fetch.ts";
 import { releaseOldest } from "./release.ts";
 import type { Subject } from "./survey.ts";
 
@@ -34,10 +35,16 @@ const roundUp = (bytes: number): number => Math.ceil(bytes / SM_SIZE) * SM_SIZE;
 const blocksOf = (piece: Piece): Range => ({ offset: piece.offset, length: roundUp(piece.bytes) });
 
 /** `wanted`: the byte that somebody waits for; its piece comes first. DamageError: no good copy. */
-export async function stageFile(agent: Agent, file: Subject, copies: Copies, wanted = 0) {
+export async function stageFile(
+  agent: Agent,
+  file: Subject,
+  copies: Copies,
+  wanted = 0,
+  via?: Via,
+) {
   const { info, verdict } = file, { ino } = info, stamp = stampForStaging(info);
   if (stamp === null) throw new DamageError("it is offline, and the archive has no copy of it");
-  const fetcher = new Fetcher(agent, copies, verdict?.copies);
+  const fetcher = new Fetcher(agent, copies, verdict?.copies, via);
   agent.staging.add(ino);
   try {
     if (!await stageInOneCall(agent, info, stamp, fetcher)) {
@@ -75,7 +82,9 @@ async function stagePieces(
   const first = Math.max(0, stamp.pieces.findLastIndex((piece) => piece.offset <= wanted));
   await using open = await agent.volume.open(info.ino);
   const staging = new Staging(agent, open, info, fetcher), end = roundUp(stamp.size);
-  let entries = RELEASABLE.entriesOf(info);
+  // From tape each piece is a call of its own, and earlier ones have moved the entry.
+  const current = stamp.pieces.length > 1 ? await describeOne(agent.volume, info.ino) : info;
+  let entries = RELEASABLE.entriesOf(current);
   for (const piece of [...stamp.pieces.slice(first), ...stamp.pieces.slice(0, first)]) {
     const offline = piece.bytes === 0 ? [] : await open.offlineRanges(blocksOf(piece));
     if (offline.length === 0) continue;

@@ -8,11 +8,14 @@
 import { SM_SIZE } from "../../format/constants.ts";
 import { EIO, ENOENT, ENOSPC, ESTALE } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import type { Volume } from "../../fs/live/volume.ts";
 import { DamageError, isTargetFailure, survivable, TargetError } from "../errors.ts";
 import { changeAll } from "../state/inodes.ts";
 import { TO_STAGE } from "../state/queues.ts";
 import { Copies } from "./copies.ts";
 import type { Agent } from "./destinations.ts";
+import type { Via } from "./fetch.ts";
+import { Recalls } from "./recalls.ts";
 import { Slots } from "./slots.ts";
 import { IN_MEMORY_BYTES, stageFile } from "./stage_file.ts";
 import { type Outcome, outcome, type Subject, survey, type Tell } from "./survey.ts";
@@ -25,6 +28,14 @@ const LARGE_AT_ONCE = 3;
 const RECORDS_MS = 1000;
 const LEAST_PAUSE_MS = 250;
 const MAX_PAUSE_MS = 30_000;
+/** Of requests that wait for tape together. It bounds memory; more of them load a cartridge again. */
+const MAX_GATHERED = 100_000;
+
+/** The programs that wait: those of the mount, and perhaps of other nodes. */
+export interface Waiters extends Pick<Volume, "waiters" | "failWaiters"> {
+  /** This agent cannot serve them now. */
+  postponed?(file: Subject, offset: number): Promise<void>;
+}
 
 /** A file that programs wait for. */
 interface Wait {
@@ -38,8 +49,15 @@ export class Stager {
   readonly #large = new Slots(LARGE_AT_ONCE);
   readonly #waits = new Map<number, Wait>();
   #recent: { copies: Copies; at: number } | null = null;
+  readonly #recalls: Recalls;
+  /** Batches of requests that are under way, and their files. */
+  readonly #batches = new Set<Promise<void>>();
+  readonly #requested = new Set<number>();
+  readonly #batchFailures: unknown[] = [];
 
-  constructor(private readonly agent: Agent) {}
+  constructor(private readonly agent: Agent, private readonly waiters: Waiters = agent.volume) {
+    this.#recalls = new Recalls(agent);
+  }
 
   /** Ends only by throwing, when the agent stops or the mount is lost, and after its work has. */
   async serveWaiters(): Promise<never> {
@@ -55,13 +73,19 @@ export class Stager {
       }
       throw thrown[0];
     } finally {
-      await Promise.all(working);
+      await Promise.all([...working, ...this.#batches]);
     }
   }
 
   async #due(): Promise<{ ino: number; offset: number }[]> {
-    const { volume, clock, monitor } = this.agent, waits = this.#waits;
-    const waiters = await volume.waiters(), now = clock.now();
+    const { clock, monitor } = this.agent, waits = this.#waits;
+    // Not thrown: no waiter would be served until all recalls from tape have ended.
+    const waiters = await this.waiters.waiters().catch(survivable), now = clock.now();
+    if (waiters instanceof FsError) {
+      monitor.raise("listing waiters", `listing waiters: ${waiters.message}`);
+      return [];
+    }
+    monitor.clear("listing waiters");
     const listed = new Set(waiters.map(({ ino }) => ino));
     for (const [ino, wait] of waits) {
       if (wait.nextTry !== null && !listed.has(ino)) waits.delete(ino);
@@ -77,7 +101,7 @@ export class Stager {
   }
 
   async #serve(ino: number, offset: number): Promise<void> {
-    const { agent } = this, { volume, clock, monitor } = agent, wait = this.#waits.get(ino)!;
+    const { clock, monitor } = this.agent, wait = this.#waits.get(ino)!;
     wait.nextTry = null;
     let isDone = false;
     try {
@@ -87,9 +111,10 @@ export class Stager {
         ? await this.#stage(file, copies, offset)
         : { result: "failed", path: `inode ${ino}`, reason: "it was removed" };
       isDone = result === "done" || result === "failed";
+      if (result === "later") await this.waiters.postponed?.(file!, offset);
       if (result !== "failed") return;
       monitor.log(`error: cannot stage ${path}: ${reason}`);
-      await volume.failWaiters(ino, EIO);
+      await this.waiters.failWaiters(ino, EIO);
     } catch (e) {
       monitor.raise("staging", `cannot stage inode ${ino}: ${survivable(e).message}`);
     } finally {
@@ -119,13 +144,24 @@ export class Stager {
   }
 
   /** `wanted`: the byte that a program waits for, who goes first; null for a request. */
-  async #stage(file: Subject, copies: Copies, wanted: number | null): Promise<Outcome> {
+  async #stage(
+    file: Subject,
+    copies: Copies,
+    wanted: number | null,
+    onWaiting?: () => void,
+  ): Promise<Outcome> {
     const { agent } = this, bytes = file.info.offlineBlocks * SM_SIZE;
     if (bytes === 0) return outcome(file, "already");
-    const failure = await (bytes > IN_MEMORY_BYTES ? this.#large : this.#small).run(() => {
+    const slots = bytes > IN_MEMORY_BYTES ? this.#large : this.#small, isWaiter = wanted !== null;
+    const stage = (via: Via) => {
       agent.signal.throwIfAborted();
-      return stageFile(agent, file, copies, wanted ?? 0).catch(survivable);
-    }, wanted !== null);
+      return stageFile(agent, file, copies, wanted ?? 0, via).catch(survivable);
+    };
+    // A drive does not wait for a slot.
+    const failure = await this.#recalls.run(
+      (via, isTurn) => isTurn ? stage(via) : slots.run(() => stage(via), isWaiter),
+      { isWaiter, onWaiting },
+    );
     if (!(failure instanceof FsError)) return outcome(file, "done");
     // A writer went on as soon as it had what it needed.
     if (failure.errno === ESTALE || failure.errno === ENOENT) return outcome(file, "already");
@@ -140,11 +176,15 @@ export class Stager {
     return result;
   }
 
-  /** Stages a batch in the order of the packs. What has to wait is queued, the rest leaves the queue. */
-  async request(files: readonly Subject[], tell: Tell): Promise<void> {
-    const { agent } = this, copies = await Copies.of(agent);
+  /**
+   * Stages a batch in the order of the packs. What has to wait is queued, the rest leaves the queue.
+   * `onTapeOnly`: called when all that is left waits for tape.
+   */
+  async request(files: readonly Subject[], tell: Tell, onTapeOnly = () => {}): Promise<void> {
+    const { agent } = this, copies = await Copies.of(agent), busy = new Set(files);
     const work = files.toSorted(byPlace).map(async (file) => {
-      const result = await this.#stage(file, copies, null);
+      const rest = () => void (busy.delete(file) && busy.size === 0 && onTapeOnly());
+      const result = await this.#stage(file, copies, null, rest).finally(rest);
       tell(result);
       const set = result.result === "later"
         ? [TO_STAGE.entry(agent.clock.now() + MAX_PAUSE_MS)]
@@ -156,12 +196,60 @@ export class Stager {
     await changeAll(agent.volume, (await Promise.all(work)).flat());
   }
 
-  async serveRequests(): Promise<void> {
+  /** As `request`, but what waits for tape goes on in the background, and gathers with later files. */
+  async #gather(files: readonly Subject[], tell: Tell): Promise<void> {
+    const inos = files.map(({ info }) => info.ino), tapeOnly = Promise.withResolvers<void>();
+    for (const ino of inos) this.#requested.add(ino);
+    const batch: Promise<void> = this.request(files, tell, tapeOnly.resolve)
+      .catch((e: unknown) => void this.#batchFailures.push(e))
+      .finally(() => {
+        for (const ino of inos) this.#requested.delete(ino);
+        this.#batches.delete(batch);
+      });
+    this.#batches.add(batch);
+    await Promise.race([batch, tapeOnly.promise]);
+    this.#throwFailure();
+  }
+
+  #throwFailure(): void {
+    if (this.#batchFailures.length > 0) throw this.#batchFailures.splice(0)[0];
+  }
+
+  async requestAll(batches: AsyncIterable<readonly Subject[]>, tell: Tell): Promise<void> {
+    try {
+      for await (const files of batches) {
+        while (this.#requested.size >= MAX_GATHERED) await Promise.race(this.#batches);
+        await this.#gather(files, tell);
+      }
+    } finally {
+      await Promise.all(this.#batches);
+    }
+    this.#throwFailure();
+  }
+
+  /** The files of the queue that are due and not under way. */
+  async *#queued(): AsyncIterable<Subject[]> {
     const { agent } = this;
     for await (const entries of TO_STAGE.walk(agent.volume, agent.clock.now())) {
-      await this.request((await survey(agent, entries)).files, ({ result, path, reason }) => {
-        if (result === "failed") agent.monitor.log(`error: cannot stage ${path}: ${reason}`);
-      });
+      const due = entries.filter(({ ino }) => !this.#requested.has(ino));
+      if (due.length > 0) yield (await survey(agent, due)).files;
+    }
+  }
+
+  readonly #logFailure: Tell = ({ result, path, reason }) => {
+    if (result === "failed") this.agent.monitor.log(`error: cannot stage ${path}: ${reason}`);
+  };
+
+  serveRequests(): Promise<void> {
+    return this.requestAll(this.#queued(), this.#logFailure);
+  }
+
+  /** For an agent that stays: it does not wait for tape, so that later requests join in. */
+  async takeRequests(): Promise<void> {
+    this.#throwFailure();
+    for await (const files of this.#queued()) {
+      if (this.#requested.size >= MAX_GATHERED) return;
+      await this.#gather(files, this.#logFailure);
     }
   }
 }

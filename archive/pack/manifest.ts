@@ -89,7 +89,7 @@ export const packKey = (pack: string, generation = 0): string =>
   `${packPrefix(pack)}${generation === 0 ? "" : `${generation}.`}tar`;
 export const packOfKey = (key: string): string | null =>
   /^packs\/..\/([0-9a-f]{16})\.(\d+\.)?tar$/.exec(key)?.[1] ?? null;
-/** A cold target has each manifest once more, where it can be read at once. */
+/** A cold target, or one of tapes, has each manifest once more, where it can be read at once. */
 export const manifestKey = (pack: string): string => `manifests/${pack.slice(0, 2)}/${pack}.jsonl`;
 
 /** Our own members, in the one directory of which no file is ever packed. */
@@ -156,7 +156,10 @@ export function parseManifest(bytes: Uint8Array, pack: string): Manifest {
 
 /** The manifest of the pack at a key of `packKey`, without reading or thawing its files. */
 export async function readManifest(target: Target, packAt: string): Promise<Manifest> {
-  const pack = packOfKey(packAt)!, key = target.isCold ? manifestKey(pack) : packAt;
+  const pack = packOfKey(packAt)!, apart = manifestKey(pack);
+  const isApart = target.isCold ||
+    target.media !== undefined && (await Array.fromAsync(target.list(apart))).length > 0;
+  const key = isApart ? apart : packAt;
   const size = await target.sizeOf(key), tailAt = Math.max(0, size - TAIL_BYTES);
   const tail = await readRange(target, key, { offset: tailAt, length: size - tailAt });
   const { trailer, from, to } = trailerIn(tail);

@@ -90,6 +90,15 @@ const STEPS: Record<string, (target: Target) => Promise<void>> = {
       assert.deepEqual(await keysOf(target, prefix), keys.filter((key) => key.startsWith(prefix)));
     }
   },
+  async "what is removed is gone, and nothing else"(target) {
+    for (const key of ["l/b", "packs/a/1.tar"]) {
+      for (const _ of [1, 2]) await target.remove(key);
+      await assert.rejects(target.sizeOf(key), { kind: "missing" });
+      assert.deepEqual(await keysOf(target, key), []);
+    }
+    await assertReads(target, "l/a0", SMALL);
+    await assertReads(target, "packs/a/4096.tar", LARGE.subarray(0, 4096));
+  },
   async "no key leads outside"(target) {
     for (const key of ["../a", "l/../../a", "/a", ""]) {
       await assert.rejects(target.store(key, sourceOf(SMALL)), DamageError);
@@ -98,6 +107,10 @@ const STEPS: Record<string, (target: Target) => Promise<void>> = {
   },
 };
 
-export async function targetSuite(t: Deno.TestContext, target: Target): Promise<void> {
+interface Steps {
+  step(name: string, run: () => Promise<void>): Promise<unknown>;
+}
+
+export async function targetSuite(t: Steps, target: Target): Promise<void> {
   for (const [name, step] of Object.entries(STEPS)) await t.step(name, () => step(target));
 }
