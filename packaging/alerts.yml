@@ -45,6 +45,13 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The archive agent on {{ $labels.instance }} does not answer: readers of offline files wait"
+      # Needs one mount point for a volume on all of its nodes.
+      - alert: ScoutfsArchiveNoKeeper
+        expr: max by (mountpoint) (scoutfs_archive_keeper) == 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: no agent is the keeper: nothing is copied or released"
       - alert: ScoutfsArchiveFailing
         expr: scoutfs_archive_alert > 0
         for: 5m

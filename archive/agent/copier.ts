@@ -7,7 +7,7 @@
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
-import { ENOENT, ESTALE } from "../../format/errno.ts";
+import { ENODATA, ENOENT, ESTALE } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { InodeChange } from "../../fs/live/volume.ts";
 import { loadedAhead } from "../ahead.ts";
@@ -21,6 +21,7 @@ import { CutReader, cutsOf, wholeCut } from "./cuts.ts";
 import type { Agent } from "./destinations.ts";
 import { Fetcher } from "./fetch.ts";
 import { Blocked, type OpenPack, OpenPacks } from "./open_packs.ts";
+import { Pacer } from "./pacer.ts";
 import { placeForReleasing } from "./release.ts";
 import { retryNames, tryingAgain } from "./retries.ts";
 import { stageFile } from "./stage_file.ts";
@@ -37,10 +38,17 @@ const byPath = (a: Subject, b: Subject): number => a.paths[0] < b.paths[0] ? -1 
 export class Copier implements AsyncDisposable {
   readonly packs: OpenPacks;
   readonly #reader = new CutReader();
+  readonly #pacer: Pacer;
   #changes: InodeChange[] = [];
 
-  constructor(private readonly agent: Agent, private readonly tell: Tell) {
+  /** Once `isCalledOff`, the files that it was given and has not begun stay as they are. */
+  constructor(
+    private readonly agent: Agent,
+    private readonly tell: Tell,
+    private readonly isCalledOff = () => false,
+  ) {
     this.packs = new OpenPacks(agent, tell);
+    this.#pacer = new Pacer(agent);
   }
 
   /** `committedSeq`: of a moment before the files were surveyed. */
@@ -54,7 +62,10 @@ export class Copier implements AsyncDisposable {
     }
     const groups = loadedAhead(this.#groups(due.sort(byPath)), (group) => this.#readSmall(group));
     for await (const [group, contents] of groups) {
-      for (const file of group) await this.#copy(file, copies, contents.get(file) ?? null);
+      for (const file of group) {
+        if (!this.isCalledOff()) await this.#copy(file, copies, contents.get(file) ?? null);
+      }
+      if (this.isCalledOff()) break;
     }
     await changeAll(this.agent.volume, this.#changes.splice(0));
     await this.packs.closeOld();
@@ -99,8 +110,8 @@ export class Copier implements AsyncDisposable {
   async #copySmall(file: Subject, contents: Uint8Array): Promise<void> {
     const pack = await this.packs.roomFor(file.verdict!.copies, contents.length);
     const piece = await pack.writer.add(packedFile(file), wholeCut(contents.length), contents);
-    this.agent.monitor.done.copied.bytes += contents.length;
     this.#packed(file, pack, [piece]);
+    await this.#pacer.count(contents.length);
   }
 
   async #copyLarge(file: Subject, copies: Copies): Promise<void> {
@@ -135,7 +146,7 @@ export class Copier implements AsyncDisposable {
   async *#counted(data: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
     for await (const chunk of data) {
       this.agent.signal.throwIfAborted();
-      this.agent.monitor.done.copied.bytes += chunk.length;
+      await this.#pacer.count(chunk.length);
       yield chunk;
     }
   }
@@ -178,6 +189,8 @@ export class Copier implements AsyncDisposable {
   #failed(file: Subject, e: FsError): void {
     if (e instanceof Blocked) return this.tell(outcome(file, "later", e.message));
     if (e.errno === ESTALE || e.errno === ENOENT) return this.#changed(file);
+    // Another agent may have copied and released it since the survey.
+    if (e.errno === ENODATA) return this.#postpone(file, "it was released meanwhile");
     this.agent.monitor.failures.copy++;
     this.#changes.push(tryingAgain(file.info, e.message, this.agent.clock.now()));
     this.tell(outcome(file, e instanceof TargetError ? "later" : "failed", e.message));

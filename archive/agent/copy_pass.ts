@@ -6,16 +6,18 @@
 
 import type { InodeInfo, Position } from "../../fs/live/volume.ts";
 import { loadedAhead } from "../ahead.ts";
+import { Dispatcher, type Due } from "../nodes/dispatcher.ts";
+import type { Member } from "../nodes/member.ts";
 import type { Archive } from "../state/home.ts";
 import { describeOne, millisecondsOf } from "../state/inodes.ts";
-import { FOREVER, TO_COPY } from "../state/queues.ts";
+import { FOREVER, isBefore, TO_COPY } from "../state/queues.ts";
 import { Copier } from "./copier.ts";
 import { Copies } from "./copies.ts";
-import { copyCursor, Cursor } from "./cursor.ts";
+import { copyCursor, Cursor, judgedUpTo } from "./cursor.ts";
 import type { Agent } from "./destinations.ts";
 import { notePlaces } from "./moves.ts";
 import { requeueMoved } from "./requeue.ts";
-import { failureOf, uncopiedSince } from "./retries.ts";
+import { failureOf, MAX_PAUSE_MS, uncopiedSince } from "./retries.ts";
 import { nameOf, type Outcome, type Subject, survey } from "./survey.ts";
 
 /** Nodes of the reference commit only by themselves, every ten seconds. */
@@ -51,34 +53,100 @@ export interface PassOptions {
   readonly settleMs: number;
   /** Files that failed are tried whether or not their pause is over. */
   readonly retriesAll: boolean;
+  /** Of a keeper, who shares the work with the other agents. */
+  readonly member?: Member;
 }
 
 /** Returns whether files are left that have not settled. */
 export async function copyPass(agent: Agent, options: PassOptions): Promise<boolean> {
   using _lock = await agent.spool.lock(`copy-${agent.id}`);
-  await copyQueued(agent, options.retriesAll ? FOREVER : agent.clock.now());
-  const hasUnsettled = await copyChanged(agent, options.settleMs);
-  await watchFailures(agent);
-  return hasUnsettled;
+  for (;;) {
+    const team = options.member && new Team(options.member);
+    await copyPassed(agent, options.retriesAll ? FOREVER : agent.clock.now(), team);
+    const hasUnsettled = await copyChanged(agent, options.settleMs, team);
+    if (team?.hasGrown()) continue;
+    await watchFailures(agent);
+    return hasUnsettled;
+  }
 }
 
-const logFailure = ({ monitor }: Archive) => ({ result, path, reason }: Outcome): void => {
+/** A batch can take days: a keeper that began alone begins again when the first mover joins. */
+class Team {
+  readonly #wasAlone: boolean;
+  #hasGrown = false;
+
+  constructor(readonly member: Member) {
+    this.#wasAlone = !member.hasMovers;
+  }
+
+  readonly hasGrown = (): boolean => this.#hasGrown ||= this.#wasAlone && this.member.hasMovers;
+}
+
+export const logFailure = ({ monitor }: Archive) => ({ result, path, reason }: Outcome): void => {
   if (result === "failed") monitor.log(`error: cannot copy ${path}: ${reason}`);
 };
 
-export async function copyQueued(agent: Agent, until: number): Promise<void> {
+type Walk = AsyncIterable<Position[]>;
+
+/** In a team, movers get the first go at each batch. */
+function shared(agent: Agent, walk: Walk, settleMs: number, team: Team | undefined): Walk {
+  const dueOf = async (entries: Position[]): Promise<Due> => {
+    const committedSeq = await agent.volume.committedSeq();
+    const needy = await needyOf(agent, (await survey(agent, entries)).files, committedSeq);
+    const files = await settledOf(agent, needy.files, settleMs, committedSeq);
+    return { files, committedSeq, isLast: files.length < needy.files.length };
+  };
+  return team === undefined ? walk : new Dispatcher(agent, team.member).ahead(walk, dueOf);
+}
+
+async function needyOf(agent: Agent, all: readonly Subject[], committedSeq: number) {
+  const copies = await Copies.of(agent), files: Subject[] = [];
+  for (const file of all) {
+    if (file.info.dataSeq <= committedSeq && await copies.needsPacking(file)) files.push(file);
+  }
+  return { files, copies };
+}
+
+/** Also what a clock that was far ahead has queued: it would wait for as long. */
+async function* queuedUntil({ volume, clock }: Agent, until: number): Walk {
+  yield* TO_COPY.walk(volume, until);
+  if (until === 0 || until === FOREVER) return;
+  yield* TO_COPY.walk(volume, FOREVER, { seq: clock.now() + 2 * MAX_PAUSE_MS, ino: 0 });
+}
+
+export const copyQueued = (agent: Agent, until: number): Promise<void> =>
+  copyFromQueue(agent, until, () => true);
+
+/**
+ * The catalog's walk also queues files that a pass had only looked at. Those stay for the walk of the
+ * index, which lets them settle.
+ */
+async function copyPassed(agent: Agent, until: number, team?: Team): Promise<void> {
+  const judged = await judgedUpTo(agent);
+  const isDue = ({ info, stamp }: Subject) =>
+    stamp !== null || failureOf(info) !== null ||
+    isBefore({ seq: info.dataSeq, ino: info.ino }, judged);
+  await copyFromQueue(agent, until, isDue, team);
+}
+
+async function copyFromQueue(
+  agent: Agent,
+  until: number,
+  isDue: (file: Subject) => boolean,
+  team?: Team,
+) {
   await requeueMoved(agent);
   const failed = new Set<number>(), log = logFailure(agent);
   await using copier = new Copier(agent, (outcome) => {
     // Those that fail are queued again, ahead of this walk.
     if (outcome.reason !== null && until === FOREVER) failed.add(outcome.ino);
     log(outcome);
-  });
-  for await (const entries of TO_COPY.walk(agent.volume, until)) {
+  }, team?.hasGrown);
+  for await (const entries of shared(agent, queuedUntil(agent, until), 0, team)) {
     const committedSeq = await agent.volume.committedSeq();
     const { files } = await survey(agent, entries.filter(({ ino }) => !failed.has(ino)));
-    await copier.add(files, await Copies.of(agent), committedSeq);
-    if (copier.packs.areAllBlocked) break;
+    await copier.add(files.filter(isDue), await Copies.of(agent), committedSeq);
+    if (copier.packs.areAllBlocked || team?.hasGrown()) break;
   }
   await copier.packs.finish();
 }
@@ -90,21 +158,18 @@ const behind = (entries: readonly Position[]): Position => (
   { seq: entries.at(-1)!.seq, ino: entries.at(-1)!.ino + 1 }
 );
 
-async function copyChanged(agent: Agent, settleMs: number): Promise<boolean> {
+async function copyChanged(agent: Agent, settleMs: number, team?: Team): Promise<boolean> {
   const { volume, monitor } = agent, committedSeq = await volume.committedSeq();
-  const cursor = new Cursor(agent, await copyCursor(agent));
-  await using copier = new Copier(agent, logFailure(agent));
+  await using cursor = new Cursor(agent, await copyCursor(agent));
+  await using copier = new Copier(agent, logFailure(agent), team?.hasGrown);
   const { packs } = copier;
   let unsettled: Subject[] = [], oldest: number | null = null, trouble: string | null = null;
-  const walk = volume.walk("data_seq", cursor.saved, committedSeq);
+  const walk = shared(agent, volume.walk("data_seq", cursor.saved, committedSeq), settleMs, team);
   const look = (entries: Position[]) =>
     cursor.lookUpTo(behind(entries)).then(() => survey(agent, entries));
   for await (const [entries, { files, above, unreadable: [broken] }] of loadedAhead(walk, look)) {
     await notePlaces(agent, above);
-    const copies = await Copies.of(agent), needy: Subject[] = [];
-    for (const file of files) {
-      if (file.info.dataSeq <= committedSeq && await copies.needsPacking(file)) needy.push(file);
-    }
+    const { files: needy, copies } = await needyOf(agent, files, committedSeq);
     if (needy.length > 0 && (oldest === null || !cursor.isHeld)) {
       monitor.since.oldestUncopied = oldest = oldestOf(needy);
     }
@@ -113,13 +178,15 @@ async function copyChanged(agent: Agent, settleMs: number): Promise<boolean> {
     const settled = await settledOf(agent, needy, settleMs, committedSeq);
     packs.position = entries[0];
     await copier.add(settled, copies, committedSeq);
+    // The position stays before this batch.
+    if (team?.hasGrown()) break;
     unsettled = needy.slice(settled.length);
     packs.position = entries.find(({ ino }) => ino === unsettled[0]?.info.ino) ?? behind(entries);
     await cursor.moveTo(broken ? null : packs.stampedUpTo);
     if (unsettled.length > 0 || packs.areAllBlocked) break;
   }
   await packs.finish();
-  await cursor.endAt(packs.stampedUpTo);
+  await cursor.moveTo(packs.stampedUpTo);
   if (trouble === null) monitor.clear("reading inodes");
   else monitor.raise("reading inodes", trouble);
   if (!cursor.isHeld) oldest = oldestOf(unsettled);

@@ -8,7 +8,7 @@ import { newestStamp } from "../state/stamp.ts";
 
 const FAILURE = `${PREFIX}failure`;
 const LEAST_PAUSE_MS = 60_000;
-const MAX_PAUSE_MS = 6 * 3_600_000;
+export const MAX_PAUSE_MS = 6 * 3_600_000;
 
 export interface Failure {
   readonly since: number;

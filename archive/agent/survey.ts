@@ -7,6 +7,7 @@ import type { InodeInfo, Link, Volume } from "../../fs/live/volume.ts";
 import { judge, type Verdict } from "../policy/policy.ts";
 import { type Archive, isInHome } from "../state/home.ts";
 import { isDirectory, isFile } from "../state/inodes.ts";
+import { NO_COPIES, samFlagsOf } from "../state/sam_flags.ts";
 import { currentStamp, type Stamp } from "../state/stamp.ts";
 
 const BATCH = 1024;
@@ -87,7 +88,8 @@ export async function subjectsOf(
   const subjects = files.map((info) => {
     const all = info.links.map((link) => pathOf(link, names));
     const paths = all.filter((path): path is string => path !== null && !isInHome(path));
-    const verdict = all.includes(null) ? null : judge(archive.policy, info, paths);
+    const isExempt = archive.policy.samFlags && (samFlagsOf(info) & NO_COPIES) !== 0n;
+    const verdict = all.includes(null) ? null : judge(archive.policy, info, isExempt ? [] : paths);
     return { info, paths, verdict, stamp: currentStamp(info) };
   });
   return { files: subjects, above };

@@ -9,7 +9,7 @@
 
 import { EEXIST, ENOENT } from "../../format/errno.ts";
 import { S_IFREG } from "../../format/linux.ts";
-import { errnoOf } from "../../fs/io/errors.ts";
+import { nullFor } from "../../fs/live/descriptor.ts";
 import type { Link, Volume } from "../../fs/live/volume.ts";
 import { type Archive, PRIVATE_DIRECTORY } from "./home.ts";
 import { ensure } from "./inodes.ts";
@@ -19,8 +19,8 @@ const TERMS = "terms";
 /** No `FsError`: it ends the keeper's work, and no step survives it. */
 export class DeposedError extends Error {
   override readonly name = "DeposedError";
-  constructor(nr: number) {
-    super(`another agent has become the keeper, after term ${nr}`);
+  constructor() {
+    super("another process has taken over as the keeper");
   }
 }
 
@@ -37,7 +37,7 @@ export class Term {
     const { volume, dir, nr } = this;
     const isLatest = await volume.lookup(linkOf(dir, nr + 1)) === null &&
       await volume.lookup(linkOf(dir, nr)) === this.ino;
-    if (!isLatest) throw new DeposedError(nr);
+    if (!isLatest) throw new DeposedError();
   }
 }
 
@@ -63,12 +63,12 @@ export async function latestTerm({ volume, home }: Place): Promise<Term | null> 
 export async function takeTermAfter({ volume, home }: Place, nr: number): Promise<Term | null> {
   const dir = await ensure(volume, { parent: home.ino, name: TERMS }, PRIVATE_DIRECTORY);
   const ino = await volume.create(linkOf(dir, nr + 1), { mode: S_IFREG | 0o600 })
-    .catch(ignoring(EEXIST));
+    .catch(nullFor(EEXIST));
   if (ino === null) return null;
   // The number may have been free because it is long past.
   const terms = await termsIn(volume, dir), latest = terms.pop();
   if (latest?.ino !== ino) return null;
-  for (const { nr } of terms) await volume.remove(linkOf(dir, nr)).catch(ignoring(ENOENT));
+  for (const { nr } of terms) await volume.remove(linkOf(dir, nr)).catch(nullFor(ENOENT));
   await volume.sync();
   return latest;
 }
@@ -80,8 +80,3 @@ export async function takeTerm(archive: Place): Promise<Term> {
     if (term !== null) return term;
   }
 }
-
-const ignoring = (errno: number) => (e: unknown): null => {
-  if (errnoOf(e) !== errno) throw e;
-  return null;
-};

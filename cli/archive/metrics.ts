@@ -11,7 +11,7 @@ const age = (since: number | null): number =>
 function metricsText(
   { done, failures, since, alerts }: Monitor,
   { mount, policy }: Config,
-  stageOnly: boolean,
+  isKeeper: boolean,
 ): Promise<string> {
   const registry = new Registry();
   registry.setDefaultLabels({ mountpoint: mount });
@@ -38,7 +38,8 @@ function metricsText(
     "Longest wait for offline data on this node",
     age(since.oldestWaiter),
   );
-  if (stageOnly) return registry.metrics();
+  gauge("keeper", "1 while this agent is the keeper", Number(isKeeper));
+  if (!isKeeper) return registry.metrics();
   gauge(
     "oldest_uncopied_seconds",
     "Age of the oldest file without a copy",
@@ -60,5 +61,5 @@ export const serveMetrics = (
   address: string,
   monitor: Monitor,
   config: Config,
-  stageOnly: boolean,
-): () => void => listenForScrapes(address, () => metricsText(monitor, config, stageOnly));
+  isKeeper: () => boolean,
+): () => void => listenForScrapes(address, () => metricsText(monitor, config, isKeeper()));

@@ -6,8 +6,10 @@
 
 import { runAgent, runOnce } from "../../archive/agent/agent.ts";
 import { Monitor } from "../../archive/monitor.ts";
+import { runningAgents } from "../../archive/nodes/roster.ts";
 import type { Config } from "../../archive/policy/config.ts";
-import { openArchive } from "../../archive/state/home.ts";
+import { type Archive, openArchive } from "../../archive/state/home.ts";
+import { EINVAL } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { mountAt } from "../../fs/sys/mount_table.ts";
 import { realPath } from "../../fs/sys/paths.ts";
@@ -42,6 +44,7 @@ export async function onePass(report: Report): Promise<void> {
 
 class Service {
   readonly monitor = new Monitor(daemonLog());
+  isKeeper = false;
   #hasRun = false;
 
   constructor(
@@ -76,11 +79,23 @@ class Service {
     using watch = new DisposableStack();
     watch.adopt(setInterval(check, MOUNT_POLL_MS), clearInterval);
     const archive = await openArchive(env);
+    if (!this.#hasRun) await requireOneTapeHost(archive);
     this.#hasRun = true;
     monitor.alerts.clear();
     monitor.log(`serving ${config.mount}${stageOnly ? ", staging only" : ""}`);
-    return await runAgent(archive, { stageOnly });
+    const onKeeping = (isKeeper: boolean) => void (this.isKeeper = isKeeper);
+    return await runAgent(archive, { host: Deno.hostname(), pid: Deno.pid, stageOnly, onKeeping });
   }
+}
+
+/** One host needs no `keeper`. A second one would take its own devices for the same drives. */
+async function requireOneTapeHost(archive: Archive): Promise<void> {
+  const tape = archive.targets.values().find((target) => target.media !== undefined);
+  if (tape === undefined || archive.policy.keepers !== null) return;
+  const other = (await runningAgents(archive)).find(({ host }) => host !== Deno.hostname());
+  if (other === undefined) return;
+  const advice = `on all nodes, set keeper = "HOST" to the host with the tapes of ${tape.name}`;
+  throw new FsError(EINVAL, `an agent runs on ${other.host} too: ${advice}`);
 }
 
 /** No `FsError`, which the agent would survive. */
@@ -98,7 +113,7 @@ export async function serve(configPath: string, stageOnly: boolean): Promise<voi
   }));
   if (config.metrics !== null) {
     const { serveMetrics } = await import("./metrics.ts");
-    cleanup.defer(serveMetrics(config.metrics, service.monitor, config, stageOnly));
+    cleanup.defer(serveMetrics(config.metrics, service.monitor, config, () => service.isKeeper));
   }
   await Promise.race([service.run(), overdue.promise]);
   service.monitor.log("stopped");

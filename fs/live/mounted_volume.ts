@@ -7,13 +7,21 @@ import { printable } from "../../format/text.ts";
 import { FsError } from "../io/errors.ts";
 import { batchCalls } from "./batch_calls.ts";
 import { InodeOpener } from "./by_number.ts";
+import { isByteLocked, lockByte, locksHoldEverywhere } from "./byte_locks.ts";
 import { IoctlError, nullFor, U64_MAX } from "./descriptor.ts";
 import { openFile } from "./file.ts";
 import type { InodeIndex } from "./finding.ts";
 import { type LiveMount, openMount } from "./mount.ts";
 import { VolumeNames } from "./names.ts";
 import { type InodeCalls, setFields, singleCalls } from "./single_calls.ts";
-import type { InodeFields, Position, ScratchFile, Volume, VolumeFile } from "./volume.ts";
+import {
+  EVERYWHERE,
+  type InodeFields,
+  type Position,
+  type ScratchFile,
+  type Volume,
+  type VolumeFile,
+} from "./volume.ts";
 import { MountedFile, openScratchFile } from "./volume_file.ts";
 
 export interface MountedVolumeOptions {
@@ -144,6 +152,19 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
 
   async failWaiters(ino: number, errno: number): Promise<void> {
     await this.mount.failWaiters({ ino, errno }).catch(nullFor(ESTALE));
+  }
+
+  lockByte(ino: number, byte: number): Promise<AsyncDisposable> {
+    return lockByte(this.inodes, ino, byte);
+  }
+
+  isByteLocked(ino: number, byte: number): Promise<boolean> {
+    return isByteLocked(this.inodes, ino, byte);
+  }
+
+  async lockScope(): Promise<string> {
+    if (this.inodes.way !== "handle" && await locksHoldEverywhere(this.mount)) return EVERYWHERE;
+    return (await this.mount.statfsMore()).rid.toString(16);
   }
 
   setFields(ino: number, fields: InodeFields): Promise<void> {

@@ -163,6 +163,12 @@ export interface Volume {
   /** All that wait for the file get `errno`; none is no error. */
   failWaiters(ino: number, errno: number): Promise<void>;
 
+  /** A shared lock, which also goes when the process ends or its node is fenced. */
+  lockByte(ino: number, byte: number): Promise<AsyncDisposable>;
+  isByteLocked(ino: number, byte: number): Promise<boolean>;
+  /** Mounts with the same scope see each other's locks: `EVERYWHERE`, or a name of this mount. */
+  lockScope(): Promise<string>;
+
   // Names. None of these replaces one (EEXIST), or takes `.`, `..` or a slash (EINVAL).
   lookup(link: Link): Promise<number | null>;
   list(dir: number): AsyncIterable<{ name: string; ino: number }[]>;
@@ -173,6 +179,8 @@ export interface Volume {
   remove(link: Link): Promise<void>;
   setFields(ino: number, fields: InodeFields): Promise<void>;
 }
+
+export const EVERYWHERE = "everywhere";
 
 /** Whether an error of a `Volume` means that its mount has ended. */
 export const isMountLost = (e: unknown): boolean =>

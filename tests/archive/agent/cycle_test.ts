@@ -235,9 +235,13 @@ Deno.test("dry runs change nothing, and an idle agent stores nothing", async () 
   assert.deepEqual([await rig.copy(dry), f.stamp()], ["f done", null]);
   await rig.once();
   assert.deepEqual([await rig.release(dry), f.isOffline()], ["f done", false]);
-  const before = objects.size;
-  await rig.whileRunning(() => rig.sleep(200_000));
-  assert.equal(objects.size, before);
+  await rig.whileRunning(async () => {
+    // Its first point records the term that it has taken.
+    await rig.sleep(5000);
+    const before = objects.size;
+    await rig.sleep(200_000);
+    assert.equal(objects.size, before);
+  });
 });
 
 Deno.test("a pack whose record cannot be written fails no file of another pack", async () => {

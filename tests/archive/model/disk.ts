@@ -43,6 +43,8 @@ export class ModelDisk {
   /** Files that a program waits for, and the errors that such programs got. */
   readonly waiting = new Set<number>();
   readonly failed: number[] = [];
+  /** As `SCOPE.INO.BYTE`. */
+  readonly locks = new Set<string>();
   /** Called with what each commit makes durable. */
   onCommit: (changed: Node[]) => void = () => {};
   #nextIno = 1;
@@ -76,6 +78,7 @@ export class ModelDisk {
     }
     this.#before.clear();
     this.waiting.clear();
+    this.locks.clear();
     this.seq++;
     this.life++;
   }

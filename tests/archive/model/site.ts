@@ -10,7 +10,7 @@ import type { Policy, Rule } from "../../../archive/policy/policy.ts";
 import { SeededRandom } from "../../helpers/sim_reactor.ts";
 import { ModelDisk } from "./disk.ts";
 import { ModelPlace, modelTarget } from "./target.ts";
-import { modelVolume, type Step } from "./volume.ts";
+import { type ModelMount, modelVolume, type Step } from "./volume.ts";
 
 export const rule = (prefix: string, copies: string[], release = true): Rule => (
   { matches: ({ path }) => path.startsWith(prefix), usesPath: prefix !== "", copies, release }
@@ -65,7 +65,14 @@ export class Site {
   }
 
   /** A new process. After `kill` none of its steps has any effect. */
-  env({ disk = this.disk, targets = Object.keys(this.places), step = (() => {}) as Step } = {}) {
+  env(
+    {
+      disk = this.disk,
+      targets = Object.keys(this.places),
+      step = (() => {}) as Step,
+      mount = disk as ModelMount,
+    } = {},
+  ) {
     const stop = new AbortController(), { signal } = stop;
     const guarded: Step = async (what) => {
       signal.throwIfAborted();
@@ -74,7 +81,7 @@ export class Site {
     };
     const env: ArchiveEnv = {
       policy: this.policy,
-      volume: modelVolume(disk, guarded, this.batch),
+      volume: modelVolume(disk, guarded, this.batch, mount),
       targets: new Map(
         targets.map((name) => [name, modelTarget(name, this.places[name], guarded)]),
       ),

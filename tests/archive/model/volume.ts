@@ -16,6 +16,7 @@ import type {
   Volume,
   VolumeFile,
 } from "../../../fs/live/volume.ts";
+import { EVERYWHERE } from "../../../fs/live/volume.ts";
 import { survivable } from "../../../archive/errors.ts";
 import { isFile } from "../../../archive/state/inodes.ts";
 import {
@@ -146,8 +147,16 @@ function setFields(disk: ModelDisk, ino: number, fields: InodeFields): void {
   Object.assign(node, owner, times, rest);
 }
 
-export function modelVolume(disk: ModelDisk, step: Step, batch = 1024): Volume {
-  const { life } = disk;
+/** What is a mount's own. Without `scope` its locks hold everywhere. */
+export type ModelMount = Pick<ModelDisk, "waiting" | "failed"> & { readonly scope?: string };
+
+export function modelVolume(
+  disk: ModelDisk,
+  step: Step,
+  batch = 1024,
+  mount: ModelMount = disk,
+): Volume {
+  const { life } = disk, { waiting, failed, scope = EVERYWHERE } = mount;
   const call: Call = async (what, act) => {
     await step(what);
     if (disk.life !== life) throw errnoError(ENOTCONN);
@@ -227,13 +236,21 @@ export function modelVolume(disk: ModelDisk, step: Step, batch = 1024): Volume {
       })),
     waiters: () =>
       call("waiters", () => {
-        for (const ino of disk.waiting) {
-          if (!disk.nodes.has(ino) || offlineBlocks(disk.get(ino)) === 0) disk.waiting.delete(ino);
+        for (const ino of waiting) {
+          if (!disk.nodes.has(ino) || offlineBlocks(disk.get(ino)) === 0) waiting.delete(ino);
         }
-        return [...disk.waiting].map((ino) => ({ ino, offset: disk.get(ino).size - 1 & -BLOCK }));
+        return [...waiting].map((ino) => ({ ino, offset: disk.get(ino).size - 1 & -BLOCK }));
       }),
-    failWaiters: (ino) =>
-      call("failWaiters", () => void (disk.waiting.delete(ino) && disk.failed.push(ino))),
+    failWaiters: (ino) => call("failWaiters", () => void (waiting.delete(ino) && failed.push(ino))),
+    lockByte: (ino, byte) =>
+      call("lockByte", () => {
+        const lock = `${scope}.${ino}.${byte}`;
+        disk.locks.add(lock);
+        return { [Symbol.asyncDispose]: () => Promise.resolve(void disk.locks.delete(lock)) };
+      }),
+    isByteLocked: (ino, byte) =>
+      call("isByteLocked", () => disk.locks.has(`${scope}.${ino}.${byte}`)),
+    lockScope: () => call("lockScope", () => scope),
     lookup: (link) => call("lookup", () => disk.lookup(link)),
     async *list(dir) {
       const entries = await call("list", () => [...disk.get(dir).entries]);

@@ -1,0 +1,31 @@
+/** Keeps copying to `copy_rate`. It goes by the process's count of bytes, so all pacers share the rate. */
+
+import type { ArchiveEnv } from "../env.ts";
+
+/** A shorter debt is not worth a timer; a longer rest earns nothing. */
+const LEAST_SLEEP_MS = 20, MAX_CREDIT_MS = 1000;
+
+export class Pacer {
+  #debtMs = 0;
+  #bytes: number;
+  #at: number;
+
+  constructor(private readonly env: ArchiveEnv) {
+    this.#bytes = env.monitor.done.copied.bytes;
+    this.#at = env.clock.now();
+  }
+
+  /** Counts the bytes. Nothing to wait for without a limit. */
+  count(bytes: number): Promise<void> | undefined {
+    const { monitor, clock, policy: { copyRate } } = this.env;
+    const total = monitor.done.copied.bytes += bytes;
+    if (copyRate === Infinity) return undefined;
+    const now = clock.now(), passed = Math.max(0, now - this.#at);
+    const owed = 1000 * (total - this.#bytes) / copyRate;
+    const debt = Math.max(this.#debtMs + owed - passed, -MAX_CREDIT_MS);
+    const sleepMs = debt < LEAST_SLEEP_MS ? 0 : Math.floor(debt);
+    // The sleep pays, whatever the clock says of it.
+    [this.#bytes, this.#at, this.#debtMs] = [total, now + sleepMs, debt - sleepMs];
+    return sleepMs === 0 ? undefined : clock.sleep(sleepMs);
+  }
+}

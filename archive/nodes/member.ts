@@ -1,0 +1,156 @@
+/**
+ * One agent among the others: it shows that it lives, strikes off those that do not, and takes the
+ * next term when nobody has the latest.
+ *
+ * Invariants:
+ * - Silence is counted in this agent's own looks, never read from a clock.
+ * - A wrong verdict costs work and no data: the agent that was struck off enters again.
+ * - An agent that is alone, where locks hold everywhere, writes nothing while it is idle.
+ */
+
+import { EVERYWHERE } from "../../fs/live/volume.ts";
+import { newId } from "../env.ts";
+import type { Archive } from "../state/home.ts";
+import { latestTerm, takeTermAfter, type Term } from "../state/term.ts";
+import {
+  type Entry,
+  holdLock,
+  lifeOf,
+  owesBeats,
+  readRoster,
+  removeEntry,
+  writeEntry,
+} from "./roster.ts";
+
+/** Between two calls of `look`. */
+export const LOOK_MS = 500;
+const BEATS_PER_TAKEOVER = 4;
+
+export interface Identity {
+  readonly host: string;
+  readonly pid: number;
+  /** It serves its own waiters and nothing else. */
+  readonly stageOnly: boolean;
+}
+
+/** `names` may leave the domain out. */
+export const isAmongHosts = (host: string, names: readonly string[]): boolean =>
+  names.some((name) => `${host}.`.toLowerCase().startsWith(`${name}.`.toLowerCase()));
+
+export class Member implements AsyncDisposable {
+  readonly id: string;
+  /** The other agents, as of the last look. */
+  peers = new Map<string, Entry>();
+  /** While this agent is the keeper, as far as it knows. */
+  term: Term | null = null;
+  hasJobs = false;
+  #lock: AsyncDisposable | null = null;
+  #beat = 0;
+  #sinceBeatMs = 0;
+  #keeperlessMs = 0;
+  /** By id, since the beat changed. */
+  readonly #silentMs = new Map<string, number>();
+
+  constructor(private readonly archive: Archive, private readonly identity: Identity) {
+    this.id = newId(archive.random);
+  }
+
+  get hasMovers(): boolean {
+    return this.peers.values().some((peer) => peer.takesJobs);
+  }
+
+  /** `isReady`: nothing of an earlier term is still at work. */
+  async look(isReady: boolean): Promise<void> {
+    const { archive } = this;
+    this.#lock ??= await holdLock(archive, this.id);
+    // In this order: an agent names a term in its entry before it takes it.
+    const latest = (await latestTerm(archive))?.nr ?? 0, roster = await readRoster(archive);
+    const own = roster.get(this.id), scope = await archive.volume.lockScope();
+    roster.delete(this.id);
+    if (this.term !== null && this.term.nr !== latest) {
+      archive.monitor.log("warning: another process has taken over as the keeper");
+      this.term = null;
+    }
+    await this.#strikeOffDead(roster, scope, own === undefined);
+    this.peers = roster;
+    const hasKeeper = this.term !== null ||
+      roster.values().some(({ term }) => term >= Math.max(1, latest));
+    if (!hasKeeper && isReady && this.#mayKeep) return await this.#takeOver(latest, scope);
+    this.#watchKeeper(hasKeeper);
+    await this.#keepEntry(own, scope);
+  }
+
+  get #mayKeep(): boolean {
+    const { keepers } = this.archive.policy, { host, stageOnly } = this.identity;
+    return !stageOnly && (keepers === null || isAmongHosts(host, keepers));
+  }
+
+  /** The keeper and a newcomer look at all agents; the others only at the keeper. */
+  async #strikeOffDead(roster: Map<string, Entry>, scope: string, isNew: boolean): Promise<void> {
+    const { archive } = this, silences = new Map(this.#silentMs);
+    this.#silentMs.clear();
+    for (const [id, entry] of roster) {
+      if (!isNew && this.term === null && entry.term === 0) continue;
+      const isSilent = owesBeats(entry) && entry.beat === this.peers.get(id)?.beat;
+      const silentMs = isSilent ? (silences.get(id) ?? 0) + LOOK_MS : 0;
+      const hasEnded = await lifeOf(archive, id, entry, scope) === "ended";
+      this.#silentMs.set(id, silentMs);
+      if (!hasEnded && silentMs < archive.policy.takeoverMs) continue;
+      if (!hasEnded) {
+        archive.monitor.log(`warning: the agent on ${entry.host} (pid ${entry.pid}) is silent`);
+      }
+      await removeEntry(archive, id);
+      roster.delete(id);
+    }
+  }
+
+  async #takeOver(latest: number, scope: string): Promise<void> {
+    await this.#write(latest + 1, scope);
+    this.term = await takeTermAfter(this.archive, latest);
+    if (this.term === null) return await this.#write(0, scope);
+    this.archive.monitor.log(`this agent is the keeper (term ${this.term.nr})`);
+    this.#watchKeeper(true);
+  }
+
+  #watchKeeper(hasKeeper: boolean): void {
+    const { monitor, policy: { keepers, takeoverMs } } = this.archive;
+    this.#keeperlessMs = hasKeeper || this.identity.stageOnly ? 0 : this.#keeperlessMs + LOOK_MS;
+    if (this.#keeperlessMs < takeoverMs) return monitor.clear("keeper");
+    const advice = keepers === null ? "restart this agent" : `start one on ${keepers.join(" or ")}`;
+    monitor.raise("keeper", `no agent is the keeper, and nothing is copied: ${advice}`);
+  }
+
+  async #keepEntry(own: Entry | undefined, locks: string): Promise<void> {
+    const term = this.term?.nr ?? 0, isBusy = term > 0 || this.hasJobs;
+    this.#sinceBeatMs += LOOK_MS;
+    // Without locks even a lone agent beats, for `status` on other nodes.
+    const isWatched = this.peers.size > 0 || locks !== EVERYWHERE;
+    const isDue = isWatched && owesBeats({ isBusy, locks }) &&
+      this.#sinceBeatMs * BEATS_PER_TAKEOVER >= this.archive.policy.takeoverMs;
+    if (isDue || own?.term !== term || own.isBusy !== isBusy || own.locks !== locks) {
+      await this.#write(term, locks);
+    }
+  }
+
+  async #write(term: number, locks: string): Promise<void> {
+    const { archive, identity: { host, pid, stageOnly } } = this;
+    await writeEntry(archive, this.id, {
+      host,
+      pid,
+      locks,
+      term,
+      takesJobs: !stageOnly,
+      isBusy: term > 0 || this.hasJobs,
+      beat: ++this.#beat,
+      at: archive.clock.now(),
+      copied: archive.monitor.done.copied.bytes,
+    });
+    this.#sinceBeatMs = 0;
+  }
+
+  /** The entry may stay, as after a crash: the mount can be gone. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    await Promise.allSettled([removeEntry(this.archive, this.id)]);
+    await this.#lock?.[Symbol.asyncDispose]();
+  }
+}

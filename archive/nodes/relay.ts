@@ -1,0 +1,108 @@
+/**
+ * Waiters whose data only the keeper can read. Their agent makes an empty file
+ * `.archive/requests/INODE.OFFSET.AGENT`, which the keeper's stager takes for a waiter of its own. The
+ * keeper answers a final failure by appending `.failed`; staged data wakes the waiter by itself.
+ *
+ * Invariant: a request stands as long as its waiter does, so a new keeper finds it.
+ */
+
+import { EIO } from "../../format/errno.ts";
+import { S_IFREG } from "../../format/linux.ts";
+import type { Volume } from "../../fs/live/volume.ts";
+import { Copies } from "../agent/copies.ts";
+import { nameOf, type Subject } from "../agent/survey.ts";
+import type { Archive } from "../state/home.ts";
+import { stampForStaging } from "../state/stamp.ts";
+import { ElsewhereTarget } from "../targets/elsewhere.ts";
+import { Folder } from "./folder.ts";
+import type { Member } from "./member.ts";
+
+const FAILED = ".failed";
+const REQUEST = /^(\d+)\.(\d+)\.([0-9a-f]{16})(\.failed)?$/;
+
+interface Request {
+  readonly name: string;
+  readonly ino: number;
+  readonly offset: number;
+}
+
+/** What a stager serves, in place of its mount's waiters. */
+export class Relay implements Pick<Volume, "waiters" | "failWaiters"> {
+  readonly #folder: Folder;
+  readonly #elsewhere: string[];
+  /** This agent's, by inode. */
+  readonly #asked = new Map<number, { name: string; path: string }>();
+  /** Those of others, while this agent is the keeper. */
+  #requests: Request[] = [];
+  /** Agents that had requests and no entry at the last look. */
+  #strangers = new Set<string>();
+
+  constructor(private readonly archive: Archive, private readonly member: Member) {
+    this.#folder = new Folder(archive, "requests");
+    const all = [...archive.targets.values()];
+    this.#elsewhere = all.filter((t) => t instanceof ElsewhereTarget).map((t) => t.name);
+  }
+
+  async waiters(): Promise<{ ino: number; offset: number }[]> {
+    const own = await this.archive.volume.waiters();
+    if (this.#requests.length === 0) return own;
+    return [...new Map([...this.#requests, ...own].map((one) => [one.ino, one])).values()];
+  }
+
+  async failWaiters(ino: number, errno: number): Promise<void> {
+    await this.archive.volume.failWaiters(ino, errno);
+    for (const { name } of this.#requests.filter((request) => request.ino === ino)) {
+      await this.#folder.rename(name, name + FAILED);
+    }
+    this.#requests = this.#requests.filter((request) => request.ino !== ino);
+  }
+
+  /** The stager could not serve a waiter now. */
+  async postponed(file: Subject, offset: number): Promise<void> {
+    const { ino } = file.info, stamp = stampForStaging(file.info);
+    if (this.#elsewhere.length === 0 || this.#asked.has(ino) || stamp === null) return;
+    const copies = await Copies.of(this.archive), packs = await copies.packsOf(stamp);
+    if (!packs.some((p) => p === null || this.#elsewhere.some((n) => copies.belongs(n, p)))) return;
+    this.#asked.set(ino, { name: `${ino}.${offset}.${this.member.id}`, path: nameOf(file) });
+  }
+
+  /** Called a few times a second. */
+  async step(): Promise<void> {
+    const { member, archive: { targets } } = this;
+    if (this.#asked.size > 0) await this.#ask();
+    if (member.term !== null && targets.values().some((t) => t.media)) await this.#collect();
+    else this.#requests = [];
+  }
+
+  async #ask(): Promise<void> {
+    const { volume, monitor } = this.archive, folder = this.#folder, asked = [...this.#asked];
+    const standing = await folder.list();
+    const waiting = new Set((await volume.waiters()).map(({ ino }) => ino));
+    for (const [ino, { name, path }] of asked) {
+      const hasFailed = standing.has(name + FAILED);
+      if (waiting.has(ino) && !hasFailed) {
+        if (!standing.has(name)) await folder.add(name, { mode: S_IFREG | 0o600 });
+        continue;
+      }
+      if (hasFailed) {
+        monitor.log(`error: cannot stage ${path}: the keeper has no good copy, see its log`);
+        await volume.failWaiters(ino, EIO);
+        await folder.remove(name + FAILED);
+      }
+      await folder.remove(name);
+      this.#asked.delete(ino);
+    }
+  }
+
+  async #collect(): Promise<void> {
+    const requests: Request[] = [], strangers = new Set<string>();
+    for (const name of (await this.#folder.list()).keys()) {
+      const [, ino, offset, agent = "", failed] = REQUEST.exec(name) ?? [];
+      if (this.member.peers.has(agent)) {
+        if (!failed) requests.push({ name, ino: +ino, offset: +offset });
+      } else if (this.#strangers.has(agent)) await this.#folder.remove(name);
+      else strangers.add(agent);
+    }
+    [this.#requests, this.#strangers] = [requests, strangers];
+  }
+}

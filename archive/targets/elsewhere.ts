@@ -1,0 +1,37 @@
+/** Stands in for a tape target on the hosts that do not have it, so that they open no device. */
+
+import { TargetError } from "../errors.ts";
+import type { Target } from "./target.ts";
+
+export class ElsewhereTarget implements Target {
+  readonly isCold = false;
+
+  constructor(readonly name: string, readonly host: string) {}
+
+  #refuse(): Promise<never> {
+    const why = `only the host ${this.host} uses its tapes: run this there`;
+    return Promise.reject(new TargetError(this.name, "unavailable", why));
+  }
+
+  prepare = () => this.#refuse();
+  store = () => this.#refuse();
+  sizeOf = () => this.#refuse();
+  remove = () => this.#refuse();
+  list = () => failing(() => this.#refuse());
+
+  /** To a reader a pack is as good as thawing: nothing is wrong, and it comes later. */
+  read(key: string): AsyncIterable<Uint8Array> {
+    const later = new TargetError(
+      this.name,
+      "thawing",
+      `the agent on ${this.host} reads its tapes`,
+    );
+    return failing(() => key.startsWith("packs/") ? Promise.reject(later) : this.#refuse());
+  }
+
+  [Symbol.dispose](): void {}
+}
+
+const failing = (next: () => Promise<never>): AsyncIterable<never> => (
+  { [Symbol.asyncIterator]: () => ({ next }) }
+);
