@@ -14,6 +14,8 @@ import { FenceRunner } from "./command.ts";
 
 /** How often the files are looked at while a request is published. */
 const POLL_MS = 200;
+/** A failure ends the server, and the next one asks at once: a power switch must not be flooded. */
+const FAILURE_PAUSE_MS = 5000;
 
 interface Published {
   readonly request: FenceRequest;
@@ -145,6 +147,7 @@ export class FenceHook implements FenceAgent {
     private readonly log: Log,
     /** Waits for what the runtime's own loop settles, where another loop runs (Reactor). */
     private readonly outside: <T>(p: Promise<T>) => Promise<T> = (p) => p,
+    private readonly failurePauseMs = FAILURE_PAUSE_MS,
   ) {
     this.#runner = new FenceRunner(log, "null");
   }
@@ -155,8 +158,10 @@ export class FenceHook implements FenceAgent {
     const ran = this.#runner.run(command, ridText(rid), ipv4Text(ip), () => this.#live.has(rid));
     void this.outside(ran).then((status) => {
       if (status === null) return;
-      if (status !== 0) this.log(`fence command ${this.command} failed with status ${status}`);
-      answer(status === 0);
+      if (status === 0) return answer(true);
+      this.log(`fence command ${this.command} failed with status ${status}`);
+      void this.outside(new Promise((resolve) => setTimeout(resolve, this.failurePauseMs)))
+        .then(() => answer(false));
     });
   }
 

@@ -167,7 +167,7 @@ Deno.test("the hook: environment in, exit status out", async () => {
         `test "$SCOUTFS_FENCED_REQ_RID" != 0000000000000007\n`,
       { mode: 0o755 },
     );
-    const hook = new FenceHook(script, ["arg"], () => {});
+    const hook = new FenceHook(script, ["arg"], () => {}, undefined, 1);
     const ask = (rid: bigint): Promise<boolean> =>
       new Promise((resolve) =>
         hook.publish(
@@ -180,7 +180,8 @@ Deno.test("the hook: environment in, exit status out", async () => {
       Deno.readTextFileSync(`${root}/log`),
       "arg 0000123456789abc 192.0.2.10\narg 0000000000000007 192.0.2.10\n",
     );
-    const missing = new FenceHook(`${root}/absent`, [], () => {});
+    const missing = new FenceHook(`${root}/absent`, [], () => {}, undefined, 300);
+    const began = performance.now();
     const ok = await new Promise<boolean>((resolve) =>
       missing.publish(
         { rid: 1n, ip: IP, reason: "client_reconnect", createdAt: 0, state: "pending" },
@@ -188,6 +189,7 @@ Deno.test("the hook: environment in, exit status out", async () => {
       )
     );
     assert.equal(ok, false);
+    assert.ok(performance.now() - began > 290, "a failure is told after a pause");
   } finally {
     Deno.removeSync(root, { recursive: true });
   }
