@@ -36,7 +36,7 @@ import { type Completion, Connection } from "./connection.ts";
 import { encodeFrame, type FrameHeader, FrameReader, ProtocolError } from "./frame.ts";
 import { copyError } from "./quorum/introduction.ts";
 import { type Leader, LeaderFinder } from "./quorum/leader.ts";
-import type { Log } from "./log.ts";
+import { type Log, reasonOf } from "./log.ts";
 import { MountedClientsReader } from "./store/mounted_clients.ts";
 import { type OwnSlot, SmallBlocks } from "./quorum/blocks.ts";
 import { requestRule } from "./requests.ts";
@@ -247,7 +247,7 @@ export class ClientConnection implements ServerLink {
       (stream) => this.#connected(stream, leader),
       (e) => {
         if (this.#state === "closed") return;
-        this.#sayOnce(`cannot connect to the server at ${addrText(leader)}: ${String(e)}`);
+        this.#sayOnce(`cannot connect to the server at ${addrText(leader)}: ${reasonOf(e)}`);
         if (errnoOf(e) === ECONNREFUSED) this.#env.onRefused?.(leader.slot);
         this.#state = "idle";
         this.#attemptAfter(this.#delay);

@@ -10,6 +10,9 @@
  *   that look; a claim that was late is given up by its writer.
  * - It then waits longer than LATE_MS and reads again. Every claim that counts has arrived by then, and
  *   the last one stands; all others see that it is not theirs.
+ * - A claim is taken over when no member has come of it. Its owner may only be slow, so it looks at
+ *   the claim again after it has recorded its election: either it sees the new claim and gives up, or
+ *   the new owner sees the election and has it fenced.
  */
 
 import { QUORUM_MAX_SLOTS, SM_SIZE } from "../../format/constants.ts";
@@ -173,6 +176,12 @@ async function claimFirst(env: ClaimEnv): Promise<boolean> {
   await sleep(WAIT_MS);
   const stands = readClaim(device, fsid, FIRST_BLKNO)?.rid === rid;
   return inTime && stands && !hasMember();
+}
+
+/** For a server that was elected before the volume has a member. */
+export function holdsFirstClaim(device: Device, fsid: bigint, own: Ipv4Addr): boolean {
+  const { addr, port } = readClaim(device, fsid, FIRST_BLKNO)?.addr ?? own;
+  return addr === own.addr && port === own.port;
 }
 
 /** The address of a host that asks. */

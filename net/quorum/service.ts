@@ -37,7 +37,7 @@ import {
 import { assert, FsError } from "../../fs/io/errors.ts";
 import type { Gate } from "../../fs/io/gate.ts";
 import { type Access, isAllowed } from "../access.ts";
-import { type Log, withoutRepeats } from "../log.ts";
+import { type Log, reasonOf, withoutRepeats } from "../log.ts";
 import {
   type Effect,
   ELECTION_JITTER_MS,
@@ -319,7 +319,7 @@ export class QuorumService {
         readable.push(this.#blocks.readSlot(nr));
       } catch (e) {
         complete = false;
-        this.#env.log(`quorum: ${String(e)}`);
+        this.#env.log(`quorum: ${reasonOf(e)}`);
       }
     }
     return { readable, complete };
@@ -581,7 +581,7 @@ export class QuorumService {
           this.#record(QUORUM_EVENT_END, quorum.term);
         }
       } catch (e) {
-        this.#env.log(`quorum: could not record the end: ${String(e)}`);
+        this.#env.log(`quorum: could not record the end: ${reasonOf(e)}`);
       }
       this.#env.onFailure(error);
     });

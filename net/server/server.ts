@@ -7,7 +7,7 @@
  * again (9); a failed start leaves nothing behind.
  */
 
-import { SuperBlock } from "../../format/super.ts";
+import { type QuorumConfig, SuperBlock } from "../../format/super.ts";
 import { ipv4Text } from "../../format/block.ts";
 import { EBUSY, EIO } from "../../format/errno.ts";
 import type { Device } from "../../fs/io/device.ts";
@@ -16,8 +16,8 @@ import { assert, FsError } from "../../fs/io/errors.ts";
 import type { Gate } from "../../fs/io/gate.ts";
 import { type Access, isAllowed } from "../access.ts";
 import { FENCE_LIMIT_MS, type FenceAgent, FenceRequests } from "../fencing/requests.ts";
-import { mountName, ridText } from "../../format/mount_name.ts";
-import type { Log } from "../log.ts";
+import { ridText } from "../../format/mount_name.ts";
+import { type Log, reasonOf } from "../log.ts";
 import { type ServerState, votesNeeded } from "../quorum/election.ts";
 import {
   followsTerm,
@@ -27,6 +27,7 @@ import {
   slotsOf,
   SmallBlocks,
 } from "../quorum/blocks.ts";
+import { holdsFirstClaim } from "../quorum/claims.ts";
 import { MAX_TROUBLED, type Report, type Trouble } from "../quorum/report.ts";
 import type { ServerControl } from "../quorum/service.ts";
 import { Lobby } from "./lobby.ts";
@@ -134,7 +135,7 @@ export class Server implements ServerControl {
     this.#stopRequested = false;
     this.#enter("starting");
     this.#start(term, inherited).catch((e) => {
-      this.#env.log(`server of term ${term} failed to start: ${String(e)}`);
+      this.#env.log(`server of term ${term} failed to start: ${reasonOf(e)}`);
       if (!this.#stopRequested) this.onStartFailed(e);
       void this.#tearDown();
     });
@@ -153,14 +154,11 @@ export class Server implements ServerControl {
 
   /** cluster §15.2. */
   async #start(term: number, inherited: readonly bigint[]): Promise<void> {
-    const { reactor, slots, slot, log, fsid, rid, keepaliveMs } = this.#env;
+    const { reactor, slots, slot, log, fsid, keepaliveMs } = this.#env;
     const addr = slots[slot]!;
-    log(
-      `${mountName(fsid, rid)} server of term ${term} starting at ${
-        ipv4Text(addr.addr)
-      }:${addr.port}`,
-    );
+    log(`server of term ${term} starting at ${ipv4Text(addr.addr)}:${addr.port}`);
     const blocks = new SmallBlocks(this.#env.device, fsid);
+    this.#requireOwnSlot(blocks.readSuper().qconf);
     await this.#fencePreviousLeaders(blocks, term, inherited);
     const lobby = this.#lobby = new Lobby(reactor, log);
     this.#listener = reactor.listenTcp(addr, { keepaliveMs }, (stream) => lobby.accept(stream));
@@ -188,7 +186,7 @@ export class Server implements ServerControl {
         return votesNeeded(presentSlots(slots).length);
       },
       fatal: (e) => {
-        log(`server of term ${term} stops: ${String(e)}`);
+        log(`server of term ${term} stops: ${reasonOf(e)}`);
         this.stop();
       },
     });
@@ -199,16 +197,20 @@ export class Server implements ServerControl {
     void giveSlots(this.#env, store, () => this.#store === store && this.#state === "up");
   }
 
+  /** Whether the slot is recorded. Who has lost it must not have its new owner fenced. */
+  #requireOwnSlot(qconf: QuorumConfig): boolean {
+    const { slots, slot, device, fsid } = this.#env;
+    const own = slots[slot]!, recorded = slotsOf(qconf)[slot];
+    if (recorded?.addr === own.addr && recorded.port === own.port) return true;
+    if (qconf.presentSlots().length === 0 && holdsFirstClaim(device, fsid, own)) return false;
+    throw new FsError(EBUSY, "another host has become the volume's first member: mount again");
+  }
+
   /** The first member of a volume becomes an ordinary one with its server's first commit. */
   #fillOwnSlot(superBuf: Uint8Array): void {
     const { slots, slot } = this.#env;
     const { qconf } = SuperBlock.at(superBuf), own = slots[slot]!;
-    const recorded = slotsOf(qconf)[slot];
-    if (recorded?.addr === own.addr && recorded.port === own.port) return;
-    if (qconf.presentSlots().length > 0) {
-      throw new FsError(EBUSY, "another host has become the volume's first member");
-    }
-    qconf.slots(slot).addr.setIpv4(own.addr, own.port);
+    if (!this.#requireOwnSlot(qconf)) qconf.slots(slot).addr.setIpv4(own.addr, own.port);
   }
 
   /** cluster §8; an errored request fails the start before the super is touched (cluster H4). */
@@ -262,7 +264,7 @@ export class Server implements ServerControl {
     try {
       if (this.#term !== null) await this.#term.stop();
     } catch (e) {
-      this.#env.log(`server stop: ${String(e)}`);
+      this.#env.log(`server stop: ${reasonOf(e)}`);
     }
     await this.#store?.stop();
     this.#fences.onChange = () => {};

@@ -32,7 +32,7 @@ import { ridText } from "../../format/mount_name.ts";
 import { ProtocolError } from "../frame.ts";
 import { FileLockServer } from "./file_lock_server.ts";
 import { LockServer } from "./lock_server.ts";
-import { type Log, withoutRepeats } from "../log.ts";
+import { type Log, reasonOf, withoutRepeats } from "../log.ts";
 import { OpenMaps } from "./open_maps.ts";
 import { PENDING_GREETING, PENDING_LOCKS, Recovery } from "./recovery.ts";
 import { requestRule, ROOTS_BYTES } from "../requests.ts";
@@ -406,7 +406,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
       },
       (e) => {
         this.#requestDone();
-        const why = `${CMD_NAMES[cmd]} of client ${ridText(client.rid)} failed: ${String(e)}`;
+        const why = `${CMD_NAMES[cmd]} of client ${ridText(client.rid)} failed: ${reasonOf(e)}`;
         if (cmd !== CMD_GET_LOG_MERGE || errnoOf(e) !== ENOENT) this.#env.log(why); // else: no work
         if (connection.alive) connection.respond(cmd, id, errnoOf(e), null);
         if (!(e instanceof FsError)) this.#env.fatal(e);

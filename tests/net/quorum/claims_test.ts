@@ -10,6 +10,8 @@ import { MemDevice } from "../../../fs/io/memory_device.ts";
 import { makeFilesystem } from "../../../fs/volume/mkfs.ts";
 import { SmallBlocks } from "../../../net/quorum/blocks.ts";
 import { type ClaimEnv, claimSlot, SlotQuestions } from "../../../net/quorum/claims.ts";
+import { Gate } from "../../../fs/io/gate.ts";
+import { Server } from "../../../net/server/server.ts";
 import { SeededRandom, type SimReactor, SimWorld } from "../../helpers/sim_reactor.ts";
 
 const FSID = 0x0123456789abcdefn;
@@ -132,4 +134,37 @@ Deno.test("a host finds its slot again; where none is open it gets none", async 
   const after = meta.allocBuffer(1 << 16);
   meta.read(after, 0);
   assert.deepEqual(after, before, "nothing is written");
+});
+
+Deno.test("a first member whose claim was taken over neither fences nor serves", async () => {
+  const world = new SimWorld(1, {}), meta = newVolume(3);
+  const [slow, next] = [1, 2].map((i) => 0x0a000000 + i)
+    .map((addr) => host(meta, world.process(addr), addr, () => 0));
+  for (const env of [slow, next]) {
+    let slot = -2;
+    void claimSlot(env).then((nr) => slot = nr);
+    await world.until(60_000, () => slot !== -2, "an answer");
+    assert.equal(slot, 0);
+  }
+  const fenced: bigint[] = [], failures: unknown[] = [];
+  const server = new Server({
+    reactor: world.process(slow.addr.addr),
+    device: meta,
+    fsid: FSID,
+    slots: [slow.addr],
+    slot: 0,
+    rid: slow.rid,
+    gate: new Gate(),
+    keepaliveMs: 24_000,
+    openStore: () => assert.fail("it serves"),
+    fenceAgents: [{ publish: ({ rid }) => void fenced.push(rid), withdraw() {} }],
+    allowFrom: [],
+    knownDead: () => false,
+    log: () => {},
+  });
+  server.onStartFailed = (e) => void failures.push(e);
+  server.start(1, [next.rid]);
+  await world.run(1000);
+  assert.deepEqual(fenced, []);
+  assert.match(`${failures}`, /another host has become the volume's first member/);
 });
