@@ -12,6 +12,7 @@ import type { Target } from "../targets/target.ts";
 import { type PointHead, POINTS } from "./documents.ts";
 import { InodeSet } from "./inode_set.ts";
 import { isLost, readSegment } from "./objects.ts";
+import { BASES, comparePoints, readHead, slotsIn } from "./shelf.ts";
 
 /** A chain's newest point, as Home has it under `chain.ID`. */
 type Tip = Pick<PointHead, "era" | "id" | "seq" | "serial" | "partial"> & { readonly nr: number };
@@ -36,6 +37,12 @@ export class Chain {
     );
     await chain.#endIfDamaged(() => chain.#heads().next());
     return chain;
+  }
+
+  /** The id of the newest point that the target is known to have. It changes nothing. */
+  static async tipOf({ home }: Archive, name: string): Promise<string | null> {
+    const tip = await home.get<Tip>(`chain.${await home.get<string>(`target.${name}`)}`);
+    return tip?.era === await home.get<number>("era") ? tip.id : null;
   }
 
   /** The inodes that the chain takes to exist. */
@@ -75,10 +82,16 @@ export class Chain {
 
   /** From the newest back to the base. */
   async *#heads(): AsyncGenerator<PointHead> {
+    const { target } = this, bases = this.tip === null ? [] : await slotsIn(target, BASES);
     for (let wanted: PointHead["previous"] = this.tip; wanted !== null;) {
-      const head: PointHead = await POINTS.read(this.target, wanted.nr);
-      if (head.id !== wanted.id || (head.previous?.nr ?? 0) >= wanted.nr) {
-        throw new DamageError(`target ${this.target.name}: ${POINTS.key(wanted.nr)} was replaced`);
+      const { id, nr }: NonNullable<PointHead["previous"]> = wanted;
+      const key = bases.findLast(({ order }) => order.id === id)?.key ?? POINTS.key(nr);
+      const head: PointHead = await readHead(target, key);
+      const isSuperseded = bases.some(({ order }) => comparePoints(head, order) < 0);
+      if (
+        head.id !== id || (head.previous?.nr ?? 0) >= nr || isSuperseded || head.merged?.retired
+      ) {
+        throw new DamageError(`target ${target.name}: ${POINTS.key(nr)} was replaced`);
       }
       yield head;
       wanted = head.previous;

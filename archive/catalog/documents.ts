@@ -41,6 +41,11 @@ export interface PointHead extends Owner {
   /** Whether `inodes` holds all that exist, or only those of `records`. */
   readonly census: boolean;
   readonly inodes: readonly Segment[];
+  /**
+   * Of a base that earlier points were merged into. `upTo`: it supersedes all numbers up to this one.
+   * `retired`: it is no point itself, since other targets have all that it supersedes.
+   */
+  readonly merged?: { readonly upTo: number; readonly retired?: true | undefined } | undefined;
 }
 
 export const segmentKey = (point: string, nr: number): string =>
@@ -52,13 +57,14 @@ const isSegment = ({ key, length, sha256 }: Segment): boolean =>
 
 const isOwner = (o: Owner): boolean => isId(o.archive) && isId(o.volume) && isCount(o.era);
 
-const isHead = (h: PointHead): boolean =>
+export const isHead = (h: PointHead): boolean =>
   isOwner(h) && isId(h.id) && isCount(h.seq) && isCount(h.serial) && isCount(h.time) &&
   (h.previous === null ||
     isCount(h.previous?.nr) && isId(h.previous.id)) &&
   typeof h.partial === "boolean" && typeof h.census === "boolean" &&
   isListOf(h.targets, (pair) => Array.isArray(pair) && isText(pair[0]) && isId(pair[1])) &&
-  isListOf(h.records, isSegment) && isListOf(h.inodes, isSegment);
+  isListOf(h.records, isSegment) && isListOf(h.inodes, isSegment) &&
+  (h.merged === undefined || isCount(h.merged?.upTo));
 
 export const LABELS = new Series<Label>(
   "labels/",

@@ -12,6 +12,7 @@ import type { InodeInfo, Position } from "../../fs/live/volume.ts";
 import { loadedAhead } from "../ahead.ts";
 import { newId } from "../env.ts";
 import { survivable } from "../errors.ts";
+import { followClock } from "../state/clock.ts";
 import type { Archive } from "../state/home.ts";
 import { FOREVER, START } from "../state/queues.ts";
 import { Chain } from "./chain.ts";
@@ -103,6 +104,7 @@ class PointWriter {
       alive !== null && !known!.without(alive).next().done ||
       this.#chains.values().some((chain) => !chain.isAt(serial, partial));
     if (isWritten) await this.#finish({ serial: serial + 1, seq, time, partial }, alive);
+    await followClock(this.archive, time);
     await home.set("catalog.time", time);
     await volume.sync();
     monitor.since.newestPoint = time;

@@ -44,6 +44,8 @@ export interface PackHead {
   readonly pack: string;
   readonly created: number;
   readonly targets: readonly string[];
+  /** Of a later edition (archive/pack/editions.ts): the id of the first, and a count from 1. */
+  readonly repacked?: { readonly origin: string; readonly edition: number } | undefined;
 }
 
 /** A file as it was when it was copied. Whoever uses a path must check its components. */
@@ -104,7 +106,8 @@ const isSum = (s: unknown): boolean => isText(s) && /^[0-9a-f]{64}$/.test(s);
 
 const isHead = (h: PackHead): boolean =>
   isTexts([h.archive, h.volume, h.pack]) && isCount(h.era) && isCount(h.created) &&
-  isTexts(h.targets);
+  isTexts(h.targets) &&
+  (h.repacked === undefined || isText(h.repacked?.origin) && isCount(h.repacked.edition));
 const isTrailer = (t: Trailer): boolean =>
   isCount(t.length) && t.length <= MAX_MANIFEST_BYTES && isSum(t.sha256) && isSum(t.seal);
 

@@ -3,6 +3,7 @@
 import { POINTS } from "../catalog/documents.ts";
 import type { ArchiveEnv } from "../env.ts";
 import { isTargetFailure } from "../errors.ts";
+import { trustClock } from "../state/clock.ts";
 import { type Archive, Home } from "../state/home.ts";
 import { claim, requireDistinct, requireOwned } from "../state/ownership.ts";
 import type { Adoption } from "./results.ts";
@@ -23,11 +24,14 @@ export async function foreignSources(env: ArchiveEnv, sources: Sources): Promise
 /** The new era follows all earlier ones, whatever the clock says. Its first point is a base. */
 async function beginEra(env: ArchiveEnv, sources: Sources): Promise<Archive> {
   const archive = await attach(env, sources);
-  let newest = (await archive.home.get<number>("era"))!;
+  let newest = (await archive.home.get<number>("era"))!, lastActive = 0;
   for (const { target, labelling } of sources.usable) {
     const head = await POINTS.find(target, (await POINTS.numbers(target)).at(-1) ?? 0);
     newest = Math.max(newest, labelling.label?.era ?? 0, head?.era ?? 0);
+    lastActive = Math.max(lastActive, head?.time ?? 0);
   }
+  // A new host's clock must not make the old points expire.
+  if (lastActive > 0) await trustClock(archive, lastActive);
   await archive.home.set("era", Math.max(newest + 1, env.clock.now()));
   return archive;
 }

@@ -22,6 +22,7 @@ import { UNFINISHED } from "./history.ts";
 import { inFlight } from "./in_flight.ts";
 import type { Item } from "./inventory.ts";
 import type { KnownPacks } from "./known_packs.ts";
+import type { Pardon } from "./pardon.ts";
 import { join, nameOf, namesOf } from "./paths.ts";
 import { bytesOf, type Place, type Plan, type PlannedDirectory, type PlannedFile } from "./plan.ts";
 import type { Outcome, Tell } from "./results.ts";
@@ -32,6 +33,7 @@ export interface Building {
   readonly packs: KnownPacks;
   /** Null in a dry run. */
   readonly workshop: Workshop | null;
+  readonly pardon: Pardon | null;
   readonly to: string;
   /** Whether the root gets the archive's fields although it exists. */
   readonly isNewVolume: boolean;
@@ -160,6 +162,7 @@ export class Builder {
       else if (info !== undefined && this.#compare(place.path, info, item)) same ??= info;
     }
     let ino = same?.ino;
+    if (ino === undefined && missing.length > 0) await this.building.pardon?.require(item.pieces!);
     for (const place of missing) {
       if (ino === undefined) ino = await workshop?.makeFile(linkOf(place), item) ?? IMAGINED;
       else if (workshop !== null) await this.env.volume.link(ino, linkOf(place));

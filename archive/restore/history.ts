@@ -8,14 +8,14 @@
 import { ROOT_INO } from "../../format/constants.ts";
 import { textOfBytes } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { type PointHead, POINTS } from "../catalog/documents.ts";
+import type { PointHead } from "../catalog/documents.ts";
 import { InodeSet } from "../catalog/inode_set.ts";
 import { parseJson, readSegment, type Segment } from "../catalog/objects.ts";
 import { type InodeRecord, isRecord } from "../catalog/record.ts";
+import { comparePoints, readShelf } from "../catalog/shelf.ts";
 import { PREFIX } from "../state/home.ts";
 import { isDirectory } from "../state/inodes.ts";
 import type { Target } from "../targets/target.ts";
-import { inFlight } from "./in_flight.ts";
 import type { KnownPacks } from "./known_packs.ts";
 import { namesOf } from "./paths.ts";
 import type { Tell } from "./results.ts";
@@ -31,7 +31,8 @@ export const isUnfinished = ({ xattrs }: InodeRecord): boolean =>
 
 export interface Point extends PointHead {
   nr: number;
-  readonly holders: Target[];
+  /** Their segments have the same contents, under keys of their own. */
+  readonly holders: { readonly target: Target; readonly head: PointHead }[];
   /** The ids of the points that it adds to, one for each holder. Any of them will do. */
   readonly bases: (string | null)[];
   /** Why records up to here may be missing. */
@@ -84,9 +85,7 @@ export class History {
       hasSoundEnd = await this.#readHeads(target, sources.archive, found) || hasSoundEnd;
     }
     if (hasSoundEnd) this.lostEnd = null;
-    this.points = [...found.values()].sort((a, b) =>
-      a.era - b.era || a.seq - b.seq || a.serial - b.serial
-    );
+    this.points = [...found.values()].sort(comparePoints);
     const loaded = new Map<string, Point>();
     for (const [nr, point] of this.points.entries()) {
       const damages = point.bases.map((id) => {
@@ -96,6 +95,8 @@ export class History {
       point.nr = nr;
       point.damage = damages.includes(null) ? null : damages[0];
       await this.#apply(point, signal);
+      // One target can have it merged, and another as it was written.
+      if (loaded.get(point.id)?.damage === null) point.damage = null;
       loaded.set(point.id, point);
     }
   }
@@ -168,32 +169,34 @@ export class History {
 
   /** Returns whether the target has points and the newest can be read. */
   async #readHeads(target: Target, archive: string, found: Map<string, Point>): Promise<boolean> {
-    let hasSoundEnd = false;
     const fail = (e: unknown, isEnd: boolean) => {
       const { message } = unreadable(e);
       this.tell({ kind: "note", path: null, message });
       if (isEnd) this.lostEnd = message;
     };
-    const numbers = await POINTS.numbers(target).catch((e) => fail(e, true)) ?? [];
-    await inFlight(8, numbers, async (nr) => {
-      const isEnd = nr === numbers.at(-1);
-      const head = await POINTS.read(target, nr).catch((e) => fail(e, isEnd));
-      if (head?.archive !== archive) return;
-      const point = found.get(head.id) ?? { ...head, nr: 0, holders: [], bases: [], damage: null };
-      point.holders.push(target);
+    const shelf = await readShelf(target, archive).catch((e) => fail(e, true));
+    if (shelf === undefined) return false;
+    for (const { error, nr } of shelf.unreadable) fail(error, nr === shelf.lastNr);
+    for (const { head } of shelf.live) {
+      const key = [
+        head.id,
+        head.records.length,
+        ...[...head.records, ...head.inodes].map((s) => s.sha256),
+      ].join();
+      const point = found.get(key) ?? { ...head, nr: 0, holders: [], bases: [], damage: null };
+      point.holders.push({ target, head });
       point.bases.push(head.previous?.id ?? null);
-      found.set(head.id, point);
-      hasSoundEnd ||= isEnd;
-    });
-    return hasSoundEnd;
+      found.set(key, point);
+    }
+    return shelf.live.length > 0 && shelf.unreadable.every(({ nr }) => nr !== shelf.lastNr);
   }
 
   async #apply(point: Point, signal: AbortSignal): Promise<void> {
     const alive = this.alive.get(point.era) ?? new InodeSet();
     this.alive.set(point.era, alive);
-    for (const segment of point.records) {
+    for (const [i, segment] of point.records.entries()) {
       signal.throwIfAborted();
-      await this.#use(point, segment, (bytes) => {
+      await this.#use(point, (head) => head.records[i], (bytes) => {
         for (const line of textOfBytes(bytes).replace(/\n$/, "").split("\n")) {
           const record = parseJson(line, isRecord);
           if (record === null) point.damage = `${segment.key} has a damaged record`;
@@ -203,16 +206,24 @@ export class History {
     }
     if (!point.census) return;
     const counted = new InodeSet();
-    for (const segment of point.inodes) {
-      if (!await this.#use(point, segment, (bytes) => counted.addEncoded(bytes))) return;
+    for (const i of point.inodes.keys()) {
+      if (!await this.#use(point, (head) => head.inodes[i], (bytes) => counted.addEncoded(bytes))) {
+        return;
+      }
     }
     for (const ino of alive.without(counted)) this.#end(point, ino);
     this.alive.set(point.era, counted);
   }
 
-  async #use(point: Point, segment: Segment, use: (bytes: Uint8Array) => void): Promise<boolean> {
-    const read = (target: Target) => readSegment(target, segment).then(use);
-    const failure = await firstReadable(point.holders, read);
+  async #use(
+    point: Point,
+    segmentOf: (head: PointHead) => Segment,
+    use: (bytes: Uint8Array) => void,
+  ): Promise<boolean> {
+    const failure = await firstReadable(
+      point.holders,
+      ({ target, head }) => readSegment(target, segmentOf(head)).then(use),
+    );
     if (failure instanceof FsError) point.damage = failure.message;
     return failure === undefined;
   }
@@ -238,7 +249,7 @@ export class History {
         id,
       );
     }
-    this.packs.learnRecord(record, nr);
+    this.packs.learnRecord(record, nr, era);
   }
 
   #end({ era, nr }: Point, ino: number): void {

@@ -1,16 +1,18 @@
 /** All that the targets say of an archive, and which contents it has for a file. */
 
 import { type InodeRecord, isRecord } from "../catalog/record.ts";
+import { BASES, slotsIn } from "../catalog/shelf.ts";
 import type { ArchiveEnv } from "../env.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { isFile } from "../state/inodes.ts";
 import { newestStamp } from "../state/stamp.ts";
+import { Forwarding } from "./forwarding.ts";
 import { History } from "./history.ts";
 import { KnownPacks } from "./known_packs.ts";
 import { joined, PackedFiles, type PackedVersion } from "./packed_files.ts";
-import type { Tell } from "./results.ts";
-import type { Sources } from "./sources.ts";
-import type { Tables } from "./tables.ts";
+import type { RestoreEvent, Tell } from "./results.ts";
+import { type Sources, unreadable } from "./sources.ts";
+import { Tables } from "./tables.ts";
 
 /** An inode as it can be restored. */
 export interface Item {
@@ -39,26 +41,54 @@ function reverted(record: InodeRecord, earlier: InodeRecord): InodeRecord {
   return { ...record, size, version, mtime, xattrs, mode: record.mode & (~0o6000 | hadSetId) };
 }
 
-export class Inventory {
+/** Of all targets that answer. */
+async function basesOf({ usable }: Sources): Promise<Set<string>> {
+  const keys = new Set<string>();
+  for (const { target } of usable) {
+    const slots = await slotsIn(target, BASES).catch((e) => unreadable(e) && []);
+    for (const { key } of slots) keys.add(`${target.name} ${key}`);
+  }
+  return keys;
+}
+
+export class Inventory implements Disposable {
   readonly packs: KnownPacks;
   readonly history: History;
   readonly packed: PackedFiles;
+  readonly #forwarding: Forwarding;
 
-  private constructor(tables: Tables, tell: Tell, archive: string, signal: AbortSignal) {
+  private constructor(readonly tables: Tables, tell: Tell, archive: string, signal: AbortSignal) {
     this.packs = new KnownPacks(tell);
     this.history = new History(tables, this.packs, tell);
     this.packed = new PackedFiles(tables, this.packs, tell, archive, signal);
+    this.#forwarding = new Forwarding(tables, this.packs, tell);
   }
 
   /** Of the manifests only those of unrecorded packs: the others are loaded when they matter. */
-  static async load(env: ArchiveEnv, sources: Sources, tables: Tables, tell: Tell) {
-    const inventory = new Inventory(tables, tell, sources.archive, env.signal),
-      { history, packs, packed } = inventory;
+  static async load(env: ArchiveEnv, sources: Sources, tell: Tell): Promise<Inventory> {
     for (const { message } of sources.unusable) tell({ kind: "note", path: null, message });
-    await history.load(sources, env.signal);
-    await packs.list(sources.usable, env.targets.size);
-    await packed.load(Infinity);
-    return inventory;
+    for (let bases = await basesOf(sources);;) {
+      using loading = new DisposableStack();
+      const held: RestoreEvent[] = [];
+      let pass: Tell = (event) => void held.push(event);
+      const tables = loading.use(new Tables(env.spool));
+      const inventory = new Inventory(tables, (event) => pass(event), sources.archive, env.signal);
+      await inventory.history.load(sources, env.signal);
+      // Points that were merged meanwhile may have been removed before they were read.
+      const before = bases,
+        isFlawed = held.length > 0 || inventory.history.points.some((p) => p.damage);
+      if (isFlawed && !(bases = before.union(await basesOf(sources))).isSubsetOf(before)) continue;
+      pass = tell;
+      for (const event of held) tell(event);
+      await inventory.packs.list(sources.usable, env.targets.size);
+      await inventory.packed.load(Infinity);
+      loading.move();
+      return inventory;
+    }
+  }
+
+  [Symbol.dispose](): void {
+    this.tables[Symbol.dispose]();
   }
 
   /** Newest first. */
@@ -83,7 +113,7 @@ export class Inventory {
       if (pieces !== null) best = { record: version.record, pieces };
     }
     if (best === null) return { record: wanted, pieces: null };
-    const { pieces, record: { version, size } } = best;
+    const { version, size } = best.record, pieces = await this.#forwarding.of(best.pieces!);
     if (version === wanted.version && size === wanted.size) return { record: wanted, pieces };
     const earlier = [...versions.map((v) => v.record), ...this.history.recordsOf(era, record.ino)]
       .find((r) => r.version === version && r.size === size);

@@ -5,6 +5,7 @@ import { isCount, isId, isListOf, isText } from "../catalog/objects.ts";
 import type { InodeRecord } from "../catalog/record.ts";
 import { DamageError } from "../errors.ts";
 import { checkPack } from "../pack/check.ts";
+import { isSoundEdition } from "../pack/editions.ts";
 import { packOfKey } from "../pack/manifest.ts";
 import type { Archive } from "../state/home.ts";
 import {
@@ -23,6 +24,8 @@ export interface KnownPack {
   facts: PackFacts | null;
   /** The first point with its record. */
   since: number;
+  /** The inode of its newest record. */
+  recordedAs?: { readonly era: number; readonly ino: number };
   /** By the id of the target. */
   readonly copies: Map<string, Copy>;
   /** Where it is listed. */
@@ -32,9 +35,11 @@ export interface KnownPack {
 
 const isPackRecord = (r: PackRecord): boolean =>
   isId(r.id) && isCount(r.size) && isText(r.seal) && isListOf(r.targets, isText) &&
+  isSoundEdition(r) &&
   r.copies.entries().every(([target, copy]) =>
     isId(target) && isText(copy?.key) && packOfKey(copy.key) === r.id &&
-    copy.key.startsWith(`packs/${r.id.slice(0, 2)}/`) && isCount(copy.at)
+    copy.key.startsWith(`packs/${r.id.slice(0, 2)}/`) && isCount(copy.at) &&
+    isCount(copy.stored ?? 0)
   );
 
 export class KnownPacks {
@@ -56,13 +61,16 @@ export class KnownPacks {
   }
 
   /** Ignores other inodes, and a record that makes no sense: the pack's manifest replaces it. */
-  learnRecord({ ino, size, xattrs }: InodeRecord, point: number): void {
+  learnRecord({ ino, size, xattrs }: InodeRecord, point: number, era: number): void {
     try {
       const record = size === 0 ? recordOf({ ino, xattrs: new Map(xattrs) }) : null;
       if (record === null || !isPackRecord(record)) return;
       const pack = this.get(record.id);
       pack.facts = record;
       pack.since = Math.min(pack.since, point);
+      pack.recordedAs = { era, ino };
+      // A copy that it no longer has was drained.
+      if (record.copies.size > 0) pack.copies.clear();
       for (const [target, copy] of record.copies) pack.copies.set(target, copy);
     } catch (e) {
       if (!(e instanceof SyntaxError)) throw e;

@@ -90,7 +90,10 @@ export class PackedFiles {
       const failure = await firstReadable(pack.places, async ({ target, key }) => {
         const manifest = await readManifest(target, key), { head, trailer: { seal } } = manifest;
         if (head.archive !== this.archive) return;
-        pack.facts ??= { id: pack.id, size: await target.sizeOf(key), seal, targets: head.targets };
+        // It may have been drained onto others since.
+        const targets = [...new Set([...head.targets, ...pack.places.map((p) => p.target.name)])];
+        const { repacked } = head;
+        pack.facts ??= { id: pack.id, size: await target.sizeOf(key), seal, targets, repacked };
         this.#insert(manifest);
       });
       if (!(failure instanceof FsError)) return;

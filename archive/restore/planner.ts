@@ -33,7 +33,7 @@ export async function planPath(planning: Planning, path: string): Promise<Point[
   const before = (era: number) => inventory.eras.find((other) => other < era);
   for (let era = before(Infinity); era !== undefined; era = before(era)) {
     const points = inventory.history.points.filter((point) => point.era === era);
-    const newest = points.findLast((point) => point.time <= (at ?? Infinity));
+    const newest = at === undefined ? points.at(-1) : latestUpTo(points, at);
     const point = at === undefined ? lastWith(inventory.history, points, path) ?? newest : newest;
     await new EraPlanner(planning, era, point, path).run();
     if (point === undefined) continue;
@@ -42,6 +42,11 @@ export async function planPath(planning: Planning, path: string): Promise<Point[
     if (type === "other" || !point.partial && (type !== null || at !== undefined)) break;
   }
   return used;
+}
+
+/** By time, not by order: one that was written while the clock was behind must not hide the others. */
+function latestUpTo(points: readonly Point[], at: number): Point | undefined {
+  return points.filter(({ time }) => time <= at).sort((a, b) => a.time - b.time).at(-1);
 }
 
 function lastWith(history: History, points: readonly Point[], path: string): Point | undefined {

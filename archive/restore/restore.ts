@@ -9,12 +9,13 @@ import { Builder } from "./builder.ts";
 import type { Point } from "./history.ts";
 import { inFlight } from "./in_flight.ts";
 import { Inventory } from "./inventory.ts";
+import type { KnownPack } from "./known_packs.ts";
+import { Pardon } from "./pardon.ts";
 import { normalized } from "./paths.ts";
 import { Plan } from "./plan.ts";
 import { type Planning, planPath } from "./planner.ts";
 import type { RestoreRequest, RestoreResult, Tell } from "./results.ts";
 import { attach, findSources, learnTarget } from "./sources.ts";
-import { Tables } from "./tables.ts";
 import { Workshop } from "./workshop.ts";
 
 const STEPS_PER_PAUSE = 4096;
@@ -46,14 +47,19 @@ async function prepare(
   archive: Archive,
   { history, packs }: Inventory,
   plan: Plan,
+  pardon: Pardon,
   isAll: boolean,
 ) {
   for (const [name, id] of history.points.at(-1)?.targets ?? []) {
     if (archive.targets.has(name)) await learnTarget(archive.home, name, id);
   }
   // Packs of earlier versions are verified and repaired like the others.
-  const kept = isAll ? packs.all().map(({ id }) => id).filter((id) => packs.wasVerified(id)) : [];
-  await inFlight(8, new Set([...plan.packs, ...kept]), (id) => packs.writeRecord(archive, id));
+  const isReclaimed = ({ recordedAs: at, places }: KnownPack) =>
+    places.length === 0 && at !== undefined && !history.alive.get(at.era)!.has(at.ino);
+  const kept = packs.all().filter((p) => isAll && packs.wasVerified(p.id) && !isReclaimed(p));
+  await pardon.renew();
+  const ids = new Set([...plan.packs, ...kept.map(({ id }) => id)]).difference(pardon.missed);
+  await inFlight(8, ids, (id) => packs.writeRecord(archive, id));
   return await Workshop.open(archive);
 }
 
@@ -76,25 +82,28 @@ export async function restore(
   const pause = () => ++steps % STEPS_PER_PAUSE === 0 ? env.clock.sleep(0) : undefined;
 
   using _lock = await env.spool.lock("restore");
-  using tables = new Tables(env.spool);
   const sources = await findSources(env, request.from);
-  const inventory = await Inventory.load(env, sources, tables, tell), plan = new Plan(tables);
+  using inventory = await Inventory.load(env, sources, tell);
+  const plan = new Plan(inventory.tables);
   const pointTime = await planAll({ inventory, plan, at: request.at, tell, pause }, paths);
   env.monitor.expected = plan.amount;
 
   const archive = request.dryRun || plan.typeAt("") === null ? null : await attach(env, sources);
   const isNewVolume = paths.includes("") && to === "" &&
     await archive?.home.get("partial") === true;
-  const workshop = archive && await prepare(archive, inventory, plan, isNewVolume);
+  const pardon = archive && new Pardon(archive, inventory.packs, plan.packs);
+  const workshop = archive && await prepare(archive, inventory, plan, pardon!, isNewVolume);
   const builder = new Builder(env, {
     plan,
     packs: inventory.packs,
     workshop,
+    pardon,
     to,
     isNewVolume,
     tell,
   });
   await builder.run();
+  await pardon?.finish(tell);
   await workshop?.sweep();
   if (isNewVolume && !isIncomplete) await archive?.home.set("partial", false);
   await archive?.volume.sync();

@@ -7,7 +7,6 @@ import { Inventory } from "./inventory.ts";
 import { normalized } from "./paths.ts";
 import type { Tell, Version } from "./results.ts";
 import { findSources } from "./sources.ts";
-import { Tables } from "./tables.ts";
 
 interface Found extends Pick<Version, "time" | "until"> {
   readonly record: InodeRecord;
@@ -49,8 +48,7 @@ export async function versionsOf(
   tell: Tell = () => {},
 ): Promise<Version[]> {
   const path = normalized(given), versions: Version[] = [];
-  using tables = new Tables(env.spool);
-  const inventory = await Inventory.load(env, await findSources(env), tables, tell);
+  using inventory = await Inventory.load(env, await findSources(env), tell);
   for (const message of new Set(inventory.history.points.map((point) => point.damage))) {
     if (message !== null) tell({ kind: "damage", path: null, message });
   }

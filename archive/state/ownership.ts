@@ -59,12 +59,22 @@ async function requireOwnLabel(archive: Archive, target: Target, label: Label): 
   }
 }
 
+/** Old points are removed in ascending order: if `nr` is still there, its successor never was. */
+async function isNewest(
+  target: Target,
+  nr: number,
+  attempts: readonly Attempt[],
+): Promise<boolean> {
+  if (await hasObject(target, POINTS.key(nr + 1))) return false;
+  const head = attempts.length === 0 ? null : await POINTS.find(target, nr);
+  if (head !== null) return attempts.some(({ point }) => point === head.id);
+  return ((await POINTS.numbers(target)).at(-1) ?? 0) <= nr;
+}
+
 async function requireOwnPoints(archive: Archive, target: Target, id: string): Promise<void> {
   for (let attempts = await attemptsOn(archive, id);;) {
     const { nr = 0, point = INHERITED } = attempts.at(0) ?? {};
-    const head = point === INHERITED ? null : await POINTS.find(target, nr);
-    const isOurs = head === null || attempts.some(({ point }) => point === head.id);
-    if (isOurs && !await hasObject(target, POINTS.key(nr + 1))) return;
+    if (await isNewest(target, nr, point === INHERITED ? [] : attempts)) return;
     // Another process of this volume may have written a point meanwhile.
     const before = new Set(attempts.map(({ attribute }) => attribute));
     attempts = await attemptsOn(archive, id);

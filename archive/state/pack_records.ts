@@ -7,10 +7,12 @@
  * - Each copy is an attribute of its own, so that processes do not undo each other's findings.
  */
 
-import { FsError } from "../../fs/io/errors.ts";
-import type { InodeInfo, Volume } from "../../fs/live/volume.ts";
+import { ENOENT } from "../../format/errno.ts";
+import { errnoOf, FsError } from "../../fs/io/errors.ts";
+import type { InodeChange, InodeInfo, Volume } from "../../fs/live/volume.ts";
+import type { PackHead } from "../pack/manifest.ts";
 import { ensureRecordFile, type Home, PREFIX, PRIVATE_DIRECTORY } from "./home.ts";
-import { changeOne, describeOne, ensure } from "./inodes.ts";
+import { changeAll, changeOne, ensure } from "./inodes.ts";
 import { INCOMPLETE } from "./queues.ts";
 
 export interface PackFacts {
@@ -22,6 +24,7 @@ export interface PackFacts {
   readonly targets: readonly string[];
   /** How many it holds; unknown for a record that was made from a manifest. */
   readonly pieces?: number | undefined;
+  readonly repacked?: PackHead["repacked"];
 }
 
 export interface Copy {
@@ -29,6 +32,8 @@ export interface Copy {
   readonly state: "verified" | "bad";
   /** When that was found. */
   readonly at: number;
+  /** When this key was first recorded, where that is not `at`. */
+  readonly stored?: number | undefined;
 }
 
 export interface PackRecord extends PackFacts {
@@ -37,11 +42,14 @@ export interface PackRecord extends PackFacts {
   readonly copies: Map<string, Copy>;
   /** Once no copy is whole: whether it held earlier or deleted versions then. */
   hadHistory?: boolean | undefined;
+  /** The bytes that seemed needed when repacking it turned out to gain too little. */
+  readonly leanAt?: number | undefined;
 }
 
 const FACTS = `${PREFIX}pack`;
 const COPY = `${PREFIX}copy.`;
 const HISTORY = `${PREFIX}history`;
+const LEAN = `${PREFIX}lean`;
 const QUEUED = INCOMPLETE.entry(0);
 
 /** Null for an inode that is no record. */
@@ -52,8 +60,25 @@ export function recordOf({ ino, xattrs }: Pick<InodeInfo, "ino" | "xattrs">): Pa
     if (name.startsWith(COPY)) copies.set(name.slice(COPY.length), JSON.parse(value));
   }
   const history = xattrs.get(HISTORY), record = { ...JSON.parse(facts) as PackFacts, ino, copies };
-  return history === undefined ? record : { ...record, hadHistory: history === "true" };
+  return {
+    ...record,
+    ...history !== undefined && { hadHistory: history === "true" },
+    ...xattrs.has(LEAN) && { leanAt: Number(xattrs.get(LEAN)) },
+  };
 }
+
+export const storedAt = (copy: Copy): number => copy.stored ?? copy.at;
+
+/** Null also for a record that has been removed. */
+function recordIn(info: InodeInfo | FsError): PackRecord | null {
+  if (!(info instanceof FsError)) return recordOf(info);
+  if (info.errno === ENOENT) return null;
+  throw info;
+}
+
+const factsOf = ({ id, size, seal, targets, pieces, repacked }: PackFacts): PackFacts => (
+  { id, size, seal, targets, pieces, ...repacked && { repacked } }
+);
 
 /** Remembers what it has read: make one for each batch of work. */
 export class PackRecords {
@@ -77,7 +102,17 @@ export class PackRecords {
       ino = await this.#volume.lookup({ parent: ino, name });
       if (ino === null) return null;
     }
-    return recordOf(await describeOne(this.#volume, ino));
+    return await this.#at(ino);
+  }
+
+  async #at(ino: number): Promise<PackRecord | null> {
+    return recordIn((await this.#volume.describe([ino]))[0]);
+  }
+
+  /** As it is now, and so from now on. */
+  reread(id: string): Promise<PackRecord | null> {
+    this.#known.delete(id);
+    return this.get(id);
   }
 
   async *all(): AsyncIterable<PackRecord> {
@@ -87,8 +122,7 @@ export class PackRecords {
     for (const folder of (await Array.fromAsync(volume.list(top))).flat()) {
       for await (const entries of volume.list(folder.ino)) {
         for (const info of await volume.describe(entries.map((entry) => entry.ino))) {
-          if (info instanceof FsError) throw info;
-          const record = recordOf(info);
+          const record = recordIn(info);
           if (record !== null) yield record;
         }
       }
@@ -96,8 +130,8 @@ export class PackRecords {
   }
 
   /** It counts as incomplete until `setComplete`. */
-  async add({ id, size, seal, targets, pieces }: PackFacts): Promise<PackRecord> {
-    const facts = { id, size, seal, targets, pieces };
+  async add(pack: PackFacts): Promise<PackRecord> {
+    const facts = factsOf(pack), { id } = facts;
     let parent = this.#home.ino;
     for (const name of ["packs", id.slice(0, 2)]) {
       parent = await ensure(this.#volume, { parent, name }, PRIVATE_DIRECTORY);
@@ -108,21 +142,56 @@ export class PackRecords {
     return { ...facts, ino, copies: new Map() };
   }
 
-  /** A copy that turns bad or good makes its pack incomplete, until somebody has looked at all. */
-  async setCopy(record: PackRecord, targetId: string, copy: Copy): Promise<void> {
-    const entry = [COPY + targetId, JSON.stringify(copy)] as const;
-    const set = copy.state !== record.copies.get(targetId)?.state ? [QUEUED, entry] : [entry];
-    await changeOne(this.#volume, { ino: record.ino, set });
+  /**
+   * A copy that turns bad or good makes its pack incomplete, until somebody has looked at all. News of
+   * one that was drained meanwhile is dropped.
+   */
+  async setCopy(record: PackRecord, targetId: string, found: Copy): Promise<void> {
+    const had = record.copies.get(targetId);
+    const copy = had?.key === found.key ? { ...found, stored: storedAt(had) } : found;
     record.copies.set(targetId, copy);
+    if (had !== undefined && !(await this.#at(record.ino))?.copies.has(targetId)) return;
+    const entry = [COPY + targetId, JSON.stringify(copy)] as const;
+    await this.#change(record, { set: copy.state !== had?.state ? [QUEUED, entry] : [entry] });
   }
 
   setHadHistory(record: PackRecord, hadHistory: boolean): Promise<void> {
     record.hadHistory = hadHistory;
-    return changeOne(this.#volume, { ino: record.ino, set: [[HISTORY, `${hadHistory}`]] });
+    return this.#change(record, { set: [[HISTORY, `${hadHistory}`]] });
   }
 
-  setComplete({ ino }: PackRecord, isComplete = true): Promise<void> {
-    const change = isComplete ? { ino, remove: [QUEUED[0]] } : { ino, set: [QUEUED] };
-    return changeOne(this.#volume, change);
+  setLean(record: PackRecord, neededBytes: number): Promise<void> {
+    return this.#change(record, { set: [[LEAN, `${neededBytes}`]] });
+  }
+
+  setComplete(record: PackRecord, isComplete = true): Promise<void> {
+    return this.#change(record, isComplete ? { remove: [QUEUED[0]] } : { set: [QUEUED] });
+  }
+
+  /** The pack has no copy on that target any more, and is to get none. */
+  dropCopy(record: PackRecord, name: string, targetId: string): Promise<void> {
+    const facts = { ...factsOf(record), targets: record.targets.filter((other) => other !== name) };
+    return this.#change(record, {
+      set: [[FACTS, JSON.stringify(facts)]],
+      remove: [COPY + targetId],
+    });
+  }
+
+  async remove({ id, ino }: PackRecord): Promise<void> {
+    const volume = this.#volume;
+    try {
+      const [info] = await volume.describe([ino]);
+      if (info instanceof FsError) throw info;
+      await volume.setFields(ino, { retention: false });
+      for (const link of info.links) await volume.remove(link);
+    } catch (e) {
+      if (errnoOf(e) !== ENOENT) throw e;
+    }
+    this.#known.delete(id);
+  }
+
+  /** The pack may have been reclaimed meanwhile. */
+  #change({ ino }: PackRecord, change: Omit<InodeChange, "ino">): Promise<void> {
+    return changeAll(this.#volume, [{ ino, ...change }]);
   }
 }

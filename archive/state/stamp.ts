@@ -111,3 +111,18 @@ export function stamping(
       : BigInt(PIECE_NAME.exec(name)?.[1] ?? dataVersion) < dataVersion;
   return { set, remove: had.filter(isOutdated) };
 }
+
+/** What moves pieces of a stamp to other places, each by itself. `stamp` has them already. */
+export function restamping(
+  stamp: Stamp,
+  moved: readonly Piece[],
+  from: string,
+): Required<Pick<InodeChange, "set" | "remove">> {
+  const names = new Set(
+    moved.flatMap((p) => [packTag(p.pack), pieceName(stamp.dataVersion, p.offset)]),
+  );
+  return {
+    set: stamping(stamp, []).set.filter(([name]) => names.has(name)),
+    remove: stamp.pieces.some(({ pack }) => pack === from) ? [] : [packTag(from)],
+  };
+}

@@ -1,0 +1,143 @@
+/**
+ * Merges points into a base, as streams: from the newest record back to the oldest, the first of each
+ * inode counts. It holds two segments and two bits for each inode.
+ *
+ * Invariant: the base restores what its point restored. So it keeps the order of records, by which
+ * the later of two with one name wins.
+ */
+
+import { bytesOfText, textOfBytes } from "../../format/text.ts";
+import type { ArchiveEnv } from "../env.ts";
+import { DamageError, isTargetFailure, survivable } from "../errors.ts";
+import type { Target } from "../targets/target.ts";
+import { type PointHead, segmentKey } from "./documents.ts";
+import { InodeSet } from "./inode_set.ts";
+import {
+  encodeDocument,
+  encodeSegment,
+  isLost,
+  parseJson,
+  readSegment,
+  type Segment,
+  storeVerified,
+} from "./objects.ts";
+import { type InodeRecord, isRecord } from "./record.ts";
+import { BASES, nextSlot, type Shelf, type Shelved, supersedes } from "./shelf.ts";
+
+const SEGMENT_CHARS = 1 << 20;
+
+export interface Line {
+  readonly text: string;
+  readonly record: InodeRecord;
+}
+
+export function linesOf(target: Target, { key }: Segment, bytes: Uint8Array): Line[] {
+  return textOfBytes(bytes).replace(/\n$/, "").split("\n").map((text) => {
+    const record = parseJson(text, isRecord);
+    if (record !== null) return { text, record };
+    throw new DamageError(`target ${target.name}: ${key} has a damaged record`);
+  });
+}
+
+/** The records that hold at one of the shelf's points, the latest first. */
+export async function* recordsAt({ target, live }: Shelf, point: Shelved): AsyncIterable<Line[]> {
+  const heads = live.slice(0, live.indexOf(point) + 1).map(({ head }) => head).reverse();
+  const ids = new Set(heads.map(({ id }) => id)), seen = new InodeSet();
+  let alive: InodeSet | null = null, wanted: string | null = point.head.id;
+  for (const head of heads.filter(({ era }) => era === point.head.era)) {
+    try {
+      for (const segment of head.records.toReversed()) {
+        const lines = linesOf(target, segment, await readSegment(target, segment)).reverse();
+        yield lines.filter(({ record: { ino } }) => {
+          const holds = !seen.has(ino) && (alive?.has(ino) ?? true);
+          if (holds) seen.add(ino);
+          return holds;
+        });
+      }
+      if (head.census) alive ??= await inodesOf(target, head);
+    } catch (e) {
+      // Before the point's own base there are only earlier records of inodes that it could not read.
+      if (wanted !== null || !isLost(e)) throw e;
+    }
+    if (head.id !== wanted) continue;
+    wanted = head.previous?.id ?? null;
+    if (wanted !== null && !ids.has(wanted)) break;
+  }
+  if (wanted !== null) throw new DamageError(`target ${target.name}: point ${wanted} is lost`);
+}
+
+async function inodesOf(target: Target, head: PointHead): Promise<InodeSet> {
+  const inodes = new InodeSet();
+  for (const segment of head.inodes) inodes.addEncoded(await readSegment(target, segment));
+  return inodes;
+}
+
+/** The base that would take the place of the point and all before it, as yet without segments. */
+export function baseFor(shelf: Shelf, { head }: Shelved, retired?: true): Shelved {
+  const withNumbers = (upTo: number): Shelved => ({
+    ...nextSlot(shelf, BASES, head),
+    head: {
+      ...head,
+      previous: null,
+      records: [],
+      census: true,
+      inodes: [],
+      merged: { upTo, retired },
+    },
+  });
+  const base = withNumbers(0);
+  let upTo = shelf.base?.head.merged?.upTo ?? 0;
+  const numbered = [...shelf.superseded, ...shelf.live]
+    .filter((slot) => slot.nr !== undefined && "head" in slot).sort((a, b) => a.nr! - b.nr!);
+  for (const slot of numbered) {
+    if (!supersedes(base, slot)) break;
+    upTo = Math.max(upTo, slot.nr!);
+  }
+  return withNumbers(upTo);
+}
+
+/** For further segments of a point. The numbers are random: other processes may store some too. */
+export function segmentKeys({ random }: ArchiveEnv, point: string): () => string {
+  let nr = (1 + random.u32()) * 1e6;
+  return () => segmentKey(point, nr++);
+}
+
+/** A head that does not read back is removed again, so that it is not taken for a lost point. */
+export async function storeHead(target: Target, key: string, head: PointHead): Promise<void> {
+  try {
+    await storeVerified(target, key, encodeDocument(head));
+  } catch (e) {
+    if (e instanceof DamageError) await target.remove(key).catch(survivable);
+    throw e;
+  }
+}
+
+/** Stores `base`, which `baseFor` gave for the point. */
+export async function merge(env: ArchiveEnv, shelf: Shelf, point: Shelved, base: Shelved) {
+  const { target } = shelf, nextKey = segmentKeys(env, point.head.id), alive = new InodeSet();
+  const store = async (plain: Uint8Array): Promise<Segment> => {
+    const [segment, bytes] = encodeSegment(nextKey(), plain);
+    await storeVerified(target, segment.key, bytes);
+    return segment;
+  };
+  const records: Segment[] = [], inodes: Segment[] = [], texts: string[] = [];
+  let chars = 0;
+  const flush = async () => {
+    records.unshift(await store(bytesOfText(`${texts.splice(0).reverse().join("\n")}\n`)));
+    chars = 0;
+  };
+  for await (const lines of base.head.merged!.retired ? [] : recordsAt(shelf, point)) {
+    env.signal.throwIfAborted();
+    for (const { record } of lines) alive.add(record.ino);
+    // Through bytes: a piece of a string would keep its whole segment in memory.
+    const text = textOfBytes(bytesOfText(lines.map(({ text }) => text).reverse().join("\n")));
+    if (text !== "") texts.push(text);
+    if ((chars += text.length) >= SEGMENT_CHARS) await flush();
+  }
+  if (texts.length > 0) await flush();
+  for (const plain of alive.encode()) inodes.push(await store(plain));
+  await storeHead(target, base.key, { ...base.head, records, inodes }).catch((e) => {
+    // Another process has merged the same.
+    if (!isTargetFailure(e, "exists")) throw e;
+  });
+}

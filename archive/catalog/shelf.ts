@@ -1,0 +1,130 @@
+/**
+ * All heads of points on one target: the numbered ones, bases that old points were merged into, and
+ * points that came from a drained target (docs/spec/archive-format.md).
+ *
+ * Invariant: a merged base supersedes all that comes before it on its target. Readers leave that out,
+ * so it can be removed in any order.
+ */
+
+import type { FsError } from "../../fs/io/errors.ts";
+import { TargetError } from "../errors.ts";
+import { inFlight } from "../restore/in_flight.ts";
+import type { Target } from "../targets/target.ts";
+import { isHead, type PointHead, POINTS } from "./documents.ts";
+import { isLost, readDocument } from "./objects.ts";
+
+export const BASES = "catalog/bases/";
+export const MOVED_POINTS = "catalog/moved/";
+
+export type Order = Pick<PointHead, "era" | "seq" | "serial" | "id">;
+
+/** What is known of a head without reading it. */
+export interface Slot {
+  readonly key: string;
+  /** Of a numbered head. */
+  readonly nr?: number;
+  /** Of the others. `attempt` counts those for one point in one folder, from 1. */
+  readonly order?: Order & { readonly attempt: number };
+}
+
+export interface Shelved extends Slot {
+  readonly head: PointHead;
+}
+
+export interface Unreadable extends Slot {
+  readonly error: FsError;
+}
+
+export interface Shelf {
+  readonly target: Target;
+  /** The last merged base that can be read. */
+  readonly base: Shelved | null;
+  /** In their order. */
+  readonly live: readonly Shelved[];
+  /** Those that may not be superseded. */
+  readonly unreadable: readonly Unreadable[];
+  readonly superseded: readonly (Shelved | Unreadable)[];
+  readonly lastNr: number;
+}
+
+export const comparePoints = (a: Order, b: Order): number =>
+  a.era - b.era || a.seq - b.seq || a.serial - b.serial || +(a.id > b.id) - +(a.id < b.id);
+
+export async function slotsIn(
+  target: Target,
+  folder: string,
+): Promise<Required<Omit<Slot, "nr">>[]> {
+  return (await Array.fromAsync(target.list(folder))).flatMap((key) => {
+    const match = /^(\d+)\.(\d+)\.(\d+)\.([0-9a-f]{16})\.(\d+)$/.exec(key.slice(folder.length));
+    if (match === null) return [];
+    const [, era, seq, serial, id, attempt] = match;
+    return [{ key, order: { era: +era, seq: +seq, serial: +serial, id, attempt: +attempt } }];
+  }).sort((a, b) => comparePoints(a.order, b.order) || a.order.attempt - b.order.attempt);
+}
+
+/** The slot for a further head of the point. */
+export function nextSlot(
+  { live, unreadable }: Shelf,
+  folder: string,
+  { era, seq, serial, id }: Order,
+) {
+  const attempt = 1 + [...live, ...unreadable].reduce(
+    (last, { order }) => order?.id === id ? Math.max(last, order.attempt) : last,
+    0,
+  );
+  const order = { era, seq, serial, id, attempt };
+  return { key: `${folder}${era}.${seq}.${serial}.${id}.${attempt}`, order };
+}
+
+export const readHead = (target: Target, key: string): Promise<PointHead> =>
+  readDocument(target, key, isHead);
+
+export function supersedes(base: Shelved | null, other: Shelved | Unreadable): boolean {
+  if (base === null) return false;
+  const order = "head" in other ? other.head : other.order;
+  if (order === undefined) return other.nr! <= base.head.merged!.upTo;
+  const side = comparePoints(order, base.head);
+  if (side !== 0) return side < 0;
+  return !other.key.startsWith(BASES) || other.order!.attempt < base.order!.attempt;
+}
+
+/** A keeper that stood still may add to a point that is merged by then. Any later state does as well. */
+function rebased(point: Shelved, base: Shelved | null): Shelved {
+  const { head, head: { previous } } = point;
+  if (base?.head.era !== head.era || point.nr === undefined || previous === null) return point;
+  if (previous.nr > base.head.merged!.upTo) return point;
+  return { ...point, head: { ...head, previous: { ...previous, id: base.head.id } } };
+}
+
+/** Heads of another archive are left out. */
+export async function readShelf(target: Target, archive: string): Promise<Shelf> {
+  const numbers = await POINTS.numbers(target), found = new Map<Slot, Shelved | Unreadable>();
+  const slots: Slot[] = [
+    ...numbers.map((nr) => ({ key: POINTS.key(nr), nr })),
+    ...await slotsIn(target, MOVED_POINTS),
+    // Last: whatever is missing from the other lists, its base is in this one.
+    ...await slotsIn(target, BASES),
+  ];
+  await inFlight(8, slots, async (slot) => {
+    try {
+      const head = await readHead(target, slot.key);
+      if (head.archive === archive) found.set(slot, { ...slot, head });
+    } catch (e) {
+      if (!(e instanceof TargetError) && !isLost(e)) throw e;
+      found.set(slot, { ...slot, error: e as FsError });
+    }
+  });
+  const all = slots.flatMap((slot) => found.get(slot) ?? []);
+  const base = all.filter((slot) => "head" in slot)
+    .findLast(({ key, head }) => key.startsWith(BASES) && head.merged) ?? null;
+  const rest = all.filter((slot) => !supersedes(base, slot));
+  return {
+    target,
+    base,
+    live: rest.filter((slot) => "head" in slot).filter(({ head }) => !head.merged?.retired)
+      .map((point) => rebased(point, base)).sort((a, b) => comparePoints(a.head, b.head)),
+    unreadable: rest.filter((slot) => "error" in slot),
+    superseded: all.filter((slot) => supersedes(base, slot)),
+    lastNr: numbers.at(-1) ?? 0,
+  };
+}

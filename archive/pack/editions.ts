@@ -1,0 +1,33 @@
+/**
+ * A repacked pack is a later *edition* of the one that it came from: the same head, fewer entries.
+ * Points cannot be rewritten, so their stamps go on naming earlier editions. The id tells where to
+ * look instead, and the sums tell which piece it is.
+ */
+
+import type { Random } from "../../fs/io/env.ts";
+import { isCount, isId } from "../catalog/objects.ts";
+import type { PackHead, Piece } from "./manifest.ts";
+
+type Edition = Pick<PackHead, "repacked"> & { readonly id: string };
+
+const STEM_DIGITS = 10;
+const TAILS = 2 ** 24, MAX_TAIL_STEP = 2 ** 16;
+
+/** What the ids of all editions begin with. Other packs can have it too, which only keeps too much. */
+export const stemOf = (pack: string): string => pack.slice(0, STEM_DIGITS);
+
+/** Its tail counts up, so that no removed edition's id comes again. */
+export function nextEditionId(pack: string, random: Random): string {
+  const tail = parseInt(pack.slice(STEM_DIGITS), 16) + 1 + random.below(MAX_TAIL_STEP);
+  return stemOf(pack) + (tail % TAILS).toString(16).padStart(16 - STEM_DIGITS, "0");
+}
+
+export const isSoundEdition = ({ repacked }: Pick<PackHead, "repacked">): boolean =>
+  repacked === undefined || isId(repacked?.origin) && isCount(repacked.edition);
+
+export const latestFirst = (a: Edition, b: Edition): number =>
+  (b.repacked?.edition ?? 0) - (a.repacked?.edition ?? 0) || (a.id < b.id ? 1 : -1);
+
+/** The same for pieces that can stand in for each other. */
+export const contentsOf = ({ offset, bytes, sha256, map }: Piece): string =>
+  `${offset} ${bytes} ${sha256} ${map?.sha256 ?? ""}`;
