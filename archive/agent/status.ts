@@ -5,6 +5,7 @@ import type { Position } from "../../fs/live/volume.ts";
 import { newestPointTime } from "../catalog/point.ts";
 import { survivable } from "../errors.ts";
 import type { Piece } from "../pack/manifest.ts";
+import { type Health, healthOf } from "../reclaim/health.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
 import { FOREVER, INCOMPLETE, TO_COPY, TO_STAGE } from "../state/queues.ts";
@@ -19,7 +20,7 @@ const MAX_COUNTED = 100_000;
 const MAX_NAMED = 100;
 
 /** Times are milliseconds since 1970. */
-export interface ArchiveStatus {
+export interface ArchiveStatus extends Health {
   readonly archive: string;
   readonly space: { total: number; free: number };
   readonly targets: { name: string; problem: string | null }[];
@@ -105,6 +106,7 @@ export async function archiveStatus(archive: Archive): Promise<ArchiveStatus> {
     stageRequests,
     incompletePacks,
     newestPoint: await newestPointTime(archive),
+    ...await healthOf(archive),
   };
 }
 

@@ -169,7 +169,7 @@ class Mending {
   }
 }
 
-async function* spooled(chunks: AsyncIterable<Uint8Array>, file: SpoolFile) {
+export async function* spooled(chunks: AsyncIterable<Uint8Array>, file: SpoolFile) {
   let at = 0;
   for await (const chunk of chunks) {
     await file.write(chunk, at);

@@ -6,6 +6,7 @@ import {
   type FileStatus,
   fileStatuses,
 } from "../../archive/agent/status.ts";
+import type { MediumStatus } from "../../archive/reclaim/health.ts";
 import { openArchive } from "../../archive/state/home.ts";
 import { jsonText } from "../../format/text.ts";
 import { formatSize } from "../terminal/sizes.ts";
@@ -17,15 +18,34 @@ import type { Report } from "./report.ts";
 
 const ago = (time: number): string => `${durationText(Date.now() - time)} ago`;
 
+function mediumRow({ barcode, packs, bytes, badPacks, ...read }: MediumStatus): string[] {
+  const bad = badPacks > 0 ? `, ${badPacks} bad` : "";
+  const times = `last read ${ago(read.lastRead)}, the longest unread ${ago(read.allReadSince)}`;
+  return [
+    `  ${barcode ?? "copies"}`,
+    `${amountText({ files: packs, bytes }, "pack")}${bad}, ${times}`,
+  ];
+}
+
 function rowsOf(env: HostEnv, status: ArchiveStatus): string[][] {
-  const { space: { total, free }, backlog, waiters, newestPoint } = status;
+  const { space: { total, free }, backlog, waiters, newestPoint, endangered } = status;
   const oldest = backlog.oldest === null ? "" : `, the oldest changed ${ago(backlog.oldest)}`;
   return [
     ["archive", `${status.archive} of ${env.config.mount}`],
     ["data device", `${Math.round(100 * (1 - free / total))}% of ${formatSize(total, " ")} used`],
-    ...status.targets.map(({ name, problem }) => [`target ${name}`, problem ? "failing" : "ok"]),
+    ...status.targets.flatMap(({ name, problem }) => [
+      [`target ${name}`, problem ? "failing" : "ok"],
+      ...status.media.filter(({ target }) => target === name).map(mediumRow),
+    ]),
     ["backlog", `${backlog.isPartial ? "at least " : ""}${amountText(backlog)}${oldest}`],
     ["lacking a copy", counted(status.incompletePacks, "pack")],
+    [
+      "too few copies",
+      `${endangered.isPartial ? "at least " : ""}${counted(endangered.files, "file")}`,
+    ],
+    ...endangered.named.map((
+      f,
+    ) => ["", `${shownPath(env, f.path)}: ${f.good} of ${f.wanted} good`]),
     ["stage requests", counted(status.stageRequests, "file")],
     ["waiters", counted(waiters.length, "file")],
     ...waiters.map((path) => ["", shownPath(env, path)]),
@@ -40,7 +60,12 @@ function printArchive(report: Report, env: HostEnv, status: ArchiveStatus): void
   const named = (path: string) => jsonText("path", shownPath(env, path));
   const failures = status.failures.map((failure) => ({ ...failure, ...named(failure.path) }));
   const lines = rowsOf(env, status).map(([name, value]) => `${name.padEnd(15)} ${value}`);
-  report.result({ ...status, failures, waiters: status.waiters.map(named) }, ...lines);
+  const endangered = {
+    ...status.endangered,
+    named: status.endangered.named.map((file) => ({ ...file, ...named(file.path) })),
+  };
+  report.result({ ...status, failures, endangered, waiters: status.waiters.map(named) }, ...lines);
+  if (status.clockProblem !== null) report.note(`warning: ${status.clockProblem}`);
   for (const { problem } of status.targets) if (problem !== null) report.problem(problem);
   for (const { path, reason } of status.failures) {
     report.problem(`cannot copy ${shownPath(env, path)}: ${reason}`);

@@ -1,0 +1,339 @@
+/**
+ * Empties a target onto others: whole packs, so that no file is staged or stamped, and its points.
+ *
+ * Invariant: a copy is removed after its record has left the volume and the catalog, if the copies that
+ * replace it were read and are still recorded then. So of two drains in opposite directions one stops.
+ */
+
+import { EINVAL, EIO } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { Copies } from "../agent/copies.ts";
+import { type Agent, agentOf } from "../agent/destinations.ts";
+import { baseFor, merge, segmentKeys, storeHead } from "../catalog/merge.ts";
+import { encodeSegment, readSegment, type Segment, storeVerified } from "../catalog/objects.ts";
+import {
+  MOVED_POINTS,
+  nextSlot,
+  readShelf,
+  type Shelf,
+  type Shelved,
+  supersedes,
+} from "../catalog/shelf.ts";
+import { DamageError, isTargetFailure, survivable } from "../errors.ts";
+import { Condemned } from "../state/condemned.ts";
+import type { Archive } from "../state/home.ts";
+import { requireOwned } from "../state/ownership.ts";
+import { tapesOf } from "../targets/tape/media.ts";
+import { writeFreshPoint } from "./fresh_point.ts";
+import { removeSuperseded, requireHeads, segmentsOf } from "./points.ts";
+import { Remover } from "./remover.ts";
+import { Stock, type Stocked } from "./stock.ts";
+
+export interface DrainRequest {
+  readonly target: string;
+  /** Without it: the targets that every rule with copies names. */
+  readonly to?: readonly string[] | undefined;
+  /**
+   * Only copies the packs. Rules that change afterwards find them in place; changed before, they have
+   * the agent put all files into new packs.
+   */
+  readonly keep?: boolean | undefined;
+  readonly dryRun?: boolean | undefined;
+}
+
+export interface DrainPlan {
+  readonly target: string;
+  readonly to: readonly string[];
+  readonly packs: number;
+  readonly bytes: number;
+  /** Of these, what some destination lacks. */
+  readonly bytesToCopy: number;
+  /** Those that some catalog target lacks. */
+  readonly points: number;
+}
+
+export interface Left {
+  /** An id, or "catalog". */
+  readonly pack: string;
+  readonly reason: string;
+  /** Nothing is wrong: a later drain or reclaim takes it. */
+  readonly isWaiting: boolean;
+}
+
+export interface Drained {
+  readonly packs: number;
+  readonly bytes: number;
+  readonly left: readonly Left[];
+}
+
+const invalid = (why: string) => new FsError(EINVAL, why);
+
+function destinationsOf(
+  { policy, targets }: Archive,
+  { target, to, keep }: DrainRequest,
+): string[] {
+  const unknown = [target, ...to ?? []].find((name) => !targets.has(name));
+  if (unknown !== undefined) throw invalid(`the configuration has no target ${unknown}`);
+  const lists = policy.rules.map(({ copies }) => copies).filter((copies) => copies.length > 0);
+  const isInUse = [policy.catalog.targets, ...lists].some((names) => names.includes(target));
+  if (isInUse && !(keep && to)) {
+    const advice = "copy its packs with --keep and --to, leave it out of catalog.targets and of " +
+      "each rule's copies, restart the agents, and drain it again";
+    throw invalid(`target ${target} is still in use: ${advice}`);
+  }
+  if (to?.includes(target)) throw invalid(`target ${target} cannot be drained onto itself`);
+  const names = [
+    ...new Set(to ?? lists.reduce((all, list) => all.filter((n) => list.includes(n)))),
+  ];
+  if (names.length > 0) return names;
+  throw invalid("the rules have no target in common: say with --to where the packs go");
+}
+
+/** `announce` gets the plan first. Null after a dry run. It can be run again after an interruption. */
+export async function drain(
+  archive: Archive,
+  request: DrainRequest,
+  announce: (plan: DrainPlan) => void = () => {},
+): Promise<Drained | null> {
+  const to = destinationsOf(archive, request), agent = agentOf(archive), { target } = request;
+  using _lock = await archive.spool.lock("reclaim");
+  const names = new Set([target, ...to, ...archive.policy.catalog.targets]);
+  for (const name of names) await requireOwned(archive, name);
+  const stock = await Stock.take(agent, await Copies.of(agent), names);
+  const draining = new Drain(agent, stock, target, to, request.keep ?? false);
+  announce(await draining.plan());
+  return request.dryRun ? null : await draining.run();
+}
+
+/** The points of `from` that `to` has no equal of. */
+function missingPoints(from: Shelf, to: Shelf): Shelved[] {
+  const had = new Set(to.live.map(({ head }) => head.id));
+  return from.live.filter(({ head }) =>
+    !had.has(head.id) && !supersedes(to.base, { key: "", head })
+  );
+}
+
+class Drain {
+  readonly #packs: Stocked[];
+  readonly #left: Left[] = [];
+  readonly #remover: Remover;
+
+  constructor(
+    private readonly agent: Agent,
+    private readonly stock: Stock,
+    private readonly name: string,
+    private readonly to: readonly string[],
+    private readonly keeps: boolean,
+  ) {
+    this.#packs = stock.all().filter((p) =>
+      this.#keysOf(p).length > 0 || stock.namesOf(p).includes(name)
+    );
+    this.#remover = new Remover(agent);
+  }
+
+  #keysOf({ places, manifests }: Stocked): string[] {
+    return [...places, ...manifests].filter(({ target }) => target.name === this.name).map((p) =>
+      p.key
+    );
+  }
+
+  #lacking({ record }: Stocked): string[] {
+    return this.to.filter((name) => !this.stock.copies.isVerified(name, record));
+  }
+
+  #shelf(name: string): Promise<Shelf> {
+    return readShelf(this.agent.targets.get(name)!, this.agent.id);
+  }
+
+  async plan(): Promise<DrainPlan> {
+    const from = await this.#shelf(this.name), points = new Set<Shelved>(), packs = this.#packs;
+    for (const name of this.keeps ? [] : this.agent.policy.catalog.targets) {
+      for (const point of missingPoints(from, await this.#shelf(name))) points.add(point);
+    }
+    return {
+      target: this.name,
+      to: this.to,
+      packs: packs.length,
+      bytes: sizeOf(packs),
+      bytesToCopy: sizeOf(packs.filter((pack) => this.#lacking(pack).length > 0)),
+      points: points.size,
+    };
+  }
+
+  async run(): Promise<Drained> {
+    const { agent } = this, moved: Stocked[] = [], removed: Stocked[] = [];
+    const removing = new Set((await new Condemned(agent).list("removing")).map(({ id }) => id));
+    agent.monitor.expected = { files: this.#packs.length, bytes: sizeOf(this.#packs) };
+    for (const pack of await this.#inOrderOfReading()) {
+      if (removing.has(pack.id)) this.#waits(pack, "`scoutfs archive reclaim` is removing it");
+      else if (await this.#attempt(pack.id, () => this.#move(pack))) moved.push(pack);
+      agent.monitor.done.copied.files++;
+      agent.monitor.done.copied.bytes += pack.facts?.size ?? 0;
+    }
+    if (this.keeps) {
+      await agent.volume.sync();
+      return { packs: moved.length, bytes: sizeOf(moved), left: this.#left };
+    }
+    await writeFreshPoint(agent);
+    await this.#saveOnTapes();
+    for (const pack of moved) {
+      if (await this.#attempt(pack.id, () => this.#remove(pack))) removed.push(pack);
+    }
+    await this.#attempt("catalog", () => this.#movePoints());
+    return { packs: removed.length, bytes: sizeOf(removed), left: this.#left };
+  }
+
+  /** Cartridge by cartridge, each as it was written. */
+  async #inOrderOfReading(): Promise<Stocked[]> {
+    const { name, stock } = this, { media } = this.agent.targets.get(name)!, order = [];
+    for (const pack of this.#packs) {
+      const key = pack.places.find(({ target }) => target.name === name)?.key;
+      const copy = stock.copies.on(name, pack.record);
+      order.push({
+        pack,
+        medium: key && await media?.mediumOf(key) || "",
+        at: copy?.stored ?? copy?.at ?? 0,
+      });
+    }
+    return order.sort((a, b) => a.medium.localeCompare(b.medium) || a.at - b.at).map(({ pack }) =>
+      pack
+    );
+  }
+
+  /** Returns whether nothing is left to do for it but removing. */
+  async #move(pack: Stocked): Promise<boolean> {
+    const { stock, name, agent } = this, { records, ids } = stock.copies;
+    for (const other of this.to.filter((other) => stock.copies.isVerified(other, pack.record))) {
+      await stock.requireCopy(pack.record, other, true).catch((e) => {
+        // It is marked as bad, and made anew.
+        if (!(e instanceof DamageError)) throw e;
+      });
+    }
+    try {
+      if (this.#lacking(pack).length > 0) await this.#copy(pack);
+    } catch (e) {
+      if (!(e instanceof DamageError) || pack.record !== null) throw e;
+      return this.#waits(
+        pack,
+        "it is damaged and has no record: `scoutfs archive reclaim` judges it",
+      );
+    }
+    if (this.keeps) return true;
+    const until = stock.copies.on(name, pack.record) ? stock.paidUntil(pack, name, 0) : 0;
+    if (until > agent.clock.now()) {
+      return this.#waits(pack, `it is copied, and paid for until ${new Date(until).toJSON()}`);
+    }
+    await records.dropCopy(pack.record!, name, ids.get(name)!);
+    return true;
+  }
+
+  async #copy(pack: Stocked): Promise<void> {
+    const { stock, agent } = this, { records } = stock.copies;
+    const facts = pack.facts ?? await stock.learnFacts(pack);
+    using file = agent.spool.create();
+    await stock.spool(pack, file);
+    const sealed = { ...facts, read: (into: Uint8Array, at: number) => file.read(into, at) };
+    for (const name of this.#lacking(pack)) {
+      const stored = await agent.destinations.store(name, sealed);
+      if (stored instanceof FsError) throw stored;
+      pack.record ??= await records.add(facts);
+      await records.setCopy(pack.record, stored.id, stored.copy);
+    }
+  }
+
+  async #remove(pack: Stocked): Promise<boolean> {
+    const { stock, name } = this, record = await stock.copies.records.reread(pack.id);
+    if (record !== null && stock.copies.belongs(name, record)) {
+      throw invalid("an agent has put it back: restart the agents with this configuration");
+    }
+    for (const other of this.to) await stock.requireCopy(record, other, false);
+    await this.#remover.remove(name, this.#keysOf(pack));
+    if (
+      stock.namesOf({ ...pack, record }).every((other) => stock.copies.isVerified(other, record))
+    ) {
+      await stock.copies.records.setComplete(record!);
+    }
+    return true;
+  }
+
+  async #movePoints(): Promise<boolean> {
+    const { agent, name } = this, from = await this.#shelf(name), last = from.live.at(-1);
+    requireHeads(from, null);
+    for (const other of last === undefined ? [] : agent.policy.catalog.targets) {
+      await requireOwned(agent, other);
+      const to = await this.#shelf(other);
+      for (const point of missingPoints(from, to)) await this.#copyPoint(from, point, to);
+      const all = await this.#shelf(other);
+      requireHeads(all, null);
+      if (missingPoints(from, all).length > 0) {
+        throw new DamageError(`target ${other} has lost points`);
+      }
+      for (const { head } of all.live) {
+        for (const segment of segmentsOf(head)) await readSegment(all.target, segment);
+      }
+    }
+    await this.#saveOnTapes();
+    await requireOwned(agent, name);
+    if (last !== undefined) await merge(agent, from, last, baseFor(from, last, true));
+    for (const { keys } of await removeSuperseded(this.#remover, name)) {
+      await this.#remover.remove(name, keys);
+    }
+    return true;
+  }
+
+  /** Until then a tape target's catalog is only on this host's disk. */
+  async #saveOnTapes(): Promise<void> {
+    const { targets, policy, monitor } = this.agent;
+    for (const name of policy.catalog.targets) {
+      await tapesOf(targets.get(name)!)?.tend(true);
+      const alert = monitor.alerts.get(`saving on ${name}`);
+      if (alert !== undefined) throw new FsError(EIO, alert);
+    }
+  }
+
+  async #copyPoint(from: Shelf, { head }: Shelved, to: Shelf): Promise<void> {
+    const nextKey = segmentKeys(this.agent, head.id);
+    const copied = async (segments: readonly Segment[]) => {
+      const copies: Segment[] = [];
+      for (const segment of segments) {
+        const [copy, bytes] = encodeSegment(nextKey(), await readSegment(from.target, segment));
+        await storeVerified(to.target, copy.key, bytes);
+        copies.push(copy);
+      }
+      return copies;
+    };
+    // What it added to may be merged there. It adds to any later state just as well.
+    const before = from.live.find((point) => point.head.id === head.previous?.id)?.head;
+    const isMerged = before && supersedes(to.base, { key: "", head: before });
+    await storeHead(to.target, nextSlot(to, MOVED_POINTS, head).key, {
+      ...head,
+      previous: isMerged ? { nr: 0, id: to.base!.head.id } : head.previous,
+      records: await copied(head.records),
+      inodes: await copied(head.inodes),
+      merged: undefined,
+    });
+  }
+
+  #waits({ id }: Stocked, reason: string): false {
+    this.#left.push({ pack: id, reason, isWaiting: true });
+    return false;
+  }
+
+  async #attempt(pack: string, work: () => Promise<boolean>): Promise<boolean> {
+    this.agent.signal.throwIfAborted();
+    try {
+      return await work();
+    } catch (e) {
+      const isWaiting = isTargetFailure(e, "thawing");
+      this.#left.push({
+        pack,
+        reason: isWaiting ? "it is being thawed" : survivable(e).message,
+        isWaiting,
+      });
+      return false;
+    }
+  }
+}
+
+const sizeOf = (packs: readonly Stocked[]): number =>
+  packs.reduce((sum, { facts }) => sum + (facts?.size ?? 0), 0);

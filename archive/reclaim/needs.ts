@@ -1,0 +1,134 @@
+/** The contents that kept points and files refer to, in a temporary database. */
+
+import { ENOENT } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import type { Volume } from "../../fs/live/volume.ts";
+import { linesOf, recordsAt } from "../catalog/merge.ts";
+import { readSegment } from "../catalog/objects.ts";
+import type { InodeRecord } from "../catalog/record.ts";
+import type { ArchiveEnv } from "../env.ts";
+import { contentsOf, stemOf } from "../pack/editions.ts";
+import type { Piece } from "../pack/manifest.ts";
+import { paddingOf } from "../pack/tar.ts";
+import { KnownPacks } from "../restore/known_packs.ts";
+import { Tables } from "../restore/tables.ts";
+import { newestStamp, packTag, type Stamp } from "../state/stamp.ts";
+import { type Keeping, requireHeads } from "./points.ts";
+
+/** About what a piece takes in a pack beside its data: headers, and a line of the manifest. */
+const PIECE_OVERHEAD = 2000;
+/** For `KnownPack.since`. */
+const EXPIRED = 0, KEPT = 1;
+
+export interface Stamped {
+  readonly ino: number;
+  readonly stamp: Stamp;
+}
+
+/** The files whose last copied contents are in the pack. Throws if one cannot be looked at. */
+export async function* filesIn(volume: Volume, pack: string): AsyncIterable<Stamped[]> {
+  for await (const inos of volume.search(packTag(pack))) {
+    const files = (await volume.describe(inos)).flatMap((info) => {
+      if (info instanceof FsError && info.errno !== ENOENT) throw info;
+      const stamp = info instanceof FsError ? null : newestStamp(info.xattrs);
+      if (info instanceof FsError || !stamp?.pieces.some((piece) => piece.pack === pack)) return [];
+      return [{ ino: info.ino, stamp }];
+    });
+    if (files.length > 0) yield files;
+  }
+}
+
+export class Needs implements Disposable {
+  /** What the kept points say of packs. */
+  readonly catalog = new KnownPacks(() => {});
+  readonly #tables: Tables;
+  /** By stem: the packs that stamps name. */
+  readonly #named = new Map<string, Set<string>>();
+  /** Sums of the segments that were taken in: targets have the same. */
+  readonly #seen = new Set<string>();
+
+  constructor(private readonly env: ArchiveEnv) {
+    this.#tables = new Tables(env.spool);
+    this.#tables.define(`CREATE TABLE needs (stem TEXT, contents TEXT, bytes INT,
+      PRIMARY KEY (stem, contents)) WITHOUT ROWID`);
+  }
+
+  /** Reads all that is kept on a target, and throws unless it can. */
+  async addPoints({ shelf, cut, base }: Keeping): Promise<void> {
+    const { target, live } = shelf;
+    requireHeads(shelf, base);
+    if (base?.head.merged?.retired) return;
+    for await (const lines of cut === null ? [] : recordsAt(shelf, cut)) {
+      this.env.signal.throwIfAborted();
+      for (const { record } of lines) this.#addRecord(record, EXPIRED, cut!.head.era);
+    }
+    for (const { head } of live.slice(cut === null ? 0 : live.indexOf(cut) + 1)) {
+      for (const segment of head.inodes) await readSegment(target, segment);
+      for (const segment of head.records) {
+        this.env.signal.throwIfAborted();
+        const bytes = await readSegment(target, segment);
+        if (this.#seen.has(segment.sha256)) continue;
+        this.#seen.add(segment.sha256);
+        for (const { record } of linesOf(target, segment, bytes)) {
+          this.#addRecord(record, KEPT, head.era);
+        }
+      }
+    }
+  }
+
+  /** Returns whether there are any. */
+  async addFilesIn(pack: string): Promise<boolean> {
+    let hasFiles = false;
+    for await (const files of filesIn(this.env.volume, pack)) {
+      for (const { stamp } of files) this.#add(stamp);
+      hasFiles = true;
+    }
+    return hasFiles;
+  }
+
+  /** Whether an expired point has the pack's record. If not, its manifest may be all that tells of a version. */
+  isOld(pack: string): boolean {
+    return this.catalog.get(pack).since === EXPIRED;
+  }
+
+  /** The editions of the pack that stamps name, whether or not they still exist. */
+  namedEditions(pack: string): ReadonlySet<string> {
+    return this.#named.get(stemOf(pack)) ?? new Set();
+  }
+
+  /** An estimate for a pack of only what is needed. */
+  bytesIn(pack: string): number {
+    const sql = "SELECT total(bytes) AS bytes FROM needs WHERE stem = ?";
+    return this.#tables.one<{ bytes: number }>(sql, stemOf(pack))!.bytes;
+  }
+
+  /** Of `contentsOf`, in any edition. */
+  contentsIn(pack: string): Set<string> {
+    const sql = "SELECT contents FROM needs WHERE stem = ?";
+    return new Set(
+      this.#tables.all<{ contents: string }>(sql, stemOf(pack)).map((r) => r.contents),
+    );
+  }
+
+  [Symbol.dispose](): void {
+    this.#tables[Symbol.dispose]();
+  }
+
+  #addRecord(record: InodeRecord, age: number, era: number): void {
+    if (record.xattrs.length === 0) return;
+    this.catalog.learnRecord(record, age, era);
+    const stamp = newestStamp(new Map(record.xattrs));
+    if (stamp !== null) this.#add(stamp);
+  }
+
+  #add({ pieces }: Stamp): void {
+    for (const piece of pieces) {
+      const stem = stemOf(piece.pack), sql = "INSERT OR IGNORE INTO needs VALUES (?, ?, ?)";
+      this.#named.set(stem, (this.#named.get(stem) ?? new Set<string>()).add(piece.pack));
+      this.#tables.run(sql, stem, contentsOf(piece), spaceOf(piece));
+    }
+  }
+}
+
+export const spaceOf = ({ length, map }: Piece): number =>
+  length + paddingOf(length) + (map?.length ?? 0) + PIECE_OVERHEAD;

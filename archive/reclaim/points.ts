@@ -1,0 +1,146 @@
+/**
+ * Which points are kept on a target, and removing the others.
+ *
+ * Invariants:
+ * - The last point before `keep` stays: it is the state at the beginning of that time.
+ * - What a base supersedes is removed only after that base was read.
+ * - Numbered heads go in ascending order, and the last never: ownership.ts counts on both.
+ */
+
+import { bytesOfText } from "../../format/text.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import type { PointHead } from "../catalog/documents.ts";
+import { baseFor } from "../catalog/merge.ts";
+import { isLost, readSegment, type Segment } from "../catalog/objects.ts";
+import {
+  comparePoints,
+  readShelf,
+  type Shelf,
+  type Shelved,
+  supersedes,
+} from "../catalog/shelf.ts";
+import { DamageError } from "../errors.ts";
+import { sha256Of } from "../pack/manifest.ts";
+import { SKEW_MS } from "../state/clock.ts";
+import type { Remover } from "./remover.ts";
+
+export interface Keeping {
+  readonly shelf: Shelf;
+  /** The oldest point that stays, if it has expired. */
+  readonly cut: Shelved | null;
+  /** What is to supersede the points up to `cut`; null if there is nothing to merge. */
+  readonly base: Shelved | null;
+}
+
+export const segmentsOf = ({ records, inodes }: PointHead): Segment[] => [...records, ...inodes];
+
+/** A wrong clock may have dated a point: one from the future or out of order decides nothing. */
+function expiredOf({ live }: Shelf, now: number, keepMs: number): Shelved[] {
+  const expired: Shelved[] = [];
+  for (const point of live) {
+    const { time } = point.head;
+    if (time > now + SKEW_MS) continue;
+    if (time > now - keepMs) break;
+    if (time >= (expired.at(-1)?.head.time ?? 0)) expired.push(point);
+  }
+  return expired;
+}
+
+/** Whether no later point adds to an earlier one, or leaves files to an earlier era. */
+function isCut({ live }: Shelf, point: Shelved): boolean {
+  const at = live.indexOf(point), earlier = new Set(live.slice(0, at).map(({ head }) => head.id));
+  earlier.delete(point.head.id);
+  return !point.head.partial &&
+    live.slice(at + 1).every(({ head }) => !earlier.has(head.previous?.id ?? ""));
+}
+
+/** `names`: the catalog targets. Another's points go when theirs begin later. */
+export function keepingOf(
+  shelves: readonly Shelf[],
+  { targets: names, keepMs }: { targets: readonly string[]; keepMs: number },
+  now: number,
+): Keeping[] {
+  const cuts = new Map(shelves.map((shelf) => [
+    shelf.target.name,
+    expiredOf(shelf, now, keepMs).findLast((point) => isCut(shelf, point)) ?? null,
+  ]));
+  return shelves.map((shelf) => {
+    const { name } = shelf.target, cut = cuts.get(name)!, last = shelf.live.at(-1);
+    const isPast = (other: Shelved | null) => other && comparePoints(last!.head, other.head) <= 0;
+    if (last && !names.includes(name) && names.every((other) => isPast(cuts.get(other)!))) {
+      return { shelf, cut: last, base: baseFor(shelf, last, true) };
+    }
+    return { shelf, cut, base: cut === null || cut === shelf.base ? null : baseFor(shelf, cut) };
+  });
+}
+
+/** Throws unless the heads of all points that `base` leaves are there. */
+export function requireHeads({ target, live, unreadable }: Shelf, base: Shelved | null): void {
+  // A store that failed can leave a damaged head, which the next point goes around.
+  const isBypassed = (nr = NaN) => live.some((p) => p.nr! > nr && (p.head.previous?.nr ?? nr) < nr);
+  const lost = unreadable.find((slot) =>
+    !supersedes(base, slot) && !(isLost(slot.error) && isBypassed(slot.nr))
+  );
+  if (lost) throw lost.error;
+  const ids = new Set(live.map(({ head }) => head.id));
+  for (const point of live) {
+    const { previous } = point.head;
+    if (previous === null || ids.has(previous.id) || supersedes(base, point)) continue;
+    throw new DamageError(`target ${target.name}: point ${previous.id} is lost`);
+  }
+}
+
+/** Segments that no head names. Their point may still be being written. */
+export interface Leftovers {
+  /** For a sentence, which further segments void. */
+  readonly id: string;
+  readonly name: string;
+  readonly keys: readonly string[];
+}
+
+const pointOfKey = (key: string): string => key.split("/").at(-1)!.split(".")[0];
+
+/** Removes what the target's base supersedes. */
+export async function removeSuperseded(remover: Remover, name: string): Promise<Leftovers[]> {
+  const { archive } = remover, target = archive.targets.get(name)!;
+  const listed = await Array.fromAsync(target.list("catalog/segments/"));
+  const shelf = await readShelf(target, archive.id), { base, superseded } = shelf;
+  requireHeads(shelf, null);
+  const live = shelf.live.map(({ head }) => head);
+  const old = superseded.flatMap((slot) => "head" in slot ? [slot.head] : []);
+  const [liveIds, oldIds] = [live, old].map((heads) => new Set(heads.map(({ id }) => id)));
+  const [liveKeys, oldKeys] = [live, old].map((heads) =>
+    new Set(heads.flatMap(segmentsOf).map(({ key }) => key))
+  );
+  // Unnamed segments of a live point may be those of a merge that is under way.
+  const isOld = (key: string) =>
+    liveIds.has(pointOfKey(key))
+      ? oldKeys.has(key) && !liveKeys.has(key)
+      : oldIds.has(pointOfKey(key));
+  const isFree = (nr = 0) => nr === 0 || nr <= base!.head.merged!.upTo && nr < shelf.lastNr;
+  const keys = [
+    ...listed.filter(isOld),
+    ...superseded.filter(({ nr }) => isFree(nr)).map((s) => s.key),
+  ];
+  if (keys.length > 0) {
+    for (const segment of segmentsOf(base!.head)) await readSegment(target, segment);
+    await remover.remove(name, keys);
+  }
+  const unnamed = listed.filter((key) =>
+    ![liveIds, oldIds].some((ids) => ids.has(pointOfKey(key)))
+  );
+  return [...Map.groupBy(unnamed, pointOfKey).values()].map((keys) => (
+    { id: `s${sha256Of(bytesOfText([name, ...keys].join())).slice(0, 32)}`, name, keys }
+  ));
+}
+
+/** With what an administrator can do about it. */
+export function unreadableCatalog(e: FsError): FsError {
+  const advice = isLost(e)
+    ? "run `scoutfs archive verify`; reclaiming goes on once the damage is older than catalog.keep"
+    : "reclaiming goes on once every target answers";
+  return new FsError(
+    e.errno,
+    `the catalog cannot be read, so nothing is removed: ${e.message}: ${advice}`,
+  );
+}

@@ -1,0 +1,331 @@
+/**
+ * One pass of reclaiming: a plan, then merging old points, removing, repacking and condemning.
+ *
+ * Invariants:
+ * - A pack is removed when two passes, a grace apart, found it dead and nobody pardoned it between.
+ *   The second has read the sentence before it wrote its point, and that before it read the catalog.
+ * - Nothing is removed unless the clock is steady, every target is this volume's and answers, and all
+ *   kept points on all of them can be read.
+ */
+
+import { EINVAL } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { Copies } from "../agent/copies.ts";
+import { type Agent, agentOf } from "../agent/destinations.ts";
+import { mendIncomplete } from "../agent/verify.ts";
+import { Chain } from "../catalog/chain.ts";
+import { merge } from "../catalog/merge.ts";
+import { readShelf, type Shelf } from "../catalog/shelf.ts";
+import { DamageError, isTargetFailure, survivable } from "../errors.ts";
+import { unreadable } from "../restore/sources.ts";
+import { requireSteadyClock, SKEW_MS, trustClock } from "../state/clock.ts";
+import { Condemned, type Sentence, shortGraceMs } from "../state/condemned.ts";
+import type { Archive } from "../state/home.ts";
+import { requireOwned } from "../state/ownership.ts";
+import type { Term } from "../state/term.ts";
+import { writeFreshPoint } from "./fresh_point.ts";
+import { type Dead, Judgement } from "./judge.ts";
+import { filesIn, Needs } from "./needs.ts";
+import {
+  type Keeping,
+  keepingOf,
+  type Leftovers,
+  removeSuperseded,
+  unreadableCatalog,
+} from "./points.ts";
+import { Remover } from "./remover.ts";
+import { repack, restamp } from "./repack.ts";
+import { isAtHand, Stock, type Stocked } from "./stock.ts";
+
+export interface ReclaimOptions {
+  readonly dryRun?: boolean | undefined;
+  /** The administrator vouches for the clock. */
+  readonly trustsClock?: boolean | undefined;
+  /** The keeper's. Its passes thaw no pack and load no cartridge only to make a pack smaller. */
+  readonly term?: Term | undefined;
+}
+
+/** `bytes` count all copies. */
+export interface Deed {
+  readonly pack: string;
+  readonly bytes: number;
+}
+
+/** What a pass would do, or did. */
+export interface Reclaiming {
+  /** By target: how many points a new base replaces. */
+  readonly merge: { readonly target: string; readonly points: number }[];
+  readonly remove: Deed[];
+  /** `frees`: about, once the old pack is removed. */
+  readonly repack: (Deed & { readonly frees: number })[];
+  /** Dead, and removed by the first pass after `until`. */
+  readonly wait: (Deed & { readonly until: number })[];
+}
+
+const SUBJECT = "reclaiming packs";
+const nothing = (): Reclaiming => ({ merge: [], remove: [], repack: [], wait: [] });
+/** Of all its copies. */
+const heldBy = ({ facts, places }: Stocked): number => (facts?.size ?? 0) * places.length;
+const deedOf = (pack: Stocked): Deed => ({ pack: pack.id, bytes: heldBy(pack) });
+
+/** `announce` gets the plan before anything is removed. Null after a dry run. */
+export async function reclaim(
+  archive: Archive,
+  options: ReclaimOptions,
+  announce: (plan: Reclaiming) => void = () => {},
+): Promise<Reclaiming | null> {
+  using _lock = await archive.spool.lock("reclaim");
+  using needs = new Needs(archive);
+  const pass = new Pass(agentOf(archive), needs, options), plan = await pass.plan();
+  announce(plan.told);
+  const done = options.dryRun ? null : await pass.perform(plan);
+  pass.alert();
+  return done;
+}
+
+/** For the keeper, who may call it at any time. After a failure it stays due. */
+export async function reclaimIfDue(archive: Archive, term?: Term): Promise<void> {
+  const { home, clock, monitor, policy: { reclaim: { everyMs } } } = archive, now = clock.now();
+  if (everyMs === null || Math.abs(now - (await home.get<number>("reclaim.at") ?? 0)) < everyMs) {
+    return;
+  }
+  const { remove, repack } = (await reclaim(archive, { term }))!;
+  await home.set("reclaim.at", now);
+  if (remove.length + repack.length === 0) return;
+  monitor.log(`reclaiming: packs removed: ${remove.length}, repacked: ${repack.length}`);
+}
+
+interface Plan {
+  readonly told: Reclaiming;
+  readonly keepings: readonly Keeping[];
+  readonly stock: Stock;
+  readonly judgement: Judgement;
+}
+
+class Pass {
+  readonly #now: number;
+  readonly #condemned: Condemned;
+  readonly #remover: Remover;
+  readonly #done = nothing();
+  readonly #failures: [pack: string, FsError][] = [];
+  #sentences: Sentence[] = [];
+  /** By id, of the time before this pass. */
+  #oldest = new Map<string, Sentence>();
+  #removing = new Map<string, Sentence>();
+  /** A new edition on a target that lets nothing go would only add to it. */
+  readonly #refusing = new Set<string>();
+
+  constructor(
+    private readonly agent: Agent,
+    private readonly needs: Needs,
+    private readonly options: ReclaimOptions,
+  ) {
+    this.#now = agent.clock.now();
+    this.#condemned = new Condemned(agent);
+    this.#remover = new Remover(agent, options.term);
+  }
+
+  async plan(): Promise<Plan> {
+    const { agent, options: { dryRun = false, trustsClock, term } } = this, now = this.#now;
+    await this.#remover.requireTerm();
+    if (await agent.home.get("partial") === true) {
+      const advice = "run `scoutfs archive restore --all` first";
+      throw new FsError(
+        EINVAL,
+        `this volume has only a part of the archive, so nothing is removed: ${advice}`,
+      );
+    }
+    if (!trustsClock) await requireSteadyClock(agent, now);
+    else if (!dryRun) await trustClock(agent, now);
+    await this.#requireTargets();
+    this.#sentences = (await this.#condemned.list("condemned")).sort((a, b) => b.since - a.since);
+    const timely = this.#sentences.filter(({ since }) => since <= now + SKEW_MS);
+    this.#oldest = new Map(timely.map((s) => [s.id, s]));
+    this.#removing = new Map((await this.#condemned.list("removing")).map((s) => [s.id, s]));
+    if (!dryRun) await writeFreshPoint(agent);
+    const keepings = await this.#readCatalog().catch((e) => {
+      throw unreadableCatalog(unreadable(e));
+    });
+    const stock = await Stock.take(agent, await Copies.of(agent), agent.targets.keys());
+    // One that was unmounted meanwhile has listed nothing.
+    await this.#requireTargets();
+    for (const id of this.#removing.keys()) stock.get(id);
+    const judging = {
+      now,
+      removing: new Set(this.#removing.keys()),
+      dryRun,
+      fetchesAll: term === undefined,
+    };
+    const judgement = await Judgement.of(stock, this.needs, judging);
+    this.#failures.push(...judgement.failures);
+    const plan = { told: nothing(), keepings, stock, judgement };
+    this.#tell(plan);
+    return plan;
+  }
+
+  async #requireTargets(): Promise<void> {
+    for (const name of this.agent.targets.keys()) {
+      await requireOwned(this.agent, name).catch((e) => {
+        throw new FsError(survivable(e).errno, `nothing is removed: ${e.message}`);
+      });
+    }
+  }
+
+  async #readCatalog(): Promise<Keeping[]> {
+    const { agent } = this, { catalog } = agent.policy, shelves: Shelf[] = [];
+    for (const target of agent.targets.values()) {
+      const tip = catalog.targets.includes(target.name) && await Chain.tipOf(agent, target.name);
+      const shelf = await readShelf(target, agent.id);
+      if (tip && !shelf.live.some(({ head }) => head.id === tip)) {
+        throw shelf.unreadable.at(-1)?.error ??
+          new DamageError(`target ${target.name}: point ${tip} is lost`);
+      }
+      shelves.push(shelf);
+    }
+    const keepings = keepingOf(shelves, catalog, this.#now);
+    for (const keeping of keepings) await this.needs.addPoints(keeping);
+    return keepings;
+  }
+
+  #tell({ told, keepings, stock, judgement }: Plan): void {
+    for (const { shelf: { target, live }, cut, base } of keepings) {
+      if (base !== null) told.merge.push({ target: target.name, points: live.indexOf(cut!) + 1 });
+    }
+    for (const dead of judgement.dead) {
+      const until = this.#dueAt(stock, dead);
+      if (until <= this.#now) told.remove.push(deedOf(dead.pack));
+      else told.wait.push({ ...deedOf(dead.pack), until });
+    }
+    for (const { editions: [pack], bytes } of judgement.repackings) {
+      const frees = Math.max(0, heldBy(pack) - bytes * stock.namesOf(pack).length);
+      told.repack.push({ ...deedOf(pack), frees });
+    }
+  }
+
+  #dueAt(stock: Stock, { pack, heir, mayBeYoung }: Dead): number {
+    if (this.#removing.has(pack.id)) return 0;
+    const { policy } = this.agent, graceMs = heir ? shortGraceMs(policy) : policy.reclaim.graceMs;
+    const since = this.#oldest.get(pack.id)?.since ?? this.#now;
+    return Math.max(
+      since + graceMs + (mayBeYoung ? policy.catalog.keepMs : 0),
+      ...pack.places.map(({ target }) => stock.paidUntil(pack, target.name, since)),
+    );
+  }
+
+  async perform(plan: Plan): Promise<Reclaiming> {
+    const { agent } = this, { stock, judgement } = plan, leftovers = await this.#mergePoints(plan);
+    const dead = new Set([
+      ...judgement.dead.map(({ pack }) => pack.id),
+      ...leftovers.map(({ id }) => id),
+    ]);
+    for (const sentence of this.#sentences) {
+      if (dead.has(sentence.id) && this.#oldest.get(sentence.id) === sentence) continue;
+      await this.#condemned.drop("condemned", sentence);
+    }
+    for (const one of leftovers) await this.#removeLeftovers(one);
+    for (const one of judgement.dead) {
+      await this.#attempt(one.pack, () => this.#execute(stock, one));
+    }
+    for (const pack of judgement.unrecorded) await stock.copies.records.add(pack.facts!);
+    if (judgement.unrecorded.length > 0) await mendIncomplete(agent);
+    for (const [pack, bytes] of judgement.lean) {
+      await stock.copies.records.setLean(pack.record!, bytes);
+    }
+    for (const { from, to } of judgement.restampings) {
+      await this.#attempt(to, () => restamp(stock, from, to));
+    }
+    for (const { editions } of judgement.repackings) {
+      await this.#attempt(editions[0], () => this.#repack(stock, editions));
+    }
+    await agent.volume.sync();
+    return this.#done;
+  }
+
+  async #mergePoints({ keepings, told }: Plan): Promise<Leftovers[]> {
+    const leftovers: Leftovers[] = [];
+    for (const { shelf, cut, base } of keepings) {
+      await this.#remover.requireTerm();
+      await requireOwned(this.agent, shelf.target.name);
+      if (base !== null) await merge(this.agent, shelf, cut!, base);
+      leftovers.push(...await removeSuperseded(this.#remover, shelf.target.name));
+    }
+    this.#done.merge.push(...told.merge);
+    return leftovers;
+  }
+
+  async #removeLeftovers({ id, name, keys }: Leftovers): Promise<void> {
+    const sentence = this.#oldest.get(id);
+    if (sentence === undefined) return await this.#condemned.condemn({ id, since: this.#now });
+    // A head that comes later still has expired, and counts for nothing.
+    const { reclaim: { graceMs }, catalog: { keepMs } } = this.agent.policy;
+    if (this.#now < sentence.since + keepMs + graceMs) return;
+    await this.#remover.remove(name, keys);
+    await this.#condemned.drop("condemned", sentence);
+  }
+
+  async #execute(stock: Stock, dead: Dead): Promise<void> {
+    const { pack } = dead, { id } = pack, until = this.#dueAt(stock, dead);
+    const sentence = this.#removing.get(id) ?? this.#oldest.get(id);
+    if (sentence === undefined) await this.#condemned.condemn({ id, since: this.#now });
+    if (sentence === undefined || until > this.#now) {
+      return void this.#done.wait.push({ ...deedOf(pack), until });
+    }
+    if (dead.heir !== null) await this.#requireHeir(stock, dead.heir);
+    for await (const _ of filesIn(this.agent.volume, id)) return;
+    await this.#remover.requireTerm();
+    if (!this.#removing.has(id) && !await this.#condemned.beginRemoving(sentence)) return;
+    // The record goes first, or the agent would mend the copies that are gone.
+    if (pack.record !== null) await stock.copies.records.remove(pack.record);
+    await this.agent.volume.sync();
+    for (const { target: { name }, key } of [...pack.places, ...pack.manifests]) {
+      await this.#remover.remove(name, [key]).catch((e) => {
+        this.#refusing.add(name);
+        throw e;
+      });
+    }
+    await this.#condemned.drop("removing", sentence);
+    this.#done.remove.push(deedOf(pack));
+  }
+
+  /** It is about to be the only edition, and was verified a grace ago. */
+  async #requireHeir(stock: Stock, heir: Stocked): Promise<void> {
+    const record = await stock.copies.records.reread(heir.id);
+    for (const name of stock.namesOf(heir)) {
+      await stock.requireCopy(record, name, isAtHand(this.agent.targets.get(name)!));
+    }
+  }
+
+  async #repack(stock: Stock, editions: readonly Stocked[]): Promise<void> {
+    const [latest] = editions;
+    if (stock.namesOf(latest).some((name) => this.#refusing.has(name))) return;
+    await this.#remover.requireTerm();
+    const made = await repack(stock, editions, this.needs.contentsIn(latest.id));
+    await restamp(stock, editions.map(({ id }) => id), made);
+    // The pass that removes them judges them anew.
+    const since = Math.max(this.#now, this.agent.clock.now());
+    for (const { id } of editions) await this.#condemned.condemn({ id, since });
+    this.#done.repack.push({
+      ...deedOf(latest),
+      frees: Math.max(0, heldBy(latest) - heldBy(made)),
+    });
+  }
+
+  /** One pack that fails holds up no other. */
+  async #attempt({ id }: Stocked, work: () => Promise<void>): Promise<void> {
+    this.agent.signal.throwIfAborted();
+    await work().catch((e) => this.#failures.push([id, survivable(e)]));
+  }
+
+  alert(): void {
+    const { monitor } = this.agent,
+      failures = this.#failures.filter(([, e]) => !isTargetFailure(e, "thawing"));
+    const thawing = this.#failures.length - failures.length;
+    if (thawing > 0) {
+      monitor.log(`packs that are being thawed, for a later pass to repack: ${thawing}`);
+    }
+    if (failures.length === 0) return monitor.clear(SUBJECT);
+    const [[id, { message }]] = failures,
+      more = failures.length > 1 ? ` and ${failures.length - 1} more` : "";
+    monitor.raise(SUBJECT, `cannot reclaim pack ${id}${more}: ${message}`);
+  }
+}

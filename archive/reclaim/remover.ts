@@ -1,0 +1,30 @@
+/**
+ * The one place where reclaiming and draining remove objects.
+ *
+ * Invariant: the target is this volume's, and the keeper has its term, just before. Either can end
+ * right after the check, so callers remove only what no later owner or keeper can come to need.
+ */
+
+import type { Archive } from "../state/home.ts";
+import { requireOwned } from "../state/ownership.ts";
+import type { Term } from "../state/term.ts";
+
+const KEYS_PER_OWNER_CHECK = 16;
+
+export class Remover {
+  constructor(readonly archive: Archive, private readonly term?: Term) {}
+
+  async requireTerm(): Promise<void> {
+    this.archive.signal.throwIfAborted();
+    await this.term?.require();
+  }
+
+  /** In their order. */
+  async remove(name: string, keys: readonly string[]): Promise<void> {
+    for (const [i, key] of keys.entries()) {
+      if (i % KEYS_PER_OWNER_CHECK === 0) await requireOwned(this.archive, name);
+      await this.requireTerm();
+      await this.archive.targets.get(name)!.remove(key);
+    }
+  }
+}

@@ -1,0 +1,134 @@
+/**
+ * Makes the next edition of a pack from the targets alone, and moves files' stamps to it.
+ *
+ * Invariant: an edition keeps the head and the entries as they were, so a restore and `tar` put its
+ * files at their old time. It also takes what only points refer to.
+ */
+
+import { textOfBytes } from "../../format/text.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import type { SpoolFile } from "../env.ts";
+import { DamageError } from "../errors.ts";
+import { contentsOf, nextEditionId } from "../pack/editions.ts";
+import type { Manifest, ManifestEntry, Piece } from "../pack/manifest.ts";
+import { decodeMap } from "../pack/sparse_map.ts";
+import { PackWriter } from "../pack/writer.ts";
+import { changeAll } from "../state/inodes.ts";
+import { restamping } from "../state/stamp.ts";
+import { filesIn } from "./needs.ts";
+import type { Stock, Stocked } from "./stock.ts";
+
+const CHUNK_BYTES = 1 << 20;
+
+async function bytesAt(file: SpoolFile, offset: number, length: number): Promise<Uint8Array> {
+  const bytes = new Uint8Array(length);
+  await file.read(bytes, offset);
+  return bytes;
+}
+
+async function* dataOf(file: SpoolFile, { at, length }: Piece): AsyncIterable<Uint8Array> {
+  const buffer = new Uint8Array(Math.min(CHUNK_BYTES, length));
+  for (let done = 0; done < length; done += buffer.length) {
+    const chunk = buffer.subarray(0, length - done);
+    await file.read(chunk, at + done);
+    yield chunk;
+  }
+}
+
+/** Only the member's name has it, in the headers between the entry `before` and its data. */
+async function partNumber(file: SpoolFile, { path, piece, size }: ManifestEntry, before?: Piece) {
+  if (piece.bytes === size) return 1;
+  const from = before ? before.at + before.length : 0;
+  const headers = textOfBytes(await bytesAt(file, from, piece.at - from));
+  const nr = headers.split(path).map((rest) => /^\/?\.scoutfs-part-(\d+)[\n\0]/.exec(rest)?.[1])
+    .findLast(Boolean);
+  if (nr === undefined) throw new DamageError(`a piece of ${path} has no number`);
+  return +nr;
+}
+
+/** Those that are in `wanted`, which loses them. */
+async function copyEntries(
+  file: SpoolFile,
+  { entries }: Manifest,
+  to: PackWriter,
+  wanted: Set<string>,
+) {
+  const taken: string[] = [];
+  for (const [i, entry] of entries.entries()) {
+    const { piece, ...packed } = entry, { offset, bytes, at, length, map } = piece;
+    if (!wanted.has(contentsOf(piece))) continue;
+    const ranges = map === undefined
+      ? [{ offset: 0, length }]
+      : decodeMap(await bytesAt(file, at - map.length, map.length), bytes, length);
+    const cut = { offset, bytes, ranges, nr: await partNumber(file, entry, entries[i - 1]?.piece) };
+    if (contentsOf(await to.add(packed, cut, dataOf(file, piece))) !== contentsOf(piece)) {
+      throw new DamageError(`${entry.path} has changed in the spool`);
+    }
+    taken.push(contentsOf(piece));
+  }
+  for (const contents of taken) wanted.delete(contents);
+}
+
+/** `editions`: the latest first. Returns the new one, recorded with at least one copy. */
+export async function repack(
+  stock: Stock,
+  editions: readonly Stocked[],
+  needed: ReadonlySet<string>,
+): Promise<Stocked> {
+  const { agent: { spool, random, destinations }, copies: { records } } = stock;
+  const wanted = new Set(needed), [{ id, facts }] = editions;
+  const targets = [...new Set(editions.flatMap((pack) => stock.namesOf(pack)))];
+  const repacked = {
+    origin: facts!.repacked?.origin ?? id,
+    edition: (facts!.repacked?.edition ?? 0) + 1,
+  };
+  using cleanup = new DisposableStack();
+  let writer: PackWriter | null = null, damage: DamageError | null = null;
+  for (const source of editions) {
+    if (wanted.size === 0) break;
+    using file = spool.create();
+    const manifest = await stock.spool(source, file).catch((e) => {
+      if (!(e instanceof DamageError)) throw e;
+      damage = e;
+    });
+    if (manifest === undefined) continue;
+    const head = { ...manifest.head, pack: nextEditionId(id, random), targets, repacked };
+    writer ??= cleanup.use(new PackWriter(spool.create(), head));
+    await copyEntries(file, manifest, writer, wanted);
+  }
+  if (writer === null || wanted.size > 0 && damage !== null) throw damage;
+  const { pieces } = writer, sealed = await writer.finish(), pack = stock.get(sealed.id);
+  let failure: FsError | undefined;
+  for (const name of targets) {
+    const stored = await destinations.store(name, sealed);
+    if (stored instanceof FsError) {
+      failure = stored;
+      continue;
+    }
+    pack.facts = pack.record ??= await records.add({ ...sealed, targets, pieces, repacked });
+    await records.setCopy(pack.record, stored.id, stored.copy);
+    pack.places.push({ target: stock.agent.targets.get(name)!, key: stored.copy.key });
+  }
+  if (failure !== undefined) throw failure;
+  await records.setComplete(pack.record!);
+  return pack;
+}
+
+/** Stamps the files of the packs `ids` with `to`, as far as it has their contents. */
+export async function restamp(stock: Stock, ids: readonly string[], to: Stocked): Promise<void> {
+  const { volume, signal } = stock.agent, { entries } = await stock.manifestOf(to);
+  const places = new Map(entries.map(({ piece }) => [contentsOf(piece), piece]));
+  for (const id of ids) {
+    for await (const files of filesIn(volume, id)) {
+      signal.throwIfAborted();
+      await changeAll(
+        volume,
+        files.map(({ ino, stamp }) => {
+          const pieces = stamp.pieces.map((p) => p.pack === id && places.get(contentsOf(p)) || p);
+          const moved = pieces.filter((piece, i) => piece !== stamp.pieces[i]);
+          return { ino, ...restamping({ ...stamp, pieces }, moved, id) };
+        }),
+      );
+    }
+  }
+}

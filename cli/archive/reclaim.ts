@@ -1,0 +1,117 @@
+/** `scoutfs archive reclaim` and `drain`. Both print their plan, then what they did. */
+
+import { suggestion } from "../../archive/policy/document.ts";
+import { drain } from "../../archive/reclaim/drain.ts";
+import { reclaim, type Reclaiming } from "../../archive/reclaim/reclaim.ts";
+import { type Archive, openArchive } from "../../archive/state/home.ts";
+import { requireOwned } from "../../archive/state/ownership.ts";
+import { invalidValue } from "../terminal/command.ts";
+import { formatSize } from "../terminal/sizes.ts";
+import { envOf } from "./env.ts";
+import { amountText, counted, timeText } from "./progress.ts";
+import type { DryRun, Report } from "./report.ts";
+
+interface DrainOptions extends DryRun {
+  /** Names with commas between them. */
+  readonly to?: string;
+  readonly keep?: boolean;
+  readonly cartridge?: string;
+}
+
+const sum = (numbers: readonly number[]): number => numbers.reduce((a, b) => a + b, 0);
+const packsText = (files: number, bytes: number): string => amountText({ files, bytes }, "pack");
+const deedsText = (deeds: readonly { bytes: number }[]): string =>
+  packsText(deeds.length, sum(deeds.map(({ bytes }) => bytes)));
+
+function planLines({ merge, remove, repack, wait }: Reclaiming, will: string): string[] {
+  const lines = merge.map(({ target, points }) =>
+    `${will} merge ${counted(points, "old point")} on ${target}`
+  );
+  if (remove.length > 0) lines.push(`${will} remove ${deedsText(remove)}`);
+  if (repack.length > 0) {
+    const frees = formatSize(sum(repack.map(({ frees }) => frees)), " ");
+    lines.push(`${will} repack ${deedsText(repack)}, which frees about ${frees} in a later run`);
+  }
+  if (wait.length > 0) {
+    const first = timeText(wait.reduce((time, { until }) => Math.min(time, until), Infinity));
+    lines.push(`${will} leave ${deedsText(wait)} condemned, for a run after ${first}`);
+  }
+  return lines.length > 0 ? lines : ["nothing to reclaim"];
+}
+
+export async function reclaimAll(report: Report, options: DryRun & { trustClock?: boolean }) {
+  await using env = await envOf(report);
+  const { dryRun, trustClock: trustsClock } = options;
+  const done = await reclaim(await openArchive(env), { dryRun, trustsClock }, (plan) => {
+    report.result({ kind: "plan", ...plan }, ...planLines(plan, dryRun ? "would" : "will"));
+  });
+  if (done === null) return;
+  report.result(
+    { kind: "done", ...done },
+    `removed ${deedsText(done.remove)}, repacked ${deedsText(done.repack)}`,
+  );
+}
+
+async function drainCartridge(
+  report: Report,
+  archive: Archive,
+  target: string,
+  barcode: string,
+  dryRun = false,
+) {
+  const { media } = archive.targets.get(target)!;
+  if (media === undefined) throw invalidValue(`target ${target} has no cartridges`);
+  await requireOwned(archive, target);
+  const text = ({ objects: files, bytes }: { objects: number; bytes: number }) =>
+    `${amountText({ files, bytes }, "object")} from ${barcode} to other cartridges`;
+  const plan = await media.drain(barcode, { dryRun: true });
+  report.result(
+    { kind: "plan", target, barcode, ...plan },
+    `${dryRun ? "would" : "will"} move ${text(plan)}`,
+  );
+  if (dryRun) return;
+  const done = await media.drain(barcode, { dryRun: false });
+  report.result({ kind: "done", ...done }, `moved ${text(done)}`);
+}
+
+export async function drainTarget(report: Report, target: string, options: DrainOptions) {
+  await using env = await envOf(report);
+  const { dryRun, keep, cartridge } = options, to = options.to?.split(",");
+  const unknown = [target, ...to ?? []].find((name) => !env.targets.has(name));
+  if (unknown !== undefined) {
+    throw invalidValue(
+      `unknown target '${unknown}'; ${suggestion(unknown, [...env.targets.keys()])}`,
+    );
+  }
+  const archive = await openArchive(env);
+  if (cartridge !== undefined) {
+    return await drainCartridge(report, archive, target, cartridge, dryRun);
+  }
+  if (!dryRun) report.showProgress("copied");
+  const done = await drain(archive, { target, to, keep, dryRun }, (plan) => {
+    const packs = packsText(plan.packs, plan.bytes);
+    const what = keep
+      ? `copy ${packs} of`
+      : `move ${packs} and ${counted(plan.points, "point")} off`;
+    const lacking = `${formatSize(plan.bytesToCopy, " ")} are not yet on ${plan.to.join(", ")}`;
+    report.result(
+      { kind: "plan", ...plan },
+      `${dryRun ? "would" : "will"} ${what} ${target}: ${lacking}`,
+    );
+  });
+  if (done === null) return;
+  const { packs, bytes, left } = done;
+  const end = keep || left.length > 0 ? "" : `: ${target} can be taken out of the configuration`;
+  report.result(
+    { kind: "done", ...done },
+    `${keep ? "copied" : "moved"} ${packsText(packs, bytes)}${end}`,
+  );
+  for (const { pack, reason, isWaiting } of left) {
+    const line = `${pack === "catalog" ? "the catalog" : `pack ${pack}`} on ${target}: ${reason}`;
+    if (isWaiting) report.note(line);
+    else report.problem(line);
+  }
+  if (left.length > 0) {
+    report.problem(`not all is done: keep target ${target}, and run this again later`);
+  }
+}

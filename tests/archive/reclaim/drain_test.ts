@@ -1,0 +1,168 @@
+/** Draining a target. */
+
+import assert from "node:assert/strict";
+import { stageFiles } from "../../../archive/agent/commands.ts";
+import { DAY_MS } from "../../../archive/policy/units.ts";
+import { drain, type DrainRequest } from "../../../archive/reclaim/drain.ts";
+import { openArchive } from "../../../archive/state/home.ts";
+import { offlineBlocks } from "../model/disk.ts";
+import { rule } from "../model/site.ts";
+import type { Step } from "../model/volume.ts";
+import { before, GRACE, KEEP, textsOf, Yard } from "./yard.ts";
+
+/** All is on `a`, and the configuration asks for `b`. `x` is deleted, `y` offline. */
+async function begin(): Promise<[Yard, hadX: number]> {
+  const y = await Yard.begin(["a", "b"]);
+  y.use("a");
+  await y.pack("x");
+  const hadX = y.now;
+  y.remove("x");
+  await y.pack("y");
+  await y.release();
+  y.use("b");
+  return [y, hadX];
+}
+
+const drained = async (y: Yard, request: Partial<DrainRequest> = {}, step?: Step) =>
+  (await drain(await y.open(step && { step }), { target: "a", ...request }))!;
+const reasons = ({ left }: { left: readonly { reason: string }[] }) =>
+  left.map((l) => l.reason).join("\n");
+
+Deno.test("packs and points move without staging, and the target stays empty", async () => {
+  const [y, hadX] = await begin(), had = y.everything();
+  await drain(await y.open(), { target: "a", dryRun: true }, (plan) => {
+    assert.deepEqual([plan.to, plan.packs, plan.points, plan.bytesToCopy], [
+      ["b"],
+      2,
+      2,
+      plan.bytes,
+    ]);
+  });
+  assert.deepEqual(y.everything(), had);
+  assert.deepEqual((await drained(y)).left, []);
+  await y.run();
+  await y.verify();
+  assert.deepEqual([y.places.a.packs(), y.keys("catalog/segments/")], [[], []]);
+  assert.ok(offlineBlocks(y.disk.tree().get("y")!) > 0);
+  for (const targets of [["b"], ["a", "b"]]) {
+    assert.deepEqual(await y.textsAt(hadX, targets), textsOf("x"));
+  }
+  delete y.places.a;
+  assert.deepEqual(await y.texts(), textsOf("y"));
+  await y.days(KEEP + GRACE + 2);
+  assert.deepEqual([y.keys("catalog/moved/", "b"), await y.textsAt()], [[], textsOf("y")]);
+  assert.ok(y.places.b.packs().length <= 2);
+});
+
+Deno.test("a target that is in use, or no destination, is refused", async () => {
+  const [y] = await begin();
+  await assert.rejects(drained(y, { target: "b" }), /b is still in use/);
+  await assert.rejects(drained(y, { to: ["a"] }), /onto itself/);
+  await assert.rejects(drained(y, { to: ["c"] }), /no target c/);
+  y.set({ rules: [rule("x", ["b"]), rule("", ["c"])] });
+  await assert.rejects(drained(y), /say with --to/);
+  y.places.b.fault = "unmounted";
+  await assert.rejects(drained(y, { to: ["b"] }), /is it mounted/);
+});
+
+Deno.test("a copy stays unless the destination's reads back, also one that was there", async () => {
+  const [y] = await begin();
+  const lie: Step = (what) =>
+    void (y.places.b.fault = /^b: store packs/.test(what) ? "spoils" : null);
+  assert.match(reasons(await drained(y, {}, lie)), /does not read back/);
+  assert.equal(y.places.a.packs().length, 2);
+
+  const both = await Yard.begin(["a", "b"]);
+  both.places.b.spoil(both.keyOf(await both.pack("x"), "b"), 3000);
+  await both.release();
+  both.use("b");
+  assert.deepEqual((await drained(both)).left, []);
+  assert.deepEqual(await both.texts(), textsOf("x"));
+});
+
+Deno.test("points stay unless the destination's can be read", async () => {
+  const y = await Yard.begin(["a", "b"]);
+  await y.pack("x");
+  await y.pack("y");
+  y.places.b.spoil(y.keys("catalog/segments/", "b")[0]);
+  y.use("b");
+  assert.match(reasons(await drained(y)), /checksum/);
+  assert.deepEqual(await y.textsAt(), textsOf("x", "y"));
+});
+
+Deno.test("of two drains in opposite directions one stops", async () => {
+  const y = await Yard.begin(["a", "b", "c"]);
+  y.use("a", "b");
+  const pack = await y.pack("x");
+  y.use("c");
+  const other = () => drained(y, { target: "b", to: ["a"] });
+  await drained(y, { to: ["b"] }, before(/^set .*archive\.pack$/, other));
+  assert.ok(y.has(pack, "a") || y.has(pack, "b"));
+});
+
+Deno.test("a copy stays for its paid time, and a cold one is thawed first", async () => {
+  const y = await Yard.begin(["a", "b"]);
+  y.places.a.isCold = true;
+  y.use("a");
+  const key = y.keyOf(await y.pack("x"));
+  y.use("b");
+  y.set({ reclaim: { ...y.policy.reclaim, paidMs: new Map([["a", 5 * DAY_MS]]) } });
+  assert.match(reasons(await drained(y)), /being thawed/);
+  y.places.a.thawed.set(key, true);
+  assert.match(reasons(await drained(y)), /it is copied, and paid for until/);
+  y.now += 5 * DAY_MS;
+  assert.deepEqual([(await drained(y)).left, y.keys("packs/"), y.keys("manifests/")], [[], [], []]);
+});
+
+Deno.test("the points of a former catalog target stay for keep, and no longer", async () => {
+  const [y, hadX] = await begin();
+  await y.days(KEEP - 1);
+  assert.deepEqual(await y.textsAt(hadX), textsOf("x"));
+  await y.days(3);
+  assert.deepEqual(y.keys("catalog/segments/"), []);
+  y.use("a");
+  await y.pack("z");
+  assert.deepEqual(await y.textsAt(undefined, ["a"]), textsOf("y", "z"));
+});
+
+Deno.test("a crash at any step of a drain loses nothing, and the next ends it", async () => {
+  const [start, hadX] = await begin(), changes: number[] = [];
+  let count = 0;
+  await drained(start.fork(), {}, (what) => {
+    if (/^(set|remove|rename|unlink|create|sync|.: (store|remove))/.test(what)) changes.push(count);
+    count++;
+  });
+  for (const nr of changes.flatMap((step) => [2 * step, 2 * step + 1])) {
+    const y = start.fork();
+    assert.ok(
+      await y.interrupted(nr, async (env) => drain(await openArchive(env), { target: "a" })),
+    );
+    assert.deepEqual(await y.fork().texts(), textsOf("y"), `step ${nr}`);
+    assert.deepEqual(await y.textsAt(hadX), textsOf("x"), `step ${nr}`);
+    assert.deepEqual([(await drained(y)).left, y.places.a.packs()], [[], []], `step ${nr}`);
+    assert.deepEqual(await y.textsAt(hadX, ["b"]), textsOf("x"), `step ${nr}`);
+  }
+});
+
+Deno.test("packs that were copied before the rules change are not made anew", async () => {
+  const [y] = await begin();
+  y.use("a");
+  await assert.rejects(drained(y, { keep: true }), /still in use/);
+  assert.deepEqual((await drained(y, { keep: true, to: ["b"] })).left, []);
+  y.use("b");
+  await y.run();
+  assert.deepEqual(y.places.b.packs().sort(), y.places.a.packs().sort());
+});
+
+Deno.test("a reader whose pack is drained under it gets its file, and no copy is brought back", async () => {
+  const [y] = await begin(),
+    archive = await y.open({ step: before(/^a: read packs/, () => drained(y)) });
+  await stageFiles(
+    archive,
+    [1],
+    { wait: false, dryRun: false },
+    ({ reason }) => assert.equal(reason, null),
+  );
+  await y.run();
+  assert.deepEqual([await y.texts(), y.places.a.packs()], [textsOf("y"), []]);
+});

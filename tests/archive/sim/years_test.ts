@@ -1,0 +1,21 @@
+/** Seeded years (years.ts): a short span, or five years for each of the seeds in SCOUTFS_YEARS. */
+
+import assert from "node:assert/strict";
+import { Years } from "./years.ts";
+
+const SEEDS = Deno.env.get("SCOUTFS_YEARS")?.split(",").map(Number);
+const SPAN = SEEDS
+  ? { days: 5 * 365 + 1, keepDays: 90, files: 250 }
+  : { days: 120, keepDays: 15, files: 250 };
+
+for (const seed of SEEDS ?? [1]) {
+  Deno.test(`${SPAN.days} days, seed ${seed}: kept points restore, targets hold little more`, async () => {
+    const years = new Years(seed, SPAN);
+    await years.run().finally(() => console.log(JSON.stringify(years.tally)));
+    const { crashes, sleepers, merged, repacked, removed } = years.tally;
+    assert.ok(
+      Math.min(crashes, sleepers, merged, repacked, removed) > 0,
+      "the run has missed its aim",
+    );
+  });
+}
