@@ -122,13 +122,35 @@ function tapeCommands(c: Command, perform: Perform): void {
   });
 }
 
+function reclaimCommands(c: Command, perform: Perform): void {
+  const reclaim = () => import("./archive/reclaim.ts");
+  c.command("reclaim").description("Free what no file and no kept point needs on the targets")
+    .option("--trust-clock", "the clock is right, although it has jumped")
+    .option(...DRY_RUN)
+    .action((o) => perform(async (r) => (await reclaim()).reclaimAll(r, o)));
+  c.command("drain").description("Empty a target or a cartridge onto others, without staging")
+    .argument("<target>")
+    .option("--to <targets>", "where its packs go, with commas; default: what all rules share")
+    .option("--keep", "only copy the packs: for a target that rules still name")
+    .option("--cartridge <barcode>", "only this one, onto other cartridges of the target")
+    .option(...DRY_RUN)
+    .action((target, o) => {
+      if (o.cartridge && (o.to || o.keep)) {
+        throw new UsageError("--cartridge excludes --to and --keep");
+      }
+      return perform(async (r) => (await reclaim()).drainTarget(r, target, o));
+    });
+}
+
 export const command: CommandSpec = {
   setup(c) {
     const common = c.configureHelp({ showGlobalOptions: true })
       .option("-c, --config <file>", "the configuration", "/etc/scoutfs/archive.toml")
       .option("--json", "print one JSON object a line");
     const perform = performer(() => common.opts());
-    for (const add of [agentCommands, fileCommands, catalogCommands, tapeCommands]) add(c, perform);
+    for (
+      const add of [agentCommands, fileCommands, catalogCommands, tapeCommands, reclaimCommands]
+    ) add(c, perform);
     c.exitOverride((e) => {
       if (e.code !== "commander.help" || e.exitCode === 0) throw e;
       throw new UsageError(`must provide one of: ${c.commands.map((s) => s.name()).join(", ")}`);

@@ -10,6 +10,8 @@ import { SpoolError, survivable } from "../errors.ts";
 import { type Identity, LOOK_MS, Member } from "../nodes/member.ts";
 import { Mover } from "../nodes/mover.ts";
 import { Relay } from "../nodes/relay.ts";
+import { reclaimIfDue } from "../reclaim/reclaim.ts";
+import { verifyDue } from "../reclaim/scrub.ts";
 import type { Archive } from "../state/home.ts";
 import { DeposedError, type Term } from "../state/term.ts";
 import { ElsewhereTarget } from "../targets/elsewhere.ts";
@@ -25,6 +27,8 @@ const TICK_MS = 250;
 const MAX_COPY_PAUSE_MS = 300_000;
 /** Between two looks at the targets, the incomplete packs and the requests to stage. */
 const CHORES_MS = 10_000;
+/** Between two looks at what is due for verifying and reclaiming. */
+const UPKEEP_MS = 3_600_000;
 /** Longer than staged files are spared. */
 const STUCK_MS = 90_000;
 /** Between two looks for the gateway's flags. */
@@ -227,6 +231,16 @@ class Keeper {
       repeat(agent, (took) => CHORES_MS + rest(took), () => mend(agent)),
       repeat(agent, () => CHORES_MS, requests),
       repeat(agent, () => CHORES_MS, () => tendTapes(agent)),
+      repeat(
+        agent,
+        () => Math.min(policy.verify.everyMs, UPKEEP_MS),
+        () => attempt(agent, "verifying", () => verifyDue(agent, this.term)),
+      ),
+      repeat(
+        agent,
+        () => Math.min(policy.reclaim.everyMs ?? Infinity, UPKEEP_MS),
+        () => attempt(agent, "reclaiming", () => reclaimIfDue(agent, this.term)),
+      ),
       repeat(
         agent,
         (took) =>

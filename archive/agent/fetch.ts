@@ -95,7 +95,8 @@ export class Fetcher {
   async fetch<T>(piece: Piece, use: (fetched: Fetched) => Promise<T>): Promise<T> {
     const record = await this.copies.records.get(piece.pack), damages: string[] = [];
     let obstacle: TargetError | null = null;
-    for (const name of this.#order(record)) {
+    const names = this.#order(record);
+    for (const name of names) {
       try {
         const key = this.copies.on(name, record)?.key ?? packKey(piece.pack, 0);
         const read = () => this.#fetchFrom(name, record, piece, use);
@@ -105,6 +106,11 @@ export class Fetcher {
         else if (e instanceof TargetError) obstacle ??= e;
         else throw e;
       }
+    }
+    // A drain may have moved the pack since its record was read.
+    const now = obstacle === null ? await this.copies.records.reread(piece.pack) : null;
+    if (now && this.#order(now).some((name) => !names.includes(name))) {
+      return this.fetch(piece, use);
     }
     throw obstacle ?? new DamageError(`no good copy in pack ${piece.pack} (${damages.join("; ")})`);
   }

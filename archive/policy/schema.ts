@@ -181,7 +181,7 @@ export const FILE = table({
     table({
       every: v.optional(interval),
       grace: v.optional(interval, "7d"),
-      waste: v.optional(share, "10%"),
+      waste: v.optional(share, "5%"),
     }),
     {},
   ),

@@ -48,7 +48,7 @@ Deno.test("a full file, with any line ends and byte order mark", () => {
       reclaim: {
         everyMs: null,
         graceMs: 7 * DAY_MS,
-        waste: 0.1,
+        waste: 0.05,
         paidMs: new Map([["nas", 0], ["cloud", 90 * DAY_MS]]),
       },
       verify: { everyMs: 90 * DAY_MS, bytesPerSecond: 10 << 20 },
