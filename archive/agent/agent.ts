@@ -143,11 +143,12 @@ async function keepWhenDue(agent: Agent, member: Member, stager: Stager, options
     const end = new AbortController();
     options.onKeeping?.(true);
     const done = keep(endedBy(agent, end.signal), stager, member, term, end).then(() => {
-      member.term = null;
       // What only a keeper could clear.
       agent.monitor.alerts.clear();
       options.onKeeping?.(false);
-      if (end.signal.reason instanceof DeposedError) office = null;
+      if (!(end.signal.reason instanceof DeposedError)) return;
+      member.depose();
+      office = null;
     });
     return { end, done };
   };

@@ -67,10 +67,7 @@ export class Member implements AsyncDisposable {
     const latest = (await latestTerm(archive))?.nr ?? 0, roster = await readRoster(archive);
     const own = roster.get(this.id), scope = await archive.volume.lockScope();
     roster.delete(this.id);
-    if (this.term !== null && this.term.nr !== latest) {
-      archive.monitor.log("warning: another process has taken over as the keeper");
-      this.term = null;
-    }
+    if (this.term?.nr !== latest) this.depose();
     await this.#strikeOffDead(roster, scope, own === undefined);
     this.peers = roster;
     const hasKeeper = this.term !== null ||
@@ -78,6 +75,12 @@ export class Member implements AsyncDisposable {
     if (!hasKeeper && isReady && this.#mayKeep) return await this.#takeOver(latest, scope);
     this.#watchKeeper(hasKeeper);
     await this.#keepEntry(own, scope);
+  }
+
+  /** A later term exists. */
+  depose(): void {
+    if (this.term !== null) this.archive.monitor.log("warning: another process is the keeper now");
+    this.term = null;
   }
 
   get #mayKeep(): boolean {

@@ -14,6 +14,7 @@ import { createCipheriv, randomBytes, randomInt } from "node:crypto";
 import { open, readdir, readFile, rename } from "node:fs/promises";
 import { setTimeout as pause } from "node:timers/promises";
 import { openFile } from "../../fs/live/file.ts";
+import { O_RDWR } from "../../fs/sys/libc.ts";
 import { HostAgent } from "../helpers/host_agents.ts";
 import { leaderOf, leaveClean, type TestHost, withHosts } from "../helpers/hosts.ts";
 
@@ -41,6 +42,13 @@ async function eventually(what: string, isSo: () => unknown, everyMs = 50): Prom
   }
 }
 
+/** A read that is never served must end the run. */
+async function inTime(what: string, work: Promise<void>, ms = 0): Promise<void> {
+  const late = Promise.withResolvers<never>();
+  const timer = setTimeout(() => late.reject(new Error(`${what} hangs`)), ms + PATIENCE_MS);
+  await Promise.race([work, late.promise]).finally(() => clearTimeout(timer));
+}
+
 /** Only its own host writes a file; all read it. */
 class File {
   /** All that it had, oldest first. It has the one at `#since` or a later one. */
@@ -61,13 +69,13 @@ class File {
     this.#since = this.#versions.length - 1;
   }
 
-  /** Waits for offline data. */
+  /** Waits for offline data: not by node:fs, whose write at a position stops the event loop. */
   async append(): Promise<void> {
     if (this.#since !== this.#versions.length - 1) return await this.replace();
     const version = this.#versions[this.#since], length = version.length + randomInt(1, 9000);
-    await using file = await open(`${this.owner.mnt}/${this.name}`, "r+");
+    await using file = await openFile(`${this.owner.mnt}/${this.name}`, { flags: O_RDWR });
     const data = contents(version.key, length).subarray(version.length);
-    await file.write(data, 0, data.length, version.length);
+    await file.write(data, version.length);
     await file.sync();
     version.length = length;
   }
@@ -233,10 +241,11 @@ export async function soak(
     await soak.begin();
     for (let nr = 0, began = performance.now(); nr < kills; nr++) {
       const blow = BLOWS[nr % BLOWS.length];
-      await soak.round(blow, Math.max(1, began + (nr + 1) * everyMs - performance.now()));
+      const ms = Math.max(1, began + (nr + 1) * everyMs - performance.now());
+      await inTime(`round ${nr + 1}`, soak.round(blow, ms), ms);
       say(`${nr + 1}, ${blow}: all files read right on all nodes; ${JSON.stringify(soak.tally)}`);
     }
-    await soak.end();
+    await inTime("the end", soak.end());
     say(
       `backlog copied; all read from the target, verified and restored; fsck: clean\n${soak.logs}`,
     );
