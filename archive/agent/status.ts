@@ -4,12 +4,14 @@ import { FsError } from "../../fs/io/errors.ts";
 import type { Position } from "../../fs/live/volume.ts";
 import { newestPointTime } from "../catalog/point.ts";
 import { survivable } from "../errors.ts";
+import { type AgentStatus, runningAgents } from "../nodes/roster.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { type Health, healthOf } from "../reclaim/health.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
 import { FOREVER, INCOMPLETE, TO_COPY, TO_STAGE } from "../state/queues.ts";
 import { stampForStaging } from "../state/stamp.ts";
+import { ElsewhereTarget } from "../targets/elsewhere.ts";
 import { Copies } from "./copies.ts";
 import { copyCursor } from "./cursor.ts";
 import { type Failure, failureOf, uncopiedSince } from "./retries.ts";
@@ -22,8 +24,10 @@ const MAX_NAMED = 100;
 /** Times are milliseconds since 1970. */
 export interface ArchiveStatus extends Health {
   readonly archive: string;
+  readonly agents: AgentStatus[];
   readonly space: { total: number; free: number };
-  readonly targets: { name: string; problem: string | null }[];
+  /** `host`: the one that uses it, if that is not this one. */
+  readonly targets: { name: string; problem: string | null; host?: string }[];
   /** Files that lack a copy. `isPartial`: there may be more than were counted. */
   readonly backlog: { files: number; bytes: number; oldest: number | null; isPartial: boolean };
   readonly failures: (Failure & { path: string })[];
@@ -89,7 +93,8 @@ export async function archiveStatus(archive: Archive): Promise<ArchiveStatus> {
   const { volume } = archive;
   await volume.sync();
   const targets = await Promise.all(
-    archive.targets.keys().map(async (name) => {
+    archive.targets.entries().map(async ([name, target]) => {
+      if (target instanceof ElsewhereTarget) return { name, problem: null, host: target.host };
       const id = await requireOwned(archive, name).catch(survivable);
       return { name, problem: id instanceof FsError ? id.message : null };
     }),
@@ -99,6 +104,7 @@ export async function archiveStatus(archive: Archive): Promise<ArchiveStatus> {
   await visit(archive, INCOMPLETE.walk(volume, FOREVER), () => incompletePacks++);
   return {
     archive: archive.id,
+    agents: await runningAgents(archive),
     space: await volume.dataSpace(),
     targets,
     ...await uncopied(archive),

@@ -8,9 +8,13 @@ export class ElsewhereTarget implements Target {
 
   constructor(readonly name: string, readonly host: string) {}
 
-  #refuse(): Promise<never> {
+  get refusal(): TargetError {
     const why = `only the host ${this.host} uses its tapes: run this there`;
-    return Promise.reject(new TargetError(this.name, "unavailable", why));
+    return new TargetError(this.name, "unavailable", why);
+  }
+
+  #refuse(): Promise<never> {
+    return Promise.reject(this.refusal);
   }
 
   prepare = () => this.#refuse();

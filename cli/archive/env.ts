@@ -3,10 +3,13 @@
 import { dirname } from "node:path";
 import type { ArchiveEnv } from "../../archive/env.ts";
 import type { Monitor } from "../../archive/monitor.ts";
+import { isAmongHosts } from "../../archive/nodes/member.ts";
 import { type Config, IN_THE_VOLUME, parseConfig } from "../../archive/policy/config.ts";
 import { errnoOfCall } from "../../archive/targets/disk_file.ts";
+import { ElsewhereTarget } from "../../archive/targets/elsewhere.ts";
 import { openTarget } from "../../archive/targets/open.ts";
 import { DirectorySpool } from "../../archive/targets/spool.ts";
+import type { Target } from "../../archive/targets/target.ts";
 import { EINVAL, ENOENT, strerror } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { type MountedVolume, openMountedVolume } from "../../fs/live/mounted_volume.ts";
@@ -59,6 +62,17 @@ async function requireOutside({ spool, targets }: Config, device: number): Promi
   await Promise.race([Promise.all(checks), late.promise]).finally(() => clearTimeout(timer));
 }
 
+/** Tapes are the keeper's host's alone. A target opens no device before it is used. */
+export function asSeenFromHere(target: Target, { policy: { keepers } }: Config): Target {
+  if (target.media === undefined || keepers === null) return target;
+  if (keepers.length > 1) {
+    throw new FsError(EINVAL, `keeper: name only the host that has the tapes of ${target.name}`);
+  }
+  return isAmongHosts(Deno.hostname(), keepers)
+    ? target
+    : new ElsewhereTarget(target.name, keepers[0]);
+}
+
 /** From a configuration or its path. The mount is busy until the result is disposed of. */
 export async function openEnv(
   from: Config | string,
@@ -78,7 +92,9 @@ export async function openEnv(
     policy: config.policy,
     volume,
     targets: new Map(
-      config.targets.entries().map(([name, t]) => [name, opened.use(openTarget(name, t, around))]),
+      config.targets.entries().map((
+        [name, t],
+      ) => [name, asSeenFromHere(opened.use(openTarget(name, t, around)), config)]),
     ),
     ...around,
     signal,

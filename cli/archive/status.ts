@@ -10,6 +10,7 @@ import type { MediumStatus } from "../../archive/reclaim/health.ts";
 import { openArchive } from "../../archive/state/home.ts";
 import { jsonText } from "../../format/text.ts";
 import { formatSize } from "../terminal/sizes.ts";
+import { agentRows } from "./agents.ts";
 import { envOf, type HostEnv } from "./env.ts";
 import { fileLines } from "./file_lines.ts";
 import { namedInodes, shownPath } from "./paths.ts";
@@ -32,9 +33,10 @@ function rowsOf(env: HostEnv, status: ArchiveStatus): string[][] {
   const oldest = backlog.oldest === null ? "" : `, the oldest changed ${ago(backlog.oldest)}`;
   return [
     ["archive", `${status.archive} of ${env.config.mount}`],
+    ...agentRows(status.agents),
     ["data device", `${Math.round(100 * (1 - free / total))}% of ${formatSize(total, " ")} used`],
-    ...status.targets.flatMap(({ name, problem }) => [
-      [`target ${name}`, problem ? "failing" : "ok"],
+    ...status.targets.flatMap(({ name, problem, host }) => [
+      [`target ${name}`, problem ? "failing" : host ? `see on ${host}` : "ok"],
       ...status.media.filter(({ target }) => target === name).map(mediumRow),
     ]),
     ["backlog", `${backlog.isPartial ? "at least " : ""}${amountText(backlog)}${oldest}`],

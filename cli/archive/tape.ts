@@ -2,12 +2,13 @@
 
 import { suggestion } from "../../archive/policy/document.ts";
 import type { TapeSettings } from "../../archive/policy/schema.ts";
+import { ElsewhereTarget } from "../../archive/targets/elsewhere.ts";
 import { openTapes } from "../../archive/targets/open.ts";
 import { DirectorySpool } from "../../archive/targets/spool.ts";
 import { type Deed, type Listed, TapeAdmin } from "../../archive/targets/tape/admin.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
-import { readConfig } from "./env.ts";
+import { asSeenFromHere, readConfig } from "./env.ts";
 import { amountText } from "./progress.ts";
 import type { DryRun, Report } from "./report.ts";
 import { systemWallClock } from "./wall_clock.ts";
@@ -75,6 +76,8 @@ export async function tape(
   const clock = systemWallClock(new AbortController().signal);
   const spool = new DirectorySpool(config.spool, "tape", clock), random = new SystemRandom();
   using target = openTapes(name, all.get(name)!, { clock, spool, monitor, random });
+  const here = asSeenFromHere(target, config);
+  if (here instanceof ElsewhereTarget) throw here.refusal;
   let deeds = 0;
   const tell = (deed: Deed) => {
     deeds++;

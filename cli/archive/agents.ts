@@ -1,0 +1,20 @@
+/** The lines of `scoutfs archive status` about the agents. */
+
+import type { AgentStatus } from "../../archive/nodes/roster.ts";
+import { durationText } from "./progress.ts";
+
+function agentText({ host, pid, lastSeen }: AgentStatus): string {
+  const seen = lastSeen === null
+    ? ""
+    : `, seen ${durationText(Math.max(0, Date.now() - lastSeen))} ago`;
+  return `${host}, pid ${pid}${seen}`;
+}
+
+export function agentRows(agents: readonly AgentStatus[]): string[][] {
+  const rows = agents.map((agent) => [agent.role, agentText(agent)]);
+  if (agents.length === 0) {
+    return [["keeper", "none: no agent runs, so readers of offline files wait"]];
+  }
+  if (agents[0].role === "keeper") return rows;
+  return [["keeper", "none: no agent copies or releases"], ...rows];
+}
