@@ -22,12 +22,17 @@ const MT = { FSF: 1, BSF: 2, FSR: 3, BSR: 4, WEOF: 5, REW: 6, OFFL: 7, SETBLK: 2
 const GMT = { EOT: 0x20000000, EOD: 0x08000000, WR_PROT: 0x04000000, ONLINE: 0x01000000 };
 
 /** From scsi/sg.h: struct sg_io_hdr. */
-const SG_IO = 0x2285, SG_DXFER_FROM_DEV = -3;
+const SG_IO = 0x2285, SG_DXFER_NONE = -1, SG_DXFER_FROM_DEV = -3;
 const SG = {
   ...{ id: 0, direction: 4, commandLength: 8, senseLength: 9, length: 12, data: 16 },
   ...{ command: 24, sense: 32, timeout: 40, size: 88 },
 };
-const READ_6 = 0x08, BLANK_CHECK = 8, READ_TIMEOUT_MS = 900_000;
+/** READ(6) of a record's first bytes, and SPACE(6) back over one record or file mark. */
+const READ_ONE_BYTES = 512, READ_ONE = Uint8Array.of(0x08, 0, 0, READ_ONE_BYTES >> 8, 0, 0);
+const BACK_ONE = Uint8Array.of(0x11, 0, 0xff, 0xff, 0xff, 0);
+/** A sense key. */
+const BLANK_CHECK = 8;
+const COMMAND_TIMEOUT_MS = 900_000;
 
 /** Major and minor number. */
 export function deviceNumbers(path: string): [number, number] {
@@ -91,36 +96,48 @@ class OpenSt implements OpenDrive {
   spaceFiles = (n: number) => this.#operate("find a file", n < 0 ? MT.BSF : MT.FSF, Math.abs(n));
   spaceRecords = (n: number) => this.#operate("seek", n < 0 ? MT.BSR : MT.FSR, Math.abs(n));
 
+  /**
+   * The driver does not always tell the end of data: unless it has just passed a file mark, it gives
+   * EIO as for a medium error; and where the drive also flags the end of the medium, a record of stale
+   * bytes. The drive's own answer to one more read decides.
+   */
   async read(into: Uint8Array): Promise<number | "mark" | "end"> {
     const result = await callInThread("read", [this.fd, into, into.length]);
-    if (result === 0) return (await this.#status() & GMT.EOD) !== 0 ? "end" : "mark";
     if (result === -ENOMEM) return Infinity;
-    if (result === -EIO && await this.#isBlankAhead(into)) return "end";
-    return this.#checked("read", result);
+    if (result === -EIO && await this.#readsNothing()) return "end";
+    this.#checked("read", result);
+    if ((await this.#status() & (GMT.EOD | GMT.EOT)) !== 0) {
+      if (await this.#readsNothing()) return "end";
+      await this.#send(BACK_ONE);
+    }
+    return result === 0 ? "mark" : result;
   }
 
-  /**
-   * Unless a file mark was just passed, the driver gives EIO for blank tape as for a medium error.
-   * The drive itself tells them apart.
-   */
-  async #isBlankAhead(into: Uint8Array): Promise<boolean> {
-    const { length } = into, sense = new Uint8Array(32), request = new Uint8Array(SG.size);
-    const command = Uint8Array.of(READ_6, 0, length >> 16, length >> 8, length, 0);
+  async #readsNothing(): Promise<boolean> {
+    const sense = await this.#send(READ_ONE), isFixed = (sense[0] & 0x7f) < 0x72;
+    if ((sense[isFixed ? 2 : 1] & 0xf) !== BLANK_CHECK) return false;
+    // Makes the driver forget that end of the medium, for which it would refuse the next write.
+    await this.spaceRecords(0);
+    return true;
+  }
+
+  /** A SCSI command, past the driver. Returns the sense data. */
+  async #send(command: Uint8Array): Promise<Uint8Array> {
+    const data = new Uint8Array(command === READ_ONE ? READ_ONE_BYTES : 0);
+    const sense = new Uint8Array(32), request = new Uint8Array(SG.size);
     const view = new DataView(request.buffer);
     request[SG.id] = "S".charCodeAt(0);
     request[SG.commandLength] = command.length;
     request[SG.senseLength] = sense.length;
-    view.setInt32(SG.direction, SG_DXFER_FROM_DEV, true);
-    view.setUint32(SG.length, length, true);
-    view.setBigUint64(SG.data, addressOf(into), true);
+    view.setInt32(SG.direction, data.length > 0 ? SG_DXFER_FROM_DEV : SG_DXFER_NONE, true);
+    view.setUint32(SG.length, data.length, true);
+    view.setBigUint64(SG.data, addressOf(data), true);
     view.setBigUint64(SG.command, addressOf(command), true);
     view.setBigUint64(SG.sense, addressOf(sense), true);
-    view.setUint32(SG.timeout, READ_TIMEOUT_MS, true);
-    if (await callInThread("ioctl", [this.fd, SG_IO, request, into, command, sense]) < 0) {
-      return false;
-    }
-    const isFixedFormat = (sense[0] & 0x7f) < 0x72;
-    return (sense[isFixedFormat ? 2 : 1] & 0xf) === BLANK_CHECK;
+    view.setUint32(SG.timeout, COMMAND_TIMEOUT_MS, true);
+    const args = [this.fd, SG_IO, request, data, command, sense];
+    this.#checked("read", await callInThread("ioctl", args));
+    return sense;
   }
 
   async write(record: Uint8Array): Promise<void> {
