@@ -37,6 +37,9 @@ export interface Listed {
 
 type Outcome = [result: "done" | "already", what: string];
 
+const isInDoubt = (cartridge: Cartridge | null): boolean =>
+  cartridge === null || cartridge.isUnread === true || cartridge.isUnseen === true;
+
 /** It ends the whole command. */
 class Refusal extends TapeError {}
 
@@ -239,7 +242,7 @@ export class TapeAdmin {
       if (known === null) {
         return ["done", `imported; run ${command("label")} if it is new, else \`rebuild\``];
       }
-      if (named.length > 0 || known.trouble || known.isUnread) await this.#check(barcode);
+      if (named.length > 0 || known.trouble || isInDoubt(known)) await this.#check(barcode);
       return ["done", "imported"];
     });
   }
@@ -267,7 +270,8 @@ export class TapeAdmin {
 
   /**
    * Reads the named cartridges, then those in the library that may have what the records lack. The
-   * highest barcode is likely to have the newest checkpoint, which spares reading the full ones.
+   * highest barcode is likely to have the newest checkpoint, after which the full ones need only show
+   * their labels.
    */
   async rebuild(named: readonly string[]): Promise<void> {
     const { shelf } = this, { records } = shelf;
@@ -279,14 +283,16 @@ export class TapeAdmin {
       records.set("isPartial", true);
     }
     const read = new Set<string>();
-    const isDue = (b: string) => !read.has(b) && (this.#known(b)?.isUnread ?? !this.#known(b));
+    const isDue = (b: string) => !read.has(b) && isInDoubt(this.#known(b));
     function* due(): Generator<string> {
       for (let b; (b = named.find((b) => !read.has(b)) ?? rest.find(isDue)) !== undefined;) {
         read.add(b);
         yield b;
       }
     }
-    const lanes = shelf.env.host.drives.map(() => this.#each(due(), (b) => this.#read(b)));
+    const lanes = shelf.env.host.drives.map(() =>
+      this.#each(due(), (b) => this.#read(b, named.includes(b)))
+    );
     await Promise.allSettled(lanes);
     await Promise.all(lanes);
     if (this.dryRun) return;
@@ -300,7 +306,7 @@ export class TapeAdmin {
     }
   }
 
-  async #read(barcode: string): Promise<Outcome> {
+  async #read(barcode: string, isNamed: boolean): Promise<Outcome> {
     const { shelf } = this, { records } = shelf;
     if (this.dryRun) return ["done", "would be read"];
     using lease = await shelf.drives.lease({ barcode, purpose: "read" });
@@ -310,8 +316,8 @@ export class TapeAdmin {
     if (records.cartridge(barcode) === null && (label as Head).set !== set) {
       return ["already", `it is ${describe(label, set)}`];
     }
-    await shelf.requireOwn(lease, barcode);
-    await shelf.readToEnd(lease.tape);
+    const { isUnread } = await shelf.requireOwn(lease, barcode);
+    if (isUnread || isNamed) await shelf.readToEnd(lease.tape);
     return ["done", `read; packs on it: ${records.amountOn(barcode).objects}`];
   }
 }

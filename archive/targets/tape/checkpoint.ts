@@ -109,23 +109,22 @@ function* linesOf(records: Records, { serial }: Head): Generator<Line> {
   }
 }
 
-/** Returns who knew more of it. `newer`: the records have a later label. */
-function takeCartridge(records: Records, told: Cartridge): "newer" | "records" | "checkpoint" {
-  const { barcode } = told, own = records.cartridge(barcode);
-  if (own !== null && own.serial > told.serial) return "newer";
-  if (own?.id !== told.id) records.forget(barcode);
+/** False: the records have a later label of the cartridge. */
+function takeCartridge(records: Records, told: Cartridge): boolean {
+  const { barcode } = told, own = records.cartridge(barcode), isSame = own?.id === told.id;
+  if (own !== null && own.serial > told.serial) return false;
+  if (!isSame) records.forget(barcode);
   records.run("DELETE FROM packs WHERE barcode = ? AND file < ?", barcode, told.files);
-  if (own?.id === told.id && own.files >= told.files) {
-    if (own.state === "open") records.update(barcode, { state: told.state });
-    return "records";
-  }
-  records.put({ ...told, isUnread: told.isUnread || told.state === "open" });
-  return "checkpoint";
+  if (!isSame || own.files < told.files) {
+    const isUnread = told.isUnread || told.state === "open";
+    records.put({ ...told, isUnread, isUnseen: !isSame || own.isUnseen === true });
+  } else if (own.state === "open") records.update(barcode, { state: told.state });
+  return true;
 }
 
 /** Within a transaction. Returns the keys of held objects that an unreadable checkpoint had. */
 export function takeOver(records: Records, head: Head): string[] {
-  const taken = new Map<string, ReturnType<typeof takeCartridge>>(), lacking: string[] = [];
+  const taken = new Set<string>(), lacking: string[] = [];
   const saved = records.get("saved");
   const isUnsaved = records.get("unsavedSince") !== null;
   const lastStale = isUnsaved ? saved?.upTo ?? 0 : records.lastHeld();
@@ -137,8 +136,8 @@ export function takeOver(records: Records, head: Head): string[] {
     ...[prefix.length + 1, head.serial, `${prefix}*`],
   );
   for (const [kind, value] of linesOf(records, head)) {
-    if (kind === "cartridge") taken.set(value.barcode, takeCartridge(records, value));
-    if (kind === "pack" && (taken.get(value.barcode) ?? "newer") !== "newer") {
+    if (kind === "cartridge" && takeCartridge(records, value)) taken.add(value.barcode);
+    if (kind === "pack" && taken.has(value.barcode)) {
       records.addPlace(value);
     }
     if (kind !== "held") continue;
@@ -150,9 +149,9 @@ export function takeOver(records: Records, head: Head): string[] {
   records.run("DELETE FROM arriving WHERE serial <= ?", head.serial);
   records.set("checkpoint", head.serial);
   records.set("saved", { cartridge: null, upTo: isUnsaved ? lastStale : records.lastHeld() });
-  for (const [barcode, knower] of taken) {
+  for (const { barcode } of records.cartridges("value ->> 'isUnseen'")) {
     // One without packs may have been labelled anew and filled since.
-    if (knower === "checkpoint" && records.amountOn(barcode).objects === 0) {
+    if (records.amountOn(barcode).objects === 0) {
       records.update(barcode, { isUnread: true });
     }
   }

@@ -22,6 +22,8 @@ export interface Cartridge {
   readonly bytes: number;
   /** It may have packs behind `files`: a checkpoint told of it, and it has not been read. */
   readonly isUnread?: boolean;
+  /** Only checkpoints have told of it: it may have been labelled anew since. */
+  readonly isUnseen?: boolean;
   /** Why it is not written, and what to do. */
   readonly trouble?: string | null;
   /** When another tape was found under its barcode. */

@@ -77,6 +77,7 @@ export class Shelf implements Disposable {
     if (typeof label === "object") this.#learn(label, barcode);
     const known = records.cartridge(barcode);
     if (known !== null && known.id === (label as Head).cartridge) {
+      if (known.isUnseen) records.update(barcode, { isUnseen: false });
       if (known.mistakenAt) this.note(barcode, { mistakenAt: null, trouble: null });
       return known;
     }
@@ -88,14 +89,17 @@ export class Shelf implements Disposable {
     throw new UnfitCartridge(`cartridge ${barcode}: ${trouble}`);
   }
 
-  /** Of a label of the set that the records have missed. */
+  /** Of a label of the set that the records have missed. What the cartridge had before is gone. */
   #learn({ set, barcode, cartridge: id, serial, file }: Head, wanted: string): void {
     const { records } = this, known = records.cartridge(wanted);
     if (known?.id === id || set !== records.get("set") || barcode !== wanted) return;
-    if (known !== null && (known.serial > serial || records.amountOn(barcode).objects > 0)) return;
+    if (known !== null && known.serial > serial) return;
     // Without its label, the head of file 1 stands in.
     const place = { files: 1, last: file, bytes: 0 };
-    records.put({ barcode, id, serial: serial - file, state: "open", ...place, isUnread: true });
+    records.atomically(() => {
+      records.forget(barcode);
+      records.put({ barcode, id, serial: serial - file, state: "open", ...place, isUnread: true });
+    });
   }
 
   /** Records a change of a cartridge that may begin or end its alert. */

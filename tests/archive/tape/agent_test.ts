@@ -1,6 +1,7 @@
 /** The agent and its commands on a model library. */
 
 import assert from "node:assert/strict";
+import { reclaim } from "../../../archive/reclaim/reclaim.ts";
 import { TO_STAGE } from "../../../archive/state/queues.ts";
 import { rule } from "../model/site.ts";
 import { fiveCartridges, loadsOf, recall } from "./scenes.ts";
@@ -18,7 +19,7 @@ async function released(layout: Layout = {}) {
 
 const alertsOf = ({ alerts }: { alerts: Map<string, string> }) => [...alerts.values()].join("\n");
 
-Deno.test("tape: the tapes alone restore a volume, and full ones are loaded only for data", async () => {
+Deno.test("tape: the tapes alone restore a volume, and full ones are read only for data", async () => {
   await using site = await TapeSite.begin({ cartridges: 5 });
   site.files(20, 400_000);
   site.file("large", 5 * MIB);
@@ -32,14 +33,17 @@ Deno.test("tape: the tapes alone restore a volume, and full ones are loaded only
 
   await site.loseAll();
   assert.doesNotMatch(await site.admin((admin) => admin.rebuild([])), /failed/);
-  assert.deepEqual(site.library.all.map(({ loads }) => loads), [0, 0, 1, 1, 1]);
+  const full = site.library.all.slice(0, 2), reads = () => full.map(({ reads }) => reads);
+  assert.deepEqual([loadsOf(site), reads()], [[1, 1, 1, 1, 1], [1, 1]]);
   assert.deepEqual(await site.restoreAll(), []);
-  assert.equal(site.library.get("A01").loads, 0);
+  assert.deepEqual(reads(), [1, 1]);
   await site.stage();
   assert.deepEqual(site.contents(), before);
   site.file("new");
   assert.equal(await site.once(), "");
+  await site.endAll();
   assert.doesNotMatch(await site.verify(), /bad|unchecked/);
+  assert.deepEqual([loadsOf(site), site.library.sum("backwards")], [[1, 1, 1], 0]);
   assert.equal(site.library.sum("overwrites"), 0);
 });
 
@@ -60,6 +64,34 @@ Deno.test("tape: packs behind the last checkpoint come back, with or without the
     await site.stage();
     assert.deepEqual(site.contents().get("late"), late.data);
   }
+});
+
+Deno.test("tape: reclaiming loads nothing, and the cartridge that it empties is used again", async () => {
+  await using scene = await released({ cartridges: 2 });
+  const { site, files } = scene, { disk, library } = site, { catalog } = site.policy;
+  site.set({ catalog: { ...catalog, keepMs: 24 * HOUR } });
+  library.get("A01").capacity = 0;
+  const kept = site.file("kept");
+  files.forEach((_, i) => disk.remove(disk.at(`d/${1e6 + i}`)));
+  for (let day = 0; day < 12; day++) {
+    site.file(`empty${day}`, 0);
+    if (day === 0) assert.equal(await site.once(), "");
+    await site.endAll();
+    site.now += 24 * HOUR;
+    await reclaim(await site.archive(), { trustsClock: true });
+    assert.equal(library.sum("loads"), 0);
+  }
+  library.get("A01").capacity = 8 * MIB;
+  assert.match(await site.admin((admin) => admin.label(["A01"], true)), /^done/);
+  await site.loseAll();
+  await site.admin((admin) => admin.rebuild([]));
+  assert.deepEqual(await site.restoreAll(), []);
+  await site.stage();
+  assert.deepEqual([site.contents().get("kept"), site.contents().has("empty11")], [
+    kept.data,
+    true,
+  ]);
+  assert.equal((await Array.fromAsync(site.target().list("manifests/"))).length, 1);
 });
 
 Deno.test("tape: points and checks load nothing, and the catalog is saved once a day", async () => {

@@ -30,6 +30,7 @@ export class Cartridge {
   readonly bad = new Set<number>();
   failsWrites = false;
   loads = 0;
+  reads = 0;
   /** Moves towards the beginning, but for unloading. */
   backwards = 0;
   /** Writes that destroyed something. */
@@ -144,6 +145,7 @@ export class ModelDrive {
 
   async #read(into: Uint8Array): Promise<number | "mark" | "end"> {
     const { items, bad } = this.cartridge!, item = items.at(this.at);
+    this.cartridge!.reads++;
     if (item === undefined) return "end";
     if (bad.has(this.at++)) this.#fail("read");
     if (item === "mark") return "mark";
@@ -251,7 +253,7 @@ export class ModelLibrary {
       if (drive.cartridge !== null) this.slots[this.slots.indexOf(null)] = drive.cartridge;
       drive.cartridge = null;
     }
-    for (const cartridge of this.all) cartridge.loads = cartridge.backwards = 0;
+    for (const cartridge of this.all) cartridge.loads = cartridge.reads = cartridge.backwards = 0;
   }
 
   #elements(): Element[] {

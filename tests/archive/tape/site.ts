@@ -6,6 +6,7 @@ import type { Monitor } from "../../../archive/monitor.ts";
 import { adopt } from "../../../archive/restore/adopt.ts";
 import { restore } from "../../../archive/restore/restore.ts";
 import { openArchive } from "../../../archive/state/home.ts";
+import { isFile } from "../../../archive/state/inodes.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
 import { TapeAdmin } from "../../../archive/targets/tape/admin.ts";
 import { TapeTarget } from "../../../archive/targets/tape/target.ts";
@@ -142,7 +143,7 @@ export class TapeSite extends Rig implements AsyncDisposable {
 
   /** Of all files, by path. */
   contents(): Map<string, Uint8Array> {
-    const files = this.disk.tree().entries().filter(([, node]) => node.entries.size === 0);
+    const files = this.disk.tree().entries().filter(([, node]) => isFile(node));
     return new Map(files.map(([path, { ino }]) => [path, this.disk.read(ino)]));
   }
 

@@ -205,6 +205,31 @@ Deno.test("tape: a drained cartridge is used again, and a rebuild finds what is 
   for (const key of living) await assertReads(site.target(), key, PACK);
 });
 
+Deno.test("tape: a rebuild finds a reused cartridge that other checkpoints call full", async () => {
+  for (const [hasRoom, isOutside] of [[true, false], [false, false], [true, true]]) {
+    await using site = await labelled({ cartridges: 2 });
+    const [reused, other] = site.library.all, { slots } = site.library, target = site.target();
+    const store = (key: string) => target.store(key, sourceOf(SMALL));
+    await store("packs/old");
+    reused.capacity = 0;
+    await store("packs/other").then(() => target.tend(true));
+    await target.remove("packs/old");
+    reused.capacity = Infinity;
+    if (!hasRoom) other.capacity = 0;
+    assert.match(await site.admin((a) => a.label(["A01"], true)), /^done/);
+    other.capacity = 0;
+    await store("packs/new").then(() => store("held")).then(() => target.tend(true));
+    await site.loseAll();
+    if (isOutside) {
+      slots[slots.indexOf(reused)] = null;
+      assert.match(await site.admin((a) => a.rebuild([])), /failed: cartridge A01 may have newer/);
+      slots[slots.indexOf(null)] = reused;
+    }
+    assert.doesNotMatch(await site.admin((a) => a.rebuild([])), /failed/);
+    assert.deepEqual(await keysOf(site.target()), ["held", "packs/new", "packs/other"]);
+  }
+});
+
 Deno.test("tape: a drain that is cut off at any step loses nothing", async () => {
   for (let nth = 1, isCut = true; isCut; nth += 2) {
     await using site = await labelled({ cartridges: 2 });
