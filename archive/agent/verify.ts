@@ -16,6 +16,7 @@ import { requireOwned } from "../state/ownership.ts";
 import { type PackRecord, recordOf } from "../state/pack_records.ts";
 import { FOREVER, INCOMPLETE, TO_COPY } from "../state/queues.ts";
 import { packTag, stampForStaging } from "../state/stamp.ts";
+import { tapesOf } from "../targets/tape/media.ts";
 import { Copies } from "./copies.ts";
 import { copyQueued } from "./copy_pass.ts";
 import { type Agent, agentOf, checkCopy } from "./destinations.ts";
@@ -197,6 +198,24 @@ export async function mendIncomplete(agent: Agent): Promise<void> {
   }
 }
 
+/** All records. By their ids, each would load a cartridge. */
+async function* inOrderOfTapes({ targets }: Agent, copies: Copies): AsyncIterable<PackRecord> {
+  const onTape: { id: string; barcode: string; file: number }[] = [];
+  for await (const record of copies.records.all()) {
+    const [place] = targets.values().flatMap((target) => {
+      const key = copies.on(target.name, record)?.key, place = key && tapesOf(target)?.placeOf(key);
+      return place ? [place] : [];
+    });
+    if (place === undefined) yield record;
+    else onTape.push({ id: record.id, barcode: place.barcode, file: place.file });
+  }
+  onTape.sort((a, b) => a.barcode.localeCompare(b.barcode) || a.file - b.file);
+  for (const { id } of onTape) {
+    const record = await copies.records.reread(id);
+    if (record !== null) yield record;
+  }
+}
+
 /** Reads every copy of every pack; of a cold one only the size. */
 export async function verify(
   archive: Archive,
@@ -210,7 +229,7 @@ export async function verify(
     expected.bytes += record.copies.size * record.size;
   }
   agent.monitor.expected = expected;
-  for await (const record of copies.records.all()) {
+  for await (const record of inOrderOfTapes(agent, copies)) {
     const mending = new Mending(agent, copies, record);
     await mending.check({ reads: true, dryRun });
     if (!dryRun) await mending.repair();
