@@ -2,7 +2,7 @@
  * The archive agent beside restic, rclone and tar: on one mount, to directories of one tmpfs. Each
  * program starts with the kernel's caches dropped, and times include its start. Nothing is pinned.
  *
- * `deno task bench agent [--files N] [--peers A,B] [small|large|growth|movers]…`. `growth` goes on from
+ * `deno task bench agent [--files N] [--peers A,B] [small|large|growth|movers|tape]…`. `growth` goes on from
  * `small` with nine times as many empty files, and takes turns with a volume that has not grown.
  */
 
@@ -11,6 +11,7 @@ import { parseArgs } from "node:util";
 import { ensurePackages } from "../setup.ts";
 import { freePort, loopDevice, must, ROOT, serve, tmpfs } from "./beds.ts";
 import { benchMovers } from "./movers.ts";
+import { benchTape } from "./tape.ts";
 
 const PROGRAM = ["run", "-A", `${ROOT}/scoutfs.ts`];
 const SCOUTFS = [Deno.execPath(), ...PROGRAM].join(" ");
@@ -193,6 +194,7 @@ export async function benchAgent(args: string[]): Promise<void> {
   ensurePackages(["restic", "rclone", "time"]);
   printRow("work", "program", "seconds", "÷ ours", "MiB resident");
   printRow(...Array(5).fill("---"));
+  if (wants("tape")) await benchTape(printRow);
   if (wants("movers")) await benchMovers(printRow);
   if (wants("large")) await withBench(peers, (bench) => bench.large());
   if (!wants("small") && !wants("growth")) return;

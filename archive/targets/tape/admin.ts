@@ -37,6 +37,12 @@ export interface Listed {
 
 type Outcome = [result: "done" | "already", what: string];
 
+const NO_LABEL_YET = {
+  ...{ id: "", serial: 0, files: 0, last: 0, bytes: 0 },
+  state: "closed",
+  isUnread: true,
+} as const;
+
 const isInDoubt = (cartridge: Cartridge | null): boolean =>
   cartridge === null || cartridge.isUnread === true || cartridge.isUnseen === true;
 
@@ -298,7 +304,7 @@ export class TapeAdmin {
     if (this.dryRun) return;
     records.set("isPartial", null);
     if (!records.exist()) throw new TapeError("no cartridge has an archive");
-    for (const { barcode } of records.cartridges("value ->> 'isUnread'")) {
+    for (const barcode of shelf.unread()) {
       if (read.has(barcode)) continue;
       const advice = `run ${command(`rebuild ${barcode}`)} when it is there, or \`forget\``;
       const message = `cartridge ${barcode} may have newer packs, and was not read: ${advice}`;
@@ -309,7 +315,11 @@ export class TapeAdmin {
   async #read(barcode: string, isNamed: boolean): Promise<Outcome> {
     const { shelf } = this, { records } = shelf;
     if (this.dryRun) return ["done", "would be read"];
+    await shelf.loader.driveOf(barcode);
+    // Should reading fail, it stays in the records as one that may have packs.
+    if (records.cartridge(barcode) === null) records.put({ barcode, ...NO_LABEL_YET });
     using lease = await shelf.drives.lease({ barcode, purpose: "read" });
+    if (records.cartridge(barcode)?.id === NO_LABEL_YET.id) records.forget(barcode);
     const { label } = lease.tape;
     if (typeof label === "object" && records.get("set") === null) records.set("set", label.set);
     const set = records.get("set");

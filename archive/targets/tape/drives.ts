@@ -91,6 +91,11 @@ export class Drives implements Disposable {
     return this.#bays.some(({ turn }) => turn?.purpose === "write");
   }
 
+  /** Whether this process has the cartridge in a drive. */
+  has(barcode: string): boolean {
+    return this.#bays.some(({ mounted }) => mounted?.barcode === barcode);
+  }
+
   async lease(want: Want): Promise<Lease> {
     for (;;) {
       const bay = await this.#wait(want);

@@ -7,6 +7,10 @@ export interface Tapes extends Media {
   readonly drives: number;
   /** Where a pack is. Null if that is not known: reading it then says why, and loads nothing. */
   placeOf(key: string): { readonly barcode: string; readonly file: number } | null;
+  /** The cartridges that may have packs which the target does not list. */
+  unread(): Promise<string[]>;
+  /** Whether reading the cartridge needs no operator. */
+  isAtHand(barcode: string): Promise<boolean>;
   /** Gets a cartridge ready for reads that follow each other closely. Those tell of any failure. */
   load(barcode: string): Promise<void>;
   /** Keeps the alerts of cartridges current, and writes the catalog to tape when due, or `now`. */

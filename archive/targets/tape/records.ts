@@ -45,8 +45,11 @@ interface Facts {
   serial: number;
   /** The serial of the newest checkpoint that was begun or taken over. */
   checkpoint: number;
-  /** Of the last one that was written: its cartridge's id, and the last held object in it. */
-  saved: { cartridge: string | null; upTo: number };
+  /**
+   * Of the last one that was written: its cartridge's id, the last held object in it, and
+   * when all held objects were written.
+   */
+  saved: { cartridge: string | null; upTo: number; allAt?: number };
   /** The first change that no checkpoint has, and a count of all. */
   unsavedSince: number;
   changes: number;

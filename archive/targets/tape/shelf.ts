@@ -60,6 +60,10 @@ export class Shelf implements Disposable {
     throw new TapeError(`it has no cartridge ${barcode}: see ${command("list")}`);
   }
 
+  unread(): string[] {
+    return this.requireRecords().cartridges("value ->> 'isUnread'").map(({ barcode }) => barcode);
+  }
+
   async open(want: Want): Promise<Lease> {
     const { barcode } = want, { mistakenAt, trouble } = this.known(barcode);
     if (mistakenAt && ageOf(this.env.clock, mistakenAt) < MISTAKEN_MS) {

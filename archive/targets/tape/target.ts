@@ -74,6 +74,9 @@ export class TapeTarget implements Target, Tapes {
 
   async #hold(key: string, source: Source): Promise<void> {
     const records = this.shelf.requireRecords(), bytes = new Uint8Array(source.size);
+    const isLabel = key.startsWith("labels/");
+    // Its checkpoint would supersede those that have not been read.
+    if (isLabel) this.#requireAllRead("a newer catalog");
     for (let at = 0; at < bytes.length; at += CHUNK_BYTES) {
       await source.read(bytes.subarray(at, at + CHUNK_BYTES), at);
     }
@@ -82,7 +85,7 @@ export class TapeTarget implements Target, Tapes {
       records.run("INSERT INTO held VALUES (NULL, ?, ?)", key, bytes);
     });
     // Records that are rebuilt without the newest label would belong to a former volume.
-    if (key.startsWith("labels/")) await this.tend(true);
+    if (isLabel) await this.tend(true);
   }
 
   sizeOf(key: string): Promise<number> {
@@ -92,11 +95,15 @@ export class TapeTarget implements Target, Tapes {
   }
 
   #missing(key: string): never {
-    const [unread] = isPackKey(key) ? this.shelf.records.cartridges("value ->> 'isUnread'") : [];
-    if (unread === undefined) throw new TargetError(this.name, "missing", `${key} is missing`);
-    const { barcode } = unread;
+    if (isPackKey(key)) this.#requireAllRead(key);
+    throw new TargetError(this.name, "missing", `${key} is missing`);
+  }
+
+  #requireAllRead(what: string): void {
+    const [barcode] = this.shelf.unread();
+    if (barcode === undefined) return;
     const advice = `run ${command(`rebuild ${barcode}`)}, or \`forget\` if it is lost`;
-    throw new TapeError(`${key} may be on cartridge ${barcode}, which was not read: ${advice}`);
+    throw new TapeError(`${what} may be on cartridge ${barcode}, which was not read: ${advice}`);
   }
 
   #place(key: string): Place {
@@ -193,6 +200,17 @@ export class TapeTarget implements Target, Tapes {
     }
   }
 
+  unread(): Promise<string[]> {
+    return this.attempt(() => this.shelf.unread());
+  }
+
+  isAtHand(barcode: string): Promise<boolean> {
+    const { shelf: { drives, loader }, env: { host } } = this;
+    return this.attempt(async () =>
+      host.changer === null ? drives.has(barcode) : (await loader.presence())(barcode)
+    );
+  }
+
   async load(barcode: string): Promise<void> {
     try {
       using _lease = await this.shelf.open({ barcode, purpose: "recall" });
@@ -222,7 +240,7 @@ export class TapeTarget implements Target, Tapes {
 
   #isSaveDue(now: boolean): boolean {
     const { records, drives } = this.shelf, since = records.get("unsavedSince");
-    if (since === null) return false;
+    if (since === null) return this.writer.isSavedLongAgo();
     const age = ageOf(this.env.clock, since);
     return now || age >= this.env.saveEveryMs || (age >= CHEAP_SAVE_MS && drives.isWriting);
   }

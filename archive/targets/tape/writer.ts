@@ -8,15 +8,18 @@
  */
 
 import { DamageError, TargetError } from "../../errors.ts";
+import { DAY_MS } from "../../policy/units.ts";
 import type { Source } from "../target.ts";
 import { checkpointBody } from "./checkpoint.ts";
-import { TapeError, waitForLock } from "./hardware.ts";
+import { ageOf, TapeError, waitForLock } from "./hardware.ts";
 import type { Contents, Head } from "./layout.ts";
 import type { Cartridge, Place } from "./records.ts";
 import { command, type Shelf, UnfitCartridge } from "./shelf.ts";
 import { type Body, isFull, type Tape, UnreadableLabel } from "./tape.ts";
 
 const CHUNK_BYTES = 4 << 20;
+/** No checkpoint is read again, so none is relied on for longer. */
+const REWRITE_MS = 90 * DAY_MS;
 
 export class NoCartridge extends TapeError {}
 
@@ -102,23 +105,29 @@ export class Writer {
     return waitForLock(this.shelf.env, `held-${this.shelf.records.get("set")}`);
   }
 
+  isSavedLongAgo(): boolean {
+    const allAt = this.shelf.records.get("saved")?.allAt;
+    return allAt !== undefined && ageOf(this.shelf.env.clock, allAt) >= REWRITE_MS;
+  }
+
   /** Writes a checkpoint. */
   async save(): Promise<void> {
     using _lock = await this.lockHeld();
     const { records, env: { clock } } = this.shelf;
-    let begun = { upTo: 0, changes: records.get("changes"), at: 0 };
+    let begun = { upTo: 0, changes: records.get("changes"), at: 0 }, allAt = 0;
     await this.#write({
       contents: { kind: "checkpoint" },
       bodyOf: (head) => {
         const saved = records.get("saved");
         begun = { changes: records.get("changes"), upTo: records.lastHeld(), at: clock.now() };
         records.set("checkpoint", head.serial);
-        const after = saved?.cartridge === head.cartridge ? saved.upTo : 0;
-        return checkpointBody(records, head, after, begun.upTo);
+        const adds = saved?.cartridge === head.cartridge && !this.isSavedLongAgo();
+        allAt = adds && saved.allAt || begun.at;
+        return checkpointBody(records, head, adds ? saved.upTo : 0, begun.upTo);
       },
       readsBack: true,
       record: ({ cartridge }) => {
-        records.set("saved", { cartridge, upTo: begun.upTo });
+        records.set("saved", { cartridge, upTo: begun.upTo, allAt });
         const isAll = records.get("changes") === begun.changes;
         records.set("unsavedSince", isAll ? null : begun.at);
       },

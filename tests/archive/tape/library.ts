@@ -233,10 +233,10 @@ export class ModelLibrary {
   }
 
   /** The model's own work. */
-  uncharged(work: () => void): void {
-    const began = this.realTime?.() ?? 0;
-    work();
+  uncharged<T>(work: () => T): T {
+    const began = this.realTime?.() ?? 0, result = work();
     this.#unchargedMs += (this.realTime?.() ?? 0) - began;
+    return result;
   }
 
   get(barcode: string): Cartridge {

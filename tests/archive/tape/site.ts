@@ -74,7 +74,13 @@ export class TapeSite extends Rig implements AsyncDisposable {
       );
     }
     this.#kills.push(env.kill);
-    return { ...env, clock, targets };
+    const create = () => {
+      const file = env.spool.create(), { library } = this;
+      const write: typeof file.write = (...args) => library.uncharged(() => file.write(...args));
+      const read: typeof file.read = (...args) => library.uncharged(() => file.read(...args));
+      return { ...file, write, read };
+    };
+    return { ...env, clock, targets, spool: { ...env.spool, create } };
   }
 
   /** The tape target of a new process. */

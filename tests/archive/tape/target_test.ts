@@ -11,7 +11,7 @@ import { StDrive } from "../../../archive/targets/tape/st.ts";
 import { sourceOf } from "../../../archive/targets/target.ts";
 import { KILLED } from "../model/site.ts";
 import { assertReads, keysOf, LARGE, SMALL, targetSuite } from "../targets/suite.ts";
-import { type Layout, MIB, TapeSite } from "./site.ts";
+import { HOUR, type Layout, MIB, TapeSite } from "./site.ts";
 
 const PACK = LARGE.subarray(0, MIB);
 
@@ -255,12 +255,36 @@ Deno.test("tape: a pack that may be on an unread cartridge is not missing", asyn
   const slot = slots.indexOf(site.library.get("A02")), [away] = slots.splice(slot, 1, null);
   assert.match(await site.admin((a) => a.rebuild([])), /failed: cartridge A02 may have newer/);
   await assert.rejects(site.target().sizeOf("packs/b"), /may be on cartridge A02/);
+  await assert.rejects(site.target().store("labels/2", sourceOf(SMALL)), /newer catalog may be on/);
+  const doubts = async () => [await site.target().unread(), await site.target().isAtHand("A02")];
+  assert.deepEqual(await doubts(), [["A02"], false]);
   slots[slots.length - 1] = away;
   assert.equal(await site.admin((a) => a.import([])), "done: cartridge A02: imported");
+  assert.deepEqual(await doubts(), [[], true]);
   await assertReads(site.target(), "packs/b", PACK);
   await site.admin((a) => a.forget(["A02"]));
   await assert.rejects(site.target().sizeOf("packs/b"), { kind: "missing" });
+  await site.endAll();
+  away!.bad.add(0).add(2);
+  assert.match(await site.admin((a) => a.rebuild([])), /^failed: cartridge A02: no label/);
+  await assert.rejects(site.target().sizeOf("packs/b"), /may be on cartridge A02/);
+  away!.bad.clear();
   assert.match(await site.admin((a) => a.rebuild(["A02"])), /packs on it: 1/);
+});
+
+Deno.test("tape: a checkpoint is not relied on for more than 90 days", async () => {
+  await using site = await labelled();
+  const target = site.target(), cartridge = site.library.get("A01");
+  await target.store("labels/1", sourceOf(SMALL));
+  for (const [days, files] of [[89, 2], [2, 3], [2, 3]]) {
+    site.now += days * 24 * HOUR;
+    await target.tend(false);
+    assert.equal(cartridge.files().length, files);
+  }
+  await site.loseAll();
+  cartridge.bad.add(2);
+  await site.admin((admin) => admin.rebuild([]));
+  await assertReads(site.target(), "labels/1", SMALL);
 });
 
 Deno.test("tape: records that are behind learn what another host has appended", async () => {
@@ -300,6 +324,7 @@ Deno.test("tape: the operator of a lone drive is asked, and a wrong cartridge is
   await assert.rejects(assertReads(target, "packs/a", PACK), /insert cartridge A01 into .dev.nst0/);
   drive.insert(library.get("A01"));
   await assertReads(target, "packs/a", PACK);
+  assert.deepEqual([await target.isAtHand("A01"), await target.isAtHand("A02")], [true, false]);
 });
 
 Deno.test("tape: the status of mtx is read, and only a tape device is opened", async () => {
