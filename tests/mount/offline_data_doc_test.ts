@@ -5,10 +5,12 @@ import { mountTest, type Ran, run, TestVolume } from "../helpers/volume.ts";
 
 const root = new URL("../../", import.meta.url);
 const page = Deno.readTextFileSync(new URL("docs/offline-data.md", root));
-const [functions, copyAway, dump, release, read, restore, ...more] = [
+const [functions, copyAway, release, read, ...more] = [
   ...page.matchAll(/```sh\n([^]*?)```/g),
 ]
   .map((m) => m[1]!);
+const [dump, restore] = ["dump", "restore"]
+  .map((name) => Deno.readTextFileSync(new URL(`docs/examples/${name}.sh`, root)));
 
 const TREE = String.raw`
   mkdir -p project/notes project/none; chmod 2750 project/notes; chown 7:8 project/none
