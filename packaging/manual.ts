@@ -63,7 +63,11 @@ const archivePage = (archive: Described): string =>
   "The subcommands work whether or not the agent is running. They need root; other users can run\n" +
   "status and stage on files that they may read.\n" +
   `.SH OPTIONS\n${optionsOf(archive)}.SH SUBCOMMANDS\n` +
-  archive.subcommands.map((sub) => sectionOf("scoutfs archive", sub)).join("") +
+  archive.subcommands.flatMap((sub) =>
+    sub.subcommands.length === 0
+      ? sectionOf("scoutfs archive", sub)
+      : sub.subcommands.map((verb) => sectionOf(`scoutfs archive ${sub.entry.name}`, verb))
+  ).join("") +
   ".SH EXIT STATUS\n0 success, 1 a file failed or an alert stands, 64 wrong use.\n" +
   `.SH FILES\n${entryOf("/etc/scoutfs/archive.toml", "See scoutfs-archive.toml(5).")}` +
   see("scoutfs");

@@ -53,8 +53,9 @@ async function perform(
 ): Promise<void> {
   if (verb === "label") return await admin.label(barcodes, reuse);
   if (verb === "list") {
+    const cartridges = await admin.list();
     report.result(null, row("BARCODE", "STATE", "PLACE", "CONTENTS"));
-    for (const cartridge of await admin.list()) report.result(cartridge, listRow(cartridge));
+    for (const cartridge of cartridges) report.result(cartridge, listRow(cartridge));
   } else if (verb === "save") {
     const saved = await admin.save(),
       done = `${dryRun ? "would write" : "wrote"} the catalog to tape`;
