@@ -12,7 +12,7 @@ import { createServer, type Server, type Socket } from "node:net";
 import { createInterface } from "node:readline";
 import { type Kernel, machineArguments } from "./system.ts";
 
-const COMMAND_MS = 15 * 60_000;
+const COMMAND_MS = 30 * 60_000;
 
 /** The guest's side: a script comes as a line of base64, and its status and output go back so. */
 export const GUEST_INIT = `stty -F /dev/ttyS1 raw -echo; stty -F /dev/ttyS2 raw -echo
@@ -72,6 +72,7 @@ export class Guest {
           ...["-drive", `if=none,id=disk${i},format=raw,file=${file},file.locking=off`],
           ...["-device", `virtio-blk-pci,drive=disk${i},share-rw=on`],
         ]),
+        ...this.rack.devices,
       ],
       stdin: "null",
     }).spawn();
@@ -155,7 +156,13 @@ export class Rack implements AsyncDisposable {
   /** The guests' /dev/vda and /dev/vdb. */
   readonly disks: readonly string[];
 
-  constructor(readonly dir: string, kernels: readonly Kernel[], diskBytes: number) {
+  constructor(
+    readonly dir: string,
+    kernels: readonly Kernel[],
+    diskBytes: number,
+    /** Further arguments of QEMU. */
+    readonly devices: readonly string[] = [],
+  ) {
     this.guests = kernels.map((kernel, nr) => new Guest(nr, kernel, this));
     this.disks = [`${dir}/meta`, `${dir}/data`];
     for (const disk of this.disks) {

@@ -12,6 +12,7 @@ const TOOLS = ["dash", "mount", "umount", "timeout", "flock", "sync"];
 const MODULES = [
   ...["virtio_ring", "virtio", "virtio_pci_legacy_dev", "virtio_pci_modern_dev", "virtio_pci"],
   ...["virtio_blk", "failover", "net_failover", "virtio_net", "fuse", "loop"],
+  ...["scsi_common", "scsi_mod", "virtio_scsi", "st", "sg"],
 ];
 const ROOT = new URL("../..", import.meta.url).pathname;
 
@@ -42,10 +43,13 @@ export function sh(script: string): string {
 
 export class GuestSystem {
   readonly #root: string;
+  /** The folder with `bin/deno` and `dist`, in the guest. */
+  readonly program: string;
 
   /** Makes it below `dir`. `init` is what the booted system does, as a script of the shell. */
   constructor(private readonly dir: string, init: string) {
     const root = this.#root = `${dir}/system`, program = `${dir}/program`;
+    this.program = `${program}/lib/scoutfs`;
     sh(
       `mkdir -p ${root}/{usr/bin,bin,etc,proc,sys,dev,tmp,run,mnt,var/cache} ${root}${dir} ${program}/sbin
       cp $(command -v busybox) ${root}/bin/busybox

@@ -1,0 +1,143 @@
+/**
+ * The tape target on Linux's own `st` driver and `mtx`: a guest of QEMU with a library that `tgt`
+ * emulates. Not part of the suite: it takes minutes, and fetches a kernel.
+ *
+ *     deno run -A tests/kernels/tape.ts [linux-image-*.deb]
+ */
+
+import assert from "node:assert/strict";
+import { ensurePackages } from "../setup.ts";
+import { type Guest, GUEST_INIT, Rack } from "./guests.ts";
+import { fetchKernel, GuestSystem, sh } from "./system.ts";
+import { TgtLibrary } from "./tgt.ts";
+
+const CARTRIDGES = { A01: 8, A02: 8, A03: 8, A04: 8, A05: 8, S01: 40, S02: 40, L01: 8 };
+const SUITE = "tests/kernels/tape_suite.ts";
+
+/** Before each script. The kernel numbers the devices in the order in which they answer. */
+const PRELUDE = `cd /tmp
+device() { ls /sys/bus/scsi/devices/0:0:$1:0/$2 | grep -x "$3"; }
+FIRST=/dev/$(device 1 scsi_tape 'nst[0-9]'); SECOND=/dev/$(device 2 scsi_tape 'nst[0-9]')
+CHANGER=/dev/$(device 3 scsi_generic 'sg.*')
+archive() { scoutfs archive "$@"; }
+volume() {
+  scoutfs mkfs -f -A -Q 0,127.0.0.1,47000 /dev/vda /dev/vdb >/dev/null
+  mount -t scoutfs -o metadev_path=/dev/vda,quorum_slot_nr=0 /dev/vdb /mnt
+}
+same() { (cd /mnt; md5sum -c -s /tmp/sums); }
+refused() { if "$@"; then echo "it worked: $*"; exit 1; fi; }
+load() {
+  for drive in 0 1; do mtx -f $CHANGER unload $(mtx -f $CHANGER status |
+    sed -n 's/.*Storage Element \\([0-9]*\\):Empty.*/\\1/p' | head -1) $drive >/dev/null 2>&1 || true; done
+  mtx -f $CHANGER load $(mtx -f $CHANGER status | sed -n "s/.*Element \\([0-9]*\\):Full :VolumeTag=$1.*/\\1/p") 0
+}
+`;
+
+const CONFIGURE = `mkdir -p /etc/scoutfs
+config() { printf 'mount = "/mnt"\\nsettle = "0s"\\npack_size = "2M"\\n[target.%s]\\n%b\\n' "$@"; }
+library="changer = '$CHANGER'\\ndrives = ['$FIRST', '$SECOND']"
+config lto "$library\\nbarcodes = 'A*'" >/etc/scoutfs/archive.toml
+config suite "$library\\nbarcodes = 'S*'" >suite.toml
+config lone "drives = '$FIRST'" >lone.toml
+config rewinding "drives = '/dev/st0'" >rewinding.toml`;
+
+type Step = [what: string, script: string, ...expected: RegExp[]];
+
+const stepsOf = (program: string): Step[] => [
+  ["the kernel sees the library", `${CONFIGURE}; uname -r; mtx -f $CHANGER status`, /Tag=A01/],
+  [
+    "only blank cartridges are labelled",
+    `load A05; echo precious >foreign; tar -cf $FIRST foreign
+    refused archive tape label; refused archive tape label -c rewinding.toml X
+    load A05; tar -xOf $FIRST`,
+    /A04: labelled\n.*A05: it is a tape of another program[^]*rewinds when[^]*precious$/,
+  ],
+  [
+    "files are archived over three cartridges",
+    `volume; mkdir /mnt/d; cd /mnt
+    for i in $(seq 30); do head -c $((i * 20000)) /dev/urandom >d/$i; done
+    head -c 5000000 /dev/urandom >large; md5sum large d/* >/tmp/sums
+    archive init; archive run --once; archive tape list`,
+    /A01 +full[^]*A02 +full[^]*A03 +open[^]*A04 +empty/,
+  ],
+  [
+    "they are released, and the agent recalls them while a command uses the drives too",
+    `archive release -r /mnt; scoutfs archive run >agent.log 2>&1 & agent=$!
+    for file in /mnt/d/*; do cat $file >/dev/null & readers="$readers $!"; done
+    wait $readers; same; archive verify; kill $agent; wait $agent; refused grep error agent.log`,
+    /released 31 files[^]*copies: \d+ good$/,
+  ],
+  [
+    "an exported cartridge is asked for",
+    `archive release -r /mnt; archive tape export A01; refused archive stage -r /mnt
+    archive tape import; archive stage -r /mnt; same`,
+    /exported to mail slot[^]*A01 is not in the library[^]*A01: imported/,
+  ],
+  [
+    "the tapes alone restore the volume",
+    `umount /mnt; rm -r /var/lib/scoutfs /var/spool/scoutfs; volume
+    refused archive restore --all; archive tape rebuild; archive restore --all; archive adopt
+    archive stage -r /mnt; same; echo more >/mnt/more; archive run --once`,
+    /no records[^]*staged 31 files[^]*copied 1 file/,
+  ],
+  [
+    "mt and tar alone read the tapes",
+    `mkdir plain; cd plain
+    for barcode in A01 A02 A03; do
+      load $barcode; file=0
+      while mt-st -f $FIRST asf $file && tar -b 512 -xf $FIRST; do file=$((file + 1)); done 2>/dev/null
+    done
+    cat large.scoutfs-part-* >large; md5sum -c -s /tmp/sums; ls .archive/tape/objects/labels`,
+    /0000000002$/,
+  ],
+  [
+    "the operator of a lone drive is asked",
+    `load A04; archive tape label -c lone.toml L01 >lone.log 2>&1 & command=$!
+    until grep -q insert lone.log; do kill -0 $command; sleep 1; done
+    load L01; wait $command; cat lone.log`,
+    /ejected a cartridge \(A04\)[^]*insert cartridge L01[^]*L01: labelled/,
+  ],
+  [
+    "the targets' common suite passes",
+    `archive tape label -c suite.toml; cd ${program}; DENO_DIR=/var/cache/scoutfs \\
+    bin/deno run -q -A --no-config --no-lock --node-modules-dir=manual dist/${SUITE} /tmp/suite.toml`,
+    /ok: objects of all sizes[^]*ok: no key leads outside/,
+  ],
+];
+
+async function run(guest: Guest, [what, script, ...expected]: Step): Promise<void> {
+  const began = performance.now(), output = await guest.sh(PRELUDE + script);
+  console.log(output.replace(/^/gm, "    "));
+  for (const pattern of expected) assert.match(output, pattern);
+  console.log(`ok: ${what} (${Math.round((performance.now() - began) / 1000)} s)`);
+}
+
+async function trial(dir: string): Promise<void> {
+  const system = new GuestSystem(dir, GUEST_INIT);
+  for (const name of ["mtx", "mt-st", "tar"]) system.addProgram(sh(`command -v ${name}`).trim());
+  for (const file of [SUITE, "tests/archive/targets/suite.ts"]) {
+    const text = Deno.readTextFileSync(new URL(`../../${file}`, import.meta.url));
+    system.addScript(`${system.program}/dist/${file}`, text);
+  }
+  const kernel = system.withKernel(Deno.args[0] ?? fetchKernel("linux-image-amd64", dir));
+  await using library = new TgtLibrary(`${dir}/library`, CARTRIDGES);
+  library.setUp();
+  await using rack = new Rack(dir, [kernel], 2 ** 30, library.qemuArguments);
+  const [guest] = rack.guests;
+  await guest.powerOn();
+  for (const step of stepsOf(system.program)) await run(guest, step);
+  library.protect(true);
+  await run(guest, [
+    "write protection is told",
+    "load A05; echo again >/mnt/more; refused archive run --once",
+    /it is write-protected/,
+  ]);
+}
+
+ensurePackages(["qemu", "iscsi", "busybox", "cpio", "xz", "tgt", "mtx", "mt"]);
+const dir = Deno.makeTempDirSync({ prefix: "scoutfs-tape-" });
+try {
+  await trial(dir);
+} finally {
+  Deno.removeSync(dir, { recursive: true });
+}
