@@ -8,7 +8,9 @@ import { leaveClean, type TestHost, withHosts } from "../helpers/hosts.ts";
 import { freePort } from "../helpers/ports.ts";
 import { tmpfs } from "./beds.ts";
 
-const MIB_PER_SECOND = 16, FILES_A_MOVER = 384;
+/** Low enough that two processors, which all mounts and agents share, are not the limit. */
+const MIB_PER_SECOND = 8, FILES_A_MOVER = 320;
+const SETTINGS = `settle = 0\npack_size = "32 MiB"\ncopy_rate = "${MIB_PER_SECOND} MiB/s"`;
 
 async function copiedBy(port: number): Promise<number> {
   const text = await fetch(`http://127.0.0.1:${port}/metrics`).then((r) => r.text(), () => "");
@@ -21,7 +23,7 @@ async function timeOf(hosts: TestHost[], files: number): Promise<number> {
   const agents = hosts.map((host) =>
     new HostAgent(
       host,
-      `settle = 0\ncopy_rate = "${MIB_PER_SECOND} MiB/s"\nmetrics = "127.0.0.1:${ports[host.nr]}"`,
+      `${SETTINGS}\nmetrics = "127.0.0.1:${ports[host.nr]}"`,
     )
   );
   await Promise.all(hosts.map((host) => host.mount()));
@@ -31,7 +33,7 @@ async function timeOf(hosts: TestHost[], files: number): Promise<number> {
   const began = performance.now();
   for (const agent of agents) agent.start();
   const copied = async () => (await Promise.all(ports.map(copiedBy))).reduce((a, b) => a + b);
-  while (await copied() < files) await pause(100);
+  while (await copied() < files) await pause(250);
   const seconds = (performance.now() - began) / 1000;
   assert.equal(JSON.parse(await agents[0].must("status", "--json")).backlog.files, 0);
   assert.equal(await copied(), files);

@@ -13,6 +13,8 @@ import type { Media } from "../../../archive/targets/target.ts";
 import { TargetError } from "../../../archive/errors.ts";
 import { Rig } from "../agent/rig.ts";
 import { rule } from "../model/site.ts";
+import { loadsOf } from "../tape/scenes.ts";
+import { TapeSite } from "../tape/site.ts";
 import { Cluster, YEAR_MS } from "./cluster.ts";
 
 const RATE = 8192, SIZE = 4096;
@@ -234,4 +236,22 @@ Deno.test("the keeper reads tapes for other nodes' waiters, and tells them of fa
   assert.deepEqual([y.mount.failed.length, namesIn(rig, "requests").length], [1, 1]);
   await y.kill();
   await cluster.until(() => namesIn(rig, "requests").length === 0);
+});
+
+Deno.test("a library loads a cartridge once for all readers of another node", async () => {
+  await using site = await TapeSite.begin();
+  site.set({ keepers: ["x"] });
+  const files = site.files(20, 5000);
+  await site.release({ wait: true });
+  await site.endAll();
+  await using cluster = new Cluster(site);
+  const targets = new Map([["lto", new ElsewhereTarget("lto", "x")]]);
+  const loads = () => loadsOf(site).reduce((a, b) => a + b, 0), before = loads();
+  const y = await cluster.start("y", { adapt: (env) => ({ ...env, targets }) });
+  await cluster.start("x");
+  for (const { ino } of files.toReversed()) y.mount.waiting.add(ino);
+  await cluster.until(() => y.mount.waiting.size === 0, 600_000);
+  for (const file of files) file.reads();
+  assert.equal(loads() - before, 1);
+  assert.deepEqual([y.mount.failed, [...y.env.monitor.alerts]], [[], []]);
 });
