@@ -6,6 +6,7 @@
 
 import type { InodeInfo, Position } from "../../fs/live/volume.ts";
 import { loadedAhead } from "../ahead.ts";
+import { isTargetFailure } from "../errors.ts";
 import { Dispatcher, type Due } from "../nodes/dispatcher.ts";
 import type { Member } from "../nodes/member.ts";
 import type { Archive } from "../state/home.ts";
@@ -94,9 +95,19 @@ function shared(agent: Agent, walk: Walk, settleMs: number, team: Team | undefin
     const committedSeq = await agent.volume.committedSeq();
     const needy = await needyOf(agent, (await survey(agent, entries)).files, committedSeq);
     const files = await settledOf(agent, needy.files, settleMs, committedSeq);
-    return { files, committedSeq, isLast: files.length < needy.files.length };
+    const isLast = files.length < needy.files.length;
+    return { files: await forOwnTargets(agent, files), committedSeq, isLast };
   };
   return team === undefined ? walk : new Dispatcher(agent, team.member).ahead(walk, dueOf);
+}
+
+/** Where the catalog is on tape, only the keeper can tell that this volume is a snapshot. */
+async function forOwnTargets({ destinations }: Agent, files: Subject[]): Promise<Subject[]> {
+  const foreign = new Set<string>(), namesOf = ({ verdict }: Subject) => verdict?.copies ?? [];
+  for (const name of new Set(files.flatMap(namesOf))) {
+    if (isTargetFailure(await destinations.reach(name), "foreign")) foreign.add(name);
+  }
+  return files.filter((file) => !namesOf(file).some((name) => foreign.has(name)));
 }
 
 async function needyOf(agent: Agent, all: readonly Subject[], committedSeq: number) {
@@ -105,13 +116,6 @@ async function needyOf(agent: Agent, all: readonly Subject[], committedSeq: numb
     if (file.info.dataSeq <= committedSeq && await copies.needsPacking(file)) files.push(file);
   }
   return { files, copies };
-}
-
-/** Also what a clock that was far ahead has queued: it would wait for as long. */
-async function* queuedUntil({ volume, clock }: Agent, until: number): Walk {
-  yield* TO_COPY.walk(volume, until);
-  if (until === 0 || until === FOREVER) return;
-  yield* TO_COPY.walk(volume, FOREVER, { seq: clock.now() + 2 * MAX_PAUSE_MS, ino: 0 });
 }
 
 export const copyQueued = (agent: Agent, until: number): Promise<void> =>
@@ -142,7 +146,10 @@ async function copyFromQueue(
     if (outcome.reason !== null && until === FOREVER) failed.add(outcome.ino);
     log(outcome);
   }, team?.hasGrown);
-  for await (const entries of shared(agent, queuedUntil(agent, until), 0, team)) {
+  const walk = until === 0 || until === FOREVER
+    ? TO_COPY.walk(agent.volume, until)
+    : TO_COPY.due(agent.volume, until, MAX_PAUSE_MS);
+  for await (const entries of shared(agent, walk, 0, team)) {
     const committedSeq = await agent.volume.committedSeq();
     const { files } = await survey(agent, entries.filter(({ ino }) => !failed.has(ino)));
     await copier.add(files.filter(isDue), await Copies.of(agent), committedSeq);

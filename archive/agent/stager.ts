@@ -230,7 +230,7 @@ export class Stager {
   /** The files of the queue that are due and not under way. */
   async *#queued(): AsyncIterable<Subject[]> {
     const { agent } = this;
-    for await (const entries of TO_STAGE.walk(agent.volume, agent.clock.now())) {
+    for await (const entries of TO_STAGE.due(agent.volume, agent.clock.now(), MAX_PAUSE_MS)) {
       const due = entries.filter(({ ino }) => !this.#requested.has(ino));
       if (due.length > 0) yield (await survey(agent, due)).files;
     }

@@ -1,6 +1,7 @@
 /** Queues of inodes, ordered by a time: `indx` attributes, which the volume sorts for us. */
 
 import type { InodeInfo, Position, Volume } from "../../fs/live/volume.ts";
+import { DAY_MS } from "../policy/units.ts";
 
 export const START: Position = { seq: 0, ino: 0 };
 export const FOREVER = Number.MAX_SAFE_INTEGER;
@@ -38,6 +39,13 @@ export class Queue {
   async head(volume: Volume, until: number, from: Position): Promise<Position[]> {
     for await (const entries of this.walk(volume, until, from)) return entries;
     return [];
+  }
+
+  /** What is due at `now`, and what only a clock that was ahead can have put beyond `maxPauseMs`. */
+  async *due(volume: Volume, now: number, maxPauseMs: number): AsyncIterable<Position[]> {
+    yield* this.walk(volume, now);
+    // With room for the entries that the caller makes meanwhile.
+    yield* this.walk(volume, FOREVER, { seq: now + maxPauseMs + DAY_MS, ino: 0 });
   }
 
   /** Batches, oldest first; `seq` is the time. */

@@ -207,18 +207,21 @@ class Soak {
 
   /** The agents alone must catch up. Then each node reads all from the target, and a restore too. */
   async end(): Promise<void> {
-    const [first] = this.#agents, { mnt } = first.host;
+    // Beside the keeper, whose spool's lock keeps two catalog points apart.
+    const keeper = this.#keeper, { mnt } = keeper.host;
     for (const host of this.hosts) await host.sh("sync -f .");
-    const backlog = async () => JSON.parse(await first.must("status", "--json")).backlog.files;
+    const backlog = async () => JSON.parse(await keeper.must("status", "--json")).backlog.files;
     await eventually("an empty backlog", async () => await backlog() === 0, 1000);
     for (const agent of this.#agents) {
-      await agent.must("release", "-r", agent.host.mnt);
-      const wereOffline = await Promise.all(this.#files.map((file) => file.check(agent.host.mnt)));
-      assert.ok(wereOffline.every(Boolean));
+      // An agent that is late with its last waiter stages that file once more.
+      await eventually("all files to be read from the target", async () => {
+        await agent.must("release", "-r", agent.host.mnt);
+        return (await Promise.all(this.#files.map((f) => f.check(agent.host.mnt)))).every(Boolean);
+      });
     }
-    await first.must("run", "--once");
-    await first.must("verify");
-    await first.must("restore", "--at", "now", "--to", `${mnt}/then`, "h0", "h1", "h2");
+    await keeper.must("run", "--once");
+    await keeper.must("verify");
+    await keeper.must("restore", "--at", "now", "--to", `${mnt}/then`, "h0", "h1", "h2");
     await Promise.all(this.#files.map((file) => file.check(`${mnt}/then`)));
     for (const agent of this.#agents) assert.equal(await agent.end(), 0);
     await leaveClean(this.hosts);

@@ -6,7 +6,7 @@ import { agentOf } from "../../../archive/agent/destinations.ts";
 import type { ArchiveEnv } from "../../../archive/env.ts";
 import { runningAgents } from "../../../archive/nodes/roster.ts";
 import { restore } from "../../../archive/restore/restore.ts";
-import { TO_COPY } from "../../../archive/state/queues.ts";
+import { TO_COPY, TO_STAGE } from "../../../archive/state/queues.ts";
 import { DeposedError, takeTerm, takeTermAfter } from "../../../archive/state/term.ts";
 import { ElsewhereTarget } from "../../../archive/targets/elsewhere.ts";
 import type { Media } from "../../../archive/targets/target.ts";
@@ -174,13 +174,28 @@ Deno.test("a mover with other rules copies nothing to its own choice of targets"
   assert.deepEqual(rig.places.b.packs(), []);
 });
 
+Deno.test("movers get no jobs for a target that the keeper finds foreign", async () => {
+  const rig = await Rig.make(["a"], SHARING);
+  await using cluster = new Cluster(rig);
+  (await cluster.start("x")).step = (what) => {
+    if (what.startsWith("a: ")) throw new TargetError("a", "foreign", "this is a snapshot");
+  };
+  await cluster.start("y");
+  backlog(rig, 12);
+  await rig.sleep(10_000);
+  assert.deepEqual(rig.places.a.packs(), []);
+});
+
 Deno.test("a retry that a clock put a year ahead is not waited for", async () => {
   const rig = await Rig.make(["a"], { rules: [rule("", [])] }), f = rig.file("f");
   await rig.once();
   rig.disk.edit(f.ino).xattrs.set(...TO_COPY.entry(rig.now + YEAR_MS));
   rig.set({ rules: [rule("", ["a"])], catalog: everyMs(YEAR_MS) });
   await rig.whileRunning(() => rig.sleep(3000));
-  assert.notEqual(f.stamp(), null);
+  assert.equal(await rig.release(), "f done");
+  rig.disk.edit(f.ino).xattrs.set(...TO_STAGE.entry(rig.now + YEAR_MS));
+  await rig.whileRunning(() => rig.sleep(3000));
+  f.reads();
 });
 
 /** Target t is a tape on host x. */
