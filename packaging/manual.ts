@@ -75,7 +75,8 @@ const archivePage = (archive: Described): string =>
 /** A heading, table, example or paragraph of Markdown. */
 function troffOfBlock(block: string): string {
   if (block.startsWith("```")) return `.PP\n.nf\n${troff(block.replace(/^```.*\n?/gm, ""))}.fi\n`;
-  const text = block.replace(/\[([^\]]+)\]\([^)]+\)|`/g, "$1");
+  const text = block.replace(/\[([^\]]+)\]\([^)]+\)|`/g, "$1")
+    .replace(/\*\*(\w[^*]*)\*\*/g, "$1");
   if (text.startsWith("#")) return `.SH ${text.replace(/^#+ /, "").toUpperCase()}\n`;
   if (!text.startsWith("|")) return `.PP\n${troff(text)}\n`;
   const rows = text.split("\n").slice(2).map((row) => row.split(/ *\| */).slice(1));
@@ -85,9 +86,11 @@ function troffOfBlock(block: string): string {
 }
 
 function archiveConfigPage(): string {
-  const page = Deno.readTextFileSync(new URL("../docs/archive-config.md", import.meta.url));
+  const blocks = ["archive-config", "tape", "reclaiming", "archive-cluster", "gateways"]
+    .map((name) => Deno.readTextFileSync(new URL(`../docs/${name}.md`, import.meta.url)))
+    .flatMap((page) => page.trim().split("\n\n"));
   return head("scoutfs-archive.toml", "configuration of the ScoutFS archive agent", 5) +
-    page.trim().split("\n\n").map(troffOfBlock).join("") + see("scoutfs-archive");
+    blocks.map(troffOfBlock).join("") + see("scoutfs-archive");
 }
 
 /** Pages by file name. */
