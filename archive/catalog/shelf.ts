@@ -89,10 +89,10 @@ export function supersedes(base: Shelved | null, other: Shelved | Unreadable): b
 }
 
 /** A keeper that stood still may add to a point that is merged by then. Any later state does as well. */
-function rebased(point: Shelved, base: Shelved | null): Shelved {
+function rebased(point: Shelved, base: Shelved | null, merged: ReadonlySet<string>): Shelved {
   const { head, head: { previous } } = point;
   if (base?.head.era !== head.era || point.nr === undefined || previous === null) return point;
-  if (previous.nr > base.head.merged!.upTo) return point;
+  if (previous.nr > base.head.merged!.upTo && !merged.has(previous.id)) return point;
   return { ...point, head: { ...head, previous: { ...previous, id: base.head.id } } };
 }
 
@@ -118,13 +118,15 @@ export async function readShelf(target: Target, archive: string): Promise<Shelf>
   const base = all.filter((slot) => "head" in slot)
     .findLast(({ key, head }) => key.startsWith(BASES) && head.merged) ?? null;
   const rest = all.filter((slot) => !supersedes(base, slot));
+  const superseded = all.filter((slot) => supersedes(base, slot));
+  const merged = new Set(superseded.flatMap((slot) => "head" in slot ? [slot.head.id] : []));
   return {
     target,
     base,
     live: rest.filter((slot) => "head" in slot).filter(({ head }) => !head.merged?.retired)
-      .map((point) => rebased(point, base)).sort((a, b) => comparePoints(a.head, b.head)),
+      .map((point) => rebased(point, base, merged)).sort((a, b) => comparePoints(a.head, b.head)),
     unreadable: rest.filter((slot) => "error" in slot),
-    superseded: all.filter((slot) => supersedes(base, slot)),
+    superseded,
     lastNr: numbers.at(-1) ?? 0,
   };
 }

@@ -20,7 +20,7 @@ export interface Dead {
   readonly pack: Stocked;
   /** The edition that has what is needed of it. */
   readonly heir: Stocked | null;
-  /** Nothing tells its age: it may be all that has a version of a file. */
+  /** No expired point has its record: it may be all that has a version of a file. */
   readonly mayBeYoung: boolean;
 }
 
@@ -111,9 +111,7 @@ export class Judgement {
       for (const other of ids) if (await needs.addFilesIn(other)) inUse.push(other);
     }
     if (needs.namedEditions(id).size === 0) {
-      for (const pack of all) {
-        if (isOld || pack.record === null) this.dead.push({ pack, heir: null, mayBeYoung: !isOld });
-      }
+      for (const pack of all) this.dead.push({ pack, heir: null, mayBeYoung: !isOld });
       return;
     }
     const editions = all.filter((pack) => !removing.has(pack.id)), [latest] = editions;

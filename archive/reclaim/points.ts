@@ -46,12 +46,17 @@ function expiredOf({ live }: Shelf, now: number, keepMs: number): Shelved[] {
   return expired;
 }
 
-/** Whether no later point adds to an earlier one, or leaves files to an earlier era. */
+/**
+ * Whether it leaves no files to an earlier era, and no later point that came by a drain adds to an
+ * earlier one: without a number, that link would look broken.
+ */
 function isCut({ live }: Shelf, point: Shelved): boolean {
   const at = live.indexOf(point), earlier = new Set(live.slice(0, at).map(({ head }) => head.id));
   earlier.delete(point.head.id);
   return !point.head.partial &&
-    live.slice(at + 1).every(({ head }) => !earlier.has(head.previous?.id ?? ""));
+    live.slice(at + 1).every(({ nr, head }) =>
+      nr !== undefined || !earlier.has(head.previous?.id ?? "")
+    );
 }
 
 /** `names`: the catalog targets. Another's points go when theirs begin later. */

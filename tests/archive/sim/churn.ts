@@ -51,8 +51,8 @@ export class Churn {
       const project = `${this.pick(files)[0].split("/")[0]}/`;
       for (const [path] of files.filter(([path]) => path.startsWith(project))) this.#end(path);
     }
-    for (let lacking = this.population - files.length; lacking > 8;) {
-      const project = `p${this.#names++}`, count = 5 + random.below(15);
+    for (let lacking = this.population - files.length; lacking > 4;) {
+      const project = `p${this.#names++}`, count = 3 + random.below(8);
       for (let i = 0; i < count; i++) this.#write(`${project}/f${i}`);
       lacking -= count;
     }
