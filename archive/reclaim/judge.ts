@@ -2,7 +2,7 @@
  * Decides what becomes of each pack, and changes nothing. The editions of a pack are judged together.
  *
  * Invariant: a pack is dead only if no file has a stamp of it, and either nothing of its editions is
- * needed, or the latest has all that is, with every copy verified and its record in the catalog.
+ * needed, or the latest has all that is, with every copy verified.
  */
 
 import type { FsError } from "../../fs/io/errors.ts";
@@ -35,8 +35,6 @@ export interface Judging {
   readonly now: number;
   /** Packs whose removal has begun. */
   readonly removing: ReadonlySet<string>;
-  /** A dry run has written no point, which would have the latest records. */
-  readonly dryRun: boolean;
   /** Whether packs may be thawed, and cartridges loaded, to make them smaller. */
   readonly fetchesAll: boolean;
 }
@@ -144,7 +142,6 @@ export class Judgement {
     );
     if (from.length > 0) this.restampings.push({ from, to: latest });
     if (!isWhole || all.length === 1) return;
-    if (!this.judging.dryRun && !needs.catalog.wasVerified(latest.id)) return;
     const lacking = needs.contentsIn(latest.id).difference(await this.#contentsOf(latest));
     let lacksAny = false;
     for (const pack of all.filter((other) => other !== latest)) {

@@ -126,7 +126,7 @@ class Pass {
   }
 
   async plan(): Promise<Plan> {
-    const { agent, options: { dryRun = false, trustsClock, term } } = this, now = this.#now;
+    const { agent, options: { dryRun, trustsClock, term } } = this, now = this.#now;
     await this.#remover.requireTerm();
     if (await agent.home.get("partial") === true) {
       const advice = "run `scoutfs archive restore --all` first";
@@ -153,7 +153,6 @@ class Pass {
     const judging = {
       now,
       removing: new Set(this.#removing.keys()),
-      dryRun,
       fetchesAll: term === undefined,
     };
     const judgement = await Judgement.of(stock, this.needs, judging);

@@ -117,6 +117,7 @@ Deno.test("a copy stays for its paid time, and a cold one is thawed first", asyn
 Deno.test("the points of a former catalog target stay for keep, and no longer", async () => {
   const [y, hadX] = await begin();
   await y.days(KEEP - 1);
+  assert.notDeepEqual(y.keys("catalog/segments/"), []);
   assert.deepEqual(await y.textsAt(hadX), textsOf("x"));
   await y.days(3);
   assert.deepEqual(y.keys("catalog/segments/"), []);
@@ -165,4 +166,17 @@ Deno.test("a reader whose pack is drained under it gets its file, and no copy is
   );
   await y.run();
   assert.deepEqual([await y.texts(), y.places.a.packs()], [textsOf("y"), []]);
+});
+
+Deno.test("points that interleave with the destination's are merged in their turn", async () => {
+  const y = await Yard.begin(["a", "b"]);
+  for (const [name, targets] of [["u", ["a", "b"]], ["v", ["b"]], ["w", ["a"]]] as const) {
+    y.use(...targets);
+    y.now += 2 * DAY_MS;
+    await y.pack(name);
+  }
+  y.use("b");
+  assert.deepEqual((await drained(y)).left, []);
+  await y.days(KEEP + 1);
+  assert.deepEqual(await y.textsAt(undefined, ["b"]), textsOf("u", "v", "w"));
 });

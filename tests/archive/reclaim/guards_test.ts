@@ -176,17 +176,20 @@ Deno.test("a target that lists no point for a moment is not taken for empty", as
 Deno.test("nothing goes while a kept point cannot be read; it goes on when that has expired", async () => {
   const [start, pack] = await Yard.beforeRemoval(["a", "b"]);
   for (const name of ["u", "v", "w"]) await start.pack(name);
-  const [segment] = start.keys("catalog/segments/", "b").slice(-4),
+  const [records, inodes] = start.keys("catalog/segments/", "b").slice(-4),
     [head] = start.keys("catalog/points/", "b").slice(-2);
   const harms = [
-    (y: Yard) => y.places.b.spoil(segment),
+    (y: Yard) => y.places.b.spoil(records),
+    (y: Yard) => y.places.b.spoil(inodes),
+    // A base follows it, so no link is broken.
+    (y: Yard) => (y.places.b.spoil(y.keys("catalog/points/", "b").at(-1)!), y.point()),
     (y: Yard) => y.places.b.spoil(head),
     (y: Yard) => y.places.b.objects.delete(head),
     (y: Yard) => y.places.b.spoil(y.keys("catalog/bases/", "b")[0]),
   ];
   for (const harm of harms) {
     const y = start.fork();
-    harm(y);
+    await harm(y);
     await y.assertRefused(
       /the catalog cannot be read, so nothing is removed: target b: .*run `scoutfs archive verify`/,
     );
@@ -214,12 +217,12 @@ Deno.test("a clock that jumps by a year removes nothing, until it returns or is 
     await y.pack("x");
     await y.days(KEEP);
     await y.pack("y");
-    const hadBoth = y.now;
+    const hadBoth = y.now += 3 * DAY_MS;
     y.now += jump;
     y.remove("x");
     await y.run();
     await y.assertRefused(
-      /the clock is 365 days (after|before) .* run `scoutfs archive reclaim --trust-clock`/,
+      /the clock is 36\d days (after|before) .* run `scoutfs archive reclaim --trust-clock`/,
     );
     assert.deepEqual((await y.fork().reclaim({ trustsClock: true })).remove, []);
     y.now -= jump;
@@ -254,6 +257,8 @@ Deno.test("a new volume removes nothing before it has all, or by a wrong clock; 
 Deno.test("a point that leaves files to an earlier era is no base", async () => {
   const y = await Yard.begin();
   await y.pack("x");
+  y.move("x", "moved");
+  await y.run();
   y.lose();
   await adopt(y.env());
   await y.run();
@@ -261,7 +266,7 @@ Deno.test("a point that leaves files to an earlier era is no base", async () => 
   const wasPartial = await y.run();
   await y.restore();
   await y.days(KEEP - 3);
-  assert.deepEqual(await y.textsAt(wasPartial), textsOf("x"));
+  assert.deepEqual(await y.textsAt(wasPartial), { moved: textOf("x") });
 });
 
 Deno.test("a snapshot stays a stranger when its points are removed, at any step", async () => {
@@ -300,20 +305,34 @@ Deno.test("a keeper stops removing when it is deposed, a volume when its target 
 });
 
 Deno.test("a point whose keeper stood still, for however long, holds up nothing", async () => {
-  for (const step of [/^a: store catalog\/points/, /^set .*begun/, /^committedSeq/]) {
+  for (const step of [/^a: store catalog\/points/, /^set .*catalog\.serial/, /^committedSeq/]) {
     for (const days of [GRACE + 2, KEEP + GRACE + 2]) {
       const y = await Yard.begin();
       await y.pack("x");
       y.put("y", textOf("y"));
       await y.copy();
-      const meanwhile = () => y.pack("z").then(() => y.days(days));
+      const meanwhile = () => y.days(1).then(() => y.pack("z")).then(() => y.days(days));
+      const began = y.now;
       await writePoint(await y.open({ step: before(step, meanwhile) })).catch(survivable);
       await y.reclaim();
       assert.deepEqual(await y.textsAt(), textsOf("x", "y", "z"));
-      await y.days(KEEP + GRACE + 1);
-      const { targets, id } = await y.open(), { live } = await readShelf(targets.get("a")!, id);
+      await y.days(KEEP - GRACE);
+      const { targets, id } = await y.open(), shelf = () => readShelf(targets.get("a")!, id);
+      assert.ok((await shelf()).base!.head.time > began + DAY_MS);
+      await y.days(2 * GRACE + 1);
+      const { live } = await shelf();
       const named = live.flatMap(({ head }) => segmentsOf(head)).map(({ key }) => key);
       assert.deepEqual(y.keys("catalog/segments/").sort(), named.sort());
     }
   }
+});
+
+Deno.test("a late point that is superseded is no tip to add to", async () => {
+  const y = await Yard.begin();
+  await y.pack("x");
+  y.put("y", "");
+  const meanwhile = () => y.pack("z").then(() => y.days(KEEP + 1));
+  await writePoint(await y.open({ step: before(/^set .*catalog\.serial/, meanwhile) }));
+  await y.point({ census: false });
+  assert.match(y.log.join(), /was replaced; the catalog is written anew/);
 });

@@ -54,10 +54,12 @@ Deno.test("holes, pieces, links and odd names survive merging and repacking", as
 
 Deno.test("a base has the order of its records: the later of two with one name wins", async () => {
   const y = await Yard.begin();
-  for (let i = 0; i < 3000; i++) {
-    y.edit((y.put(`d/${i}`, ""), `d/${i}`)).xattrs.set("user.x", "x".repeat(400));
-  }
   await y.pack("x");
+  // More than a segment lies between the two.
+  for (let i = 0; i < 40; i++) {
+    y.disk.edit(y.put(`d/${i}`, "")).xattrs.set("trusted.x", "x".repeat(60_000));
+  }
+  await y.point();
   y.remove("x");
   y.put("x", "later");
   await y.copy();
