@@ -9,6 +9,7 @@ import { EINVAL, EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { Copies } from "../agent/copies.ts";
 import { type Agent, agentOf } from "../agent/destinations.ts";
+import { POINTS } from "../catalog/documents.ts";
 import { baseFor, merge, segmentKeys, storeHead } from "../catalog/merge.ts";
 import { encodeSegment, readSegment, type Segment, storeVerified } from "../catalog/objects.ts";
 import {
@@ -20,6 +21,7 @@ import {
   supersedes,
 } from "../catalog/shelf.ts";
 import { DamageError, isTargetFailure, survivable } from "../errors.ts";
+import { packOfKey } from "../pack/manifest.ts";
 import { Condemned } from "../state/condemned.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
@@ -163,6 +165,7 @@ class Drain {
   async run(): Promise<Drained> {
     const { agent } = this, moved: Stocked[] = [], removed: Stocked[] = [];
     const removing = new Set((await new Condemned(agent).list("removing")).map(({ id }) => id));
+    const lastNr = (await POINTS.numbers(agent.targets.get(this.name)!)).at(-1);
     agent.monitor.expected = { files: this.#packs.length, bytes: sizeOf(this.#packs) };
     for (const pack of await this.#inOrderOfReading()) {
       if (removing.has(pack.id)) this.#waits(pack, "`scoutfs archive reclaim` is removing it");
@@ -180,7 +183,22 @@ class Drain {
       if (await this.#attempt(pack.id, () => this.#remove(pack))) removed.push(pack);
     }
     await this.#attempt("catalog", () => this.#movePoints());
+    await this.#lookAgain(lastNr);
     return { packs: removed.length, bytes: sizeOf(removed), left: this.#left };
+  }
+
+  /** An agent with the old configuration goes on storing there, and releases those files. */
+  async #lookAgain(lastNr: number | undefined): Promise<void> {
+    const target = this.agent.targets.get(this.name)!,
+      told = new Set(this.#left.map(({ pack }) => pack));
+    const reason = "it was written during the drain: restart all agents with this configuration";
+    const found = new Set(await Array.fromAsync(target.list("packs/"), (key) => packOfKey(key)));
+    if ((await POINTS.numbers(target)).at(-1) !== lastNr) found.add("catalog");
+    // One that is unmounted lists nothing.
+    await requireOwned(this.agent, this.name);
+    for (const pack of found.difference(told)) {
+      if (pack !== null) this.#left.push({ pack, reason, isWaiting: false });
+    }
   }
 
   /** Cartridge by cartridge, each as it was written. */

@@ -3,6 +3,7 @@
  * so that it keeps to `verify.rate`. It only records what it finds: the agent's mending does the rest.
  */
 
+import { FsError } from "../../fs/io/errors.ts";
 import { Copies } from "../agent/copies.ts";
 import { type Agent, checkCopy } from "../agent/destinations.ts";
 import { markBad, proofOfDamage } from "../agent/fetch.ts";
@@ -12,65 +13,97 @@ import { DAY_MS } from "../policy/units.ts";
 import { SKEW_MS } from "../state/clock.ts";
 import type { Copy } from "../state/pack_records.ts";
 import type { Term } from "../state/term.ts";
+import { tapesOf } from "../targets/tape/media.ts";
 import { mediaOf, type Medium } from "./media.ts";
 
 /** A copy may have been marked bad for a fault of the way to it. */
 const BAD_AGAIN_MS = 7 * DAY_MS;
 /** So that a keeper that stops does not wait for the whole rest. */
 const LONGEST_SLEEP_MS = 1000;
+const LOOK_AROUND_MS = 3_600_000;
+const CATALOG = "verifying the catalog";
 const NO_GOOD_COPY = "packs without a good copy";
+
+const isOlder = (at: number, ms: number, now: number) => at <= now - ms || at > now + SKEW_MS;
 
 /** For the keeper, who may call it at any time. */
 export async function verifyDue(agent: Agent, term?: Term): Promise<void> {
-  const { everyMs, bytesPerSecond } = agent.policy.verify, now = agent.clock.now();
+  const { clock, policy: { verify: { everyMs, bytesPerSecond } } } = agent, now = clock.now();
   if (bytesPerSecond === 0) return;
-  const isOlder = (at: number, ms: number) => at <= now - ms || at > now + SKEW_MS;
   const isDue = ({ state, at }: Copy) =>
-    isOlder(at, Math.min(everyMs, state === "bad" ? BAD_AGAIN_MS : everyMs));
+    isOlder(at, Math.min(everyMs, state === "bad" ? BAD_AGAIN_MS : everyMs), now);
   const copies = await Copies.of(agent), records = await Array.fromAsync(copies.records.all());
   const isAnyDue = records.some(({ copies }) => copies.values().some(isDue));
   const media = isAnyDue ? await mediaOf(agent, copies, records) : [];
   const oldest = ({ copies }: Medium) =>
     copies.reduce((at, { copy }) => Math.min(at, copy.at), now);
-  for (
-    const medium of media.sort((a, b) => oldest(a) - oldest(b))
-  ) {
-    const { target, barcode } = medium, { isCold } = agent.targets.get(target)!;
+  // The packs that are due can take years.
+  let lookedAt = now;
+  const betweenPacks = async () => {
+    await term?.require();
+    if (!isOlder(lookedAt, LOOK_AROUND_MS, clock.now())) return;
+    lookedAt = clock.now();
+    await lookAround(agent);
+  };
+  for (const medium of media.sort((a, b) => oldest(a) - oldest(b))) {
+    const { barcode } = medium, target = agent.targets.get(medium.target)!;
     // The right size does not clear a cold copy.
-    const readable = medium.copies.filter(({ copy }) => !isCold || copy.state === "verified");
+    const readable = medium.copies.filter(({ copy }) =>
+      !target.isCold || copy.state === "verified"
+    );
     const due = readable.filter(({ copy }) => isDue(copy));
+    if (barcode === null) due.sort((a, b) => a.copy.at - b.copy.at);
     // A cartridge is loaded for all of its packs, which are then due together again.
     const isWhole = barcode !== null && due.some(({ copy }) => copy.state === "verified");
-    if (due.length > 0) {
-      await verifyMedium(agent, { ...medium, copies: isWhole ? readable : due }, term);
-    }
+    // Asking an operator would stop the copying. `status` shows how long it has not been read.
+    if (
+      due.length === 0 || barcode !== null && await tapesOf(target)?.isAtHand(barcode) === false
+    ) continue;
+    await verifyMedium(agent, { ...medium, copies: isWhole ? readable : due }, betweenPacks);
   }
-  await watchLosses(agent, await Copies.of(agent));
-  const at = await agent.home.get<number>("verify.catalog");
-  if (at !== null && !isOlder(at, everyMs) || await newestPointTime(agent) === null) return;
-  // Where it is damaged, the next point is a base.
-  for (const name of at === null ? [] : agent.policy.catalog.targets) {
-    await verifyCatalog(agent, name);
-  }
-  await agent.home.set("verify.catalog", now);
+  await lookAround(agent);
 }
 
-async function verifyMedium(agent: Agent, { target, barcode, copies: due }: Medium, term?: Term) {
-  const copies = await Copies.of(agent), { isCold } = agent.targets.get(target)!;
-  let owed = 0;
+async function lookAround(agent: Agent): Promise<void> {
+  const { home, clock, policy, monitor } = agent, now = clock.now();
+  await watchLosses(agent, await Copies.of(agent));
+  const at = await home.get<number>("verify.catalog");
+  if (
+    at !== null && !isOlder(at, policy.verify.everyMs, now) || await newestPointTime(agent) === null
+  ) return;
   try {
-    for (const { record: { id, size } } of due) {
-      await term?.require();
-      await verifyCopy(agent, copies, target, id);
-      owed += isCold ? 0 : size;
-      // A drive must stream.
-      if (barcode === null) owed = await rest(agent, owed);
-    }
-    agent.monitor.clear(`verifying ${barcode ?? target}`);
+    // Where it is damaged, the next point is a base.
+    for (const name of at === null ? [] : policy.catalog.targets) await verifyCatalog(agent, name);
+    await home.set("verify.catalog", now);
+    monitor.clear(CATALOG);
   } catch (e) {
-    const line = `cannot verify ${barcode ?? target}: ${survivable(e).message}`;
-    agent.monitor.raise(`verifying ${barcode ?? target}`, line);
+    monitor.raise(CATALOG, `cannot verify the catalog: ${survivable(e).message}`);
   }
+}
+
+async function verifyMedium(
+  agent: Agent,
+  { target, barcode, copies: due }: Medium,
+  betweenPacks: () => Promise<void>,
+) {
+  const copies = await Copies.of(agent), { isCold } = agent.targets.get(target)!;
+  const subject = `verifying ${barcode ?? target}`;
+  let owed = 0, failures = 0;
+  for (const { record: { id, size } } of due) {
+    await betweenPacks();
+    try {
+      await verifyCopy(agent, copies, target, id);
+    } catch (e) {
+      agent.monitor.raise(subject, `cannot verify ${barcode ?? target}: ${survivable(e).message}`);
+      failures++;
+      // One file that cannot be read must not hold up the others; a medium that is away does.
+      if (barcode !== null || await agent.destinations.reach(target) instanceof FsError) break;
+    }
+    owed += isCold ? 0 : size;
+    // A drive must stream.
+    if (barcode === null) owed = await rest(agent, owed);
+  }
+  if (failures === 0) agent.monitor.clear(subject);
   await rest(agent, owed);
 }
 

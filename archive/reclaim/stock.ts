@@ -1,6 +1,7 @@
 /** The packs that the volume records or the targets list, and reading them from wherever they are. */
 
-import type { FsError } from "../../fs/io/errors.ts";
+import { EIO } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
 import type { Copies } from "../agent/copies.ts";
 import { type Agent, checkCopy, checkSize } from "../agent/destinations.ts";
 import { markBad, proofOfDamage } from "../agent/fetch.ts";
@@ -9,8 +10,10 @@ import type { SpoolFile } from "../env.ts";
 import { DamageError, TargetError } from "../errors.ts";
 import { checkPack } from "../pack/check.ts";
 import { type Manifest, packOfKey, parseManifest, readManifest } from "../pack/manifest.ts";
+import { unreadText } from "../restore/known_packs.ts";
 import { unreadable } from "../restore/sources.ts";
 import { type PackFacts, type PackRecord, storedAt } from "../state/pack_records.ts";
+import { tapesOf } from "../targets/tape/media.ts";
 import type { Target } from "../targets/target.ts";
 
 export interface Place {
@@ -44,6 +47,10 @@ export class Stock {
     }
     for (const name of names) {
       const target = agent.targets.get(name)!;
+      const unread = await tapesOf(target)?.unread() ?? [];
+      if (unread.length > 0) {
+        throw new FsError(EIO, `nothing is removed: ${unreadText(target, unread)}`);
+      }
       for await (const key of target.list("packs/")) {
         const id = packOfKey(key);
         if (id !== null) stock.get(id).places.push({ target, key });

@@ -8,7 +8,7 @@
  */
 
 import { ROOT_INO } from "../../format/constants.ts";
-import { ENOSPC, ENOTDIR, EROFS } from "../../format/errno.ts";
+import { EIO, ENOSPC, ENOTDIR, EROFS } from "../../format/errno.ts";
 import { S_IFMT } from "../../format/linux.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { InodeInfo, Link } from "../../fs/live/volume.ts";
@@ -162,7 +162,7 @@ export class Builder {
       else if (info !== undefined && this.#compare(place.path, info, item)) same ??= info;
     }
     let ino = same?.ino;
-    if (ino === undefined && missing.length > 0) await this.building.pardon?.require(item.pieces!);
+    if (ino === undefined && missing.length > 0) await this.#requirePacks(item.pieces!);
     for (const place of missing) {
       if (ino === undefined) ino = await workshop?.makeFile(linkOf(place), item) ?? IMAGINED;
       else if (workshop !== null) await this.env.volume.link(ino, linkOf(place));
@@ -172,6 +172,17 @@ export class Builder {
     if (ino !== undefined && (same?.xattrs.has(UNFINISHED) ?? true)) {
       await workshop?.finishFile(ino, item.record);
     }
+  }
+
+  async #requirePacks(pieces: readonly Piece[]): Promise<void> {
+    const { packs, pardon } = this.building,
+      stranded = pieces.find((p) => packs.get(p.pack).isStranded);
+    if (stranded === undefined) return await pardon?.require(pieces);
+    const advice = "restore it when and where all targets can be read";
+    throw new FsError(
+      EIO,
+      `pack ${stranded.pack} was repacked, and the new one cannot be read: ${advice}`,
+    );
   }
 
   /** Whether the inode is the item, so that its other names can be links to it. */

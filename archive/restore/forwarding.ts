@@ -11,7 +11,8 @@ import type { Tables } from "./tables.ts";
 export class Forwarding {
   /** By stem, the latest first. */
   #editions: Map<string, KnownPack[]> | null = null;
-  readonly #loaded = new Set<KnownPack>();
+  /** Whether its manifest could be read. */
+  readonly #loaded = new Map<KnownPack, boolean>();
 
   constructor(
     private readonly tables: Tables,
@@ -25,7 +26,7 @@ export class Forwarding {
   /** Once the packs are listed. */
   async of(pieces: readonly Piece[]): Promise<Piece[]> {
     this.#editions ??= Map.groupBy(
-      this.packs.all().filter(({ facts, places }) => facts?.repacked && places.length > 0)
+      this.packs.all().filter(({ facts }) => facts?.repacked)
         .sort((a, b) => latestFirst(a.facts!, b.facts!)),
       ({ id }) => stemOf(id),
     );
@@ -35,35 +36,42 @@ export class Forwarding {
   }
 
   async #latest(piece: Piece): Promise<Piece> {
-    const { packs, tables } = this;
+    const { packs, tables } = this, own = packs.get(piece.pack);
+    let mayBeElsewhere = false;
     for (const pack of this.#editions!.get(stemOf(piece.pack)) ?? []) {
-      if (pack.id === piece.pack) break;
+      if (pack === own) break;
       // It may be what a failed attempt left.
       if (!packs.wasVerified(pack.id) && this.#hasVerifiedOther(piece)) continue;
-      await this.#load(pack);
+      if (pack.places.length === 0) mayBeElsewhere ||= !packs.isListComplete;
+      else if (!await this.#load(pack)) mayBeElsewhere = true;
       const sql = "SELECT piece FROM forwarded WHERE pack = ? AND contents = ?";
       const row = tables.one<{ piece: string }>(sql, pack.id, contentsOf(piece));
       if (row !== undefined) return JSON.parse(row.piece);
     }
+    if (mayBeElsewhere && own.places.length === 0) own.isStranded = true;
     return piece;
   }
 
   #hasVerifiedOther({ pack }: Piece): boolean {
     const { packs } = this;
     return packs.get(pack).places.length > 0 ||
-      this.#editions!.get(stemOf(pack))!.some(({ id }) => packs.wasVerified(id));
+      this.#editions!.get(stemOf(pack))!.some(({ id, places }) =>
+        places.length > 0 && packs.wasVerified(id)
+      );
   }
 
-  async #load(pack: KnownPack): Promise<void> {
-    if (this.#loaded.has(pack)) return;
-    this.#loaded.add(pack);
+  async #load(pack: KnownPack): Promise<boolean> {
+    if (this.#loaded.has(pack)) return this.#loaded.get(pack)!;
     const found = await firstReadable(pack.places, ({ target, key }) => readManifest(target, key));
+    this.#loaded.set(pack, !(found instanceof FsError));
     if (found instanceof FsError) {
-      return this.tell({ kind: "note", path: null, message: `pack ${pack.id}: ${found.message}` });
+      this.tell({ kind: "note", path: null, message: `pack ${pack.id}: ${found.message}` });
+      return false;
     }
     for (const { piece } of found.entries) {
       const sql = "INSERT OR IGNORE INTO forwarded VALUES (?, ?, ?)";
       this.tables.run(sql, pack.id, contentsOf(piece), JSON.stringify(piece));
     }
+    return true;
   }
 }

@@ -15,6 +15,7 @@ import {
   PackRecords,
   recordOf,
 } from "../state/pack_records.ts";
+import { tapesOf } from "../targets/tape/media.ts";
 import type { Target } from "../targets/target.ts";
 import type { Tell } from "./results.ts";
 import { type Source, unreadable } from "./sources.ts";
@@ -31,6 +32,8 @@ export interface KnownPack {
   /** Where it is listed. */
   readonly places: { readonly target: Target; readonly key: string }[];
   isSound?: boolean;
+  /** It is not listed, and a later edition that may have its pieces cannot be read now. */
+  isStranded?: boolean;
 }
 
 const isPackRecord = (r: PackRecord): boolean =>
@@ -41,6 +44,10 @@ const isPackRecord = (r: PackRecord): boolean =>
     copy.key.startsWith(`packs/${r.id.slice(0, 2)}/`) && isCount(copy.at) &&
     isCount(copy.stored ?? 0)
   );
+
+export const unreadText = ({ name }: Target, barcodes: readonly string[]): string =>
+  `target ${name}: cartridges that were not read may have packs (${barcodes.join(", ")}): ` +
+  "run `scoutfs archive tape rebuild` with them, or `tape forget`";
 
 export class KnownPacks {
   readonly #packs = new Map<string, KnownPack>();
@@ -85,7 +92,9 @@ export class KnownPacks {
           const id = packOfKey(key);
           if (id !== null) this.get(id).places.push({ target, key });
         }
-        listed++;
+        const unread = await tapesOf(target)?.unread() ?? [];
+        if (unread.length === 0) listed++;
+        else this.tell({ kind: "damage", path: null, message: unreadText(target, unread) });
       } catch (e) {
         this.tell({ kind: "damage", path: null, message: unreadable(e).message });
       }

@@ -59,7 +59,11 @@ async function prepare(
   const kept = packs.all().filter((p) => isAll && packs.wasVerified(p.id) && !isReclaimed(p));
   await pardon.renew();
   const ids = new Set([...plan.packs, ...kept.map(({ id }) => id)]).difference(pardon.missed);
-  await inFlight(8, ids, (id) => packs.writeRecord(archive, id));
+  await inFlight(
+    8,
+    ids.values().filter((id) => !packs.get(id).isStranded),
+    (id) => packs.writeRecord(archive, id),
+  );
   return await Workshop.open(archive);
 }
 
@@ -105,7 +109,13 @@ export async function restore(
   await builder.run();
   await pardon?.finish(tell);
   await workshop?.sweep();
-  if (isNewVolume && !isIncomplete) await archive?.home.set("partial", false);
+  if (isNewVolume && !inventory.packs.isListComplete) {
+    // What such a target alone has would be taken for garbage.
+    const message =
+      "not all targets were read: nothing is reclaimed until `restore --all` has read " +
+      "all that the configuration names";
+    tell({ kind: "note", path: null, message });
+  } else if (isNewVolume && !isIncomplete) await archive?.home.set("partial", false);
   await archive?.volume.sync();
   const needsAdopt = (await foreignSources(env, sources)).length > 0;
   return { pointTime, ...builder.counts, problems, needsAdopt };

@@ -180,3 +180,14 @@ Deno.test("points that interleave with the destination's are merged in their tur
   await y.days(KEEP + 1);
   assert.deepEqual(await y.textsAt(undefined, ["b"]), textsOf("u", "v", "w"));
 });
+
+Deno.test("what an agent with the old configuration stores meanwhile is told", async () => {
+  const [y] = await begin();
+  const oldAgent = async () => {
+    y.use("a");
+    await y.pack("z");
+  };
+  const { left } = await drained(y, {}, before(/^b: store packs/, oldAgent));
+  assert.deepEqual(left.map(({ pack }) => pack), [y.packOf("z"), "catalog"]);
+  assert.match(reasons({ left }), /restart all agents/);
+});

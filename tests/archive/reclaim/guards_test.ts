@@ -266,6 +266,7 @@ Deno.test("a point that leaves files to an earlier era is no base", async () => 
   const wasPartial = await y.run();
   await y.restore();
   await y.days(KEEP - 3);
+  assert.equal(y.keys("catalog/bases/").length, 1);
   assert.deepEqual(await y.textsAt(wasPartial), { moved: textOf("x") });
 });
 
@@ -335,4 +336,22 @@ Deno.test("a late point that is superseded is no tip to add to", async () => {
   await writePoint(await y.open({ step: before(/^set .*catalog\.serial/, meanwhile) }));
   await y.point({ census: false });
   assert.match(y.log.join(), /was replaced; the catalog is written anew/);
+});
+
+Deno.test("a volume that was restored without one target removes nothing until it has read that", async () => {
+  const y = await Yard.begin(["a", "b"]);
+  await y.pack("x");
+  y.use("b");
+  await y.pack("y");
+  y.use("a", "b");
+  y.lose();
+  y.places.b.fault = "away";
+  await y.restore();
+  y.places.b.fault = null;
+  await adopt(y.env());
+  await y.run();
+  await y.assertRefused(/restore --all/);
+  await y.restore();
+  await y.reclaim();
+  assert.deepEqual(await y.texts(), textsOf("x", "y"));
 });

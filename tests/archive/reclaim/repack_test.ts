@@ -204,3 +204,15 @@ Deno.test("a crash at any step of repacking, merging and removing loses nothing"
     }
   }
 });
+
+Deno.test("no file is made of a pack that was repacked, while the new one is out of reach", async () => {
+  const [y, pack, hadZ] = await Yard.beforeRepacking(["a", "b"]);
+  await y.days(3);
+  assert.ok(!y.has(pack));
+  y.drop("packs/", "a");
+  y.places.b.fault = "away";
+  assert.deepEqual(await y.restore({ paths: ["z"], at: hadZ }), ["failed z"]);
+  y.places.b.fault = null;
+  assert.deepEqual(await y.restore({ paths: ["z"], at: hadZ }), []);
+  assert.deepEqual(await y.texts(), textsOf("y", "z"));
+});

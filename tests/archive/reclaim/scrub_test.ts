@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { agentOf } from "../../../archive/agent/destinations.ts";
 import { archiveStatus } from "../../../archive/agent/status.ts";
+import { TargetError } from "../../../archive/errors.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { verifyDue } from "../../../archive/reclaim/scrub.ts";
 import type { Archive } from "../../../archive/state/home.ts";
@@ -88,4 +89,32 @@ Deno.test("all packs of a cartridge are read together, as they were written", as
     "T0",
     true,
   ], ["T1", false]]);
+});
+
+Deno.test("one pack that cannot be read holds up no other, and no backlog the catalog", async () => {
+  const y = await Yard.begin(), steps: string[] = [], keys: string[] = [];
+  for (const name of ["x", "y", "z"]) keys.push(y.keyOf(await y.pack(name)));
+  await scrub(y);
+  y.set({ verify: { everyMs: DAY_MS, bytesPerSecond: 5 } });
+  y.now += DAY_MS;
+  const archive = await y.open({
+    step: (what) => {
+      if (/read (packs|catalog.segments)/.test(what)) {
+        steps.push(what.includes("packs") ? "pack" : "catalog");
+      }
+      if (what.endsWith(keys[0])) throw new TargetError("a", "unavailable", "Input/output error");
+    },
+  });
+  await verifyDue(
+    agentOf({
+      ...archive,
+      clock: { ...archive.clock, sleep: (ms) => Promise.resolve(void (y.now += ms)) },
+    }),
+  );
+  assert.deepEqual(steps.filter((step, i) => step !== steps[i - 1]), ["pack", "catalog", "pack"]);
+  assert.equal(archive.monitor.done.verified.files, 2);
+  assert.match(
+    [...archive.monitor.alerts.values()].join(),
+    /cannot verify a: .*Input\/output error/,
+  );
 });

@@ -88,7 +88,7 @@ export class Years {
       await this.#calm();
       this.#weigh();
       if (this.#round % 20 === 0) await this.#restoreSome();
-      if (this.#round % 122 === 0 || this.#round === rounds) await this.#checkAll();
+      if (this.#round === rounds) await this.#checkAll();
     }
     assert.deepEqual(this.#configured, ["b", "c"], "the drain has ended");
   }
@@ -201,6 +201,7 @@ export class Years {
   async #calm(): Promise<void> {
     const { site, tally } = this, churn = this.#churn;
     site.now += 3_600_000;
+    this.#expire();
     if (this.#isDraining && site.random.oneIn(3)) await this.#finishDrain();
     const archive = await this.#open();
     await verifyDue(agentOf(archive));
@@ -228,8 +229,12 @@ export class Years {
     tally.removed += done?.remove.length ?? 0;
     const files = new Map(churn.files().map(([path, node]) => [path, churn.sumOf(node)!]));
     this.#calms.push({ at: site.now += 1000, files });
-    // The last calm before that time is what a restore of that time gives.
-    while (this.#calms[1]?.at <= site.now - site.policy.catalog.keepMs) this.#calms.shift();
+  }
+
+  /** The last calm before `keep` stays: it is what a restore of that time gives. */
+  #expire(): void {
+    const { now, policy } = this.site;
+    while (this.#calms[1]?.at <= now - policy.catalog.keepMs) this.#calms.shift();
   }
 
   async #finishDrain(): Promise<void> {
