@@ -6,8 +6,8 @@ import { isFile } from "../../../archive/state/inodes.ts";
 import { BLOCK, type Node } from "../model/disk.ts";
 import type { Site } from "../model/site.ts";
 
-const SIZES = [0, 300, 10_000, 30_000, 40_000, 50_000, 70_000, 100_000];
-export const PACK_BYTES = 200 << 10;
+const SIZES = [0, 300, 20_000, 60_000, 80_000, 100_000, 140_000, 200_000];
+export const PACK_BYTES = 400 << 10;
 const LARGE = PACK_BYTES + 30_000;
 const MEAN_LIFE_DAYS = 365;
 

@@ -58,6 +58,8 @@ export class Years {
   #calms: Calm[] = [];
   #configured = ["a", "b"];
   #round = 0;
+  /** Told at the end, so that they hide no loss. */
+  readonly #excesses: string[] = [];
   /** Keepers that stand still. */
   #sleepers: { readonly until: number; readonly wake: () => Promise<unknown> }[] = [];
 
@@ -91,6 +93,7 @@ export class Years {
       if (this.#round === rounds) await this.#checkAll();
     }
     assert.deepEqual(this.#configured, ["b", "c"], "the drain has ended");
+    assert.deepEqual(this.#excesses, []);
   }
 
   get #isDraining(): boolean {
@@ -258,7 +261,9 @@ export class Years {
         this.tally.worstRatio,
         Math.ceil(1000 * held / needed) / 1000,
       );
-      assert.ok(held <= 1.3 * needed, `round ${this.#round}: ${name} holds ${held} for ${needed}`);
+      if (held > 1.3 * needed) {
+        this.#excesses.push(`round ${this.#round}: ${name} holds ${held} for ${needed}`);
+      }
     }
   }
 
