@@ -8,7 +8,7 @@
 import { EINVAL, EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { Copies } from "../agent/copies.ts";
-import { type Agent, agentOf } from "../agent/destinations.ts";
+import { type Agent, agentOf, checkCopy } from "../agent/destinations.ts";
 import { POINTS } from "../catalog/documents.ts";
 import { baseFor, merge, segmentKeys, storeHead } from "../catalog/merge.ts";
 import { encodeSegment, readSegment, type Segment, storeVerified } from "../catalog/objects.ts";
@@ -25,6 +25,7 @@ import { packOfKey } from "../pack/manifest.ts";
 import { Condemned } from "../state/condemned.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
+import type { PackFacts } from "../state/pack_records.ts";
 import { tapesOf } from "../targets/tape/media.ts";
 import { writeFreshPoint } from "./fresh_point.ts";
 import { removeSuperseded, requireHeads, segmentsOf } from "./points.ts";
@@ -248,6 +249,8 @@ class Drain {
   async #copy(pack: Stocked): Promise<void> {
     const { stock, agent } = this, { records } = stock.copies;
     const facts = pack.facts ?? await stock.learnFacts(pack);
+    await this.#recordFound(pack, facts);
+    if (this.#lacking(pack).length === 0) return;
     using file = agent.spool.create();
     await stock.spool(pack, file);
     const sealed = { ...facts, read: (into: Uint8Array, at: number) => file.read(into, at) };
@@ -256,6 +259,24 @@ class Drain {
       if (stored instanceof FsError) throw stored;
       pack.record ??= await records.add(facts);
       await records.setCopy(pack.record, stored.id, stored.copy);
+    }
+  }
+
+  /** Copies that an interrupted drain stored, and whose records a crash took back. */
+  async #recordFound(pack: Stocked, facts: PackFacts): Promise<void> {
+    const { copies } = this.stock, { records, ids } = copies;
+    for (const { target, key } of pack.places) {
+      const { name } = target;
+      if (!this.#lacking(pack).includes(name) || copies.on(name, pack.record)?.key === key) {
+        continue;
+      }
+      if (await checkCopy(target, key, facts).catch(survivable) instanceof FsError) continue;
+      pack.record ??= await records.add(facts);
+      await records.setCopy(pack.record, ids.get(name)!, {
+        key,
+        state: "verified",
+        at: this.agent.clock.now(),
+      });
     }
   }
 

@@ -142,6 +142,7 @@ Deno.test("a crash at any step of a drain loses nothing, and the next ends it", 
     assert.deepEqual(await y.textsAt(hadX), textsOf("x"), `step ${nr}`);
     assert.deepEqual([(await drained(y)).left, y.places.a.packs()], [[], []], `step ${nr}`);
     assert.deepEqual(await y.textsAt(hadX, ["b"]), textsOf("x"), `step ${nr}`);
+    assert.deepEqual(y.places.b.packs().filter((key) => /\.\d\.tar/.test(key)), [], `step ${nr}`);
   }
 });
 
