@@ -355,3 +355,10 @@ Deno.test("a volume that was restored without one target removes nothing until i
   await y.reclaim();
   assert.deepEqual(await y.texts(), textsOf("x", "y"));
 });
+
+Deno.test("a keeper that stood still does not set the archive's time back", async () => {
+  const y = await Yard.begin();
+  await y.pack("x");
+  await writePoint(await y.open({ step: before(/^set .*archive\.clock/, () => y.days(KEEP + 2)) }));
+  await y.reclaim();
+});
