@@ -140,8 +140,11 @@ class Mending {
 
   async #spoolGoodCopy(file: SpoolFile): Promise<boolean> {
     const { agent: { targets }, copies, record } = this;
-    const coldness = ({ target }: Finding) => Number(targets.get(target)!.isCold);
-    for (const finding of this.#with("good").sort((a, b) => coldness(a) - coldness(b))) {
+    const cost = ({ target }: Finding) => {
+      const { isCold, media } = targets.get(target)!;
+      return isCold ? 2 : media === undefined ? 0 : 1;
+    };
+    for (const finding of this.#with("good").sort((a, b) => cost(a) - cost(b))) {
       const chunks = targets.get(finding.target)!.read(copies.on(finding.target, record)!.key);
       await checkPack(spooled(chunks, file), record).catch((e: unknown) =>
         this.#failed(finding, e)
