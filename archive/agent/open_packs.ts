@@ -8,12 +8,12 @@
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
-import { ENOENT, ENOSPC } from "../../format/errno.ts";
+import { ENOENT, ENOSPC, ETIMEDOUT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { InodeChange, Position } from "../../fs/live/volume.ts";
 import { newId } from "../env.ts";
 import { SpoolError } from "../errors.ts";
-import { PACK_FORMAT } from "../pack/manifest.ts";
+import { PACK_FORMAT, type PackHead } from "../pack/manifest.ts";
 import { MAX_PIECE_BYTES, PackWriter } from "../pack/writer.ts";
 import { PackRecords } from "../state/pack_records.ts";
 import { isBefore, RELEASABLE, START } from "../state/queues.ts";
@@ -33,6 +33,8 @@ const STORES_AT_ONCE = 2;
 
 const MAX_OPEN_MS = 300_000;
 const LEAST_SPOOL_BYTES = 2 << 20;
+/** However short `keep` is, a pack may take so long to be stored. */
+const LEAST_PATIENCE_MS = 86_400_000;
 const STAMP_BATCH = 2048;
 
 /** A file whose last piece is in an open pack. */
@@ -187,7 +189,7 @@ export class OpenPacks implements AsyncDisposable {
     try {
       if (writer.pieces > 0 && !this.#blocked.has(key)) await this.#store(key, writer);
       const reason = this.#blocked.get(key)?.message;
-      if (reason === undefined) await this.#beginStamping(files, since);
+      if (reason === undefined) await this.#beginStamping(files, since, writer.head);
       else for (const { outcome } of files) this.tell({ ...outcome, result: "later", reason });
     } catch (e) {
       // Its files are not stamped, whatever the caller makes of the error.
@@ -216,18 +218,22 @@ export class OpenPacks implements AsyncDisposable {
     if (record.copies.size === targets.length) await records.setComplete(record);
   }
 
-  async #beginStamping(files: Packed[], since: Position): Promise<void> {
+  async #beginStamping(files: Packed[], since: Position, head: PackHead): Promise<void> {
     await this.#stamping?.done;
-    const done = this.#stamp(files).then(() => void (this.#stamping = null));
+    const done = this.#stamp(files, head).then(() => void (this.#stamping = null));
     done.catch(() => {}); // `finish` throws it.
     this.#stamping = { since, done };
   }
 
   /** Also a file that has changed since: a restore gives it its last copied contents. */
-  async #stamp(files: Packed[]): Promise<void> {
-    const { volume, monitor } = this.agent;
+  async #stamp(files: Packed[], { pack, created }: PackHead): Promise<void> {
+    const { volume, monitor, clock, policy: { catalog, reclaim } } = this.agent;
     files.sort((a, b) => a.outcome.ino - b.outcome.ino);
     for (let i = 0; i < files.length; i += STAMP_BATCH) {
+      // Reclaiming spares a pack without files for so long. Later, this would replace good stamps.
+      if (clock.now() - created > Math.max(catalog.keepMs + reclaim.graceMs, LEAST_PATIENCE_MS)) {
+        throw new FsError(ETIMEDOUT, `pack ${pack} was begun too long ago, and is made again`);
+      }
       const batch = files.slice(i, i + STAMP_BATCH);
       (await volume.change(batch.map(changeOf))).forEach((failure, k) => {
         if (failure?.errno === ENOENT) return;

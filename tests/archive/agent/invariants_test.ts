@@ -258,3 +258,14 @@ Deno.test("2: no stamp when an earlier pack of the file failed while its last wa
   assert.match(await rig.copy(), /^f later: .*it is full/);
   assert.equal(f.stamp(), null);
 });
+
+Deno.test("5: a copier that stood still until its pack may be reclaimed stamps nothing", async () => {
+  const rig = await Rig.make(), f = rig.file("f"), day = 86_400_000;
+  rig.set({ catalog: { ...rig.policy.catalog, keepMs: 30 * day } });
+  rig.before(/^a: store packs/, () => rig.now += 38 * day);
+  assert.match(await rig.once(), /begun too long ago/);
+  assert.equal(f.stamp(), null);
+  rig.before(/^a: store packs/, () => rig.now += 36 * day);
+  assert.equal(await rig.once(), "");
+  assert.notEqual(f.stamp(), null);
+});
