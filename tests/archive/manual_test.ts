@@ -26,7 +26,10 @@ adminTest(
   down; mv new-meta $META; mv new-data $DATA; up
   ${recover}
   staged mnt/project/report
+  pack=$(grep -l '^99999$' archive/packs/*/*.tar | tail -1); repaired=\${pack%.tar}.1.tar
+  cp $pack $repaired; echo spoilt | dd of=$pack bs=1 seek=50000 conv=notrunc
   (cd out; ${unpack})
+  mv $repaired $pack
   cmp report out/project/report
   ${rest.join("")}
   down; scoutfs fsck -n $META $DATA
