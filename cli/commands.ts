@@ -59,7 +59,7 @@ export const COMMANDS: readonly CommandEntry[] = [
     name: "archive",
     group: "Core admin",
     synopsis: "SUBCOMMAND [-c FILE] …",
-    summary: "Copy files to directories and S3; release, stage and restore them",
+    summary: "Copy files to directories, S3 and tape; release, stage and restore them",
     example: "archive init --mount /mnt --directory /srv/archive && scoutfs archive run",
     // At every start the runtime reads all that a literal import can reach.
     load: () => import(import.meta.resolve("./archive.ts")),

@@ -119,7 +119,9 @@ export class Member implements AsyncDisposable {
     const { monitor, policy: { keepers, takeoverMs } } = this.archive;
     this.#keeperlessMs = hasKeeper || this.identity.stageOnly ? 0 : this.#keeperlessMs + LOOK_MS;
     if (this.#keeperlessMs < takeoverMs) return monitor.clear("keeper");
-    const advice = keepers === null ? "restart this agent" : `start one on ${keepers.join(" or ")}`;
+    const advice = keepers === null || this.#mayKeep
+      ? "restart this agent"
+      : `add ${this.identity.host} to \`keeper\`, or start one on ${keepers.join(" or ")}`;
     monitor.raise("keeper", `no agent is the keeper, and nothing is copied: ${advice}`);
   }
 

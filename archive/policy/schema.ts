@@ -33,6 +33,8 @@ const within = (min: number, max: number, read: Reader<number>): Reader<number> 
   return value !== null && value >= min && value <= max ? value : null;
 };
 
+const parseRate: Reader<number> = (text) => parseBytes(text.replace(/\/s$/, ""));
+
 /** One value stands for a list of one. */
 const list = <T extends v.GenericSchema>(item: T) =>
   v.pipe(v.unknown(), v.transform((value) => [value].flat()), v.array(item));
@@ -165,7 +167,7 @@ export const FILE = table({
   ),
   copy_rate: v.optional(scalar(
     'a rate of at least 64 KiB/s, such as "100 MiB/s"',
-    within(2 ** 16, Infinity, (text) => parseBytes(text.replace(/\/s$/, ""))),
+    within(2 ** 16, Infinity, parseRate),
   )),
   sam_flags: v.optional(flag, false),
   release: v.optional(table({ above: v.optional(share, "85%"), down_to: v.optional(share) }), {}),
@@ -179,7 +181,11 @@ export const FILE = table({
   ),
   reclaim: v.optional(
     table({
-      every: v.optional(interval),
+      every: v.optional(v.pipe(
+        v.unknown(),
+        v.transform((value) => `${value}`.toLowerCase() === "never" ? undefined : value),
+        v.optional(interval),
+      )),
       grace: v.optional(interval, "7d"),
       waste: v.optional(share, "5%"),
     }),
@@ -188,7 +194,7 @@ export const FILE = table({
   verify: v.optional(
     table({
       every: v.optional(interval, "90d"),
-      rate: v.optional(scalar('a size such as "10 MiB"', parseBytes), "10 MiB"),
+      rate: v.optional(scalar('a rate such as "10 MiB/s"', parseRate), "10 MiB"),
     }),
     {},
   ),

@@ -142,3 +142,8 @@ Deno.test("sizes, durations, shares and times as people write them", () => {
   all(time, "2026-03-01|2026-03-01 00:00", new Date(2026, 2, 1).getTime());
   all(time, "|soon|2026-02-30|25:00|03/01/2026|5", null);
 });
+
+Deno.test("rates and `never` are taken as the manual writes them", () => {
+  const { policy } = parse(`${LEAST}verify.rate = "3 MiB/s"\nreclaim.every = "never"`);
+  assert.deepEqual([policy.verify.bytesPerSecond, policy.reclaim.everyMs], [3 << 20, null]);
+});
