@@ -5,11 +5,16 @@
  */
 
 import { FsError } from "../../fs/io/errors.ts";
+import { Chain } from "../catalog/chain.ts";
+import { isLost } from "../catalog/objects.ts";
 import { newestPointTime, verifyCatalog, writePoint } from "../catalog/point.ts";
+import { readShelf } from "../catalog/shelf.ts";
+import { mendSegments } from "../catalog/spares.ts";
 import type { SpoolFile } from "../env.ts";
 import { DamageError, isTargetFailure, SpoolError, survivable } from "../errors.ts";
 import { checkPack } from "../pack/check.ts";
 import { packPrefix } from "../pack/manifest.ts";
+import { keepingOf, requireHeads, requireSegments, UNTIL_EXPIRED } from "../reclaim/points.ts";
 import type { Archive } from "../state/home.ts";
 import { changeAll } from "../state/inodes.ts";
 import { requireOwned } from "../state/ownership.ts";
@@ -245,20 +250,54 @@ export async function verify(
   await agent.volume.sync();
 }
 
-/** A damaged catalog is begun anew from the volume. */
+/** Segments are copied from other targets. A catalog that stays damaged is begun anew from the volume. */
 async function mendCatalog(
   agent: Agent,
   target: string,
   dryRun: boolean,
 ): Promise<Pick<Finding, "result" | "reason">> {
+  const reason = "it was damaged or missing";
   try {
-    if (await verifyCatalog(agent, target)) return { result: "good", reason: null };
-    const point = dryRun ? null : await writePoint(agent, { onInodes: requeueChanged(agent) });
-    const result = point?.targets.includes(target) ? "repaired" : "bad";
-    return { result, reason: "it was damaged or missing" };
+    await requireOwned(agent, target);
+    const tip = await Chain.tipOf(agent, target);
+    const { mended, left } = await mendSegments(agent, target, dryRun);
+    const loss = await lossOfPoints(agent, target, tip, left > 0);
+    if (dryRun) {
+      if (loss === null && tip !== null) return { result: "good", reason: null };
+      return { result: "bad", reason: loss ?? reason };
+    }
+    const isWhole = await verifyCatalog(agent, target);
+    const point = isWhole ? null : await writePoint(agent, { onInodes: requeueChanged(agent) });
+    if (point?.targets.includes(target) === false) return { result: "bad", reason };
+    if (loss !== null) {
+      const what = "the newest point is whole, but earlier ones there are not";
+      return { result: "bad", reason: `${what}: ${loss}; ${UNTIL_EXPIRED}` };
+    }
+    if (isWhole && mended === 0) return { result: "good", reason: null };
+    return { result: "repaired", reason };
   } catch (e) {
     return { result: "unchecked", reason: survivable(e).message };
   }
+}
+
+/** Why some kept point on the target cannot be read; null if all can. */
+async function lossOfPoints(
+  { targets, id, policy, clock }: Agent,
+  name: string,
+  tip: string | null,
+  hasBadSegments: boolean,
+): Promise<string | null> {
+  const shelf = await readShelf(targets.get(name)!, id);
+  const [keeping] = keepingOf([shelf], { ...policy.catalog, targets: [name] }, clock.now());
+  try {
+    requireHeads(shelf, keeping.base);
+    if (hasBadSegments) await requireSegments(keeping);
+  } catch (e) {
+    if (!isLost(e)) throw e;
+    return survivable(e).message;
+  }
+  const hasTip = tip === null || shelf.live.some(({ head }) => head.id === tip);
+  return hasTip ? null : `point ${tip} is lost`;
 }
 
 async function judgeLoss(agent: Agent, mending: Mending, dryRun: boolean): Promise<void> {

@@ -35,6 +35,12 @@ export const isListOf = <T>(list: readonly T[], isSound: (item: T) => boolean): 
 export const isLost = (e: unknown): boolean =>
   e instanceof DamageError || isTargetFailure(e, "missing");
 
+/** For `catch`. */
+export function nullIfLost(e: unknown): null {
+  if (!isLost(e)) throw e;
+  return null;
+}
+
 const damage = (target: Target, key: string, what: string): DamageError =>
   new DamageError(`target ${target.name}: ${key} ${what}`);
 
@@ -107,9 +113,29 @@ export function encodeSegment(key: string, plain: Uint8Array): [Segment, Uint8Ar
   return [{ key, length: bytes.length, sha256: sha256Of(bytes) }, bytes];
 }
 
+/** Of the segment's key and those of its spares, which stand in for it when it is damaged. */
+export const sparesPrefix = ({ key }: Segment): string => key.replace(/zst$/, "");
+
+/** As it is stored. */
+export async function readCompressed(target: Target, segment: Segment): Promise<Uint8Array> {
+  const read = async (key: string) => {
+    const bytes = await readObject(target, key, segment.length);
+    if (sha256Of(bytes) !== segment.sha256) throw damage(target, key, "has a wrong checksum");
+    return bytes;
+  };
+  try {
+    return await read(segment.key);
+  } catch (e) {
+    for await (const key of isLost(e) ? target.list(sparesPrefix(segment)) : []) {
+      const bytes = key === segment.key ? null : await read(key).catch(nullIfLost);
+      if (bytes !== null) return bytes;
+    }
+    throw e;
+  }
+}
+
 export async function readSegment(target: Target, segment: Segment): Promise<Uint8Array> {
-  const { key, length, sha256 } = segment, bytes = await readObject(target, key, length);
-  if (sha256Of(bytes) !== sha256) throw damage(target, key, "has a wrong checksum");
+  const { key } = segment, bytes = await readCompressed(target, segment);
   try {
     return zstdDecompressSync(bytes, { maxOutputLength: MAX_OBJECT_BYTES });
   } catch (e) {
@@ -138,7 +164,7 @@ export class Series<T> {
 
   /** Null if it is damaged or missing. */
   find(target: Target, nr: number): Promise<T | null> {
-    return this.read(target, nr).catch((e) => isLost(e) ? null : Promise.reject(e));
+    return this.read(target, nr).catch(nullIfLost);
   }
 
   store(target: Target, nr: number, value: T & object): Promise<void> {

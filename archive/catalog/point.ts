@@ -8,6 +8,7 @@
  */
 
 import { ROOT_INO } from "../../format/constants.ts";
+import { textOfBytes } from "../../format/text.ts";
 import type { InodeInfo, Position } from "../../fs/live/volume.ts";
 import { loadedAhead } from "../ahead.ts";
 import { newId } from "../env.ts";
@@ -19,6 +20,7 @@ import { Chain } from "./chain.ts";
 import { segmentKey } from "./documents.ts";
 import { batchesOf, InodeSet } from "./inode_set.ts";
 import { encodeSegment, type Segment, storeVerified } from "./objects.ts";
+import type { InodeRecord } from "./record.ts";
 import { Recorder } from "./recorder.ts";
 
 export interface PointOptions {
@@ -63,6 +65,18 @@ export async function writePoint(
 }
 
 /**
+ * Gives `take` the records that a point with a census would have, and stores nothing. Returns the
+ * inodes that cannot be read.
+ */
+export async function rehearsePoint(
+  archive: Archive,
+  take: (record: InodeRecord) => void,
+): Promise<number[]> {
+  using _lock = await archive.spool.lock("catalog");
+  return await new PointWriter(archive, { census: true }, take).rehearse();
+}
+
+/**
  * Reads the whole chain on a catalog target. False if there is none or it is damaged: the next point
  * there is then a base.
  */
@@ -81,7 +95,12 @@ class PointWriter {
   readonly #recorder: Recorder;
   #segments = 0;
 
-  constructor(private readonly archive: Archive, private readonly options: PointOptions) {
+  constructor(
+    private readonly archive: Archive,
+    private readonly options: PointOptions,
+    /** Gets the records in place of the targets. */
+    private readonly take?: (record: InodeRecord) => void,
+  ) {
     this.#id = newId(archive.random);
     this.#names = new Set(archive.policy.catalog.targets);
     this.#recorder = new Recorder(archive, (plain) => this.#store(plain));
@@ -89,15 +108,9 @@ class PointWriter {
 
   async write(): Promise<PointResult> {
     const { home, clock, volume, monitor } = this.archive;
-    await this.#eachTarget(async (name) => {
-      this.#chains.set(name, await Chain.open(this.archive, name));
-    });
+    await this.#openChains();
     const partial = await home.get<boolean>("partial") ?? false, time = clock.now();
-    const known = await this.#wantsCensus() ? await this.#knownInodes() : null;
-    // The second walk finds what was being changed during the first.
-    const seq = await this.#walkAfter(await this.#walkAfter(this.#cursor));
-    await this.#recorder.record(await home.get<number[]>("catalog.failed") ?? []);
-    const alive = known && await this.#census(known);
+    const { known, seq, alive } = await this.#recordChanges();
     await this.#keepFailures();
     const serial = await home.get<number>("catalog.serial") ?? 0;
     const isWritten = !this.#recorder.recorded.isEmpty ||
@@ -110,6 +123,27 @@ class PointWriter {
     monitor.since.newestPoint = time;
     for (const name of this.#names) monitor.clear(subjectOf(name));
     return { time, isWritten, targets: [...this.#names] };
+  }
+
+  async rehearse(): Promise<number[]> {
+    await this.#openChains();
+    await this.#recordChanges();
+    await this.#recorder.finish();
+    return [...this.#recorder.failures.keys()];
+  }
+
+  #openChains(): Promise<void> {
+    return this.#eachTarget(async (name) => {
+      this.#chains.set(name, await Chain.open(this.archive, name));
+    });
+  }
+
+  async #recordChanges() {
+    const known = await this.#wantsCensus() ? await this.#knownInodes() : null;
+    // The second walk finds what was being changed during the first.
+    const seq = await this.#walkAfter(await this.#walkAfter(this.#cursor));
+    await this.#recorder.record(await this.archive.home.get<number[]>("catalog.failed") ?? []);
+    return { known, seq, alive: known && await this.#census(known) };
   }
 
   /** -1: some chain needs a base. */
@@ -210,6 +244,10 @@ class PointWriter {
 
   async #store(plain: Uint8Array): Promise<Segment> {
     const [segment, bytes] = encodeSegment(segmentKey(this.#id, this.#segments++), plain);
+    if (this.take !== undefined) {
+      for (const line of textOfBytes(plain).trimEnd().split("\n")) this.take(JSON.parse(line));
+      return segment;
+    }
     await this.#eachTarget((name) =>
       storeVerified(this.archive.targets.get(name)!, segment.key, bytes)
     );

@@ -69,6 +69,10 @@ export interface Drained {
   readonly left: readonly Left[];
 }
 
+const NO_WHOLE_COPY = "run `scoutfs archive verify`, which repairs it or puts its readable files " +
+  "into new packs. Delete the files that have no other copy. `reclaim` removes the pack after " +
+  "catalog.keep and the grace; taking the target out sooner loses the earlier versions in it";
+
 const invalid = (why: string) => new FsError(EINVAL, why);
 
 function destinationsOf(
@@ -77,6 +81,7 @@ function destinationsOf(
 ): string[] {
   const unknown = [target, ...to ?? []].find((name) => !targets.has(name));
   if (unknown !== undefined) throw invalid(`the configuration has no target ${unknown}`);
+  if (to?.includes(target)) throw invalid(`target ${target} cannot be drained onto itself`);
   const lists = policy.rules.map(({ copies }) => copies).filter((copies) => copies.length > 0);
   const isInUse = [policy.catalog.targets, ...lists].some((names) => names.includes(target));
   if (isInUse && !(keep && to)) {
@@ -84,7 +89,6 @@ function destinationsOf(
       "each rule's copies, restart the agents, and drain it again";
     throw invalid(`target ${target} is still in use: ${advice}`);
   }
-  if (to?.includes(target)) throw invalid(`target ${target} cannot be drained onto itself`);
   const names = [
     ...new Set(to ?? lists.reduce((all, list) => all.filter((n) => list.includes(n)))),
   ];
@@ -252,7 +256,9 @@ class Drain {
     await this.#recordFound(pack, facts);
     if (this.#lacking(pack).length === 0) return;
     using file = agent.spool.create();
-    await stock.spool(pack, file);
+    await stock.spool(pack, file).catch((e) => {
+      throw e instanceof DamageError ? new DamageError(`${e.message}: ${NO_WHOLE_COPY}`) : e;
+    });
     const sealed = { ...facts, read: (into: Uint8Array, at: number) => file.read(into, at) };
     for (const name of this.#lacking(pack)) {
       const stored = await agent.destinations.store(name, sealed);

@@ -4,14 +4,46 @@ import { EAGAIN, EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { catchUp } from "../agent/copy_pass.ts";
 import { requeueChanged } from "../agent/requeue.ts";
-import { writePoint } from "../catalog/point.ts";
+import { rehearsePoint, writePoint } from "../catalog/point.ts";
+import { isTargetFailure, type TargetError } from "../errors.ts";
+import { stemOf } from "../pack/editions.ts";
 import type { Archive } from "../state/home.ts";
 import { describeOne } from "../state/inodes.ts";
+import { newestStamp } from "../state/stamp.ts";
 
 const NOTHING = "so nothing is removed";
 
+/** A point that some target did not take. */
+export interface Unwritten {
+  readonly target: string;
+  /** Of the packs that it would refer to. */
+  readonly stems: ReadonlySet<string>;
+}
+
 export async function writeFreshPoint(archive: Archive): Promise<void> {
-  const { home, volume, policy } = archive;
+  await awaitCommits(archive);
+  const missed = await offerPoint(archive);
+  if (missed !== undefined) throw new FsError(EIO, `target ${missed} took no point, ${NOTHING}`);
+}
+
+/** For a target that may be full. Null: all have the point. */
+export async function writeOrRehearsePoint(archive: Archive): Promise<Unwritten | null> {
+  await awaitCommits(archive);
+  const target = await offerPoint(archive).catch((e) =>
+    isTargetFailure(e, "unavailable") ? (e as TargetError).target : Promise.reject(e)
+  );
+  if (target === undefined) return null;
+  const stems = new Set<string>();
+  requireNone(
+    await rehearsePoint(archive, ({ xattrs }) => {
+      for (const { pack } of newestStamp(new Map(xattrs))?.pieces ?? []) stems.add(stemOf(pack));
+    }),
+  );
+  return { target, stems };
+}
+
+async function awaitCommits(archive: Archive): Promise<void> {
+  const { home, volume } = archive;
   // A transaction that begins now is younger than all that are open.
   for (const round of [0, 1]) {
     await home.set("reclaim.tick", round);
@@ -22,13 +54,21 @@ export async function writeFreshPoint(archive: Archive): Promise<void> {
   if (await volume.committedSeq() < metaSeq) {
     throw new FsError(EAGAIN, `another node does not commit, ${NOTHING}: see whether it hangs`);
   }
+}
+
+/** Returns a target that did not take it. */
+async function offerPoint(archive: Archive): Promise<string | undefined> {
+  const { home, policy } = archive;
   const { targets } = await writePoint(archive, {
     census: true,
     onInodes: requeueChanged(archive),
   });
   const missed = policy.catalog.targets.find((name) => !targets.includes(name));
-  if (missed !== undefined) throw new FsError(EIO, `target ${missed} took no point, ${NOTHING}`);
-  const [unread] = await home.get<number[]>("catalog.failed") ?? [];
+  if (missed === undefined) requireNone(await home.get<number[]>("catalog.failed") ?? []);
+  return missed;
+}
+
+function requireNone([unread]: readonly number[]): void {
   if (unread !== undefined) {
     throw new FsError(EIO, `inode ${unread} cannot be read, ${NOTHING}: run \`scoutfs fsck\``);
   }

@@ -10,7 +10,7 @@
 import { bytesOfText } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { PointHead } from "../catalog/documents.ts";
-import { baseFor } from "../catalog/merge.ts";
+import { baseFor, recordsAt } from "../catalog/merge.ts";
 import { isLost, readSegment, type Segment } from "../catalog/objects.ts";
 import {
   comparePoints,
@@ -95,6 +95,14 @@ export function requireHeads({ target, live, unreadable }: Shelf, base: Shelved 
   }
 }
 
+/** Throws unless all segments that the kept points need can be read. */
+export async function requireSegments({ shelf, cut }: Keeping): Promise<void> {
+  for await (const _ of cut === null ? [] : recordsAt(shelf, cut));
+  for (const { head } of shelf.live.slice(cut === null ? 0 : shelf.live.indexOf(cut) + 1)) {
+    for (const segment of segmentsOf(head)) await readSegment(shelf.target, segment);
+  }
+}
+
 /** Segments that no head names. Their point may still be being written. */
 export interface Leftovers {
   /** For a sentence, which further segments void. */
@@ -139,10 +147,13 @@ export async function removeSuperseded(remover: Remover, name: string): Promise<
   ));
 }
 
+export const UNTIL_EXPIRED = "reclaiming goes on once the damage is older than catalog.keep " +
+  "(lowering that for one run gives up all older points)";
+
 /** With what an administrator can do about it. */
 export function unreadableCatalog(e: FsError): FsError {
   const advice = isLost(e)
-    ? "run `scoutfs archive verify`; reclaiming goes on once the damage is older than catalog.keep"
+    ? `run \`scoutfs archive verify\` once; if it cannot repair this, ${UNTIL_EXPIRED}`
     : "reclaiming goes on once every target answers";
   return new FsError(
     e.errno,

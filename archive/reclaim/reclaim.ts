@@ -6,6 +6,8 @@
  *   The second has read the sentence before it wrote its point, and that before it read the catalog.
  * - Nothing is removed unless the clock is steady, every target is this volume's and answers, and all
  *   kept points on all of them can be read.
+ * - A target that is full holds up no pack of which nothing is needed. Without the point, what it
+ *   would have referred to stays, and so does every pack that has an heir.
  */
 
 import { EINVAL } from "../../format/errno.ts";
@@ -15,15 +17,18 @@ import { type Agent, agentOf } from "../agent/destinations.ts";
 import { mendIncomplete } from "../agent/verify.ts";
 import { Chain } from "../catalog/chain.ts";
 import { merge } from "../catalog/merge.ts";
+import { isLost } from "../catalog/objects.ts";
 import { readShelf, type Shelf } from "../catalog/shelf.ts";
+import { mendSegments } from "../catalog/spares.ts";
 import { DamageError, isTargetFailure, survivable } from "../errors.ts";
+import { stemOf } from "../pack/editions.ts";
 import { unreadable } from "../restore/sources.ts";
 import { requireSteadyClock, SKEW_MS, trustClock } from "../state/clock.ts";
 import { Condemned, type Sentence, shortGraceMs } from "../state/condemned.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
 import type { Term } from "../state/term.ts";
-import { writeFreshPoint } from "./fresh_point.ts";
+import { type Unwritten, writeOrRehearsePoint } from "./fresh_point.ts";
 import { type Dead, Judgement } from "./judge.ts";
 import { filesIn, Needs } from "./needs.ts";
 import {
@@ -62,7 +67,7 @@ export interface Reclaiming {
   readonly wait: (Deed & { readonly until: number })[];
 }
 
-const SUBJECT = "reclaiming packs";
+const SUBJECT = "reclaiming packs", NO_ROOM = "room for reclaiming";
 const nothing = (): Reclaiming => ({ merge: [], remove: [], repack: [], wait: [] });
 /** Of all its copies. */
 const heldBy = ({ facts, places }: Stocked): number => (facts?.size ?? 0) * places.length;
@@ -100,6 +105,8 @@ interface Plan {
   readonly keepings: readonly Keeping[];
   readonly stock: Stock;
   readonly judgement: Judgement;
+  /** Those of the judgement that this pass acts on. */
+  readonly dead: readonly Dead[];
 }
 
 class Pass {
@@ -114,6 +121,9 @@ class Pass {
   #removing = new Map<string, Sentence>();
   /** A new edition on a target that lets nothing go would only add to it. */
   readonly #refusing = new Set<string>();
+  #unwritten: Unwritten | null = null;
+  /** What a target did not store. */
+  #refusal: string | null = null;
 
   constructor(
     private readonly agent: Agent,
@@ -142,8 +152,13 @@ class Pass {
     const timely = this.#sentences.filter(({ since }) => since <= now + SKEW_MS);
     this.#oldest = new Map(timely.map((s) => [s.id, s]));
     this.#removing = new Map((await this.#condemned.list("removing")).map((s) => [s.id, s]));
-    if (!dryRun) await writeFreshPoint(agent);
-    const keepings = await this.#readCatalog().catch((e) => {
+    const unwritten = this.#unwritten = dryRun ? null : await writeOrRehearsePoint(agent);
+    if (unwritten) this.#refusal = `target ${unwritten.target} took no point`;
+    const keepings = await this.#readCatalog().catch(async (e) => {
+      if (dryRun || !isLost(e)) throw e;
+      for (const name of agent.targets.keys()) await mendSegments(agent, name);
+      return await this.#readCatalog();
+    }).catch((e) => {
       throw unreadableCatalog(unreadable(e));
     });
     const stock = await Stock.take(agent, await Copies.of(agent), agent.targets.keys());
@@ -157,7 +172,10 @@ class Pass {
     };
     const judgement = await Judgement.of(stock, this.needs, judging);
     this.#failures.push(...judgement.failures);
-    const plan = { told: nothing(), keepings, stock, judgement };
+    const dead = judgement.dead.filter(({ pack, heir }) =>
+      unwritten === null || heir === null && !unwritten.stems.has(stemOf(pack.id))
+    );
+    const plan = { told: nothing(), keepings, stock, judgement, dead };
     this.#tell(plan);
     return plan;
   }
@@ -186,14 +204,15 @@ class Pass {
     return keepings;
   }
 
-  #tell({ told, keepings, stock, judgement }: Plan): void {
-    for (const { shelf: { target, live }, cut, base } of keepings) {
-      if (base !== null) told.merge.push({ target: target.name, points: live.indexOf(cut!) + 1 });
-    }
-    for (const dead of judgement.dead) {
+  #tell({ told, keepings, stock, judgement, dead: all }: Plan): void {
+    for (const dead of all) {
       const until = this.#dueAt(stock, dead);
       if (until <= this.#now) told.remove.push(deedOf(dead.pack));
       else told.wait.push({ ...deedOf(dead.pack), until });
+    }
+    if (this.#unwritten) return;
+    for (const { shelf: { target, live }, cut, base } of keepings) {
+      if (base !== null) told.merge.push({ target: target.name, points: live.indexOf(cut!) + 1 });
     }
     for (const { editions: [pack], bytes } of judgement.repackings) {
       const frees = Math.max(0, heldBy(pack) - bytes * stock.namesOf(pack).length);
@@ -212,9 +231,9 @@ class Pass {
   }
 
   async perform(plan: Plan): Promise<Reclaiming> {
-    const { agent } = this, { stock, judgement } = plan, leftovers = await this.#mergePoints(plan);
+    const leftovers = this.#unwritten ? [] : await this.#mergePoints(plan);
     const dead = new Set([
-      ...judgement.dead.map(({ pack }) => pack.id),
+      ...plan.dead.map(({ pack }) => pack.id),
       ...leftovers.map(({ id }) => id),
     ]);
     for (const sentence of this.#sentences) {
@@ -222,11 +241,17 @@ class Pass {
       await this.#condemned.drop("condemned", sentence);
     }
     for (const one of leftovers) await this.#removeLeftovers(one);
-    for (const one of judgement.dead) {
-      await this.#attempt(one.pack, () => this.#execute(stock, one));
+    for (const one of plan.dead) {
+      await this.#attempt(one.pack, () => this.#execute(plan.stock, one));
     }
+    if (!this.#unwritten) await this.#tendLiving(plan);
+    await this.agent.volume.sync();
+    return this.#done;
+  }
+
+  async #tendLiving({ stock, judgement }: Plan): Promise<void> {
     for (const pack of judgement.unrecorded) await stock.copies.records.add(pack.facts!);
-    if (judgement.unrecorded.length > 0) await mendIncomplete(agent);
+    if (judgement.unrecorded.length > 0) await mendIncomplete(this.agent);
     for (const [pack, bytes] of judgement.lean) {
       await stock.copies.records.setLean(pack.record!, bytes);
     }
@@ -236,8 +261,6 @@ class Pass {
     for (const { editions } of judgement.repackings) {
       await this.#attempt(editions[0], () => this.#repack(stock, editions));
     }
-    await agent.volume.sync();
-    return this.#done;
   }
 
   async #mergePoints({ keepings, told }: Plan): Promise<Leftovers[]> {
@@ -245,10 +268,18 @@ class Pass {
     for (const { shelf, cut, base } of keepings) {
       await this.#remover.requireTerm();
       await requireOwned(this.agent, shelf.target.name);
-      if (base !== null) await merge(this.agent, shelf, cut!, base);
+      try {
+        if (base !== null) await merge(this.agent, shelf, cut!, base);
+      } catch (e) {
+        if (!isTargetFailure(e, "unavailable")) throw e;
+        // The points that stay for now have expired, and keep no pack.
+        await this.#requireTargets();
+        this.#refusal = `old points are not merged: ${survivable(e).message}`;
+        continue;
+      }
+      this.#done.merge.push(...told.merge.filter(({ target }) => target === shelf.target.name));
       leftovers.push(...await removeSuperseded(this.#remover, shelf.target.name));
     }
-    this.#done.merge.push(...told.merge);
     return leftovers;
   }
 
@@ -315,6 +346,15 @@ class Pass {
     await work().catch((e) => this.#failures.push([id, survivable(e)]));
   }
 
+  #adviceForRoom(): string {
+    const { remove, wait } = this.#done, again = "run `scoutfs archive reclaim` again";
+    if (remove.length > 0) return `dead packs were removed, so ${again}`;
+    const free = `if it is full, enlarge it or move other data off it, and ${again}`;
+    if (wait.length === 0) return `no pack can go without that; ${free}`;
+    const first = wait.reduce((time, { until }) => Math.min(time, until), Infinity);
+    return `a run after ${new Date(first).toJSON()} removes dead packs all the same; or, ${free}`;
+  }
+
   alert(): void {
     const { monitor } = this.agent,
       failures = this.#failures.filter(([, e]) => !isTargetFailure(e, "thawing"));
@@ -322,6 +362,8 @@ class Pass {
     if (thawing > 0) {
       monitor.log(`packs that are being thawed, for a later pass to repack: ${thawing}`);
     }
+    if (this.#refusal === null) monitor.clear(NO_ROOM);
+    else monitor.raise(NO_ROOM, `${this.#refusal}: ${this.#adviceForRoom()}`);
     if (failures.length === 0) return monitor.clear(SUBJECT);
     const [[id, { message }]] = failures,
       more = failures.length > 1 ? ` and ${failures.length - 1} more` : "";

@@ -8,6 +8,7 @@ import { Copies } from "../agent/copies.ts";
 import { type Agent, checkCopy } from "../agent/destinations.ts";
 import { markBad, proofOfDamage } from "../agent/fetch.ts";
 import { newestPointTime, verifyCatalog } from "../catalog/point.ts";
+import { mendSegments } from "../catalog/spares.ts";
 import { DamageError, survivable } from "../errors.ts";
 import { DAY_MS } from "../policy/units.ts";
 import { SKEW_MS } from "../state/clock.ts";
@@ -72,8 +73,11 @@ async function lookAround(agent: Agent): Promise<void> {
     at !== null && !isOlder(at, policy.verify.everyMs, now) || await newestPointTime(agent) === null
   ) return;
   try {
-    // Where it is damaged, the next point is a base.
-    for (const name of at === null ? [] : policy.catalog.targets) await verifyCatalog(agent, name);
+    for (const name of at === null ? [] : policy.catalog.targets) {
+      await mendSegments(agent, name);
+      // Where it is still damaged, the next point is a base.
+      await verifyCatalog(agent, name);
+    }
     await home.set("verify.catalog", now);
     monitor.clear(CATALOG);
   } catch (e) {

@@ -112,6 +112,9 @@ export async function drainTarget(report: Report, target: string, options: Drain
     else report.problem(line);
   }
   if (left.length > 0) {
-    report.problem(`not all is done: keep target ${target}, and run this again later`);
+    const when = left.every(({ isWaiting }) => isWaiting)
+      ? "later"
+      : "once the errors are resolved";
+    report.problem(`not all is done: keep target ${target}, and run this again ${when}`);
   }
 }

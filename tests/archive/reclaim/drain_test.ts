@@ -1,6 +1,7 @@
 /** Draining a target. */
 
 import assert from "node:assert/strict";
+import { textOfBytes } from "../../../format/text.ts";
 import { stageFiles } from "../../../archive/agent/commands.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { drain, type DrainRequest } from "../../../archive/reclaim/drain.ts";
@@ -58,6 +59,7 @@ Deno.test("a target that is in use, or no destination, is refused", async () => 
   const [y] = await begin();
   await assert.rejects(drained(y, { target: "b" }), /b is still in use/);
   await assert.rejects(drained(y, { to: ["a"] }), /onto itself/);
+  await assert.rejects(drained(y, { target: "b", to: ["b"] }), /onto itself/);
   await assert.rejects(drained(y, { to: ["c"] }), /no target c/);
   y.set({ rules: [rule("x", ["b"]), rule("", ["c"])] });
   await assert.rejects(drained(y), /say with --to/);
@@ -191,4 +193,22 @@ Deno.test("what an agent with the old configuration stores meanwhile is told", a
   const { left } = await drained(y, {}, before(/^b: store packs/, oldAgent));
   assert.deepEqual(left.map(({ pack }) => pack), [y.packOf("z"), "catalog"]);
   assert.match(reasons({ left }), /restart all agents/);
+});
+
+Deno.test("the advice for a pack whose only copy is damaged ends the drain, soon or late", async () => {
+  const y = await Yard.begin(["a", "b"]);
+  y.use("a");
+  const key = y.keyOf(await y.pack("x", "y"));
+  await y.release();
+  y.places.a.spoil(key, textOfBytes(y.places.a.objects.get(key)!).indexOf("x".repeat(1000)) + 500);
+  y.use("b");
+  assert.match(reasons(await drained(y)), /run `scoutfs archive verify`.*`reclaim` removes/);
+  await y.verify();
+  y.remove("x");
+  await y.run();
+  const soon = y.fork();
+  delete soon.places.a;
+  assert.deepEqual([await soon.texts(), await soon.textsAt()], [textsOf("y"), textsOf("y")]);
+  await y.days(KEEP + GRACE + 1);
+  assert.deepEqual([(await drained(y)).left, y.places.a.packs()], [[], []]);
 });

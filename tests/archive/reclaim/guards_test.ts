@@ -146,14 +146,11 @@ Deno.test("nothing goes while another node does not commit, or an inode cannot b
   assert.ok(y.has(pack));
 });
 
-Deno.test("nothing goes while a target is away, unmounted or takes no point", async () => {
+Deno.test("nothing goes while a target is away or unmounted", async () => {
   const [y] = await Yard.beforeRemoval(["a", "b"]);
   y.put("new", "");
   for (
-    const [fault, why] of [["away", /is away/], ["unmounted", /is it mounted/], [
-      "full",
-      /b took no point/,
-    ]] as const
+    const [fault, why] of [["away", /is away/], ["unmounted", /is it mounted/]] as const
   ) {
     y.places.b.fault = fault;
     await y.assertRefused(why);
@@ -179,8 +176,8 @@ Deno.test("nothing goes while a kept point cannot be read; it goes on when that 
   const [records, inodes] = start.keys("catalog/segments/", "b").slice(-4),
     [head] = start.keys("catalog/points/", "b").slice(-2);
   const harms = [
-    (y: Yard) => y.places.b.spoil(records),
-    (y: Yard) => y.places.b.spoil(inodes),
+    (y: Yard) => (y.places.a.spoil(records), y.places.b.spoil(records)),
+    (y: Yard) => (y.places.a.spoil(inodes), y.places.b.spoil(inodes)),
     // A base follows it, so no link is broken.
     (y: Yard) => (y.places.b.spoil(y.keys("catalog/points/", "b").at(-1)!), y.point()),
     (y: Yard) => y.places.b.spoil(head),
@@ -191,7 +188,7 @@ Deno.test("nothing goes while a kept point cannot be read; it goes on when that 
     const y = start.fork();
     await harm(y);
     await y.assertRefused(
-      /the catalog cannot be read, so nothing is removed: target b: .*run `scoutfs archive verify`/,
+      /the catalog cannot be read, so nothing is removed: target [ab]: .*run `scoutfs archive verify`/,
     );
     await y.verify();
     for (let day = 0; day <= KEEP; day++) await y.days(1).catch(() => assert.ok(y.has(pack)));

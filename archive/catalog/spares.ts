@@ -1,0 +1,62 @@
+/**
+ * Replaces a target's damaged or missing segments with those of other targets that have the same sum.
+ *
+ * Invariant: nothing is removed or overwritten. The spares of `POINT.NR.zst` are `POINT.NR.1.zst` and
+ * so on, and go with their point.
+ */
+
+import { survivable } from "../errors.ts";
+import type { Archive } from "../state/home.ts";
+import { requireOwned } from "../state/ownership.ts";
+import type { Target } from "../targets/target.ts";
+import {
+  nullIfLost,
+  readCompressed,
+  type Segment,
+  sparesPrefix,
+  storeVerified,
+} from "./objects.ts";
+import { readShelf } from "./shelf.ts";
+
+async function segmentsOn({ id }: Archive, target: Target): Promise<Segment[]> {
+  const { live } = await readShelf(target, id);
+  return live.flatMap(({ head }) => [...head.records, ...head.inodes]);
+}
+
+async function storeSpare(archive: Archive, target: Target, segment: Segment, bytes: Uint8Array) {
+  await requireOwned(archive, target.name);
+  const prefix = sparesPrefix(segment), taken = await Array.fromAsync(target.list(prefix));
+  let nr = 1;
+  while (taken.includes(`${prefix}${nr}.zst`)) nr++;
+  await storeVerified(target, `${prefix}${nr}.zst`, bytes);
+  archive.monitor.log(`copied ${segment.key} to ${target.name}: it was damaged or missing`);
+}
+
+/** Reads the segments of all points on the target, and counts those that were not whole. */
+export async function mendSegments(
+  archive: Archive,
+  name: string,
+  dryRun = false,
+): Promise<{ mended: number; left: number }> {
+  const target = archive.targets.get(name)!, bad = new Set<Segment>();
+  for (const segment of await segmentsOn(archive, target)) {
+    archive.signal.throwIfAborted();
+    if (await readCompressed(target, segment).catch(nullIfLost) === null) bad.add(segment);
+  }
+  const found = bad.size, away = (e: unknown) => void survivable(e);
+  for (const other of dryRun ? [] : archive.targets.values()) {
+    if (other === target || bad.size === 0) continue;
+    // By their sums: each target's bases have keys of their own.
+    const twins = Map.groupBy(await segmentsOn(archive, other).catch(away) ?? [], (s) => s.sha256);
+    for (const segment of bad) {
+      for (const twin of twins.get(segment.sha256) ?? []) {
+        const bytes = await readCompressed(other, twin).catch(away);
+        if (bytes === undefined) continue;
+        await storeSpare(archive, target, segment, bytes);
+        bad.delete(segment);
+        break;
+      }
+    }
+  }
+  return { mended: found - bad.size, left: bad.size };
+}

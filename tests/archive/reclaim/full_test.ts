@@ -1,0 +1,61 @@
+/** Reclaiming on a target that stores nothing more. */
+
+import assert from "node:assert/strict";
+import { EIO } from "../../../format/errno.ts";
+import { errnoError } from "../../../fs/io/errors.ts";
+import { DAY_MS } from "../../../archive/policy/units.ts";
+import { reclaim } from "../../../archive/reclaim/reclaim.ts";
+import { packTag } from "../../../archive/state/stamp.ts";
+import { GRACE, KEEP, textsOf, Yard } from "./yard.ts";
+
+Deno.test("a dead pack leaves a target that takes neither a base nor a point", async () => {
+  for (const names of [["a"], ["a", "b"]]) {
+    const y = await Yard.begin(names), pack = await y.pack("x"), hadX = y.now;
+    await y.pack("y");
+    y.remove("x");
+    await y.run();
+    await y.reclaim();
+    y.now += KEEP * DAY_MS;
+    y.places.a.fault = "full";
+    await y.reclaim({ trustsClock: true });
+    assert.match(y.alerts, /not merged: target a: it is full: a run after .* removes dead packs/);
+    // The last point on the target still has it.
+    y.remove("y");
+    await y.days(GRACE);
+    assert.match(y.alerts, /a took no point: dead packs were removed, so run/);
+    assert.deepEqual(names.filter((name) => y.has(pack, name)), []);
+    await y.days(1);
+    assert.match(y.alerts, /no pack can go without that; if it is full, enlarge it/);
+    y.places.a.fault = null;
+    assert.deepEqual(await y.textsAt(undefined, ["a"]), textsOf("y"));
+    const late = y.fork();
+    late.lose();
+    assert.deepEqual(await late.restore({ all: true, at: hadX }), ["damage x"]);
+    await y.reclaim();
+    assert.equal(y.alerts, "");
+  }
+});
+
+Deno.test("what the point that was not taken would refer to stays", async () => {
+  const [y, pack] = await Yard.beforeRemoval(), other = y.fork();
+  await other.restore({ paths: ["x"] });
+  // No search finds it.
+  const xattrs = new Map(other.disk.tree().get("x")!.xattrs);
+  assert.ok(xattrs.delete(packTag(pack)));
+  y.disk.edit(y.put("z", "")).xattrs = xattrs;
+  y.places.a.fault = "full";
+  await y.days(GRACE + 1);
+  assert.ok(y.has(pack));
+});
+
+Deno.test("without a point nothing goes while an inode cannot be read, and no repacked pack", async () => {
+  const [y, pack] = await Yard.beforeRepacking();
+  await y.reclaim();
+  y.places.a.fault = "full";
+  await y.days(GRACE + 1);
+  assert.ok(y.has(pack));
+  const archive = await y.open(), { volume } = archive, ino = y.put("new", "");
+  const describe = async (inos: readonly number[]) =>
+    (await volume.describe(inos)).map((info, i) => inos[i] === ino ? errnoError(EIO) : info);
+  await assert.rejects(reclaim({ ...archive, volume: { ...volume, describe } }, {}), /fsck/);
+});
