@@ -320,9 +320,8 @@ class Drain {
     await this.#saveOnTapes();
     await requireOwned(agent, name);
     if (last !== undefined) await merge(agent, from, last, baseFor(from, last, true));
-    for (const { keys } of await removeSuperseded(this.#remover, name)) {
-      await this.#remover.remove(name, keys);
-    }
+    // Segments without a head stay: an agent with the old configuration may be about to store it.
+    await removeSuperseded(this.#remover, name);
     return true;
   }
 
@@ -348,7 +347,9 @@ class Drain {
       return copies;
     };
     // What it added to may be merged there. It adds to any later state just as well.
-    const before = from.live.find((point) => point.head.id === head.previous?.id)?.head;
+    const before = [...from.live, from.base].find((point) =>
+      point && point.head.id === head.previous?.id
+    )?.head;
     const isMerged = before && supersedes(to.base, { key: "", head: before });
     await storeHead(to.target, nextSlot(to, MOVED_POINTS, head).key, {
       ...head,

@@ -80,7 +80,8 @@ export function keepingOf(
 }
 
 /** Throws unless the heads of all points that `base` leaves are there. */
-export function requireHeads({ target, live, unreadable }: Shelf, base: Shelved | null): void {
+export function requireHeads(shelf: Shelf, base: Shelved | null): void {
+  const { target, live, unreadable } = shelf;
   // A store that failed can leave a damaged head, which the next point goes around.
   const isBypassed = (nr = NaN) => live.some((p) => p.nr! > nr && (p.head.previous?.nr ?? nr) < nr);
   const lost = unreadable.find((slot) =>
@@ -88,6 +89,8 @@ export function requireHeads({ target, live, unreadable }: Shelf, base: Shelved 
   );
   if (lost) throw lost.error;
   const ids = new Set(live.map(({ head }) => head.id));
+  // A keeper may have added to a point while it was drained. The catalog targets have that one.
+  if (shelf.base?.head.merged?.retired) ids.add(shelf.base.head.id);
   for (const point of live) {
     const { previous } = point.head;
     if (previous === null || ids.has(previous.id) || supersedes(base, point)) continue;

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { textOfBytes } from "../../../format/text.ts";
 import { stageFiles } from "../../../archive/agent/commands.ts";
+import { writePoint } from "../../../archive/catalog/point.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { drain, type DrainRequest } from "../../../archive/reclaim/drain.ts";
 import { openArchive } from "../../../archive/state/home.ts";
@@ -211,4 +212,19 @@ Deno.test("the advice for a pack whose only copy is damaged ends the drain, soon
   assert.deepEqual([await soon.texts(), await soon.textsAt()], [textsOf("y"), textsOf("y")]);
   await y.days(KEEP + GRACE + 1);
   assert.deepEqual([(await drained(y)).left, y.places.a.packs()], [[], []]);
+});
+
+Deno.test("a point that such an agent ends after the drain is moved by the next", async () => {
+  for (const step of [/^a: store catalog\/segments/, /^a: store catalog\/points/]) {
+    const [y, hadX] = await begin();
+    y.use("a");
+    y.move("y", "moved");
+    const meanwhile = () => (y.use("b"), drained(y));
+    await writePoint(await y.open({ step: before(step, meanwhile) }));
+    await y.reclaim();
+    assert.deepEqual([(await drained(y)).left, y.keys("catalog/segments/")], [[], []]);
+    assert.deepEqual(await y.textsAt(hadX, ["b"]), textsOf("x"));
+    assert.deepEqual(await y.textsAt(undefined, ["b"]), { moved: textsOf("y").y });
+    await y.days(KEEP + 1);
+  }
 });
