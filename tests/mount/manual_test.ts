@@ -11,7 +11,10 @@ import { filesBelow, root } from "../house/imports.ts";
 const examplesOf = (page: string): string[] =>
   [...Deno.readTextFileSync(root + page).matchAll(/```sh\n([^]*?)```/g)].map(([, text]) => text);
 
-const tested = new Set(["docs/archiving.md", "docs/offline-data.md", "docs/fencing.md"]);
+/** These have test files of their own. */
+const tested = new Set(
+  ["archiving", "reclaiming", "offline-data", "fencing"].map((n) => `docs/${n}.md`),
+);
 
 function script(page: string, first = 0): string {
   tested.add(page);
