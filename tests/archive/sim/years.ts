@@ -103,6 +103,7 @@ export class Years {
   /** Agents are restarted for a new configuration. */
   async #addTarget(): Promise<void> {
     for (const { wake } of this.#sleepers.splice(0)) await wake();
+    this.#endFaults();
     this.#configured = ["a", "b", "c"];
     await initArchive(this.site.env());
     const copy: Program = (archive) => drain(archive, { target: "a", to: ["b", "c"], keep: true });
