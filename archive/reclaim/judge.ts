@@ -6,7 +6,7 @@
  */
 
 import type { FsError } from "../../fs/io/errors.ts";
-import { DamageError, survivable } from "../errors.ts";
+import { DamageError, isTargetFailure, survivable } from "../errors.ts";
 import { contentsOf, latestFirst } from "../pack/editions.ts";
 import { type Needs, spaceOf } from "./needs.ts";
 import { isAtHand, type Stock, type Stocked } from "./stock.ts";
@@ -15,6 +15,8 @@ import { isAtHand, type Stock, type Stocked } from "./stock.ts";
 const PACK_OVERHEAD = 4096;
 /** Shares of a pack that are dead: above the first it is repacked, below the second never. */
 const MOSTLY = 0.5, LEAST_GAIN = 0.1;
+/** Of `waste`: what early repacking may add for a day, together with the packs in their grace. */
+const EARLY_ROOM = 0.5;
 
 export interface Dead {
   readonly pack: Stocked;
@@ -52,6 +54,10 @@ export class Judgement {
   /** About, in all copies. */
   neededBytes = 0;
   readonly #shrinkable: Stocked[] = [];
+  /** Of bad copies that were replaced, in packs too young to be repacked. */
+  #replacedBytes = 0;
+  /** In all copies, of dead packs without facts. */
+  readonly #strayBytes = new Map<Stocked, number>();
 
   private constructor(
     private readonly stock: Stock,
@@ -97,6 +103,13 @@ export class Judgement {
       }
     }
     this.dead.push({ pack, heir: null, mayBeYoung: named.size === 0 });
+    let bytes = 0;
+    for (const { target, key } of pack.places) {
+      // Another process may have removed it.
+      bytes += await target.sizeOf(key)
+        .catch((e) => isTargetFailure(e, "missing") ? 0 : Promise.reject(e));
+    }
+    this.#strayBytes.set(pack, bytes);
   }
 
   async #editions(all: readonly Stocked[]): Promise<void> {
@@ -119,6 +132,7 @@ export class Judgement {
     if (unrecorded.length > 0) return void this.unrecorded.push(...unrecorded);
     if (all.length === 1 && inUse.every((other) => other === id)) {
       if (isOld) this.#shrinkable.push(latest);
+      else this.#replacedBytes += Math.max(0, this.#spareKeysOf(latest)) * latest.facts!.size;
     } else await this.#succession(all, editions, inUse);
   }
 
@@ -167,11 +181,26 @@ export class Judgement {
     return pack.places.filter(({ target }) => names.includes(target.name)).length;
   }
 
+  #spareKeysOf(pack: Stocked): number {
+    return this.#keysOf(pack) - this.stock.namesOf(pack).length;
+  }
+
+  #deadBytes(mayBeYoung: boolean): number {
+    return this.dead.filter((dead) => dead.mayBeYoung === mayBeYoung)
+      .map(({ pack }) => this.#strayBytes.get(pack) ?? (pack.facts?.size ?? 0) * pack.places.length)
+      .reduce((sum, bytes) => sum + bytes, 0);
+  }
+
   #neededIn({ id, facts }: Stocked): number {
     return Math.min(facts!.size, PACK_OVERHEAD + this.needs.bytesIn(id));
   }
 
-  /** The deadest first, until `waste` is met. Bad copies that were replaced count as dead. */
+  /**
+   * The deadest first, until `waste` is met. Bad copies that were replaced count as dead.
+   *
+   * What crashes and bad stores leave must stay for all of `keep`, so other packs are repacked early
+   * to make up for it. A new edition first adds to a target, so each pass does only a little of that.
+   */
   async #chooseRepackings(): Promise<void> {
     const { stock } = this;
     const candidates = this.#shrinkable.map((pack) => {
@@ -181,12 +210,16 @@ export class Judgement {
     }).sort((a, b) => b.share - a.share);
     let left = candidates.reduce((sum, { waste }) => sum + waste, 0);
     const allowed = stock.agent.policy.reclaim.waste;
+    const stuck = this.#replacedBytes + this.#deadBytes(true);
+    const isMet = (waste: number) => waste <= allowed * (waste + this.neededBytes);
+    let room = EARLY_ROOM * allowed * this.neededBytes - this.#deadBytes(false);
     for (const { pack, needed, waste, share } of candidates) {
-      const isEnough = left <= allowed * (left + this.neededBytes);
-      if (share < LEAST_GAIN || share <= MOSTLY && isEnough || allowed === 1) break;
-      if (!this.#mayRepack(pack, needed)) continue;
+      const isEarly = share <= MOSTLY && isMet(left), adds = needed * stock.namesOf(pack).length;
+      if (share < LEAST_GAIN || isEarly && isMet(left + stuck) || allowed === 1) break;
+      if (isEarly && adds > room || !this.#mayRepack(pack, needed)) continue;
       await this.#attempt(pack, () => this.#measure(pack, needed));
       left -= waste;
+      room -= adds;
     }
   }
 
@@ -194,7 +227,7 @@ export class Judgement {
     const { stock, judging: { now, fetchesAll } } = this, names = stock.namesOf(pack);
     const sources = names.filter((name) => stock.copies.isVerified(name, pack.record));
     const isLean = needed > (1 - LEAST_GAIN) * (pack.record!.leanAt ?? Infinity) &&
-      this.#keysOf(pack) <= names.length;
+      this.#spareKeysOf(pack) <= 0;
     return !isLean && names.every((name) => stock.paidUntil(pack, name, now) <= now) &&
       sources.some((name) => fetchesAll || isAtHand(stock.agent.targets.get(name)!));
   }
