@@ -285,7 +285,7 @@ class Pass {
 
   async #removeLeftovers({ id, name, keys }: Leftovers): Promise<void> {
     const sentence = this.#oldest.get(id);
-    if (sentence === undefined) return await this.#condemned.condemn({ id, since: this.#now });
+    if (sentence === undefined) return await this.#condemn(id);
     // A head that comes later still has expired, and counts for nothing.
     const { reclaim: { graceMs }, catalog: { keepMs } } = this.agent.policy;
     if (this.#now < sentence.since + keepMs + graceMs) return;
@@ -296,7 +296,7 @@ class Pass {
   async #execute(stock: Stock, dead: Dead): Promise<void> {
     const { pack } = dead, { id } = pack, until = this.#dueAt(stock, dead);
     const sentence = this.#removing.get(id) ?? this.#oldest.get(id);
-    if (sentence === undefined) await this.#condemned.condemn({ id, since: this.#now });
+    if (sentence === undefined) await this.#condemn(id);
     if (sentence === undefined || until > this.#now) {
       return void this.#done.wait.push({ ...deedOf(pack), until });
     }
@@ -317,6 +317,11 @@ class Pass {
     this.#done.remove.push(deedOf(pack));
   }
 
+  /** Not from when the pass began: it may have stood still since, and the pack be newer. */
+  #condemn(id: string): Promise<void> {
+    return this.#condemned.condemn({ id, since: Math.max(this.#now, this.agent.clock.now()) });
+  }
+
   /** It is about to be the only edition, and was verified a grace ago. */
   async #requireHeir(stock: Stock, heir: Stocked): Promise<void> {
     const record = await stock.copies.records.reread(heir.id);
@@ -332,8 +337,7 @@ class Pass {
     const made = await repack(stock, editions, this.needs.contentsIn(latest.id));
     await restamp(stock, editions.map(({ id }) => id), made);
     // The pass that removes them judges them anew.
-    const since = Math.max(this.#now, this.agent.clock.now());
-    for (const { id } of editions) await this.#condemned.condemn({ id, since });
+    for (const { id } of editions) await this.#condemn(id);
     this.#done.repack.push({
       ...deedOf(latest),
       frees: Math.max(0, heldBy(latest) - heldBy(made)),

@@ -359,3 +359,21 @@ Deno.test("a keeper that stood still does not set the archive's time back", asyn
   await writePoint(await y.open({ step: before(/^set .*archive\.clock/, () => y.days(KEEP + 2)) }));
   await y.reclaim();
 });
+
+Deno.test("a pass that stood still shortens the grace of no pack that came meanwhile", async () => {
+  const y = await Yard.begin();
+  await y.pack("x");
+  let key = "";
+  const meanwhile = async () => {
+    await y.days(KEEP + GRACE);
+    // Stored, and not yet recorded.
+    const other = y.fork();
+    key = other.keyOf(await other.pack("y"));
+    y.places.a.objects.set(key, other.places.a.objects.get(key)!);
+  };
+  await y.reclaim({}, before(/^a: list packs\/$/, meanwhile));
+  await y.days(KEEP + GRACE - 1);
+  assert.ok(y.places.a.objects.has(key));
+  await y.days(2);
+  assert.ok(!y.places.a.objects.has(key));
+});
