@@ -110,7 +110,7 @@ export class Copier implements AsyncDisposable {
   async #copySmall(file: Subject, contents: Uint8Array): Promise<void> {
     const pack = await this.packs.roomFor(file.verdict!.copies, contents.length);
     const piece = await pack.writer.add(packedFile(file), wholeCut(contents.length), contents);
-    this.#packed(file, pack, [piece]);
+    this.#packed(file, pack, [piece], pack);
     await this.#pacer.count(contents.length);
   }
 
@@ -119,11 +119,13 @@ export class Copier implements AsyncDisposable {
     // It was grown while it was offline (`stampForStaging`), or released without a copy.
     if (info.offlineBlocks > 0) await stageFile(this.agent, file, copies);
     await using open = await this.agent.volume.open(info.ino);
+    let first: OpenPack | null = null;
     for await (const cut of cutsOf(open.dataRanges(), info.size, this.packs.pieceLimit(names))) {
       const pack = await this.packs.roomFor(names, lengthOf(cut.ranges));
+      first ??= pack;
       const data = this.#counted(this.#reader.read(open, info, cut));
       pieces.push(await pack.writer.add(packedFile(file), cut, data));
-      if (cut.offset + cut.bytes === info.size) this.#packed(file, pack, pieces);
+      if (cut.offset + cut.bytes === info.size) this.#packed(file, pack, pieces, first);
     }
   }
 
@@ -131,15 +133,17 @@ export class Copier implements AsyncDisposable {
   async #repack(file: Subject, copies: Copies): Promise<void> {
     const names = file.verdict!.copies, pieces: Piece[] = [], old = file.stamp!.pieces;
     const fetcher = new Fetcher(this.agent, copies, names);
+    let first: OpenPack | null = null;
     for (const piece of old) {
       const pack = await this.packs.roomFor(names, piece.length);
+      first ??= pack;
       const cut = { offset: piece.offset, bytes: piece.bytes, nr: pieces.length + 1 };
       await fetcher.fetch(piece, async ({ ranges, data }) => {
         pieces.push(
           await pack.writer.add(packedFile(file), { ...cut, ranges }, this.#counted(data)),
         );
       });
-      if (pieces.length === old.length) this.#packed(file, pack, pieces);
+      if (pieces.length === old.length) this.#packed(file, pack, pieces, first);
     }
   }
 
@@ -151,13 +155,15 @@ export class Copier implements AsyncDisposable {
     }
   }
 
-  #packed(file: Subject, pack: OpenPack, pieces: readonly Piece[]): void {
+  /** `pack` has the last piece. */
+  #packed(file: Subject, pack: OpenPack, pieces: readonly Piece[], first: OpenPack): void {
     const { dataVersion, dataSeq, size, xattrs } = file.info;
     pack.files.push({
       outcome: outcome(file, "done"),
       stamp: { dataVersion, dataSeq, size, pieces },
       had: [...xattrs.keys()],
       lastUse: placeForReleasing(file, this.agent.clock.now()),
+      begun: first.writer.head.created,
     });
   }
 

@@ -13,7 +13,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import type { InodeChange, Position } from "../../fs/live/volume.ts";
 import { newId } from "../env.ts";
 import { SpoolError } from "../errors.ts";
-import { PACK_FORMAT, type PackHead } from "../pack/manifest.ts";
+import { PACK_FORMAT } from "../pack/manifest.ts";
 import { MAX_PIECE_BYTES, PackWriter } from "../pack/writer.ts";
 import { PackRecords } from "../state/pack_records.ts";
 import { isBefore, RELEASABLE, START } from "../state/queues.ts";
@@ -45,6 +45,8 @@ export interface Packed {
   readonly had: readonly string[];
   /** Its place in the queue for releasing, if it is to get one. */
   readonly lastUse: number | null;
+  /** When the pack of its first piece was begun. */
+  readonly begun: number;
 }
 
 export interface OpenPack {
@@ -189,7 +191,7 @@ export class OpenPacks implements AsyncDisposable {
     try {
       if (writer.pieces > 0 && !this.#blocked.has(key)) await this.#store(key, writer);
       const reason = this.#blocked.get(key)?.message;
-      if (reason === undefined) await this.#beginStamping(files, since, writer.head);
+      if (reason === undefined) await this.#beginStamping(files, since);
       else for (const { outcome } of files) this.tell({ ...outcome, result: "later", reason });
     } catch (e) {
       // Its files are not stamped, whatever the caller makes of the error.
@@ -218,23 +220,20 @@ export class OpenPacks implements AsyncDisposable {
     if (record.copies.size === targets.length) await records.setComplete(record);
   }
 
-  async #beginStamping(files: Packed[], since: Position, head: PackHead): Promise<void> {
+  async #beginStamping(files: Packed[], since: Position): Promise<void> {
     await this.#stamping?.done;
-    const done = this.#stamp(files, head).then(() => void (this.#stamping = null));
+    const done = this.#stamp(files).then(() => void (this.#stamping = null));
     done.catch(() => {}); // `finish` throws it.
     this.#stamping = { since, done };
   }
 
   /** Also a file that has changed since: a restore gives it its last copied contents. */
-  async #stamp(files: Packed[], { pack, created }: PackHead): Promise<void> {
-    const { volume, monitor, clock, policy: { catalog, reclaim } } = this.agent;
+  async #stamp(files: Packed[]): Promise<void> {
+    const { volume, monitor } = this.agent;
     files.sort((a, b) => a.outcome.ino - b.outcome.ino);
     for (let i = 0; i < files.length; i += STAMP_BATCH) {
-      // Reclaiming spares a pack without files for so long. Later, this would replace good stamps.
-      if (clock.now() - created > Math.max(catalog.keepMs + reclaim.graceMs, LEAST_PATIENCE_MS)) {
-        throw new FsError(ETIMEDOUT, `pack ${pack} was begun too long ago, and is made again`);
-      }
       const batch = files.slice(i, i + STAMP_BATCH);
+      this.#requireUnreclaimed(batch);
       (await volume.change(batch.map(changeOf))).forEach((failure, k) => {
         if (failure?.errno === ENOENT) return;
         const { outcome } = batch[k];
@@ -246,6 +245,16 @@ export class OpenPacks implements AsyncDisposable {
       });
     }
     await volume.sync();
+  }
+
+  /** Reclaiming spares a pack without files for `keep` and the grace. After that it may be gone. */
+  #requireUnreclaimed(files: readonly Packed[]): void {
+    const { clock, policy: { catalog, reclaim } } = this.agent;
+    const oldest = clock.now() - Math.max(catalog.keepMs + reclaim.graceMs, LEAST_PATIENCE_MS);
+    const late = files.find(({ begun }) => begun < oldest);
+    if (late === undefined) return;
+    const why = "was begun too long ago (catalog.keep and reclaim.grace), and is made again";
+    throw new FsError(ETIMEDOUT, `the copy of ${late.outcome.path} ${why}`);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

@@ -269,3 +269,17 @@ Deno.test("5: a copier that stood still until its pack may be reclaimed stamps n
   assert.equal(await rig.once(), "");
   assert.notEqual(f.stamp(), null);
 });
+
+Deno.test("5: nor a file whose first piece is in such a pack, and its last in a new one", async () => {
+  const rig = await Rig.make(), f = rig.file("f", LARGE), day = 86_400_000;
+  rig.set({ catalog: { ...rig.policy.catalog, keepMs: 30 * day } });
+  rig.before(/^a: store packs/, () => rig.now += 20 * day);
+  const first = rig.step;
+  rig.before(/^a: store packs/, () => rig.now += 20 * day, 3);
+  const third = rig.step;
+  rig.step = async (what) => void await Promise.all([first(what), third(what)]);
+  assert.match(await rig.once(), /begun too long ago/);
+  assert.equal(f.stamp(), null);
+  assert.equal(await rig.once(), "");
+  assert.notEqual(f.stamp(), null);
+});
