@@ -227,10 +227,12 @@ export class Tape {
         // The next record is made while the drive takes this one.
         for await (const record of recordsOf(head, body)) {
           await writing;
-          (writing = this.drive.write(record)).catch(() => {});
+          writing = this.drive.write(record);
+          writing.catch(() => {}); // It is awaited next, unless the body fails first.
         }
         await writing;
       } catch (e) {
+        // The first failure is the one to tell, once the drive is at rest.
         await writing.catch(() => {});
         // So that tar's user gets past it. `scan` does without.
         if (isFull(e)) await this.drive.writeMark().catch(() => {});

@@ -1,0 +1,112 @@
+/** What one agent at a time does: releasing, copying, repairs, the catalog, and upkeep of targets. */
+
+import { newestPointTime } from "../catalog/point.ts";
+import { Member } from "../nodes/member.ts";
+import { reclaimIfDue } from "../reclaim/reclaim.ts";
+import { verifyDue } from "../reclaim/scrub.ts";
+import { type Term } from "../state/term.ts";
+import { copyPass } from "./copy_pass.ts";
+import { type Agent, tendTapes } from "./destinations.ts";
+import { Gateway } from "./gateway.ts";
+import { releasePass } from "./release.ts";
+import { Stager } from "./stager.ts";
+import { attempt, CHORES_MS, MAX_COPY_PAUSE_MS, mend, point, repeat } from "./steps.ts";
+
+/** Between two looks at what is due for verifying and reclaiming. */
+const UPKEEP_MS = 3_600_000;
+/** Longer than staged files are spared. */
+const STUCK_MS = 90_000;
+/** Between two looks for the gateway's flags. */
+const GATEWAY_MS = 2000;
+
+/** Returns when all of the keeper's loops have ended; `end` has the reason. */
+export async function keep(
+  agent: Agent,
+  stager: Stager,
+  member: Member,
+  term: Term,
+  end: AbortController,
+) {
+  await using gateway = new Gateway(agent, stager);
+  const flags = () => attempt(agent, "the gateway's flags", () => gateway.step());
+  const loops = new Keeper(agent, stager, member, term).loops();
+  if (agent.policy.samFlags) loops.push(repeat(agent, () => GATEWAY_MS, flags));
+  await Promise.all(loops.map((loop) => loop.catch((e: unknown) => end.abort(e))));
+}
+
+/** The work of one agent in a cluster. Its loops end with a `DeposedError` when another takes over. */
+class Keeper {
+  /** Releasing did not get below the watermark: files are copied without waiting for them to settle. */
+  #isShort = false;
+  /** When there was room or a release last, and the count of released files then. */
+  #hadRoomAt: number | null = null;
+  #released = 0;
+  /** The last point was written. */
+  #hasPoint = false;
+
+  constructor(
+    private readonly agent: Agent,
+    private readonly stager: Stager,
+    private readonly member: Member,
+    private readonly term: Term,
+  ) {}
+
+  loops(): Promise<never>[] {
+    const { agent } = this, { policy, monitor } = agent;
+    // What cannot get on rereads the same backlog each time: it gets a fifth of the time.
+    const rest = (took: number) => monitor.alerts.size > 0 ? 4 * took : 0;
+    const usual = Math.min(Math.max(policy.settleMs / 2, 1000), MAX_COPY_PAUSE_MS);
+    const requests = () => attempt(agent, "requests", () => this.stager.takeRequests());
+    return [
+      repeat(agent, (took) => this.#isShort ? rest(took) : 0, () => this.#release()),
+      repeat(
+        agent,
+        (took) => this.#isShort ? Math.min(rest(took), usual) : usual,
+        () => this.#copy(),
+      ),
+      repeat(agent, (took) => CHORES_MS + rest(took), () => mend(agent)),
+      repeat(agent, () => CHORES_MS, requests),
+      repeat(agent, () => CHORES_MS, () => tendTapes(agent)),
+      repeat(
+        agent,
+        () => Math.min(policy.verify.everyMs, UPKEEP_MS),
+        () => attempt(agent, "verifying", () => verifyDue(agent, this.term)),
+      ),
+      repeat(
+        agent,
+        () => Math.min(policy.reclaim.everyMs ?? Infinity, UPKEEP_MS),
+        () => attempt(agent, "reclaiming", () => reclaimIfDue(agent, this.term)),
+      ),
+      repeat(
+        agent,
+        (took) =>
+          Math.min(policy.catalog.everyMs, this.#hasPoint ? Infinity : CHORES_MS + rest(took)),
+        () => this.#point(),
+      ),
+    ];
+  }
+
+  async #release(): Promise<void> {
+    this.#isShort = await attempt(this.agent, "releasing", () => releasePass(this.agent)) ?? false;
+    const { monitor, clock } = this.agent, now = clock.now();
+    if (!this.#isShort || monitor.done.released.files > this.#released) this.#hadRoomAt = now;
+    this.#released = monitor.done.released.files;
+    if (now - (this.#hadRoomAt ??= now) < STUCK_MS) return monitor.clear("space");
+    monitor.raise("space", "the data device stays above its watermark: nothing can be released");
+  }
+
+  async #copy(): Promise<void> {
+    const { agent } = this, settleMs = this.#isShort ? 0 : agent.policy.settleMs;
+    await attempt(agent, "copying", async () => {
+      await agent.volume.sync();
+      await copyPass(agent, { settleMs, retriesAll: false, member: this.member });
+    });
+  }
+
+  async #point(): Promise<void> {
+    const { agent } = this;
+    await this.term.require();
+    agent.monitor.since.newestPoint = await newestPointTime(agent);
+    this.#hasPoint = await point(agent) !== null;
+  }
+}

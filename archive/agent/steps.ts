@@ -1,0 +1,58 @@
+/** The agent's steps and loops. A step that fails raises an alert, and ends no loop. */
+
+import { writePoint } from "../catalog/point.ts";
+import { SpoolError, survivable } from "../errors.ts";
+import type { Archive } from "../state/home.ts";
+import { type Agent } from "./destinations.ts";
+import { requeueChanged } from "./requeue.ts";
+import { mendIncomplete } from "./verify.ts";
+
+const TICK_MS = 250;
+export const MAX_COPY_PAUSE_MS = 300_000;
+/** Between two looks at the targets, the incomplete packs and the requests to stage. */
+export const CHORES_MS = 10_000;
+
+/** What a step gives, or null after it failed. */
+export async function attempt<T>({ monitor }: Archive, subject: string, step: () => Promise<T>) {
+  try {
+    const result = await step();
+    monitor.clear(subject);
+    return result;
+  } catch (e) {
+    const { message } = survivable(e),
+      isTold = monitor.alerts.values().some((l) => l.endsWith(message));
+    if (!isTold) {
+      monitor.raise(subject, e instanceof SpoolError ? message : `${subject}: ${message}`);
+    }
+    return null;
+  }
+}
+
+export async function mend(agent: Agent): Promise<void> {
+  await Promise.all(agent.targets.keys().map((name) => agent.destinations.reach(name)));
+  await attempt(agent, "repairing", () => mendIncomplete(agent));
+}
+
+export const point = (agent: Agent): Promise<unknown> =>
+  attempt(
+    agent,
+    "writing the catalog",
+    () => writePoint(agent, { onInodes: requeueChanged(agent) }),
+  );
+
+/** `pauseMs` is asked anew at each tick, with what the step took. */
+export async function repeat(
+  { clock }: Agent,
+  pauseMs: (tookMs: number) => number,
+  step: () => Promise<unknown>,
+): Promise<never> {
+  for (;;) {
+    const began = clock.now();
+    await step();
+    // Bounded, since the clock can jump.
+    const took = Math.min(clock.now() - began, MAX_COPY_PAUSE_MS);
+    for (let slept = 0; slept === 0 || slept < pauseMs(took); slept += TICK_MS) {
+      await clock.sleep(TICK_MS);
+    }
+  }
+}
