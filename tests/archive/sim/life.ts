@@ -111,11 +111,15 @@ export class Life {
     let left = random.below(1200);
     const env = site.env({
       step: (what) => {
-        this.#disturb(what);
-        if (left-- !== 0) return;
-        tally.crashes++;
-        if (random.oneIn(2)) site.disk.crash();
-        else env.kill();
+        this.#disturb();
+        if (left-- === 0) {
+          tally.crashes++;
+          if (random.oneIn(2)) site.disk.crash();
+          else return env.kill();
+        }
+        // Only now is it known that the store goes ahead.
+        const storesPoint = /^b: store .*points\//.test(what) && site.places.b.fault === null;
+        if (storesPoint) this.#points.set(site.now, null);
       },
     });
     await openArchive(env).then(program).catch((e) => {
@@ -127,11 +131,10 @@ export class Life {
     tally.badCopies += env.monitor.failures.badCopy;
   }
 
-  #disturb(what: string): void {
+  #disturb(): void {
     const { site } = this, { random, places: { a, b } } = site, users = this.#users;
     this.tally.steps++;
     site.now++;
-    if (/^b: store .*points\//.test(what) && b.fault === null) this.#points.set(site.now, null);
     if (random.oneIn(40)) users.act();
     if (random.oneIn(30)) site.disk.commit();
     if (random.oneIn(400)) users.pick([a, b]).fault = users.pick(FAULTS);
