@@ -126,6 +126,10 @@ function reclaimCommands(c: Command, perform: Perform): void {
   const reclaim = () => import("./archive/reclaim.ts");
   c.command("reclaim").description("Free what no file and no kept point needs on the targets")
     .option("--trust-clock", "the clock is right, although it has jumped")
+    .option(
+      "--give-up-points",
+      "drop catalog points that cannot be read or repaired, and those that add to them",
+    )
     .option(...DRY_RUN)
     .action((o) => perform(async (r) => (await reclaim()).reclaimAll(r, o)));
   c.command("drain").description("Empty a target or a cartridge onto others, without staging")

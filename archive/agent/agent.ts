@@ -16,7 +16,7 @@ import { type Agent, agentOf, tendTapes } from "./destinations.ts";
 import { releasePass } from "./release.ts";
 import { Stager } from "./stager.ts";
 import { keep } from "./keeper.ts";
-import { attempt, CHORES_MS, mend, point, repeat } from "./steps.ts";
+import { attempt, CHORES_MS, mend, point, repeat, watchPoints } from "./steps.ts";
 
 /** A mover whose targets or spool fail leaves the jobs to the others for so long. */
 const MOVER_REST_MS = 60_000;
@@ -43,6 +43,7 @@ export async function runOnce(archive: Archive): Promise<{ hasUnsettled: boolean
     await catchUp(agent);
     await point(agent);
   }
+  await watchPoints(agent);
   await agent.volume.sync();
   await tendTapes(agent, { now: true });
   return { hasUnsettled };

@@ -4,13 +4,22 @@ import { newestPointTime } from "../catalog/point.ts";
 import { Member } from "../nodes/member.ts";
 import { reclaimIfDue } from "../reclaim/reclaim.ts";
 import { verifyDue } from "../reclaim/scrub.ts";
+import { clockJump } from "../state/clock.ts";
 import { type Term } from "../state/term.ts";
 import { copyPass } from "./copy_pass.ts";
 import { type Agent, tendTapes } from "./destinations.ts";
 import { Gateway } from "./gateway.ts";
 import { releasePass } from "./release.ts";
 import { Stager } from "./stager.ts";
-import { attempt, CHORES_MS, MAX_COPY_PAUSE_MS, mend, point, repeat } from "./steps.ts";
+import {
+  attempt,
+  CHORES_MS,
+  MAX_COPY_PAUSE_MS,
+  mend,
+  point,
+  repeat,
+  watchPoints,
+} from "./steps.ts";
 
 /** Between two looks at what is due for verifying and reclaiming. */
 const UPKEEP_MS = 3_600_000;
@@ -66,6 +75,12 @@ class Keeper {
       ),
       repeat(agent, (took) => CHORES_MS + rest(took), () => mend(agent)),
       repeat(agent, () => CHORES_MS, requests),
+      repeat(agent, () => CHORES_MS, () => watchPoints(agent)),
+      repeat(
+        agent,
+        () => CHORES_MS,
+        () => attempt(agent, "reading the clock", () => this.#watchClock()),
+      ),
       repeat(agent, () => CHORES_MS, () => tendTapes(agent)),
       repeat(
         agent,
@@ -101,6 +116,12 @@ class Keeper {
       await agent.volume.sync();
       await copyPass(agent, { settleMs, retriesAll: false, member: this.member });
     });
+  }
+
+  async #watchClock(): Promise<void> {
+    const { agent } = this, jump = await clockJump(agent, agent.clock.now());
+    if (jump === null) agent.monitor.clear("clock");
+    else agent.monitor.raise("clock", jump);
   }
 
   async #point(): Promise<void> {

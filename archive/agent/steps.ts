@@ -2,6 +2,7 @@
 
 import { writePoint } from "../catalog/point.ts";
 import { SpoolError, survivable } from "../errors.ts";
+import { watchCatalog } from "../reclaim/mend_catalog.ts";
 import type { Archive } from "../state/home.ts";
 import { type Agent } from "./destinations.ts";
 import { requeueChanged } from "./requeue.ts";
@@ -39,6 +40,9 @@ export const point = (agent: Agent): Promise<unknown> =>
     "writing the catalog",
     () => writePoint(agent, { onInodes: requeueChanged(agent) }),
   );
+
+export const watchPoints = (agent: Agent): Promise<unknown> =>
+  attempt(agent, "repairing the catalog", () => watchCatalog(agent));
 
 /** `pauseMs` is asked anew at each tick, with what the step took. */
 export async function repeat(

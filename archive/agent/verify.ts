@@ -5,18 +5,16 @@
  */
 
 import { FsError } from "../../fs/io/errors.ts";
-import { Chain } from "../catalog/chain.ts";
-import { isLost } from "../catalog/objects.ts";
-import { newestPointTime, verifyCatalog, writePoint } from "../catalog/point.ts";
-import { readShelf } from "../catalog/shelf.ts";
-import { mendSegments } from "../catalog/spares.ts";
+import { newestPointTime } from "../catalog/point.ts";
 import type { SpoolFile } from "../env.ts";
 import { DamageError, isTargetFailure, SpoolError, survivable } from "../errors.ts";
 import { checkPack } from "../pack/check.ts";
 import { packPrefix } from "../pack/manifest.ts";
-import { keepingOf, requireHeads, requireSegments, UNTIL_EXPIRED } from "../reclaim/points.ts";
+import { inspectCatalog, mendCatalog } from "../reclaim/mend_catalog.ts";
+import { GIVE_UP } from "../reclaim/points.ts";
 import type { Archive } from "../state/home.ts";
 import { changeAll } from "../state/inodes.ts";
+import { lossOn } from "../state/losses.ts";
 import { requireOwned } from "../state/ownership.ts";
 import { type PackRecord, recordOf } from "../state/pack_records.ts";
 import { FOREVER, INCOMPLETE, TO_COPY } from "../state/queues.ts";
@@ -26,7 +24,6 @@ import { Copies } from "./copies.ts";
 import { copyQueued } from "./copy_pass.ts";
 import { type Agent, agentOf, checkCopy } from "./destinations.ts";
 import { markBad, proofOfDamage } from "./fetch.ts";
-import { requeueChanged } from "./requeue.ts";
 import { nameOf, type Subject, survey } from "./survey.ts";
 
 /** Of one pack, or of the catalog (`pack` is "catalog"), on one target. */
@@ -244,60 +241,30 @@ export async function verify(
     if (mending.hasNoWholeCopy) await judgeLoss(agent, mending, dryRun);
     mending.findings.forEach((finding) => tell(finding));
   }
-  for (const target of await newestPointTime(agent) === null ? [] : agent.policy.catalog.targets) {
-    tell({ pack: "catalog", target, ...await mendCatalog(agent, target, dryRun) });
+  for (const target of await newestPointTime(agent) === null ? [] : agent.targets.keys()) {
+    // A former catalog target still has its points.
+    if (!agent.policy.catalog.targets.includes(target) && !await lossOn(agent, target)) continue;
+    tell({ pack: "catalog", target, ...await verifyPoints(agent, target, dryRun) });
   }
   await agent.volume.sync();
 }
 
-/** Segments are copied from other targets. A catalog that stays damaged is begun anew from the volume. */
-async function mendCatalog(
+async function verifyPoints(
   agent: Agent,
   target: string,
   dryRun: boolean,
 ): Promise<Pick<Finding, "result" | "reason">> {
   const reason = "it was damaged or missing";
   try {
-    await requireOwned(agent, target);
-    const tip = await Chain.tipOf(agent, target);
-    const { mended, left } = await mendSegments(agent, target, dryRun);
-    const loss = await lossOfPoints(agent, target, tip, left > 0);
-    if (dryRun) {
-      if (loss === null && tip !== null) return { result: "good", reason: null };
-      return { result: "bad", reason: loss ?? reason };
-    }
-    const isWhole = await verifyCatalog(agent, target);
-    const point = isWhole ? null : await writePoint(agent, { onInodes: requeueChanged(agent) });
-    if (point?.targets.includes(target) === false) return { result: "bad", reason };
-    if (loss !== null) {
-      const what = "the newest point is whole, but earlier ones there are not";
-      return { result: "bad", reason: `${what}: ${loss}; ${UNTIL_EXPIRED}` };
-    }
-    if (isWhole && mended === 0) return { result: "good", reason: null };
-    return { result: "repaired", reason };
+    const { wasWhole, loss } = await (dryRun ? inspectCatalog : mendCatalog)(agent, target);
+    if (wasWhole) return { result: "good", reason: null };
+    if (dryRun) return { result: "bad", reason: loss ?? reason };
+    if (loss === null) return { result: "repaired", reason };
+    const what = "the newest point is whole, but earlier ones there are not";
+    return { result: "bad", reason: `${what}: ${loss}; ${GIVE_UP}` };
   } catch (e) {
     return { result: "unchecked", reason: survivable(e).message };
   }
-}
-
-/** Why some kept point on the target cannot be read; null if all can. */
-async function lossOfPoints(
-  { targets, id, policy, clock }: Agent,
-  name: string,
-  tip: string | null,
-  hasBadSegments: boolean,
-): Promise<string | null> {
-  const shelf = await readShelf(targets.get(name)!, id);
-  const [keeping] = keepingOf([shelf], { ...policy.catalog, targets: [name] }, clock.now());
-  try {
-    requireHeads(shelf, keeping.base);
-    if (hasBadSegments) await requireSegments(keeping);
-  } catch (e) {
-    if (!isLost(e)) throw e;
-    return survivable(e).message;
-  }
-  const hasTip = tip === null || shelf.live.some(({ head }) => head.id === tip);
-  return hasTip ? null : `point ${tip} is lost`;
 }
 
 async function judgeLoss(agent: Agent, mending: Mending, dryRun: boolean): Promise<void> {

@@ -7,15 +7,19 @@
 
 import { DamageError } from "../errors.ts";
 import type { Archive } from "../state/home.ts";
+import { noteLoss } from "../state/losses.ts";
 import { beginPoint, requireOwned } from "../state/ownership.ts";
 import type { Target } from "../targets/target.ts";
 import { type PointHead, POINTS } from "./documents.ts";
 import { InodeSet } from "./inode_set.ts";
-import { isLost, readSegment } from "./objects.ts";
-import { BASES, comparePoints, readHead, slotsIn } from "./shelf.ts";
+import { hasObject, isLost, readSegment } from "./objects.ts";
+import { BASES, comparePoints, readHead, slotsIn, voidKey } from "./shelf.ts";
 
 /** A chain's newest point, as Home has it under `chain.ID`. */
 type Tip = Pick<PointHead, "era" | "id" | "seq" | "serial" | "partial"> & { readonly nr: number };
+
+/** The chain ends, but no point is lost. */
+class Replaced extends DamageError {}
 
 export class Chain {
   private constructor(
@@ -83,6 +87,9 @@ export class Chain {
   /** From the newest back to the base. */
   async *#heads(): AsyncGenerator<PointHead> {
     const { target } = this, bases = this.tip === null ? [] : await slotsIn(target, BASES);
+    if (this.tip !== null && await hasObject(target, voidKey(this.tip.nr))) {
+      throw new Replaced(`target ${target.name}: ${POINTS.key(this.tip.nr)} was given up`);
+    }
     for (let wanted: PointHead["previous"] = this.tip; wanted !== null;) {
       const { id, nr }: NonNullable<PointHead["previous"]> = wanted;
       const key = bases.findLast(({ order }) => order.id === id)?.key ?? POINTS.key(nr);
@@ -91,7 +98,7 @@ export class Chain {
       if (
         head.id !== id || (head.previous?.nr ?? 0) >= nr || isSuperseded || head.merged?.retired
       ) {
-        throw new DamageError(`target ${target.name}: ${POINTS.key(nr)} was replaced`);
+        throw new Replaced(`target ${target.name}: ${POINTS.key(nr)} was replaced`);
       }
       yield head;
       wanted = head.previous;
@@ -100,10 +107,13 @@ export class Chain {
 
   async #endIfDamaged(read: () => Promise<unknown>): Promise<void> {
     try {
-      await read();
+      // What the first try was reading may have been merged and removed under it.
+      await read().catch((e) => isLost(e) ? read() : Promise.reject(e));
     } catch (e) {
       if (!isLost(e)) throw e;
-      this.archive.monitor.log(`warning: ${(e as Error).message}; the catalog is written anew`);
+      const { archive, target: { name } } = this, { message: reason } = e as Error;
+      archive.monitor.log(`warning: ${reason}; the catalog is written anew`);
+      if (!(e instanceof Replaced)) await noteLoss(archive, name, { reason, triedAt: 0 });
       await this.#setTip(null);
     }
   }

@@ -112,9 +112,15 @@ export async function storeHead(target: Target, key: string, head: PointHead): P
   }
 }
 
-/** Stores `base`, which `baseFor` gave for the point. */
-export async function merge(env: ArchiveEnv, shelf: Shelf, point: Shelved, base: Shelved) {
-  const { target } = shelf, nextKey = segmentKeys(env, point.head.id), alive = new InodeSet();
+/** Stores `base`, which `baseFor` gave for the point and the shelf of `target`. */
+export async function merge(
+  env: ArchiveEnv,
+  shelf: Shelf,
+  point: Shelved,
+  base: Shelved,
+  target = shelf.target,
+) {
+  const nextKey = segmentKeys(env, point.head.id), alive = new InodeSet();
   const store = async (plain: Uint8Array): Promise<Segment> => {
     const [segment, bytes] = encodeSegment(nextKey(), plain);
     await storeVerified(target, segment.key, bytes);

@@ -145,7 +145,7 @@ export async function readSegment(target: Target, segment: Segment): Promise<Uin
 
 /** Documents that are numbered from 1 on each target. */
 export class Series<T> {
-  constructor(private readonly folder: string, private readonly isSound: (value: T) => boolean) {}
+  constructor(readonly folder: string, private readonly isSound: (value: T) => boolean) {}
 
   key(nr: number): string {
     return `${this.folder}${`${nr}`.padStart(10, "0")}`;
@@ -153,7 +153,11 @@ export class Series<T> {
 
   /** Ascending. */
   async numbers(target: Target): Promise<number[]> {
-    const keys = await Array.fromAsync(target.list(this.folder));
+    return this.numbersIn(await Array.fromAsync(target.list(this.folder)));
+  }
+
+  /** Of the keys in its folder. */
+  numbersIn(keys: readonly string[]): number[] {
     return keys.map((key) => key.slice(this.folder.length)).filter((nr) => /^\d{10}$/.test(nr))
       .map(Number);
   }

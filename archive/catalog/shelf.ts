@@ -2,8 +2,10 @@
  * All heads of points on one target: the numbered ones, bases that old points were merged into, and
  * points that came from a drained target (docs/spec/archive-format.md).
  *
- * Invariant: a merged base supersedes all that comes before it on its target. Readers leave that out,
- * so it can be removed in any order.
+ * Invariants:
+ * - A merged base supersedes all that comes before it on its target. Readers leave that out, so it can
+ *   be removed in any order.
+ * - A numbered head cannot go before its turn (ownership.ts). One that is not to count is marked void.
  */
 
 import type { FsError } from "../../fs/io/errors.ts";
@@ -45,7 +47,11 @@ export interface Shelf {
   readonly unreadable: readonly Unreadable[];
   readonly superseded: readonly (Shelved | Unreadable)[];
   readonly lastNr: number;
+  /** The numbers that have a mark. Until they are superseded, their heads are in none of the lists. */
+  readonly voided: ReadonlySet<number>;
 }
+
+export const voidKey = (nr: number): string => `${POINTS.key(nr)}.void`;
 
 export const comparePoints = (a: Order, b: Order): number =>
   a.era - b.era || a.seq - b.seq || a.serial - b.serial || +(a.id > b.id) - +(a.id < b.id);
@@ -88,6 +94,30 @@ export function supersedes(base: Shelved | null, other: Shelved | Unreadable): b
   return !other.key.startsWith(BASES) || other.order!.attempt < base.order!.attempt;
 }
 
+/**
+ * The heads that cannot be read and that the points after `base` may need. A store that failed can
+ * leave a damaged one, which the next point goes around; and one may have been stored again.
+ */
+export function lostHeads({ live, unreadable }: Shelf, base: Shelved | null): Unreadable[] {
+  const isBypassed = (nr = NaN) => live.some((p) => p.nr! > nr && (p.head.previous?.nr ?? nr) < nr);
+  const isReplaced = ({ key, order }: Slot) =>
+    key.startsWith(MOVED_POINTS) && live.some(({ head }) => head.id === order!.id);
+  return unreadable.filter((slot) =>
+    !supersedes(base, slot) && !(isLost(slot.error) && (isBypassed(slot.nr) || isReplaced(slot)))
+  );
+}
+
+/** The ids that the points after `base` add to, and that no head has. */
+export function lostLinks(shelf: Shelf, base: Shelved | null): string[] {
+  const ids = new Set(shelf.live.map(({ head }) => head.id));
+  // A keeper may have added to a point while it was drained. The catalog targets have that one.
+  if (shelf.base?.head.merged?.retired) ids.add(shelf.base.head.id);
+  return shelf.live.filter((point) => !supersedes(base, point))
+    .flatMap(({ head: { previous } }) =>
+      previous === null || ids.has(previous.id) ? [] : previous.id
+    );
+}
+
 /** A keeper that stood still may add to a point that is merged by then. Any later state does as well. */
 function rebased(point: Shelved, base: Shelved | null, merged: ReadonlySet<string>): Shelved {
   const { head, head: { previous } } = point;
@@ -98,7 +128,10 @@ function rebased(point: Shelved, base: Shelved | null, merged: ReadonlySet<strin
 
 /** Heads of another archive are left out. */
 export async function readShelf(target: Target, archive: string): Promise<Shelf> {
-  const numbers = await POINTS.numbers(target), found = new Map<Slot, Shelved | Unreadable>();
+  const keys = await Array.fromAsync(target.list(POINTS.folder)), numbers = POINTS.numbersIn(keys);
+  const marks = keys.filter((key) => key.endsWith(".void"));
+  const voided = new Set(POINTS.numbersIn(marks.map((key) => key.replace(/\.void$/, ""))));
+  const found = new Map<Slot, Shelved | Unreadable>();
   const slots: Slot[] = [
     ...numbers.map((nr) => ({ key: POINTS.key(nr), nr })),
     ...await slotsIn(target, MOVED_POINTS),
@@ -117,7 +150,7 @@ export async function readShelf(target: Target, archive: string): Promise<Shelf>
   const all = slots.flatMap((slot) => found.get(slot) ?? []);
   const base = all.filter((slot) => "head" in slot)
     .findLast(({ key, head }) => key.startsWith(BASES) && head.merged) ?? null;
-  const rest = all.filter((slot) => !supersedes(base, slot));
+  const rest = all.filter((slot) => !supersedes(base, slot) && !voided.has(slot.nr ?? 0));
   const superseded = all.filter((slot) => supersedes(base, slot));
   const merged = new Set(superseded.flatMap((slot) => "head" in slot ? [slot.head.id] : []));
   return {
@@ -128,5 +161,6 @@ export async function readShelf(target: Target, archive: string): Promise<Shelf>
     unreadable: rest.filter((slot) => "error" in slot),
     superseded,
     lastNr: numbers.at(-1) ?? 0,
+    voided,
   };
 }

@@ -10,16 +10,10 @@ import { FsError } from "../../fs/io/errors.ts";
 import { Copies } from "../agent/copies.ts";
 import { type Agent, agentOf, checkCopy } from "../agent/destinations.ts";
 import { POINTS } from "../catalog/documents.ts";
-import { baseFor, merge, segmentKeys, storeHead } from "../catalog/merge.ts";
-import { encodeSegment, readSegment, type Segment, storeVerified } from "../catalog/objects.ts";
-import {
-  MOVED_POINTS,
-  nextSlot,
-  readShelf,
-  type Shelf,
-  type Shelved,
-  supersedes,
-} from "../catalog/shelf.ts";
+import { copyPoint, missingPoints } from "../catalog/heads.ts";
+import { baseFor, merge } from "../catalog/merge.ts";
+import { readSegment } from "../catalog/objects.ts";
+import { readShelf, type Shelf, type Shelved } from "../catalog/shelf.ts";
 import { DamageError, isTargetFailure, survivable } from "../errors.ts";
 import { packOfKey } from "../pack/manifest.ts";
 import { Condemned } from "../state/condemned.ts";
@@ -110,14 +104,6 @@ export async function drain(
   const draining = new Drain(agent, stock, target, to, request.keep ?? false);
   announce(await draining.plan());
   return request.dryRun ? null : await draining.run();
-}
-
-/** The points of `from` that `to` has no equal of. */
-function missingPoints(from: Shelf, to: Shelf): Shelved[] {
-  const had = new Set(to.live.map(({ head }) => head.id));
-  return from.live.filter(({ head }) =>
-    !had.has(head.id) && !supersedes(to.base, { key: "", head })
-  );
 }
 
 class Drain {
@@ -307,7 +293,7 @@ class Drain {
     for (const other of last === undefined ? [] : agent.policy.catalog.targets) {
       await requireOwned(agent, other);
       const to = await this.#shelf(other);
-      for (const point of missingPoints(from, to)) await this.#copyPoint(from, point, to);
+      for (const point of missingPoints(from, to)) await copyPoint(agent, from, point, to);
       const all = await this.#shelf(other);
       requireHeads(all, null);
       if (missingPoints(from, all).length > 0) {
@@ -333,31 +319,6 @@ class Drain {
       const alert = monitor.alerts.get(`saving on ${name}`);
       if (alert !== undefined) throw new FsError(EIO, alert);
     }
-  }
-
-  async #copyPoint(from: Shelf, { head }: Shelved, to: Shelf): Promise<void> {
-    const nextKey = segmentKeys(this.agent, head.id);
-    const copied = async (segments: readonly Segment[]) => {
-      const copies: Segment[] = [];
-      for (const segment of segments) {
-        const [copy, bytes] = encodeSegment(nextKey(), await readSegment(from.target, segment));
-        await storeVerified(to.target, copy.key, bytes);
-        copies.push(copy);
-      }
-      return copies;
-    };
-    // What it added to may be merged there. It adds to any later state just as well.
-    const before = [...from.live, from.base].find((point) =>
-      point && point.head.id === head.previous?.id
-    )?.head;
-    const isMerged = before && supersedes(to.base, { key: "", head: before });
-    await storeHead(to.target, nextSlot(to, MOVED_POINTS, head).key, {
-      ...head,
-      previous: isMerged ? { nr: 0, id: to.base!.head.id } : head.previous,
-      records: await copied(head.records),
-      inodes: await copied(head.inodes),
-      merged: undefined,
-    });
   }
 
   #waits({ id }: Stocked, reason: string): false {

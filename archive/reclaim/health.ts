@@ -4,9 +4,11 @@ import { Copies } from "../agent/copies.ts";
 import { nameOf, survey } from "../agent/survey.ts";
 import { clockJump } from "../state/clock.ts";
 import type { Archive } from "../state/home.ts";
+import { lossOn } from "../state/losses.ts";
 import type { PackRecord } from "../state/pack_records.ts";
 import { packTag, stampForStaging } from "../state/stamp.ts";
 import { mediaOf, type Medium } from "./media.ts";
+import { lossText } from "./points.ts";
 
 const MAX_COUNTED = 100_000;
 const MAX_NAMED = 100;
@@ -35,6 +37,8 @@ export interface Health {
   };
   /** Why reclaiming does not believe the clock. */
   readonly clockProblem: string | null;
+  /** A line for each target on which a kept point was found unreadable. */
+  readonly catalogProblems: string[];
 }
 
 const statusOf = ({ target, barcode, copies }: Medium): MediumStatus => ({
@@ -76,7 +80,9 @@ async function endangeredIn(archive: Archive, copies: Copies, records: readonly 
 
 export async function healthOf(archive: Archive): Promise<Health> {
   const copies = await Copies.of(archive), records = await Array.fromAsync(copies.records.all());
+  const losses = await Promise.all(archive.targets.keys().map((name) => lossOn(archive, name)));
   return {
+    catalogProblems: losses.flatMap((loss) => loss === null ? [] : lossText(loss.reason)),
     media: (await mediaOf(archive, copies, records)).map(statusOf),
     endangered: await endangeredIn(archive, copies, records),
     clockProblem: await clockJump(archive, archive.clock.now()),

@@ -14,15 +14,19 @@ import { baseFor, recordsAt } from "../catalog/merge.ts";
 import { isLost, readSegment, type Segment } from "../catalog/objects.ts";
 import {
   comparePoints,
+  lostHeads,
+  lostLinks,
   readShelf,
   type Shelf,
   type Shelved,
-  supersedes,
+  voidKey,
 } from "../catalog/shelf.ts";
 import { DamageError } from "../errors.ts";
 import { sha256Of } from "../pack/manifest.ts";
 import { SKEW_MS } from "../state/clock.ts";
 import type { Remover } from "./remover.ts";
+
+const UNREADABLE = "the catalog cannot be read, so nothing is removed";
 
 export interface Keeping {
   readonly shelf: Shelf;
@@ -81,21 +85,9 @@ export function keepingOf(
 
 /** Throws unless the heads of all points that `base` leaves are there. */
 export function requireHeads(shelf: Shelf, base: Shelved | null): void {
-  const { target, live, unreadable } = shelf;
-  // A store that failed can leave a damaged head, which the next point goes around.
-  const isBypassed = (nr = NaN) => live.some((p) => p.nr! > nr && (p.head.previous?.nr ?? nr) < nr);
-  const lost = unreadable.find((slot) =>
-    !supersedes(base, slot) && !(isLost(slot.error) && isBypassed(slot.nr))
-  );
+  const [lost] = lostHeads(shelf, base), [link] = lostLinks(shelf, base);
   if (lost) throw lost.error;
-  const ids = new Set(live.map(({ head }) => head.id));
-  // A keeper may have added to a point while it was drained. The catalog targets have that one.
-  if (shelf.base?.head.merged?.retired) ids.add(shelf.base.head.id);
-  for (const point of live) {
-    const { previous } = point.head;
-    if (previous === null || ids.has(previous.id) || supersedes(base, point)) continue;
-    throw new DamageError(`target ${target.name}: point ${previous.id} is lost`);
-  }
+  if (link) throw new DamageError(`target ${shelf.target.name}: point ${link} is lost`);
 }
 
 /** Throws unless all segments that the kept points need can be read. */
@@ -137,6 +129,7 @@ export async function removeSuperseded(remover: Remover, name: string): Promise<
   const keys = [
     ...listed.filter(isOld),
     ...superseded.filter(({ nr }) => isFree(nr)).map((s) => s.key),
+    ...[...shelf.voided].filter((nr) => base !== null && isFree(nr)).map(voidKey),
   ];
   if (keys.length > 0) {
     for (const segment of segmentsOf(base!.head)) await readSegment(target, segment);
@@ -150,16 +143,14 @@ export async function removeSuperseded(remover: Remover, name: string): Promise<
   ));
 }
 
-export const UNTIL_EXPIRED = "reclaiming goes on once the damage is older than catalog.keep " +
-  "(lowering that for one run gives up all older points)";
+export const GIVE_UP =
+  "`scoutfs archive reclaim --give-up-points` drops the points that are not whole";
 
-/** With what an administrator can do about it. */
+/** What an administrator can do about a kept point that is damaged or missing. */
+export const lossText = (reason: string): string =>
+  `${UNREADABLE}: ${reason}: run \`scoutfs archive verify\` once; if it cannot repair this, ${GIVE_UP}`;
+
 export function unreadableCatalog(e: FsError): FsError {
-  const advice = isLost(e)
-    ? `run \`scoutfs archive verify\` once; if it cannot repair this, ${UNTIL_EXPIRED}`
-    : "reclaiming goes on once every target answers";
-  return new FsError(
-    e.errno,
-    `the catalog cannot be read, so nothing is removed: ${e.message}: ${advice}`,
-  );
+  const away = `${UNREADABLE}: ${e.message}: reclaiming goes on once every target answers`;
+  return new FsError(e.errno, isLost(e) ? lossText(e.message) : away);
 }

@@ -7,8 +7,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import { Copies } from "../agent/copies.ts";
 import { type Agent, checkCopy } from "../agent/destinations.ts";
 import { markBad, proofOfDamage } from "../agent/fetch.ts";
-import { newestPointTime, verifyCatalog } from "../catalog/point.ts";
-import { mendSegments } from "../catalog/spares.ts";
+import { newestPointTime } from "../catalog/point.ts";
 import { DamageError, survivable } from "../errors.ts";
 import { DAY_MS } from "../policy/units.ts";
 import { SKEW_MS } from "../state/clock.ts";
@@ -16,6 +15,7 @@ import type { Copy } from "../state/pack_records.ts";
 import type { Term } from "../state/term.ts";
 import { tapesOf } from "../targets/tape/media.ts";
 import { mediaOf, type Medium } from "./media.ts";
+import { mendCatalog } from "./mend_catalog.ts";
 
 /** A copy may have been marked bad for a fault of the way to it. */
 const BAD_AGAIN_MS = 7 * DAY_MS;
@@ -73,11 +73,7 @@ async function lookAround(agent: Agent): Promise<void> {
     at !== null && !isOlder(at, policy.verify.everyMs, now) || await newestPointTime(agent) === null
   ) return;
   try {
-    for (const name of at === null ? [] : policy.catalog.targets) {
-      await mendSegments(agent, name);
-      // Where it is still damaged, the next point is a base.
-      await verifyCatalog(agent, name);
-    }
+    for (const name of at === null ? [] : policy.catalog.targets) await mendCatalog(agent, name);
     await home.set("verify.catalog", now);
     monitor.clear(CATALOG);
   } catch (e) {

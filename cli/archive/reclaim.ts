@@ -2,6 +2,7 @@
 
 import { suggestion } from "../../archive/policy/document.ts";
 import { drain } from "../../archive/reclaim/drain.ts";
+import { giveUpPoints } from "../../archive/reclaim/give_up.ts";
 import { reclaim, type Reclaiming } from "../../archive/reclaim/reclaim.ts";
 import { type Archive, openArchive } from "../../archive/state/home.ts";
 import { requireOwned } from "../../archive/state/ownership.ts";
@@ -10,6 +11,11 @@ import { formatSize } from "../terminal/sizes.ts";
 import { envOf } from "./env.ts";
 import { amountText, counted, timeText } from "./progress.ts";
 import type { DryRun, Report } from "./report.ts";
+
+interface ReclaimOptions extends DryRun {
+  readonly trustClock?: boolean;
+  readonly giveUpPoints?: boolean;
+}
 
 interface DrainOptions extends DryRun {
   /** Names with commas between them. */
@@ -39,10 +45,26 @@ function planLines({ merge, remove, repack, wait }: Reclaiming, will: string): s
   return lines.length > 0 ? lines : ["nothing to reclaim"];
 }
 
-export async function reclaimAll(report: Report, options: DryRun & { trustClock?: boolean }) {
+/** Returns whether there were any. */
+async function giveUp(report: Report, archive: Archive, dryRun = false): Promise<boolean> {
+  let hasAny = false;
+  await giveUpPoints(archive, { dryRun }, (lost) => {
+    const { target, points, from, to } = lost;
+    const span = from === null ? "" : `, from ${timeText(from)} to ${timeText(to)}`;
+    const what = `give up ${counted(points, "point")} on ${target}${span}`;
+    const line = dryRun ? `would ${what}, unless another target has what is lost` : `will ${what}`;
+    report.result({ kind: "give-up", ...lost }, line);
+    hasAny = true;
+  });
+  return hasAny;
+}
+
+export async function reclaimAll(report: Report, options: ReclaimOptions) {
   await using env = await envOf(report);
-  const { dryRun, trustClock: trustsClock } = options;
-  const done = await reclaim(await openArchive(env), { dryRun, trustsClock }, (plan) => {
+  const { dryRun, trustClock: trustsClock } = options, archive = await openArchive(env);
+  // There is no plan while those points count.
+  if (options.giveUpPoints && await giveUp(report, archive, dryRun) && dryRun) return;
+  const done = await reclaim(archive, { dryRun, trustsClock }, (plan) => {
     report.result({ kind: "plan", ...plan }, ...planLines(plan, dryRun ? "would" : "will"));
   });
   if (done === null) return;

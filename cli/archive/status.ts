@@ -69,6 +69,7 @@ function printArchive(report: Report, env: HostEnv, status: ArchiveStatus): void
   report.result({ ...status, failures, endangered, waiters: status.waiters.map(named) }, ...lines);
   if (status.clockProblem !== null) report.note(`warning: ${status.clockProblem}`);
   for (const { problem } of status.targets) if (problem !== null) report.problem(problem);
+  for (const problem of status.catalogProblems) report.problem(problem);
   for (const { path, reason } of status.failures) {
     report.problem(`cannot copy ${shownPath(env, path)}: ${reason}`);
   }

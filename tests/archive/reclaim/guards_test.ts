@@ -175,14 +175,16 @@ Deno.test("nothing goes while a kept point cannot be read; it goes on when that 
   for (const name of ["u", "v", "w"]) await start.pack(name);
   const [records, inodes] = start.keys("catalog/segments/", "b").slice(-4),
     [head] = start.keys("catalog/points/", "b").slice(-2);
+  const both = (y: Yard, keyOn: (name: string) => string) =>
+    ["a", "b"].forEach((name) => y.places[name].spoil(keyOn(name)));
   const harms = [
     (y: Yard) => (y.places.a.spoil(records), y.places.b.spoil(records)),
     (y: Yard) => (y.places.a.spoil(inodes), y.places.b.spoil(inodes)),
     // A base follows it, so no link is broken.
-    (y: Yard) => (y.places.b.spoil(y.keys("catalog/points/", "b").at(-1)!), y.point()),
-    (y: Yard) => y.places.b.spoil(head),
-    (y: Yard) => y.places.b.objects.delete(head),
-    (y: Yard) => y.places.b.spoil(y.keys("catalog/bases/", "b")[0]),
+    (y: Yard) => (both(y, (name) => y.keys("catalog/points/", name).at(-1)!), y.point()),
+    (y: Yard) => both(y, () => head),
+    (y: Yard) => (y.places.a.objects.delete(head), y.places.b.objects.delete(head)),
+    (y: Yard) => both(y, (name) => y.keys("catalog/bases/", name)[0]),
   ];
   for (const harm of harms) {
     const y = start.fork();

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { DAY_MS } from "../../../archive/policy/units.ts";
+import { trustClock } from "../../../archive/state/clock.ts";
 import { Rig } from "../agent/rig.ts";
 
 Deno.test("the keeper alerts after a jump of the clock and on a damaged catalog, and goes on", async () => {
@@ -16,16 +17,16 @@ Deno.test("the keeper alerts after a jump of the clock and on a damaged catalog,
   rig.disk.remove(rig.disk.at("f"));
   const [segment] = a.objects.keys().filter((key) => key.startsWith("catalog/segments/"));
   const sound = a.objects.get(segment)!;
-  const alertsWithin = (ms: number, expected: RegExp) =>
+  const alertsWithin = (ms: number, subject: string, expected: RegExp) =>
     rig.whileRunning(async ({ alerts }) => {
       await rig.sleep(ms);
-      assert.match(alerts.get("reclaiming") ?? "", expected);
+      assert.match(alerts.get(subject) ?? "", expected);
     });
   rig.now += 365 * DAY_MS;
-  await alertsWithin(15_000, /the clock is 365 days after .* --trust-clock/);
+  await alertsWithin(15_000, "clock", /the clock is 365 days after .* --trust-clock/);
   rig.now -= 365 * DAY_MS;
   a.spoil(segment);
-  await alertsWithin(1000, /the catalog cannot be read, so nothing is removed/);
+  await alertsWithin(1000, "reclaiming", /the catalog cannot be read, so nothing is removed/);
   assert.equal(a.packs().length, 1);
   a.objects.set(segment, sound);
   rig.file("g");
@@ -33,4 +34,40 @@ Deno.test("the keeper alerts after a jump of the clock and on a damaged catalog,
     await rig.sleep(60_000);
     assert.deepEqual([a.packs().length, [...alerts], done.verified.files > 0], [1, [], true]);
   });
+});
+
+Deno.test("a keeper that never reclaims alerts too, until clock and catalog are right again", async () => {
+  const rig = await Rig.make(), { a } = rig.places;
+  rig.file("f");
+  await rig.once();
+  const [head] = a.objects.keys().filter((key) => key.startsWith("catalog/points/"));
+  const sound = a.objects.get(head)!;
+  a.spoil(head);
+  rig.now += 365 * DAY_MS;
+  await rig.whileRunning(async ({ alerts }) => {
+    await rig.sleep(30_000);
+    assert.match(alerts.get("clock")!, /the clock is 365 days after .* --trust-clock/);
+    assert.match(alerts.get("old points on a")!, /0000000001 has a wrong checksum: run/);
+    a.objects.set(head, sound);
+    await trustClock(await rig.archive(), rig.now += DAY_MS);
+    await rig.sleep(30_000);
+    assert.deepEqual([...alerts], []);
+  });
+});
+
+Deno.test("after a jump of a year either way the keeper alerts, and still copies and writes points", async () => {
+  for (const days of [365, -365]) {
+    const rig = await Rig.make(["a"], { settleMs: 10_000 }), { objects } = rig.places.a;
+    await rig.once();
+    const before = rig.file("before"), had = new Map(objects);
+    rig.now += days * DAY_MS;
+    const after = rig.file("after");
+    await rig.whileRunning(async ({ alerts }) => {
+      await rig.sleep(90_000);
+      assert.deepEqual([...alerts.keys()], ["clock"]);
+    });
+    assert.ok(before.stamp() !== null && after.stamp() !== null);
+    assert.ok(objects.has("catalog/points/0000000002"));
+    for (const [key, bytes] of had) assert.equal(objects.get(key), bytes);
+  }
 });

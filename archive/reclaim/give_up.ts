@@ -1,0 +1,116 @@
+/**
+ * Gives up the points that cannot be read, and those that add to them, so that reclaiming goes on.
+ *
+ * Invariants:
+ * - The volume has the whole archive, every target answers, and what one can replace was replaced.
+ * - A point that is whole stays, and the newest on each catalog target is one.
+ * - No pack goes here: those that only these points needed are condemned like any others.
+ */
+
+import { EAGAIN, EINVAL } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { Chain } from "../catalog/chain.ts";
+import { markVoid } from "../catalog/heads.ts";
+import { isLost, nullIfLost, readSegment } from "../catalog/objects.ts";
+import { lostHeads, readShelf, type Shelf, type Shelved, type Slot } from "../catalog/shelf.ts";
+import { survivable } from "../errors.ts";
+import type { Archive } from "../state/home.ts";
+import { requireOwned } from "../state/ownership.ts";
+import { mendCatalog } from "./mend_catalog.ts";
+import { segmentsOf } from "./points.ts";
+import { Remover } from "./remover.ts";
+
+export interface GivenUp {
+  readonly target: string;
+  /** Heads that cannot be read, and points that are not whole. */
+  readonly points: number;
+  /** The times of the first and last of those whose heads can be read. */
+  readonly from: number | null;
+  readonly to: number | null;
+}
+
+async function hasSegments({ target }: Shelf, { head }: Shelved): Promise<boolean> {
+  for (const segment of segmentsOf(head)) {
+    if (await readSegment(target, segment).catch(nullIfLost) === null) return false;
+  }
+  return true;
+}
+
+async function lostOn(archive: Archive, name: string) {
+  const shelf = await readShelf(archive.targets.get(name)!, archive.id), { base, live } = shelf;
+  const away = shelf.unreadable.find(({ error }) => !isLost(error));
+  if (away) throw away.error;
+  const whole = new Set(base?.head.merged?.retired ? [base.head.id] : []), broken: Shelved[] = [];
+  for (const point of live) {
+    archive.signal.throwIfAborted();
+    const { id, previous } = point.head;
+    if ((previous === null || whole.has(previous.id)) && await hasSegments(shelf, point)) {
+      whole.add(id);
+    } else broken.push(point);
+  }
+  const slots: Slot[] = [...broken.toReversed(), ...lostHeads(shelf, null)];
+  const [from, to] = [0, -1].map((at) => broken.at(at)?.head.time ?? null);
+  // One that was unmounted meanwhile has lost nothing.
+  await requireOwned(archive, name);
+  return { shelf, slots, whole, told: { target: name, points: slots.length, from, to } };
+}
+
+/** Returns whether it removed a head. */
+async function giveUpOn(archive: Archive, name: string, announce: (lost: GivenUp) => void) {
+  const isInUse = archive.policy.catalog.targets.includes(name);
+  const tip = isInUse ? await Chain.tipOf(archive, name) : null;
+  const { shelf, slots, whole, told } = await lostOn(archive, name);
+  if (slots.length === 0) return false;
+  if (isInUse && !whole.has(tip ?? "")) {
+    throw new FsError(
+      EAGAIN,
+      `target ${name}: its newest point is not whole, so none is given up: check the target, and run this again`,
+    );
+  }
+  announce(told);
+  for (const { key, nr } of slots) {
+    if (nr === undefined) await new Remover(archive).remove(name, [key]);
+    else await markVoid(archive, shelf, nr);
+  }
+  return slots.some(({ nr }) => nr === undefined);
+}
+
+/** `announce` gets each target's share first. A dry run repairs nothing, and so may name too many. */
+export async function giveUpPoints(
+  archive: Archive,
+  { dryRun = false }: { dryRun?: boolean | undefined },
+  announce: (lost: GivenUp) => void,
+): Promise<void> {
+  using _lock = await archive.spool.lock("reclaim");
+  if (await archive.home.get("partial") === true) {
+    const why = "this volume has only a part of the archive, so no point is given up";
+    throw new FsError(EINVAL, `${why}: run \`scoutfs archive restore --all\` first`);
+  }
+  const names = [...archive.targets.keys()];
+  const requireAll = async () => {
+    for (const name of names) {
+      await requireOwned(archive, name).catch((e) => {
+        throw new FsError(survivable(e).errno, `no point is given up: ${e.message}`);
+      });
+    }
+  };
+  await requireAll();
+  if (dryRun) {
+    for (const name of names) {
+      const { told } = await lostOn(archive, name);
+      if (told.points > 0) announce(told);
+    }
+    return;
+  }
+  const damaged: string[] = [];
+  for (const name of names) {
+    if ((await mendCatalog(archive, name)).loss !== null) damaged.push(name);
+  }
+  await requireAll();
+  for (const name of damaged) {
+    // What a base had superseded counts again without it.
+    if (await giveUpOn(archive, name, announce)) await giveUpOn(archive, name, announce);
+    await mendCatalog(archive, name);
+  }
+  await archive.volume.sync();
+}

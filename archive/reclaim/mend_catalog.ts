@@ -1,0 +1,102 @@
+/**
+ * Kept points that cannot be read stop all reclaiming. They are copied from other targets; what stays
+ * lost is noted, and has an alert until it expires or is given up (give_up.ts).
+ */
+
+import { FsError } from "../../fs/io/errors.ts";
+import { requeueChanged } from "../agent/requeue.ts";
+import { Chain } from "../catalog/chain.ts";
+import { mendHeads } from "../catalog/heads.ts";
+import { isLost } from "../catalog/objects.ts";
+import { verifyCatalog, writePoint } from "../catalog/point.ts";
+import { readShelf } from "../catalog/shelf.ts";
+import { mendSegments } from "../catalog/spares.ts";
+import { survivable, TargetError } from "../errors.ts";
+import { DAY_MS } from "../policy/units.ts";
+import type { Archive } from "../state/home.ts";
+import { lossOn, noteLoss } from "../state/losses.ts";
+import { requireOwned } from "../state/ownership.ts";
+import { keepingOf, lossText, requireHeads, requireSegments } from "./points.ts";
+
+export interface Mended {
+  readonly wasWhole: boolean;
+  /** Why some kept point cannot be read even now. */
+  readonly loss: string | null;
+}
+
+/** Changes nothing. Null if all kept points on the target can be read. */
+async function lossOfPoints(
+  { targets, id, policy, clock }: Archive,
+  name: string,
+  readsSegments: boolean,
+) {
+  const look = async () => {
+    const shelf = await readShelf(targets.get(name)!, id);
+    const [keeping] = keepingOf([shelf], { ...policy.catalog, targets: [name] }, clock.now());
+    requireHeads(shelf, keeping.base);
+    if (readsSegments) await requireSegments(keeping);
+    return null;
+  };
+  const reasonOf = (e: unknown) => isLost(e) ? (e as FsError).message : Promise.reject(e);
+  // Another process may have merged and removed what the first look had listed.
+  return await look().catch(reasonOf) && await look().catch(reasonOf);
+}
+
+/** A newest head that has vanished breaks no link. */
+async function lossOfTip({ targets, id }: Archive, name: string, tip: string | null) {
+  if (tip === null) return null;
+  const { live } = await readShelf(targets.get(name)!, id);
+  return live.some(({ head }) => head.id === tip) ? null : `point ${tip} is lost`;
+}
+
+/** As `mendCatalog`, but it changes nothing. */
+export async function inspectCatalog(archive: Archive, name: string): Promise<Mended> {
+  await requireOwned(archive, name);
+  const tip = await Chain.tipOf(archive, name), { left } = await mendSegments(archive, name, true);
+  const loss = await lossOfPoints(archive, name, left > 0) ?? await lossOfTip(archive, name, tip);
+  return { wasWhole: loss === null && tip !== null, loss };
+}
+
+/** Where the newest point is not whole, the catalog is begun anew from the volume. */
+async function repair(archive: Archive, name: string) {
+  const tip = await Chain.tipOf(archive, name),
+    { mended, left } = await mendSegments(archive, name);
+  const hasTip = !archive.policy.catalog.targets.includes(name) ||
+    await verifyCatalog(archive, name);
+  const point = hasTip ? null : await writePoint(archive, { onInodes: requeueChanged(archive) });
+  if (point?.targets.includes(name) === false) {
+    throw new TargetError(name, "unavailable", "it took no new point");
+  }
+  const lostTip = hasTip ? null : tip, copied = await mendHeads(archive, name, lostTip);
+  return { wasWhole: hasTip && mended + copied === 0, hasBadSegments: left > 0, lostTip };
+}
+
+/** Reads all points on the target, and repairs what it can. */
+export async function mendCatalog(archive: Archive, name: string): Promise<Mended> {
+  await requireOwned(archive, name);
+  // A target that is full takes no repair, and its loss must be told all the same.
+  const done = await repair(archive, name).catch(survivable);
+  const reason = await lossOfPoints(archive, name, done instanceof FsError || done.hasBadSegments);
+  // One that was unmounted meanwhile has listed nothing.
+  await requireOwned(archive, name);
+  await noteLoss(archive, name, reason === null ? null : { reason, triedAt: archive.clock.now() });
+  if (done instanceof FsError) throw done;
+  const loss = reason ?? await lossOfTip(archive, name, done.lostTip);
+  return { wasWhole: done.wasWhole && loss === null, loss };
+}
+
+/** For the keeper and `run --once`. It tries each day: a target may be back, or the point expired. */
+export async function watchCatalog(archive: Archive): Promise<void> {
+  const { monitor, clock } = archive;
+  for (const name of archive.targets.keys()) {
+    const subject = `old points on ${name}`;
+    let loss = await lossOn(archive, name);
+    if (loss !== null && Math.abs(clock.now() - loss.triedAt) >= DAY_MS) {
+      // A target that fails has an alert of its own.
+      await mendCatalog(archive, name).catch(survivable);
+      loss = await lossOn(archive, name);
+    }
+    if (loss === null) monitor.clear(subject);
+    else monitor.raise(subject, lossText(loss.reason));
+  }
+}

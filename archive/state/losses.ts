@@ -1,0 +1,28 @@
+/**
+ * Kept points that were found unreadable, as Home's `catalog.loss.TARGET_ID`. Reading a whole catalog
+ * takes long, so whoever finds damage notes it here for `status` and the keeper's alert.
+ */
+
+import type { Archive } from "./home.ts";
+
+export interface Loss {
+  readonly reason: string;
+  /** When a repair was tried last; 0: never. */
+  readonly triedAt: number;
+}
+
+const keyOf = async ({ home }: Archive, name: string): Promise<string> =>
+  `catalog.loss.${await home.get<string>(`target.${name}`)}`;
+
+export const lossOn = async (archive: Archive, name: string): Promise<Loss | null> =>
+  archive.home.get<Loss>(await keyOf(archive, name));
+
+/** Null: all kept points there were read. */
+export async function noteLoss(archive: Archive, name: string, loss: Loss | null): Promise<void> {
+  if (loss === null && await lossOn(archive, name) === null) return;
+  await archive.home.set(await keyOf(archive, name), loss);
+}
+
+export async function forgetLosses(archive: Archive): Promise<void> {
+  for (const name of archive.targets.keys()) await noteLoss(archive, name, null);
+}
