@@ -12,7 +12,7 @@ import { textOfBytes } from "../../format/text.ts";
 import type { InodeInfo, Position } from "../../fs/live/volume.ts";
 import { loadedAhead } from "../ahead.ts";
 import { newId } from "../env.ts";
-import { survivable } from "../errors.ts";
+import { isTargetFailure, survivable } from "../errors.ts";
 import { followClock } from "../state/clock.ts";
 import type { Archive } from "../state/home.ts";
 import { FOREVER, START } from "../state/queues.ts";
@@ -48,6 +48,10 @@ const CHEAP_CENSUS_INODES = 20_000;
 /** A census gets a tenth of the time at most. */
 const CENSUS_PAUSE = 9;
 const BATCH = 1024;
+const MOST_TRIES = 8, PAUSE_MS = 200;
+
+/** Another process has stored a head under the number that this point was to get. */
+class Overtaken extends Error {}
 
 const subjectOf = (name: string): string => `catalog on ${name}`;
 
@@ -55,13 +59,23 @@ const subjectOf = (name: string): string => `catalog on ${name}`;
 export const newestPointTime = (archive: Archive): Promise<number | null> =>
   archive.home.get<number>("catalog.time");
 
-/** Fails if no target takes the point. */
+/**
+ * Fails if no target takes the point. The lock holds on this host only, and one for all nodes would
+ * let a frozen keeper stop the catalog: who loses a number to another node writes the point again.
+ */
 export async function writePoint(
   archive: Archive,
   options: PointOptions = {},
 ): Promise<PointResult> {
   using _lock = await archive.spool.lock("catalog");
-  return await new PointWriter(archive, options).write();
+  for (let tries = 1;; tries++) {
+    try {
+      return await new PointWriter(archive, options).write(tries < MOST_TRIES);
+    } catch (e) {
+      if (!(e instanceof Overtaken)) throw e;
+    }
+    await archive.clock.sleep(archive.random.u32() % (tries * PAUSE_MS));
+  }
 }
 
 /**
@@ -94,6 +108,7 @@ class PointWriter {
   readonly #chains = new Map<string, Chain>();
   readonly #recorder: Recorder;
   #segments = 0;
+  #mayRetry = false;
 
   constructor(
     private readonly archive: Archive,
@@ -106,8 +121,9 @@ class PointWriter {
     this.#recorder = new Recorder(archive, (plain) => this.#store(plain));
   }
 
-  async write(): Promise<PointResult> {
+  async write(mayRetry: boolean): Promise<PointResult> {
     const { home, clock, volume, monitor } = this.archive;
+    this.#mayRetry = mayRetry;
     await this.#openChains();
     const partial = await home.get<boolean>("partial") ?? false, time = clock.now();
     const { known, seq, alive } = await this.#recordChanges();
@@ -260,6 +276,7 @@ class PointWriter {
       try {
         await work(name);
       } catch (e) {
+        if (this.#mayRetry && isTargetFailure(e, "exists")) throw new Overtaken();
         this.archive.monitor.raise(subjectOf(name), `no catalog point: ${survivable(e).message}`);
         this.#names.delete(name);
         this.#chains.delete(name);

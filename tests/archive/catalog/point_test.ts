@@ -127,7 +127,7 @@ Deno.test("the next point is right after a crash at any step", async () => {
   }
 });
 
-Deno.test("the next point is right after another writer overtook at any step", async () => {
+Deno.test("a point reaches all targets although another node overtook at any step", async () => {
   for (let nr = 0, left = -1; left < 0; nr++) {
     const s = await changedScene();
     const step = async () => {
@@ -137,8 +137,18 @@ Deno.test("the next point is right after another writer overtook at any step", a
       await s.point();
     };
     left = nr;
-    await writePoint(await s.open({ step })).catch((e) => assert.match(e.message, /exists/));
+    const { targets } = await writePoint(await s.open({ step }));
+    assert.deepEqual([targets, s.log], [["a", "b"], []], `step ${nr}`);
     await s.point();
+    await assertRestores(s);
+  }
+});
+
+Deno.test("three nodes that write a point at once all succeed, however they interleave", async () => {
+  for (let seed = 0; seed < 20; seed++) {
+    const s = await changedScene(), step = () => s.sleep(s.random.u32() % (1 + seed));
+    const all = [0, 1, 2].map(async () => (await writePoint(await s.open({ step }))).targets);
+    assert.deepEqual([await Promise.all(all), s.log], [Array(3).fill(["a", "b"]), []]);
     await assertRestores(s);
   }
 });
