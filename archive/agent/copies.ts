@@ -30,6 +30,11 @@ export class Copies {
     return this.on(name, record)?.state === "verified";
   }
 
+  /** A restore has seen the pack there, and nobody has read it back since. */
+  isUnread(name: string, record: PackRecord | null): boolean {
+    return this.on(name, record) === undefined && record?.unread?.includes(name) === true;
+  }
+
   /** Whether the pack has a copy there, or is to get one. */
   belongs(name: string, record: PackRecord): boolean {
     return record.targets.includes(name) || this.on(name, record) !== undefined;

@@ -9,6 +9,7 @@ import type { Piece } from "../pack/manifest.ts";
 import { type Health, healthOf } from "../reclaim/health.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
+import { recordOf } from "../state/pack_records.ts";
 import { FOREVER, INCOMPLETE, TO_COPY, TO_STAGE } from "../state/queues.ts";
 import { stampForStaging } from "../state/stamp.ts";
 import { ElsewhereTarget } from "../targets/elsewhere.ts";
@@ -20,6 +21,7 @@ import { nameOf, type Subject, survey, surveyTrees } from "./survey.ts";
 /** Entries of an index that are looked at, and files that are named. */
 const MAX_COUNTED = 100_000;
 const MAX_NAMED = 100;
+const WORST_FIRST: readonly CopyState[] = ["bad", "missing", "unread", "verified"];
 
 /** Times are milliseconds since 1970. */
 export interface ArchiveStatus extends Health {
@@ -35,8 +37,13 @@ export interface ArchiveStatus extends Health {
   readonly waiters: string[];
   readonly stageRequests: number;
   readonly incompletePacks: number;
+  /** They are on all of their targets, and were not read back since a restore. */
+  readonly unreadPacks: number;
   readonly newestPoint: number | null;
 }
+
+/** `unread`: a restore has seen it on the target, and it was not read back since. */
+type CopyState = "verified" | "unread" | "bad" | "missing";
 
 export interface FileStatus {
   readonly ino: number;
@@ -46,7 +53,7 @@ export interface FileStatus {
   /** Counted from 1. */
   readonly rules: readonly number[];
   /** Those that it has or should have, of its present contents. */
-  readonly copies: { target: string; state: "verified" | "bad" | "missing" }[];
+  readonly copies: { target: string; state: CopyState }[];
   /** Of the whole file; null where it has no copy, holes or several pieces. */
   readonly sha256: string | null;
   readonly pieces: readonly Piece[];
@@ -99,9 +106,16 @@ export async function archiveStatus(archive: Archive): Promise<ArchiveStatus> {
       return { name, problem: id instanceof FsError ? id.message : null };
     }),
   );
-  let stageRequests = 0, incompletePacks = 0;
+  let stageRequests = 0, incompletePacks = 0, unreadPacks = 0;
   await visit(archive, TO_STAGE.walk(volume, FOREVER), () => stageRequests++);
-  await visit(archive, INCOMPLETE.walk(volume, FOREVER), () => incompletePacks++);
+  const copies = await Copies.of(archive), names = [...archive.targets.keys()];
+  await visit(archive, INCOMPLETE.walk(volume, FOREVER), ({ info }) => {
+    const record = recordOf(info), isUnread = (name: string) => copies.isUnread(name, record);
+    const lacks = (name: string) =>
+      copies.belongs(name, record!) && !copies.isVerified(name, record);
+    if (names.some(isUnread) && names.filter(lacks).every(isUnread)) unreadPacks++;
+    else incompletePacks++;
+  });
   return {
     archive: archive.id,
     agents: await runningAgents(archive),
@@ -111,6 +125,7 @@ export async function archiveStatus(archive: Archive): Promise<ArchiveStatus> {
     waiters: (await survey(archive, await volume.waiters())).files.map(nameOf),
     stageRequests,
     incompletePacks,
+    unreadPacks,
     newestPoint: await newestPointTime(archive),
     ...await healthOf(archive),
   };
@@ -121,7 +136,10 @@ async function statusOf(archive: Archive, file: Subject, copies: Copies): Promis
   const packs = stamp === null ? [null] : await copies.packsOf(stamp);
   const had = archive.targets.keys().filter((name) => packs.some((p) => copies.on(name, p)));
   const stateOn = (name: string) =>
-    packs.map((p) => copies.on(name, p)?.state ?? "missing" as const).find((s) => s !== "verified");
+    packs.map((p): CopyState =>
+      copies.on(name, p)?.state ?? (copies.isUnread(name, p) ? "unread" : "missing")
+    )
+      .sort((a, b) => WORST_FIRST.indexOf(a) - WORST_FIRST.indexOf(b)).at(0);
   return {
     ino: info.ino,
     path: nameOf(file),

@@ -57,10 +57,14 @@ class Mending {
       const finding: Finding = { pack: record.id, target, result: "good", reason: null };
       const copy = copies.on(target, record);
       this.findings.push(finding);
-      if (copy === undefined) await this.#find(finding, reads || isUnknown, dryRun);
+      const isUnread = copies.isUnread(target, record);
+      if (copy === undefined) await this.#find(finding, reads || isUnknown || isUnread, dryRun);
       else if (copy.state === "bad" && (!reads || agent.targets.get(target)!.isCold)) {
         Object.assign(finding, { result: "bad", reason: "it was found damaged" });
       } else if (reads) await this.#read(finding, copy.key, dryRun);
+      if (isUnread && !dryRun && finding.result !== "unchecked") {
+        await copies.records.setUnread(record, target, false);
+      }
     }
   }
 

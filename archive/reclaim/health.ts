@@ -27,7 +27,7 @@ export interface MediumStatus {
 
 export interface Health {
   readonly media: MediumStatus[];
-  /** Files that were copied, and lack a verified copy that their rule asks for. */
+  /** Files that were copied, and of whose copies one is bad or missing. */
   readonly endangered: {
     files: number;
     /** There may be more than were counted. */
@@ -53,8 +53,9 @@ const statusOf = ({ target, barcode, copies }: Medium): MediumStatus => ({
 
 async function endangeredIn(archive: Archive, copies: Copies, records: readonly PackRecord[]) {
   const names = [...archive.targets.keys()], seen = new Set<number>();
-  const goodOf = (record: PackRecord) =>
-    names.filter((name) => copies.isVerified(name, record)).length;
+  const isGood = (name: string, record: PackRecord | null) =>
+    copies.isVerified(name, record) || copies.isUnread(name, record);
+  const goodOf = (record: PackRecord) => names.filter((name) => isGood(name, record)).length;
   const weak = records.filter((record) =>
     goodOf(record) < Math.max(1, names.filter((name) => copies.belongs(name, record)).length)
   ).sort((a, b) => goodOf(a) - goodOf(b));
@@ -67,7 +68,7 @@ async function endangeredIn(archive: Archive, copies: Copies, records: readonly 
         const stamp = stampForStaging(file.info), wanted = file.verdict?.copies ?? [];
         if (stamp === null) continue;
         const packs = await copies.packsOf(stamp);
-        const good = wanted.filter((name) => packs.every((p) => copies.isVerified(name, p))).length;
+        const good = wanted.filter((name) => packs.every((p) => isGood(name, p))).length;
         if (good === wanted.length) continue;
         if (found.files++ < MAX_NAMED) {
           found.named.push({ path: nameOf(file), good, wanted: wanted.length });

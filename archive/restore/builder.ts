@@ -23,7 +23,7 @@ import { inFlight } from "./in_flight.ts";
 import type { Item } from "./inventory.ts";
 import type { KnownPacks } from "./known_packs.ts";
 import type { Pardon } from "./pardon.ts";
-import { join, nameOf, namesOf } from "./paths.ts";
+import { isWithin, join, nameOf, namesOf } from "./paths.ts";
 import { bytesOf, type Place, type Plan, type PlannedDirectory, type PlannedFile } from "./plan.ts";
 import type { Outcome, Tell } from "./results.ts";
 import type { Workshop } from "./workshop.ts";
@@ -34,6 +34,8 @@ export interface Building {
   /** Null in a dry run. */
   readonly workshop: Workshop | null;
   readonly pardon: Pardon | null;
+  /** What was asked for. The plan also has the directories above. */
+  readonly paths: readonly string[];
   readonly to: string;
   /** Whether the root gets the archive's fields although it exists. */
   readonly isNewVolume: boolean;
@@ -145,7 +147,7 @@ export class Builder {
     const difference = item === null || isUnfinished ? null : differenceOf(info, item);
     if (difference !== null) this.#tell("note", path, `exists with ${difference}`);
     plan.setDirectory(path, info.ino, isUnfinished);
-    this.counts.present++;
+    if (this.building.paths.some((asked) => isWithin(path, asked))) this.counts.present++;
   }
 
   async #file({ item, places }: PlannedFile): Promise<void> {

@@ -135,11 +135,15 @@ export class KnownPacks {
 
   /** Adds to the volume's records what they lack. The agent then looks for missing copies. */
   async writeRecord(archive: Archive, id: string): Promise<void> {
-    const { facts, copies } = this.get(id), records = new PackRecords(archive);
+    const { facts, copies, places, isSound } = this.get(id), records = new PackRecords(archive);
     if (facts === null) return;
     const record = await records.get(id) ?? await records.add(facts);
     for (const [target, copy] of copies) {
       if (!record.copies.has(target)) await records.setCopy(record, target, copy);
+    }
+    for (const name of isSound === false ? [] : new Set(places.map(({ target }) => target.name))) {
+      const isRecorded = record.copies.has(await archive.home.get<string>(`target.${name}`) ?? "");
+      if (!isRecorded && record.targets.includes(name)) await records.setUnread(record, name, true);
     }
   }
 }

@@ -102,6 +102,7 @@ export async function restore(
     packs: inventory.packs,
     workshop,
     pardon,
+    paths,
     to,
     isNewVolume,
     tell,

@@ -48,7 +48,7 @@ export interface RestoreResult {
   /** Names of any type that were made, and the size of their files. */
   readonly restored: number;
   readonly bytes: number;
-  /** Names that were there already. */
+  /** Names that were asked for and there already. */
   readonly present: number;
   /** Unless it is 0, the command fails. */
   readonly problems: number;

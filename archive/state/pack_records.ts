@@ -44,12 +44,15 @@ export interface PackRecord extends PackFacts {
   hadHistory?: boolean | undefined;
   /** The bytes that seemed needed when repacking it turned out to gain too little. */
   readonly leanAt?: number | undefined;
+  /** Names of the targets on which a restore saw it without a recorded copy, until that is read. */
+  readonly unread?: readonly string[] | undefined;
 }
 
 const FACTS = `${PREFIX}pack`;
 const COPY = `${PREFIX}copy.`;
 const HISTORY = `${PREFIX}history`;
 const LEAN = `${PREFIX}lean`;
+const UNREAD = `${PREFIX}unread.`;
 const QUEUED = INCOMPLETE.entry(0);
 
 /** Null for an inode that is no record. */
@@ -59,9 +62,13 @@ export function recordOf({ ino, xattrs }: Pick<InodeInfo, "ino" | "xattrs">): Pa
   for (const [name, value] of xattrs) {
     if (name.startsWith(COPY)) copies.set(name.slice(COPY.length), JSON.parse(value));
   }
+  const unread = [...xattrs.keys()].flatMap((n) =>
+    n.startsWith(UNREAD) ? n.slice(UNREAD.length) : []
+  );
   const history = xattrs.get(HISTORY), record = { ...JSON.parse(facts) as PackFacts, ino, copies };
   return {
     ...record,
+    ...unread.length > 0 && { unread },
     ...history !== undefined && { hadHistory: history === "true" },
     ...xattrs.has(LEAN) && { leanAt: Number(xattrs.get(LEAN)) },
   };
@@ -164,6 +171,13 @@ export class PackRecords {
     return this.#change(record, { set: [[LEAN, `${neededBytes}`]] });
   }
 
+  setUnread(record: PackRecord, name: string, isUnread: boolean): Promise<void> {
+    return this.#change(
+      record,
+      isUnread ? { set: [QUEUED, [UNREAD + name, ""]] } : { remove: [UNREAD + name] },
+    );
+  }
+
   setComplete(record: PackRecord, isComplete = true): Promise<void> {
     return this.#change(record, isComplete ? { remove: [QUEUED[0]] } : { set: [QUEUED] });
   }
@@ -173,7 +187,7 @@ export class PackRecords {
     const facts = { ...factsOf(record), targets: record.targets.filter((other) => other !== name) };
     return this.#change(record, {
       set: [[FACTS, JSON.stringify(facts)]],
-      remove: [COPY + targetId],
+      remove: [COPY + targetId, UNREAD + name],
     });
   }
 

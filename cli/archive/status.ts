@@ -41,6 +41,14 @@ function rowsOf(env: HostEnv, status: ArchiveStatus): string[][] {
     ]),
     ["backlog", `${backlog.isPartial ? "at least " : ""}${amountText(backlog)}${oldest}`],
     ["lacking a copy", counted(status.incompletePacks, "pack")],
+    ...status.unreadPacks === 0 ? [] : [
+      [
+        "unread",
+        `${
+          counted(status.unreadPacks, "pack")
+        } since the restore: the agent reads them after \`adopt\``,
+      ],
+    ],
     [
       "too few copies",
       `${endangered.isPartial ? "at least " : ""}${counted(endangered.files, "file")}`,

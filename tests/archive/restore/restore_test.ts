@@ -5,6 +5,7 @@ import { S_IFLNK } from "../../../format/linux.ts";
 import { releaseFiles } from "../../../archive/agent/commands.ts";
 import { packKey, readManifest } from "../../../archive/pack/manifest.ts";
 import { PackWriter } from "../../../archive/pack/writer.ts";
+import { archiveStatus, fileStatuses } from "../../../archive/agent/status.ts";
 import { adopt } from "../../../archive/restore/adopt.ts";
 import { restore } from "../../../archive/restore/restore.ts";
 import { versionsOf } from "../../../archive/restore/versions.ts";
@@ -274,4 +275,46 @@ Deno.test("a restore lets the event loop turn, which its requests to targets nee
   };
   assert.deepEqual(await s.restore({ all: true }, s.env({ step })), []);
   assert.ok(most >= 1 && most <= 32, `${most} files in one turn`);
+});
+
+Deno.test("the directories above what was asked for do not count as already there", async () => {
+  const s = await Scene.begin();
+  for (const name of ["a/b/gone", "a/b/stays"]) s.put(name, name);
+  await s.run();
+  for (const [path, expected] of [["a/b/gone", [1, 0]], ["a/b", [1, 2]]] as const) {
+    s.remove("a/b/gone");
+    const { restored, present } = await restore(s.env(), { paths: [path] }, () => {});
+    assert.deepEqual([restored, present], expected);
+  }
+});
+
+Deno.test("status calls a copy that only a spoilt point had recorded unread, and a lost one missing", async () => {
+  for (const isLost of [false, true]) {
+    const s = await Scene.begin(["a", "b"]);
+    await s.run();
+    s.put("w", "w");
+    await s.run();
+    for (const name of ["a", "b"]) s.places[name].spoil(s.keys("catalog/segments/", name).at(-2)!);
+    if (isLost) s.drop("packs/", "b");
+    s.lose();
+    assert.deepEqual(await s.restore(), ["damage"]);
+    await adopt(s.env());
+    const told = async () => {
+      const archive = await s.open(),
+        [{ copies }] = await Array.fromAsync(fileStatuses(archive, [1]));
+      const { incompletePacks, unreadPacks, endangered } = await archiveStatus(archive);
+      return [
+        copies.map(({ state }) => state).join(),
+        incompletePacks,
+        unreadPacks,
+        endangered.files,
+      ];
+    };
+    assert.deepEqual(
+      await told(),
+      isLost ? ["unread,missing", 1, 0, 1] : ["unread,unread", 0, 1, 0],
+    );
+    await s.run();
+    assert.deepEqual(await told(), ["verified,verified", 0, 0, 0]);
+  }
 });
