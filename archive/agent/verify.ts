@@ -241,6 +241,9 @@ export async function verify(
   for await (const record of inOrderOfTapes(agent, copies)) {
     const mending = new Mending(agent, copies, record);
     await mending.check({ reads: true, dryRun });
+    // Reclaiming removes the record first, and may have done so meanwhile.
+    const isSound = mending.findings.every(({ result }) => result === "good");
+    if (!isSound && await copies.records.reread(record.id) === null) continue;
     if (!dryRun) await mending.repair();
     if (mending.hasNoWholeCopy) await judgeLoss(agent, mending, dryRun);
     mending.findings.forEach((finding) => tell(finding));

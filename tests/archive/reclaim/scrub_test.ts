@@ -3,11 +3,12 @@
 import assert from "node:assert/strict";
 import { agentOf } from "../../../archive/agent/destinations.ts";
 import { archiveStatus } from "../../../archive/agent/status.ts";
+import { verify } from "../../../archive/agent/verify.ts";
 import { TargetError } from "../../../archive/errors.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { verifyDue } from "../../../archive/reclaim/scrub.ts";
 import type { Archive } from "../../../archive/state/home.ts";
-import { Yard } from "./yard.ts";
+import { before, Yard } from "./yard.ts";
 
 /** Returns the reads of packs, and the alerts. */
 async function scrub(y: Yard, adapt = (archive: Archive) => archive) {
@@ -117,4 +118,11 @@ Deno.test("one pack that cannot be read holds up no other, and no backlog the ca
     [...archive.monitor.alerts.values()].join(),
     /cannot verify a: .*Input\/output error/,
   );
+});
+
+Deno.test("verify takes no pack for lost that is reclaimed while it runs", async () => {
+  const [y, pack] = await Yard.beforeRemoval(["a", "b"]), results: string[] = [];
+  const step = before(new RegExp(`^b: read packs/../${pack}`), () => y.reclaim());
+  await verify(await y.open({ step }), { dryRun: false }, ({ result }) => results.push(result));
+  assert.deepEqual([results, y.has(pack, "b")], [Array(4).fill("good"), false]);
 });
