@@ -16,6 +16,8 @@ export class Monitor {
     verified: nothing(),
     restored: nothing(),
   };
+  /** Of `done.copied.bytes`, those of files that have their stamp: the others may yet fail. */
+  stampedBytes = 0;
   /** What a command has before it, where it knows that. */
   expected: Amount | null = null;
   readonly failures = { copy: 0, stage: 0, badCopy: 0 };
@@ -30,6 +32,11 @@ export class Monitor {
 
   /** `log` gets users' names as they are, and makes them printable. */
   constructor(readonly log: (line: string) => void) {}
+
+  /** `done` without what was only read: for results, where progress would mislead. */
+  get finished(): Monitor["done"] {
+    return { ...this.done, copied: { files: this.done.copied.files, bytes: this.stampedBytes } };
+  }
 
   /** Logged once, however long it lasts and whatever else fails because of it. */
   raise(subject: string, line: string): void {

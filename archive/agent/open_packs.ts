@@ -236,11 +236,12 @@ export class OpenPacks implements AsyncDisposable {
       this.#requireUnreclaimed(batch);
       (await volume.change(batch.map(changeOf))).forEach((failure, k) => {
         if (failure?.errno === ENOENT) return;
-        const { outcome } = batch[k];
+        const { outcome, stamp } = batch[k];
         if (failure) {
           throw new FsError(failure.errno, `stamping ${outcome.path}: ${failure.message}`);
         }
         monitor.done.copied.files++;
+        for (const { length } of stamp.pieces) monitor.stampedBytes += length;
         this.tell(outcome);
       });
     }

@@ -9,7 +9,7 @@ const age = (since: number | null): number =>
   since === null ? 0 : Math.max(0, Date.now() - since) / 1000;
 
 function metricsText(
-  { done, failures, since, alerts }: Monitor,
+  { finished, failures, since, alerts }: Monitor,
   { mount, policy }: Config,
   isKeeper: boolean,
 ): Promise<string> {
@@ -24,7 +24,7 @@ function metricsText(
   for (const unit of ["files", "bytes"] as const) {
     const total = new Counter(named(`${unit}_total`, `Work of this agent, in ${unit}`, "action"));
     for (const action of ["copied", "released", "staged"] as const) {
-      total.inc({ action }, done[action][unit]);
+      total.inc({ action }, finished[action][unit]);
     }
   }
   const failed = new Counter(named("failures_total", "Files that failed, and bad copies", "kind"));

@@ -28,7 +28,7 @@ export async function onePass(report: Report): Promise<void> {
   await using env = await envOf(report);
   report.showProgress("copied");
   const { hasUnsettled } = await runOnce(await openArchive(env));
-  const { done: { copied, released, staged }, failures, alerts } = report.monitor;
+  const { finished: { copied, released, staged }, failures, alerts } = report.monitor;
   if (failures.copy + failures.stage > 0) Deno.exitCode = 1;
   report.result(
     { copied, released, staged, failures, hasUnsettled, alerts: [...alerts.values()] },
