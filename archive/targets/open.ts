@@ -8,7 +8,10 @@ import { systemHost } from "./tape/host.ts";
 import { TapeTarget } from "./tape/target.ts";
 import type { Target } from "./target.ts";
 
-type Surroundings = Pick<ArchiveEnv, "clock" | "monitor" | "random" | "spool">;
+interface Surroundings extends Pick<ArchiveEnv, "clock" | "monitor" | "random" | "spool"> {
+  /** This host's, for the locks of tape devices. */
+  readonly runtimeDir: string;
+}
 
 export function openTarget(name: string, settings: TargetSettings, env: Surroundings): Target {
   if ("drives" in settings) return openTapes(name, settings, env);
@@ -19,7 +22,7 @@ export const openTapes = (name: string, settings: TapeSettings, env: Surrounding
   new TapeTarget({
     ...env,
     name,
-    host: systemHost(settings),
+    host: systemHost(settings, env.runtimeDir),
     // CLN begins the barcodes of cleaning cartridges.
     owns: (barcode) =>
       !barcode.startsWith("CLN") && settings.barcodes.some((pattern) => pattern.test(barcode)),

@@ -1,23 +1,14 @@
 /** The spool in a directory of this host. Only its locks have names, so a crash leaves no data. */
 
-import { constants, statfsSync } from "node:fs";
+import { statfsSync } from "node:fs";
 import type { DatabaseSync } from "node:sqlite";
 import process from "node:process";
-import { EAGAIN, EIO } from "../../format/errno.ts";
+import { EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import {
-  closeFd,
-  cString,
-  errno,
-  libc,
-  LOCK_EX,
-  LOCK_NB,
-  O_CLOEXEC,
-  O_RDWR,
-} from "../../fs/sys/libc.ts";
 import type { Spool, SpoolFile, WallClock } from "../env.ts";
 import { SpoolError } from "../errors.ts";
 import { CREATE_NEW, DiskFile, errnoOfCall, reasonOfCall } from "./disk_file.ts";
+import { openPrivate, tryLockFile } from "./lock_file.ts";
 
 const LOCK_POLL_MS = 20;
 
@@ -35,8 +26,9 @@ export class DirectorySpool implements Spool {
   }
 
   create(): SpoolFile {
-    const name = `pack-${crypto.randomUUID()}`, file = new DiskFile(this.#open(name, CREATE_NEW));
-    this.#inDirectory(() => Deno.removeSync(`${this.path}/${name}`));
+    const path = `${this.path}/pack-${crypto.randomUUID()}`;
+    const file = new DiskFile(this.#inDirectory(() => openPrivate(path, CREATE_NEW)));
+    this.#inDirectory(() => Deno.removeSync(path));
     return {
       write: (data, offset) => file.write(data, offset).catch(this.#fail),
       read: async (into, offset) => {
@@ -57,22 +49,10 @@ export class DirectorySpool implements Spool {
   }
 
   async lock(name: string): Promise<Disposable> {
-    const flags = O_RDWR | constants.O_CREAT | constants.O_NOFOLLOW;
-    using held = new DisposableStack();
-    const fd = held.adopt(this.#open(`${this.fsid}.${name}.lock`, flags), closeFd);
-    while (libc.flock(fd, LOCK_EX | LOCK_NB) !== 0) {
-      if (errno() !== EAGAIN) this.#fail(new FsError(errno()));
-      await this.clock.sleep(LOCK_POLL_MS);
+    for (;; await this.clock.sleep(LOCK_POLL_MS)) {
+      const lock = this.#inDirectory(() => tryLockFile(`${this.path}/${this.fsid}.${name}.lock`));
+      if (lock !== null) return lock;
     }
-    return held.move();
-  }
-
-  #open(name: string, flags: number): number {
-    return this.#inDirectory(() => {
-      const fd = libc.open(cString(`${this.path}/${name}`), flags | O_CLOEXEC, 0o600);
-      if (fd < 0) throw new FsError(errno());
-      return fd;
-    });
   }
 
   /** The directory may be removed at any time. */

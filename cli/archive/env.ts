@@ -16,6 +16,7 @@ import { type MountedVolume, openMountedVolume } from "../../fs/live/mounted_vol
 import { returnLargeBuffers } from "../../fs/sys/allocator.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { runtimePath } from "../../fs/sys/paths.ts";
+import { runtimeDir } from "../mount/paths.ts";
 import type { Report } from "./report.ts";
 import { systemWallClock } from "./wall_clock.ts";
 
@@ -94,7 +95,13 @@ export async function openEnv(
     targets: new Map(
       config.targets.entries().map((
         [name, t],
-      ) => [name, asSeenFromHere(opened.use(openTarget(name, t, around)), config)]),
+      ) => [
+        name,
+        asSeenFromHere(
+          opened.use(openTarget(name, t, { ...around, runtimeDir: runtimeDir() })),
+          config,
+        ),
+      ]),
     ),
     ...around,
     signal,

@@ -7,6 +7,7 @@ import { openTapes } from "../../archive/targets/open.ts";
 import { DirectorySpool } from "../../archive/targets/spool.ts";
 import { type Deed, type Listed, TapeAdmin } from "../../archive/targets/tape/admin.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
+import { runtimeDir } from "../mount/paths.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
 import { asSeenFromHere, readConfig } from "./env.ts";
 import { amountText } from "./progress.ts";
@@ -76,7 +77,13 @@ export async function tape(
   const name = chosen(path, all, options.target);
   const clock = systemWallClock(new AbortController().signal);
   const spool = new DirectorySpool(config.spool, "tape", clock), random = new SystemRandom();
-  using target = openTapes(name, all.get(name)!, { clock, spool, monitor, random });
+  using target = openTapes(name, all.get(name)!, {
+    clock,
+    spool,
+    monitor,
+    random,
+    runtimeDir: runtimeDir(),
+  });
   const here = asSeenFromHere(target, config);
   if (here instanceof ElsewhereTarget) throw here.refusal;
   let deeds = 0;

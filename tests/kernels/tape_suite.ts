@@ -13,6 +13,7 @@ const clock = systemWallClock(new AbortController().signal);
 using target = openTarget(name, settings, {
   ...{ clock, random: new SystemRandom(), monitor: new Monitor(console.log) },
   spool: new DirectorySpool(spool, "suite", clock),
+  runtimeDir: "/run/scoutfs",
 });
 await targetSuite({
   async step(name, run) {

@@ -3,12 +3,16 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import * as v from "valibot";
+import { packOfKey } from "../../../archive/pack/manifest.ts";
+import { DAY_MS } from "../../../archive/policy/units.ts";
+import { initArchive } from "../../../archive/state/ownership.ts";
 import { S3 } from "../../../archive/policy/schema.ts";
 import { openTarget } from "../../../archive/targets/open.ts";
 import { S3Target } from "../../../archive/targets/s3/bucket.ts";
 import { parseKeys } from "../../../archive/targets/s3/credentials.ts";
 import { sourceOf } from "../../../archive/targets/target.ts";
 import { Site } from "../model/site.ts";
+import { textsOf, Yard } from "../reclaim/yard.ts";
 import { FaultyS3, refusal } from "../../helpers/faulty_s3.ts";
 import { testUnless } from "../../helpers/needs.ts";
 import { startRadosgw, whyNoRadosgw } from "../../helpers/radosgw.ts";
@@ -17,9 +21,14 @@ import { assertReads, keysOf, LARGE, SMALL, targetSuite } from "./suite.ts";
 const small = sourceOf(SMALL), large = sourceOf(LARGE);
 const unavailable = (message: RegExp) => ({ kind: "unavailable", message });
 
-function targetAt({ endpoint }: { endpoint: string }, more = {}, deadlineMs = 60_000): S3Target {
+function targetAt(
+  { endpoint }: { endpoint: string },
+  more = {},
+  deadlineMs = 60_000,
+  name = "t",
+): S3Target {
   const given = { s3: `${endpoint}/vault`, credentials_command: "echo KEYID:SECRET", ...more };
-  return new S3Target("t", v.parse(S3, given), { deadlineMs, pausesMs: [0, 0] });
+  return new S3Target(name, v.parse(S3, given), { deadlineMs, pausesMs: [0, 0] });
 }
 
 function faultTest(
@@ -34,12 +43,38 @@ function faultTest(
   });
 }
 
+/** From a model volume: one pack is dead and one mostly. */
+async function reclaimOn(target: S3Target): Promise<void> {
+  const y = new Yard(["a"]), { catalog, reclaim } = y.policy, modelEnv = y.env.bind(y);
+  y.set({ catalog: { ...catalog, keepMs: DAY_MS }, reclaim: { ...reclaim, graceMs: DAY_MS } });
+  y.env = (options) => ({ ...modelEnv(options), targets: new Map([["a", target]]) });
+  await initArchive(y.env());
+  const old = [await y.pack("v"), await y.pack("w", "x", "y")];
+  y.remove("v", "w", "x");
+  await y.run();
+  await y.days(3);
+  const keys = await keysOf(target), packs = keys.map(packOfKey).filter((id) => id !== null);
+  assert.deepEqual([packs, old.includes(packs[0]), y.alerts], [[y.packOf("y")], false, ""]);
+  assert.ok(!keys.includes("catalog/points/0000000001"));
+  assert.deepEqual(await y.textsAt(), textsOf("y"));
+}
+
 testUnless(whyNoRadosgw(), "radosgw", async (t) => {
   await using server = await startRadosgw();
   const settings = { s3: `${server.endpoint}/vault/a/b`, credentials: server.credentials };
-  using target = openTarget("t", v.parse(S3, settings), new Site().env());
+  using target = openTarget("t", v.parse(S3, settings), {
+    ...new Site().env(),
+    runtimeDir: "/nonexistent",
+  });
   await assert.rejects(target.sizeOf("a"), unavailable(/NoSuchBucket/));
   await targetSuite(t, target);
+  using vault = targetAt(
+    server,
+    { ...settings, s3: `${server.endpoint}/vault/reclaimed` },
+    60_000,
+    "a",
+  );
+  await t.step("reclaiming", () => reclaimOn(vault));
   using cold = targetAt(server, { ...settings, cold: true });
   await cold.prepare();
   using classless = targetAt(server, { ...settings, class: "NONE" });
