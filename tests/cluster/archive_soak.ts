@@ -1,11 +1,13 @@
 /**
- * Three real mounts with agents, whose keeper is struck again and again while all nodes write, release
- * and read. In turn its node crashes, its process is killed, and it is frozen until it was replaced.
+ * Three real mounts with agents that also reclaim, while all nodes write, delete, release and read. The
+ * keeper is killed each minute, in turn with its node and alone. Every other minute one is also frozen
+ * until it was replaced.
  *
  *     deno run -A tests/cluster/archive_soak.ts [KILLS [SECONDS]]    # 30, 60 s apart: half an hour
  *
  * It fails when a file reads wrong or not at all, no keeper follows, an agent ends by itself, the
- * backlog stays, a copy or the catalog is bad, or the volume is not clean at the end.
+ * backlog stays, no pack is repacked and removed, a copy or the catalog is bad, or the volume is not
+ * clean at the end.
  */
 
 import assert, { AssertionError } from "node:assert/strict";
@@ -13,21 +15,31 @@ import { Buffer } from "node:buffer";
 import { createCipheriv, randomBytes, randomInt } from "node:crypto";
 import { open, readdir, readFile, rename } from "node:fs/promises";
 import { setTimeout as pause } from "node:timers/promises";
+import { packOfKey } from "../../archive/pack/manifest.ts";
 import { openFile } from "../../fs/live/file.ts";
 import { O_RDWR } from "../../fs/sys/libc.ts";
 import { HostAgent } from "../helpers/host_agents.ts";
 import { leaderOf, leaveClean, type TestHost, withHosts } from "../helpers/hosts.ts";
 
 export const SOAK_HOSTS = { count: 3 };
-const FILES_A_HOST = 8, MOST_BYTES = 700_000, KEY_BYTES = 16;
+const FILES_A_HOST = 8, MOST_BYTES = 700_000, LASTING_BYTES = 50_000, KEY_BYTES = 16;
 /** Between two pieces of work of a host, and between two releases of all files. */
 const THINK_MS = 700, RELEASE_MS = 12_000;
 const PATIENCE_MS = 180_000;
-const BLOWS = ["node crashed", "process killed", "process frozen"] as const;
+const KILLS = ["node crashed", "process killed"] as const;
+type Blow = typeof KILLS[number] | "process frozen";
+
 /** Small packs and a low rate, so that a few files make jobs which last. */
-const settings = (takeover: string) =>
-  `settle = "2s"\npack_size = "1 MiB"\ncopy_rate = "1 MiB/s"\ncatalog.every = "10s"\n` +
-  `takeover = "${takeover}"`;
+const SETTINGS =
+  `settle = "2s"\npack_size = "1 MiB"\ncopy_rate = "1 MiB/s"\ncatalog.every = "10s"\n`;
+
+/** Keep and grace together outlast a freeze, as they must. Without pauses nothing may hang on time. */
+function timesFor(everyMs: number): string {
+  if (everyMs === 0) return `takeover = "1h"`;
+  const share = (part: number) => `"${Math.ceil(everyMs * part / 1000)}s"`;
+  return `takeover = ${share(1 / 4)}\ncatalog.keep = ${share(3 / 4)}\n` +
+    `reclaim = { every = ${share(1 / 6)}, grace = ${share(1 / 4)} }`;
+}
 
 /** A file is its key and then that key's stream, so that any length of it can be checked. */
 function contents(key: Buffer, length: number): Buffer {
@@ -55,10 +67,14 @@ class File {
   readonly #versions: { key: Buffer; length: number }[] = [];
   #since = -1;
 
-  constructor(readonly name: string, readonly owner: TestHost) {}
+  constructor(
+    readonly name: string,
+    readonly owner: TestHost,
+    private readonly mostBytes = MOST_BYTES,
+  ) {}
 
   async replace(): Promise<void> {
-    const key = randomBytes(KEY_BYTES), length = randomInt(KEY_BYTES, MOST_BYTES);
+    const key = randomBytes(KEY_BYTES), length = randomInt(KEY_BYTES, this.mostBytes);
     const path = `${this.owner.mnt}/${this.name}`;
     await using file = await open(`${path}.new`, "w");
     await file.writeFile(contents(key, length));
@@ -92,17 +108,52 @@ class File {
   }
 }
 
+/** What reclaiming does, as the target's directory shows it. */
+class PackWatch {
+  /** By id; of a repacked one, the first pack that it comes from. */
+  readonly #origins = new Map<string, string | undefined>();
+  #present = new Set<string>();
+
+  constructor(private readonly dir: string) {}
+
+  async look(): Promise<void> {
+    const paths = await readdir(this.dir, { recursive: true }).catch(nullIfGone) ?? [];
+    this.#present = new Set();
+    for (const path of paths) {
+      const id = packOfKey(`packs/${path}`);
+      if (id === null) continue;
+      this.#present.add(id);
+      if (this.#origins.has(id)) continue;
+      const pack = await readFile(`${this.dir}/${path}`).catch(nullIfGone);
+      this.#origins.set(id, /"origin":"(\w+)"/.exec(`${pack?.subarray(0, 1024)}`)?.[1]);
+    }
+  }
+
+  /** `repacked`: packs that are gone, and that a later edition has replaced. */
+  get counts(): { packs: number; removed: number; repacked: number } {
+    const gone = new Set(this.#origins.keys()).difference(this.#present);
+    const repacked = gone.intersection(new Set(this.#origins.values())).size;
+    return { packs: this.#present.size, removed: gone.size, repacked };
+  }
+}
+
+const nullIfGone = (e: { code?: string }) => e.code === "ENOENT" ? null : Promise.reject(e);
+
 class Soak {
-  readonly tally = { writes: 0, reads: 0, offlineReads: 0, blowsAmidJobs: 0 };
+  readonly tally = { writes: 0, reads: 0, offlineReads: 0, blowsAmidJobs: 0, freezes: 0 };
   readonly #agents: HostAgent[];
+  readonly packs: PackWatch;
   readonly #files: File[];
+  /** Written once, so that they outlive the rest of their packs. */
+  readonly #lasting: File[] = [];
   readonly #dir: string;
   /** The host that is down. */
   #victim: TestHost | null = null;
 
-  constructor(private readonly hosts: readonly TestHost[], takeover: string) {
+  constructor(private readonly hosts: readonly TestHost[], private readonly everyMs: number) {
     this.#dir = `${hosts[0].dir}/..`;
-    this.#agents = hosts.map((host) => new HostAgent(host, settings(takeover)));
+    this.#agents = hosts.map((host) => new HostAgent(host, SETTINGS + timesFor(everyMs)));
+    this.packs = new PackWatch(`${this.#dir}/target/packs`);
     this.#files = hosts.flatMap((host) =>
       Array.from({ length: FILES_A_HOST }, (_, i) => new File(`h${host.nr}/${i}`, host))
     );
@@ -110,6 +161,10 @@ class Soak {
 
   get #keeper(): HostAgent {
     return this.#agents.reduce((a, b) => b.term > a.term ? b : a);
+  }
+
+  get #all(): File[] {
+    return [...this.#files, ...this.#lasting];
   }
 
   #mount(host: TestHost): Promise<void> {
@@ -128,6 +183,16 @@ class Soak {
     for (const agent of this.#agents) if (agent !== first) agent.start();
     for (const host of this.hosts) await host.sh(`mkdir h${host.nr}`);
     for (const file of this.#files) await file.replace();
+    await this.#addLasting();
+  }
+
+  /** Beside a larger file, which is deleted the next time. */
+  async #addLasting(): Promise<void> {
+    const nr = this.#lasting.length, host = this.hosts[nr % this.hosts.length];
+    const file = new File(`h0/lasting${nr}`, host, LASTING_BYTES);
+    await host.sh(`rm -f h0/passing*; head -c 300000 /dev/urandom >h0/passing${nr}`);
+    await file.replace();
+    this.#lasting.push(file);
   }
 
   async #read(file: File, host: TestHost): Promise<void> {
@@ -141,7 +206,7 @@ class Soak {
     try {
       for (; !isOver() && host !== this.#victim; await pause(THINK_MS)) {
         const file = own[randomInt(own.length)], dice = randomInt(8);
-        if (dice > 1) await this.#read(this.#files[randomInt(this.#files.length)], host);
+        if (dice > 1) await this.#read(this.#all[randomInt(this.#all.length)], host);
         else await (dice === 0 ? file.replace() : file.append()).then(() => this.tally.writes++);
       }
     } catch (e) {
@@ -175,7 +240,7 @@ class Soak {
     }
   }
 
-  async #strike(blow: typeof BLOWS[number], working: Promise<void>[]): Promise<void> {
+  async #strike(blow: Blow, working: Promise<void>[]): Promise<void> {
     const keeper = this.#keeper, { host, term } = keeper;
     if (blow === "node crashed") {
       Deno.writeTextFileSync(`${this.#dir}/dead.${(await host.control("rid")).trim()}`, "");
@@ -189,40 +254,50 @@ class Soak {
     if (blow !== "process frozen") return keeper.start();
     await pause(3000);
     keeper.signal("SIGCONT");
+    this.tally.freezes++;
   }
 
-  async round(blow: typeof BLOWS[number], ms: number): Promise<void> {
+  /** The kill is due in `ms`. A freeze comes first, where no node has had to come back just now. */
+  async round(kill: Blow, ms: number): Promise<void> {
+    const due = performance.now() + ms;
     let isOver = false;
     this.#victim = null;
     const working = this.hosts.map((host) => this.#work(host, () => isOver));
     const strike = async () => {
-      await this.#releaseFor(ms);
+      if (kill === "node crashed" && this.everyMs > 0) {
+        await this.#makeJobs();
+        await this.#strike("process frozen", working);
+      }
+      await this.#releaseFor(Math.max(1, due - performance.now()));
       await this.#makeJobs();
-      await this.#strike(blow, working);
+      await this.#strike(kill, working);
       isOver = true;
     };
     await Promise.all([strike(), ...working]).finally(() => isOver = true);
-    for (const host of this.hosts) await Promise.all(this.#files.map((f) => this.#read(f, host)));
+    for (const host of this.hosts) await Promise.all(this.#all.map((f) => this.#read(f, host)));
+    await this.#addLasting();
+    await this.packs.look();
   }
 
   /** The agents alone must catch up. Then each node reads all from the target, and a restore too. */
   async end(): Promise<void> {
-    // Beside the keeper, whose spool's lock keeps two catalog points apart.
     const keeper = this.#keeper, { mnt } = keeper.host;
     for (const host of this.hosts) await host.sh("sync -f .");
     const backlog = async () => JSON.parse(await keeper.must("status", "--json")).backlog.files;
     await eventually("an empty backlog", async () => await backlog() === 0, 1000);
+    const hasReclaimed = () => this.packs.look().then(() => this.packs.counts.repacked > 0);
+    if (this.everyMs > 0) await eventually("a repacked pack to go", hasReclaimed, 1000);
     for (const agent of this.#agents) {
       // An agent that is late with its last waiter stages that file once more.
       await eventually("all files to be read from the target", async () => {
         await agent.must("release", "-r", agent.host.mnt);
-        return (await Promise.all(this.#files.map((f) => f.check(agent.host.mnt)))).every(Boolean);
+        return (await Promise.all(this.#all.map((f) => f.check(agent.host.mnt)))).every(Boolean);
       });
     }
-    await keeper.must("run", "--once");
+    await this.#agents.find((agent) => agent !== keeper)!.must("run", "--once");
     await keeper.must("verify");
     await keeper.must("restore", "--at", "now", "--to", `${mnt}/then`, "h0", "h1", "h2");
-    await Promise.all(this.#files.map((file) => file.check(`${mnt}/then`)));
+    await Promise.all(this.#all.map((file) => file.check(`${mnt}/then`)));
     for (const agent of this.#agents) assert.equal(await agent.end(), 0);
     await leaveClean(this.hosts);
   }
@@ -236,21 +311,22 @@ class Soak {
 
 export async function soak(
   hosts: readonly TestHost[],
-  { kills, everyMs, takeover }: { kills: number; everyMs: number; takeover: string },
+  { kills, everyMs }: { kills: number; everyMs: number },
   say: (line: string) => void,
 ): Promise<void> {
-  const soak = new Soak(hosts, takeover);
+  const soak = new Soak(hosts, everyMs);
+  const tally = () => JSON.stringify({ ...soak.tally, ...soak.packs.counts });
   try {
     await soak.begin();
     for (let nr = 0, began = performance.now(); nr < kills; nr++) {
-      const blow = BLOWS[nr % BLOWS.length];
+      const blow = KILLS[nr % KILLS.length];
       const ms = Math.max(1, began + (nr + 1) * everyMs - performance.now());
       await inTime(`round ${nr + 1}`, soak.round(blow, ms), ms);
-      say(`${nr + 1}, ${blow}: all files read right on all nodes; ${JSON.stringify(soak.tally)}`);
+      say(`${nr + 1}, ${blow}: all files read right on all nodes; ${tally()}`);
     }
     await inTime("the end", soak.end());
     say(
-      `backlog copied; all read from the target, verified and restored; fsck: clean\n${soak.logs}`,
+      `backlog copied; all read from the target, verified and restored; fsck: clean; ${tally()}\n${soak.logs}`,
     );
   } catch (e) {
     console.error(soak.logs);
@@ -260,7 +336,7 @@ export async function soak(
 
 if (import.meta.main) {
   const [kills = 30, seconds = 60] = Deno.args.map(Number);
-  const options = { kills, everyMs: seconds * 1000, takeover: "15s" };
+  const options = { kills, everyMs: seconds * 1000 };
   const ran = await withHosts(
     { ...SOAK_HOSTS, bytes: 2 ** 31 },
     (hosts) => soak(hosts, options, console.log),

@@ -6,5 +6,5 @@ import { soak, SOAK_HOSTS } from "./archive_soak.ts";
 hostsTest(
   "the keeper's node and then its process die: every file reads right on every node",
   SOAK_HOSTS,
-  (hosts) => soak(hosts, { kills: 2, everyMs: 0, takeover: "1h" }, () => {}),
+  (hosts) => soak(hosts, { kills: 2, everyMs: 0 }, () => {}),
 );
