@@ -19,17 +19,18 @@ import { Chain } from "../catalog/chain.ts";
 import { merge } from "../catalog/merge.ts";
 import { isLost } from "../catalog/objects.ts";
 import { readShelf, type Shelf } from "../catalog/shelf.ts";
-import { mendSegments } from "../catalog/spares.ts";
 import { DamageError, isTargetFailure, survivable } from "../errors.ts";
 import { stemOf } from "../pack/editions.ts";
 import { unreadable } from "../restore/sources.ts";
 import { requireSteadyClock, SKEW_MS, trustClock } from "../state/clock.ts";
 import { Condemned, type Sentence, shortGraceMs } from "../state/condemned.ts";
 import type { Archive } from "../state/home.ts";
+import { forgetLosses } from "../state/losses.ts";
 import { requireOwned } from "../state/ownership.ts";
 import type { Term } from "../state/term.ts";
 import { type Unwritten, writeOrRehearsePoint } from "./fresh_point.ts";
 import { type Dead, Judgement } from "./judge.ts";
+import { mendCatalog } from "./mend_catalog.ts";
 import { filesIn, Needs } from "./needs.ts";
 import {
   type Keeping,
@@ -156,7 +157,7 @@ class Pass {
     if (unwritten) this.#refusal = `target ${unwritten.target} took no point`;
     const keepings = await this.#readCatalog().catch(async (e) => {
       if (dryRun || !isLost(e)) throw e;
-      for (const name of agent.targets.keys()) await mendSegments(agent, name);
+      for (const name of agent.targets.keys()) await mendCatalog(agent, name);
       return await this.#readCatalog();
     }).catch((e) => {
       throw unreadableCatalog(unreadable(e));
@@ -164,6 +165,7 @@ class Pass {
     const stock = await Stock.take(agent, await Copies.of(agent), agent.targets.keys());
     // One that was unmounted meanwhile has listed nothing.
     await this.#requireTargets();
+    if (!dryRun) await forgetLosses(agent);
     for (const id of this.#removing.keys()) stock.get(id);
     const judging = {
       now,

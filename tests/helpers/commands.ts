@@ -9,13 +9,19 @@ import type { Ran } from "./volume.ts";
 /** Stands on both streams after each command's output. */
 const END = "\x01end of command\x01";
 
-/** Runs the command lines in order; with the status and output of each. */
+/** Runs the command lines in order; with the status and output of each. `preload` is imported first. */
 export async function runCommands(
   commandLines: readonly (readonly string[])[],
-  { env = {}, cwd }: { env?: Record<string, string>; cwd?: string } = {},
+  { env = {}, cwd, preload }: { env?: Record<string, string>; cwd?: string; preload?: string } = {},
 ): Promise<Ran[]> {
   const child = new Deno.Command(Deno.execPath(), {
-    args: ["run", "-A", "--no-check", new URL(import.meta.url).pathname],
+    args: [
+      "run",
+      "-A",
+      "--no-check",
+      ...preload ? ["--preload", preload] : [],
+      new URL(import.meta.url).pathname,
+    ],
     env: { LC_ALL: "C", ...env },
     ...(cwd === undefined ? {} : { cwd }),
     stdin: "piped",

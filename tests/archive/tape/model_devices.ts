@@ -1,0 +1,17 @@
+/** Preloaded into the program, it puts a model library behind `st` and `mtx`: paths of drives end in 0 and 1. */
+
+import { MtxChanger } from "../../../archive/targets/tape/mtx.ts";
+import { StDrive } from "../../../archive/targets/tape/st.ts";
+import { ModelLibrary } from "./library.ts";
+
+const time = { now: Date.now, sleep: () => Promise.resolve() };
+const library = new ModelLibrary(time, { barcodes: ["A01", "A02"], capacity: 2 ** 24, drives: 2 });
+const { drives, changer } = library.host("", () => {}, new AbortController().signal);
+const nrOf = ({ path }: StDrive) => Number(path.at(-1));
+StDrive.prototype.lockName = function () {
+  return `drive${nrOf(this)}`;
+};
+StDrive.prototype.open = function () {
+  return drives[nrOf(this)].open();
+};
+Object.assign(MtxChanger.prototype, changer);
