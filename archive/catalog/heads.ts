@@ -41,12 +41,23 @@ export function missingPoints(from: Shelf, to: Shelf): Shelved[] {
   );
 }
 
-export async function copyPoint(
-  env: ArchiveEnv,
-  from: Shelf,
-  { head }: Shelved,
-  to: Shelf,
-): Promise<void> {
+/** `points`: some of `from`, in their order. */
+export async function copyPoints(env: ArchiveEnv, from: Shelf, points: Shelved[], to: Shelf) {
+  const all = [...to.live, ...points].map(({ head }) => head).sort(comparePoints);
+  for (const { head } of points) {
+    const addsTo = [...from.live, from.base].find((p) => p && p.head.id === head.previous?.id)
+      ?.head;
+    const isMerged = addsTo && supersedes(to.base, { key: "", head: addsTo });
+    // It adds to any later state just as well, and no point between the two could be merged.
+    const last = all.findLast((other) => other.era === head.era && comparePoints(other, head) < 0);
+    const isThere = isMerged || all.some(({ id }) => id === head.previous?.id);
+    const id = isThere && (last ?? to.base?.head)?.id;
+    const previous = id ? { nr: 0, id } : head.previous;
+    await copyPoint(env, from, { ...head, previous }, to);
+  }
+}
+
+async function copyPoint(env: ArchiveEnv, from: Shelf, head: PointHead, to: Shelf): Promise<void> {
   const nextKey = segmentKeys(env, head.id);
   const copied = async (segments: readonly Segment[]) => {
     const copies: Segment[] = [];
@@ -57,14 +68,8 @@ export async function copyPoint(
     }
     return copies;
   };
-  // What it added to may be merged there. It adds to any later state just as well.
-  const before = [...from.live, from.base].find((point) =>
-    point && point.head.id === head.previous?.id
-  )?.head;
-  const isMerged = before && supersedes(to.base, { key: "", head: before });
   await storeHead(to.target, nextSlot(to, MOVED_POINTS, head).key, {
     ...head,
-    previous: isMerged ? { nr: 0, id: to.base!.head.id } : head.previous,
     records: await copied(head.records),
     inodes: await copied(head.inodes),
     merged: undefined,
@@ -132,7 +137,7 @@ async function copyLost(archive: Archive, from: Shelf, to: Shelf, tip: string | 
     wanted.add(point.head.previous?.id);
     lost.unshift(point);
   }
-  for (const point of lost) await copyPoint(archive, from, point, to);
+  await copyPoints(archive, from, lost, to);
   return lost.length + Number(base !== undefined);
 }
 

@@ -13,7 +13,7 @@ import type { InodeInfo, Position } from "../../fs/live/volume.ts";
 import { loadedAhead } from "../ahead.ts";
 import { newId } from "../env.ts";
 import { isTargetFailure, survivable } from "../errors.ts";
-import { followClock } from "../state/clock.ts";
+import { followClock, SKEW_MS } from "../state/clock.ts";
 import type { Archive } from "../state/home.ts";
 import { FOREVER, START } from "../state/queues.ts";
 import { Chain } from "./chain.ts";
@@ -50,7 +50,7 @@ const CENSUS_PAUSE = 9;
 const BATCH = 1024;
 const MOST_TRIES = 8, PAUSE_MS = 200;
 
-/** Another process has stored a head under the number that this point was to get. */
+/** Another process has taken this point's number, or has written points while this one stood still. */
 class Overtaken extends Error {}
 
 const subjectOf = (name: string): string => `catalog on ${name}`;
@@ -124,9 +124,14 @@ class PointWriter {
   async write(mayRetry: boolean): Promise<PointResult> {
     const { home, clock, volume, monitor } = this.archive;
     this.#mayRetry = mayRetry;
+    const began = clock.now(), newestBefore = await newestPointTime(this.archive);
     await this.#openChains();
     const partial = await home.get<boolean>("partial") ?? false, time = clock.now();
     const { known, seq, alive } = await this.#recordChanges();
+    // It would come after those with records from before: deleted files would be back, and would keep
+    // their packs for all of `keep` once more.
+    const newest = await newestPointTime(this.archive);
+    if (newest !== newestBefore && newest! > began + SKEW_MS) throw new Overtaken();
     await this.#keepFailures();
     const serial = await home.get<number>("catalog.serial") ?? 0;
     const isWritten = !this.#recorder.recorded.isEmpty ||

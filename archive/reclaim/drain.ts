@@ -10,7 +10,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import { Copies } from "../agent/copies.ts";
 import { type Agent, agentOf, checkCopy } from "../agent/destinations.ts";
 import { POINTS } from "../catalog/documents.ts";
-import { copyPoint, missingPoints } from "../catalog/heads.ts";
+import { copyPoints, missingPoints } from "../catalog/heads.ts";
 import { baseFor, merge } from "../catalog/merge.ts";
 import { readSegment } from "../catalog/objects.ts";
 import { readShelf, type Shelf, type Shelved } from "../catalog/shelf.ts";
@@ -232,7 +232,10 @@ class Drain {
     if (until > agent.clock.now()) {
       return this.#waits(pack, `it is copied, and paid for until ${new Date(until).toJSON()}`);
     }
-    await records.dropCopy(pack.record!, name, ids.get(name)!);
+    // A drain that is repeated would put every record into the catalog again.
+    if (stock.copies.belongs(name, pack.record!)) {
+      await records.dropCopy(pack.record!, name, ids.get(name)!);
+    }
     return true;
   }
 
@@ -293,7 +296,7 @@ class Drain {
     for (const other of last === undefined ? [] : agent.policy.catalog.targets) {
       await requireOwned(agent, other);
       const to = await this.#shelf(other);
-      for (const point of missingPoints(from, to)) await copyPoint(agent, from, point, to);
+      await copyPoints(agent, from, missingPoints(from, to), to);
       const all = await this.#shelf(other);
       requireHeads(all, null);
       if (missingPoints(from, all).length > 0) {
