@@ -4,7 +4,7 @@ import { ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { Volume } from "../../fs/live/volume.ts";
 import { linesOf, recordsAt } from "../catalog/merge.ts";
-import { readSegment } from "../catalog/objects.ts";
+import { readCompressed, readSegment, type Segment } from "../catalog/objects.ts";
 import type { InodeRecord } from "../catalog/record.ts";
 import type { ArchiveEnv } from "../env.ts";
 import { contentsOf, stemOf } from "../pack/editions.ts";
@@ -13,6 +13,7 @@ import { paddingOf } from "../pack/tar.ts";
 import { KnownPacks } from "../restore/known_packs.ts";
 import { Tables } from "../restore/tables.ts";
 import { newestStamp, packTag, type Stamp } from "../state/stamp.ts";
+import type { Target } from "../targets/target.ts";
 import { type Keeping, requireHeads } from "./points.ts";
 
 /** About what a piece takes in a pack beside its data: headers, and a line of the manifest. */
@@ -63,17 +64,26 @@ export class Needs implements Disposable {
       for (const { record } of lines) this.#addRecord(record, EXPIRED, cut!.head.era);
     }
     for (const { head } of live.slice(cut === null ? 0 : live.indexOf(cut) + 1)) {
-      for (const segment of head.inodes) await readSegment(target, segment);
+      for (const segment of head.inodes) {
+        await this.#readNew(target, segment);
+        this.#seen.add(segment.sha256);
+      }
       for (const segment of head.records) {
         this.env.signal.throwIfAborted();
-        const bytes = await readSegment(target, segment);
-        if (this.#seen.has(segment.sha256)) continue;
-        this.#seen.add(segment.sha256);
-        for (const { record } of linesOf(target, segment, bytes)) {
+        const bytes = await this.#readNew(target, segment);
+        for (const { record } of bytes === null ? [] : linesOf(target, segment, bytes)) {
           this.#addRecord(record, KEPT, head.era);
         }
+        this.#seen.add(segment.sha256);
       }
     }
+  }
+
+  /** Null for bytes that were taken in before: their sum shows that this target has them too. */
+  async #readNew(target: Target, segment: Segment): Promise<Uint8Array | null> {
+    if (!this.#seen.has(segment.sha256)) return await readSegment(target, segment);
+    await readCompressed(target, segment);
+    return null;
   }
 
   /** Returns whether there are any. */
