@@ -15,8 +15,10 @@ import { isAtHand, type Stock, type Stocked } from "./stock.ts";
 const PACK_OVERHEAD = 4096;
 /** Shares of a pack that are dead: above the first it is repacked, below the second never. */
 const MOSTLY = 0.5, LEAST_GAIN = 0.1;
-/** Of `waste`: what early repacking may add for a day, together with the packs in their grace. */
-const EARLY_ROOM = 0.5;
+/** Times `waste`: so dead a pack is cheap to repack, and doing it early leaves room for a deletion. */
+const CHEAP = 3;
+/** Of `waste`: what new editions may add to the targets, together with the packs in their grace. */
+const ROOM = 0.5;
 
 export interface Dead {
   readonly pack: Stocked;
@@ -39,6 +41,8 @@ export interface Judging {
   readonly removing: ReadonlySet<string>;
   /** Whether packs may be thawed, and cartridges loaded, to make them smaller. */
   readonly fetchesAll: boolean;
+  /** Whether this pass removes it. */
+  readonly isDue: (dead: Dead) => boolean;
 }
 
 export class Judgement {
@@ -51,9 +55,13 @@ export class Judgement {
   /** Not worth repacking, with the bytes that seemed needed. */
   readonly lean: [Stocked, number][] = [];
   readonly failures: [pack: string, FsError][] = [];
+  /** Worth repacking, once there is room. */
+  readonly postponed: Stocked[] = [];
   /** About, in all copies. */
   neededBytes = 0;
   readonly #shrinkable: Stocked[] = [];
+  /** Editions beside a later one, also where a pass was interrupted. */
+  readonly #outdated = new Set<Stocked>();
   /** Of bad copies that were replaced, in packs too young to be repacked. */
   #replacedBytes = 0;
   /** In all copies, of dead packs without facts. */
@@ -128,6 +136,7 @@ export class Judgement {
     const editions = all.filter((pack) => !removing.has(pack.id)), [latest] = editions;
     if (latest === undefined) throw new DamageError("it is needed, but its removal has begun");
     this.neededBytes += this.#neededIn(latest) * this.stock.namesOf(latest).length;
+    for (const pack of editions.slice(1)) this.#outdated.add(pack);
     const unrecorded = editions.filter(({ record }) => record === null);
     if (unrecorded.length > 0) return void this.unrecorded.push(...unrecorded);
     if (all.length === 1 && inUse.every((other) => other === id)) {
@@ -185,9 +194,9 @@ export class Judgement {
     return this.#keysOf(pack) - this.stock.namesOf(pack).length;
   }
 
-  #deadBytes(mayBeYoung: boolean): number {
-    return this.dead.filter((dead) => dead.mayBeYoung === mayBeYoung)
-      .map(({ pack }) => this.#strayBytes.get(pack) ?? (pack.facts?.size ?? 0) * pack.places.length)
+  #bytesOf(packs: ReadonlySet<Stocked>): number {
+    return packs.values()
+      .map((pack) => this.#strayBytes.get(pack) ?? (pack.facts?.size ?? 0) * pack.places.length)
       .reduce((sum, bytes) => sum + bytes, 0);
   }
 
@@ -196,10 +205,12 @@ export class Judgement {
   }
 
   /**
-   * The deadest first, until `waste` is met. Bad copies that were replaced count as dead.
+   * The deadest first, until `waste` is met. Bad copies that were replaced count as dead. What crashes
+   * and bad stores leave must stay for all of `keep`, so other packs make up for it.
    *
-   * What crashes and bad stores leave must stay for all of `keep`, so other packs are repacked early
-   * to make up for it. A new edition first adds to a target, so each pass does only a little of that.
+   * A new edition first adds to a target. So a pass stores only as much as it removes, or a little;
+   * and one pack of any size, unless an old edition stays. Each frees more than it took, so the passes
+   * after a great deletion grow quickly.
    */
   async #chooseRepackings(): Promise<void> {
     const { stock } = this;
@@ -210,16 +221,30 @@ export class Judgement {
     }).sort((a, b) => b.share - a.share);
     let left = candidates.reduce((sum, { waste }) => sum + waste, 0);
     const allowed = stock.agent.policy.reclaim.waste;
-    const stuck = this.#replacedBytes + this.#deadBytes(true);
-    const isMet = (waste: number) => waste <= allowed * (waste + this.neededBytes);
-    let room = EARLY_ROOM * allowed * this.neededBytes - this.#deadBytes(false);
+    const deadPacks = (which: (dead: Dead) => boolean) =>
+      new Set(this.dead.filter(which).map(({ pack }) => pack));
+    const due = deadPacks(this.judging.isDue), outdated = this.#outdated.difference(due);
+    const waiting = deadPacks(({ mayBeYoung }) => !mayBeYoung).difference(due).union(outdated);
+    left += this.#replacedBytes +
+      this.#bytesOf(deadPacks(({ mayBeYoung }) => mayBeYoung).difference(due));
+    const little = ROOM * allowed * this.neededBytes - this.#bytesOf(waiting);
+    let room = Math.max(little, this.#bytesOf(due)), isFirst = outdated.size === 0;
     for (const { pack, needed, waste, share } of candidates) {
-      const isEarly = share <= MOSTLY && isMet(left), adds = needed * stock.namesOf(pack).length;
-      if (share < LEAST_GAIN || isEarly && isMet(left + stuck) || allowed === 1) break;
-      if (isEarly && adds > room || !this.#mayRepack(pack, needed)) continue;
-      await this.#attempt(pack, () => this.#measure(pack, needed));
+      const isMet = left <= allowed * (left + this.neededBytes);
+      const isCheap = share > Math.min(MOSTLY, CHEAP * allowed);
+      if (share < LEAST_GAIN || isMet && !isCheap || allowed === 1) break;
+      if (!this.#mayRepack(pack, needed)) continue;
+      const adds = needed * stock.namesOf(pack).length, chosen = this.repackings.length;
       left -= waste;
+      if (adds > room && !isFirst) {
+        this.postponed.push(pack);
+        continue;
+      }
+      await this.#attempt(pack, () => this.#measure(pack, needed));
+      // One whose manifest cannot be read must not take the room of the others for ever.
+      if (this.repackings.length === chosen) continue;
       room -= adds;
+      isFirst = false;
     }
   }
 

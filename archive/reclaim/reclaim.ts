@@ -64,12 +64,14 @@ export interface Reclaiming {
   readonly remove: Deed[];
   /** `frees`: about, once the old pack is removed. */
   readonly repack: (Deed & { readonly frees: number })[];
+  /** Repacked by later passes, so that this one adds little to the targets. */
+  readonly postpone: Deed[];
   /** Dead, and removed by the first pass after `until`. */
   readonly wait: (Deed & { readonly until: number })[];
 }
 
 const SUBJECT = "reclaiming packs", NO_ROOM = "room for reclaiming";
-const nothing = (): Reclaiming => ({ merge: [], remove: [], repack: [], wait: [] });
+const nothing = (): Reclaiming => ({ merge: [], remove: [], repack: [], postpone: [], wait: [] });
 /** Of all its copies. */
 const heldBy = ({ facts, places }: Stocked): number => (facts?.size ?? 0) * places.length;
 const deedOf = (pack: Stocked): Deed => ({ pack: pack.id, bytes: heldBy(pack) });
@@ -89,13 +91,19 @@ export async function reclaim(
   return done;
 }
 
-/** For the keeper, who may call it at any time. After a failure it stays due. */
+/**
+ * For the keeper, who may call it at any time. After a failure it stays due. If packs were postponed,
+ * it is due as soon as the old editions can go.
+ */
 export async function reclaimIfDue(archive: Archive, term?: Term): Promise<void> {
-  const { home, clock, monitor, policy: { reclaim: { everyMs } } } = archive, now = clock.now();
-  if (everyMs === null || Math.abs(now - (await home.get<number>("reclaim.at") ?? 0)) < everyMs) {
+  const { home, clock, monitor, policy, policy: { reclaim: { everyMs } } } = archive;
+  if (everyMs === null) return;
+  const now = clock.now(), resumesAt = await home.get<number>("reclaim.resume") ?? Infinity;
+  if (now < resumesAt && Math.abs(now - (await home.get<number>("reclaim.at") ?? 0)) < everyMs) {
     return;
   }
-  const { remove, repack } = (await reclaim(archive, { term }))!;
+  const { remove, repack, postpone } = (await reclaim(archive, { term }))!;
+  await home.set("reclaim.resume", postpone.length > 0 ? clock.now() + shortGraceMs(policy) : null);
   await home.set("reclaim.at", now);
   if (remove.length + repack.length === 0) return;
   monitor.log(`reclaiming: packs removed: ${remove.length}, repacked: ${repack.length}`);
@@ -171,6 +179,7 @@ class Pass {
       now,
       removing: new Set(this.#removing.keys()),
       fetchesAll: term === undefined,
+      isDue: (dead: Dead) => this.#dueAt(stock, dead) <= now,
     };
     const judgement = await Judgement.of(stock, this.needs, judging);
     this.#failures.push(...judgement.failures);
@@ -220,6 +229,7 @@ class Pass {
       const frees = Math.max(0, heldBy(pack) - bytes * stock.namesOf(pack).length);
       told.repack.push({ ...deedOf(pack), frees });
     }
+    for (const pack of judgement.postponed) told.postpone.push(deedOf(pack));
   }
 
   #dueAt(stock: Stock, { pack, heir, mayBeYoung }: Dead): number {
@@ -263,6 +273,7 @@ class Pass {
     for (const { editions } of judgement.repackings) {
       await this.#attempt(editions[0], () => this.#repack(stock, editions));
     }
+    for (const pack of judgement.postponed) this.#done.postpone.push(deedOf(pack));
   }
 
   async #mergePoints({ keepings, told }: Plan): Promise<Leftovers[]> {

@@ -1,6 +1,9 @@
 /** What counts against `reclaim.waste`, and how much a pass repacks for it. */
 
 import assert from "node:assert/strict";
+import { DAY_MS } from "../../../archive/policy/units.ts";
+import { reclaimIfDue } from "../../../archive/reclaim/reclaim.ts";
+import { KILLED } from "../model/site.ts";
 import { GRACE, KEEP, Yard } from "./yard.ts";
 
 const namesOf = (prefix: string, count: number) =>
@@ -9,7 +12,7 @@ const namesOf = (prefix: string, count: number) =>
 Deno.test("leftovers that must stay are made up for by repacking others, a little in each pass", async () => {
   const start = await Yard.begin();
   await start.pack(...namesOf("f", 200));
-  const packs = [await start.pack(...namesOf("x", 4)), await start.pack(...namesOf("y", 4))];
+  const packs = [await start.pack(...namesOf("x", 6)), await start.pack(...namesOf("y", 6))];
   start.remove("x100", "y100");
   await start.run();
   await start.days(KEEP + 2);
@@ -37,4 +40,62 @@ Deno.test("leftovers that must stay are made up for by repacking others, a littl
     assert.deepEqual(packs.map((pack) => y.has(pack)), [false, false]);
     assert.ok(y.places.a.objects.has(key));
   }
+});
+
+Deno.test("a pack with three times `waste` dead is repacked although that is met", async () => {
+  const y = await Yard.begin();
+  await y.pack(...namesOf("f", 50));
+  const pack = await y.pack(...namesOf("x", 4));
+  y.remove("x100");
+  await y.run();
+  const lenient = y.fork();
+  lenient.set({ reclaim: { ...y.policy.reclaim, waste: 0.1 } });
+  for (const yard of [y, lenient]) await yard.days(KEEP + 2);
+  assert.deepEqual([y.has(pack), lenient.has(pack)], [false, true]);
+});
+
+/** The next pass finds 15 packs of which two thirds are dead. */
+async function afterGreatDeletion(): Promise<[Yard, packs: string[]]> {
+  const y = await Yard.begin(), packs = [];
+  for (const name of namesOf("d", 15)) packs.push(await y.pack(...namesOf(`${name}/`, 3)));
+  y.remove(...namesOf("d", 15).flatMap((name) => namesOf(`${name}/`, 2)));
+  await y.until(({ repack }) => repack.length > 0);
+  return [y, packs];
+}
+
+Deno.test("after a great deletion a target grows by one edition, and the passes grow quickly", async () => {
+  const [y] = await afterGreatDeletion(), { a } = y.places, counts = [];
+  const held = () => a.packs().reduce((n, key) => n + a.objects.get(key)!.length, 0);
+  const most = held() + 30_000;
+  assert.equal((await y.plan()).postpone.length, 14);
+  for (let day = 0; day < 5; day++, y.now += DAY_MS) {
+    counts.push((await y.reclaim()).repack.length);
+    assert.deepEqual((await y.reclaim()).repack, [], "the old editions are still there");
+    assert.ok(held() <= most);
+  }
+  assert.deepEqual(counts, [1, 2, 5, 7, 0]);
+});
+
+Deno.test("the keeper comes back daily while packs are postponed, and no longer", async () => {
+  const [y, packs] = await afterGreatDeletion(), days = [];
+  y.set({ reclaim: { ...y.policy.reclaim, everyMs: 7 * DAY_MS } });
+  for (let day = 0; day <= 10; day++, y.now += DAY_MS) {
+    let hasRun = false;
+    await reclaimIfDue(await y.open({ step: (what) => void (hasRun ||= what.startsWith("a:")) }));
+    if (hasRun) days.push(day);
+  }
+  assert.deepEqual([days, packs.filter((pack) => y.has(pack))], [[0, 1, 2, 3, 10], []]);
+});
+
+Deno.test("passes that are interrupted add no more than one that is not", async () => {
+  const [y] = await afterGreatDeletion();
+  for (let i = 0; i < 4; i++) {
+    let hasStored = false;
+    const step = (what: string) => {
+      if (hasStored && what.startsWith("set ")) throw KILLED;
+      hasStored ||= what.startsWith("a: store packs");
+    };
+    await y.reclaim({}, step).catch((e) => assert.equal(e, KILLED));
+  }
+  assert.equal(y.places.a.packs().length, 16);
 });
