@@ -6,8 +6,8 @@ import { isFile } from "../../../archive/state/inodes.ts";
 import { BLOCK, type Node } from "../model/disk.ts";
 import type { Site } from "../model/site.ts";
 
-const SIZES = [0, 300, 20_000, 60_000, 80_000, 100_000, 140_000, 200_000];
-export const PACK_BYTES = 400 << 10;
+const SIZES = [0, 300, 10_000, 30_000, 40_000, 50_000, 70_000, 100_000];
+export const PACK_BYTES = 200 << 10;
 const LARGE = PACK_BYTES + 30_000;
 const MEAN_LIFE_DAYS = 365;
 
@@ -51,8 +51,8 @@ export class Churn {
       const project = `${this.pick(files)[0].split("/")[0]}/`;
       for (const [path] of files.filter(([path]) => path.startsWith(project))) this.#end(path);
     }
-    for (let lacking = this.population - files.length; lacking > 4;) {
-      const project = `p${this.#names++}`, count = 3 + random.below(8);
+    for (let lacking = this.population - files.length; lacking > 8;) {
+      const project = `p${this.#names++}`, count = 5 + random.below(15);
       for (let i = 0; i < count; i++) this.#write(`${project}/f${i}`);
       lacking -= count;
     }

@@ -2,11 +2,15 @@
  * Seeded years of a volume whose archive is reclaimed. Each round has users' changes, perhaps a storm,
  * and a calm. In a storm a keeper and a command run at once; before any step either can be killed, the
  * mount can crash, a target can fail or lie, and a keeper can stand still, to go on weeks later. Half
- * way the first target is drained onto a new one.
+ * way the first target is drained onto a new one. Reclaiming and draining also crash before each kind
+ * of step that has had no crash yet (crashes.ts), and are run again.
  *
- * Demanded: each kept calm restores exactly its files from each target alone; any kept time restores
- * contents that were written; every file reads right; and each target holds at most 1.3 times the
- * data of the kept calms, which is counted here from what users wrote.
+ * Demanded after each round, of each target alone (of all together during the drain):
+ * - Every kept point has its contents, and every kept calm exactly its files (audit.ts). Some are
+ *   really restored every 20 rounds, all calms after the drain, and all points at the end.
+ * - At no moment of the round did it hold over 1.3 times what is needed. Held are all its objects.
+ *   Needed is the data of the files of the kept calms, counted from what users wrote: equal contents
+ *   once, and no holes, headers or catalog.
  */
 
 import assert from "node:assert/strict";
@@ -28,7 +32,9 @@ import { DeposedError, takeTerm } from "../../../archive/state/term.ts";
 import type { ModelDisk } from "../model/disk.ts";
 import { KILLED, rule, Site } from "../model/site.ts";
 import { FAULTS } from "../model/target.ts";
+import { Audit, type Calm } from "./audit.ts";
 import { Churn, PACK_BYTES } from "./churn.ts";
+import { Crashes, type Fate, FATES, type Job } from "./crashes.ts";
 
 const NOW = { wait: false, dryRun: false };
 const ROUND_DAYS = 3;
@@ -40,30 +46,50 @@ export interface Span {
   readonly files: number;
 }
 
-type Program = (archive: Archive) => Promise<unknown>;
+type Program<T = unknown> = ((archive: Archive) => Promise<T>) & { readonly job?: Job };
 
-interface Calm {
-  readonly at: number;
-  /** Sums by path. */
-  readonly files: Map<string, string>;
-}
+const doing = <T>(job: Job, program: Program<T>): Program<T> => Object.assign(program, { job });
+const RECLAIM = doing("reclaim", (archive) => reclaim(archive, {}));
+const RECLAIM_AS_KEEPER = doing(
+  "reclaim",
+  async (archive) => reclaim(archive, { term: await takeTerm(archive) }),
+);
+const COPY_A = doing(
+  "drain",
+  (archive) => drain(archive, { target: "a", to: ["b", "c"], keep: true }),
+);
+const DRAIN_A = doing("drain", (archive) => drain(archive, { target: "a" }));
+
+const isEnd = (e: unknown) => e === KILLED || e instanceof FsError || e instanceof DeposedError;
+const rounded = (ratio: number) => Math.ceil(1000 * ratio) / 1000;
 
 export class Years {
   readonly site: Site;
   readonly tally = {
     ...{ crashes: 0, sleepers: 0, merged: 0, repacked: 0, removed: 0, refused: 0 },
-    ...{ undeleted: 0, drained: 0, restores: 0, worstRatio: 0 },
+    ...{ undeleted: 0, drained: 0, restores: 0, audited: 0 },
+    /** The highest ratios: after a round, and at any moment. */
+    ...{ afterRound: 0, worstRatio: 0, worstRound: "" },
   };
+  readonly crashes = new Crashes();
+  /** By target: the most that it held in this round. */
+  readonly #peaks = new Map<string, number>();
   readonly #churn: Churn;
   #calms: Calm[] = [];
   #configured = ["a", "b"];
   #round = 0;
+  #drainEnds = Infinity;
   /** Told at the end, so that they hide no loss. */
   readonly #excesses: string[] = [];
   /** Keepers that stand still. */
   #sleepers: { readonly until: number; readonly wake: () => Promise<unknown> }[] = [];
 
-  constructor(seed: number, private readonly span: Span) {
+  /** `trace` gets a line for each round and target: its ratio, and the parts of that. */
+  constructor(
+    seed: number,
+    private readonly span: Span,
+    private readonly trace: (line: string) => void = quiet,
+  ) {
     this.site = new Site(["a", "b", "c"], seed);
     this.#churn = new Churn(this.site, span.files);
     this.#use(["a", "b"]);
@@ -79,6 +105,54 @@ export class Years {
     return openArchive(this.site.env({ disk, targets }));
   }
 
+  /** Runs it until it has met no kind of step that lacks a crash. `step` may end it for good. */
+  async #throughCrashes<T>(
+    program: Program<T>,
+    step: (what: string, crash: (fate: Fate) => void) => void | Promise<void> = quiet,
+  ): Promise<T> {
+    const { site, crashes } = this, { job } = program;
+    for (;;) {
+      // The second fate of a kind comes later, in another state.
+      const kindOf = job && crashes.follow(job), isThorough = site.random.oneIn(3);
+      let fates: readonly Fate[] = FATES, runsAgain = false;
+      const env = site.env({
+        targets: this.#configured,
+        step: async (what) => {
+          const kind = kindOf?.(what);
+          const crash = (fate: Fate) => {
+            // Without its mount a process can go on with the targets.
+            fates = fate === "mount" ? ["process"] : [];
+            this.tally.crashes++;
+            if (kind !== undefined) crashes.add(kind, fate);
+            return fate === "mount" ? site.disk.crash() : env.kill();
+          };
+          await step(what, crash);
+          const due = kind === undefined ? [] : this.#fatesFor(kind, isThorough);
+          const possible = due.filter((fate) => fates.includes(fate));
+          if (possible.length > 0) {
+            runsAgain ||= fates === FATES;
+            crash(this.#churn.pick(possible));
+          }
+          if (what.includes(": remove ")) this.#weighNow(what[0]);
+        },
+      });
+      try {
+        const archive = await openArchive(env), result = await program(archive);
+        if (job) assert.equal(archive.monitor.done.staged.files, 0);
+        if (!runsAgain) return result;
+      } catch (e) {
+        if (!runsAgain || !isEnd(e)) throw e;
+      }
+    }
+  }
+
+  #fatesFor(kind: string, isThorough: boolean): Fate[] {
+    const lacking = this.crashes.lacking(kind);
+    if (!isThorough && lacking.length < FATES.length) return [];
+    // A crash of the mount would end those that stand still, too.
+    return lacking.filter((fate) => fate === "process" || this.#sleepers.length === 0);
+  }
+
   async run(): Promise<void> {
     const { site } = this, rounds = Math.ceil(this.span.days / ROUND_DAYS);
     await initArchive(site.env({ targets: this.#configured }));
@@ -88,10 +162,14 @@ export class Years {
       if (this.#round === rounds >> 1) await this.#addTarget();
       if (site.random.oneIn(2) || this.#isDraining) await this.#storm();
       await this.#calm();
-      this.#weigh();
+      const audits = this.#audit();
+      this.#weigh(audits);
       if (this.#round % 20 === 0) await this.#restoreSome();
-      if (this.#round === rounds) await this.#checkAll();
+      if (this.#round < rounds) continue;
+      await this.#checkAll();
+      await this.#restoreOtherPoints(audits);
     }
+    this.crashes.requireAll();
     assert.deepEqual(this.#configured, ["b", "c"], "the drain has ended");
     assert.deepEqual(this.#excesses, []);
   }
@@ -105,11 +183,12 @@ export class Years {
     for (const { wake } of this.#sleepers.splice(0)) await wake();
     this.#endFaults();
     this.#configured = ["a", "b", "c"];
+    // Before the old target's points have expired, so that they must be moved.
+    this.#drainEnds = this.#round + this.site.random.below(this.span.keepDays / ROUND_DAYS >> 1);
     await initArchive(this.site.env());
-    const copy: Program = (archive) => drain(archive, { target: "a", to: ["b", "c"], keep: true });
-    await this.#inStorm(copy, 0);
+    await this.#inStorm(COPY_A, 0);
     this.#endFaults();
-    await copy(await this.#open());
+    await this.#throughCrashes(COPY_A);
     this.tally.drained = this.site.places.a.packs().length;
     this.#use(["b", "c"]);
   }
@@ -118,19 +197,11 @@ export class Years {
     const { site } = this, churn = this.#churn;
     const due = this.#sleepers.filter(({ until }) => until <= this.#round);
     this.#sleepers = this.#sleepers.filter((sleeper) => !due.includes(sleeper));
-    const keeper = churn.pick<Program>([
-      (archive) => takeTerm(archive).then((term) => reclaim(archive, { term })),
-      (archive) => reclaim(archive, {}),
-      runOnce,
-    ]);
+    const keeper = churn.pick<Program>([RECLAIM_AS_KEEPER, RECLAIM, runOnce]);
+    const undelete: Program = (archive) => this.#undelete(archive);
     const command = this.#isDraining
-      ? (archive: Archive) => drain(archive, { target: "a" })
-      : churn.pick<Program>([
-        (archive) => reclaim(archive, {}),
-        (archive) => this.#undelete(archive),
-        (archive) => this.#undelete(archive),
-        runOnce,
-      ]);
+      ? DRAIN_A
+      : churn.pick<Program>([RECLAIM, undelete, undelete, runOnce]);
     // One that copies must not sleep for longer than a new pack is kept.
     const longest = (keeper === runOnce ? 0.5 : 2) * this.span.keepDays / ROUND_DAYS;
     const sleeps = site.random.oneIn(2) && !this.#isDraining
@@ -156,27 +227,19 @@ export class Years {
       ? /./
       : /: (store|remove)|^(rename|unlink|create|set .*archive\.\d)/;
     let left = random.below(fatal.test("any") ? 2500 : 30) >> (sleeps > 0 ? 1 : 0);
-    const env = site.env({
-      targets: this.#configured,
-      step: async (what) => {
-        this.#disturb();
-        if (!fatal.test(what) || left-- !== 0) return;
-        if (sleeps === 0) {
-          tally.crashes++;
-          // A crash of the mount would end those that stand still, too.
-          return random.oneIn(this.#sleepers.length === 0 ? 2 : 12)
-            ? site.disk.crash()
-            : env.kill();
-        }
-        const { promise, resolve } = Promise.withResolvers<void>();
-        this.#sleepers.push({ until: this.#round + sleeps, wake: () => (resolve(), ended) });
-        tally.sleepers++;
-        asleep.resolve();
-        await promise;
-      },
-    });
-    const ended: Promise<unknown> = openArchive(env).then(program).catch((e) => {
-      if (e !== KILLED && !(e instanceof FsError) && !(e instanceof DeposedError)) throw e;
+    const ended: Promise<unknown> = this.#throughCrashes(program, async (what, crash) => {
+      this.#disturb();
+      if (!fatal.test(what) || left-- !== 0) return;
+      if (sleeps === 0) {
+        return crash(random.oneIn(this.#sleepers.length === 0 ? 2 : 12) ? "mount" : "process");
+      }
+      const { promise, resolve } = Promise.withResolvers<void>();
+      this.#sleepers.push({ until: this.#round + sleeps, wake: () => (resolve(), ended) });
+      tally.sleepers++;
+      asleep.resolve();
+      await promise;
+    }).catch((e) => {
+      if (!isEnd(e)) throw e;
     });
     return Promise.race([ended, asleep.promise]);
   }
@@ -206,7 +269,7 @@ export class Years {
     const { site, tally } = this, churn = this.#churn;
     site.now += 3_600_000;
     this.#expire();
-    if (this.#isDraining && site.random.oneIn(3)) await this.#finishDrain();
+    if (this.#round === this.#drainEnds) await this.#finishDrain();
     const archive = await this.#open();
     await verifyDue(agentOf(archive));
     await runOnce(archive);
@@ -220,14 +283,12 @@ export class Years {
       tally.undeleted++;
     }
     if (site.random.oneIn(4)) await releaseFiles(archive, [1], NOW, quiet);
-    const staged = archive.monitor.done.staged.files;
-    const done = await reclaim(archive, { term: await takeTerm(archive) }).catch(async (e) => {
+    const done = await this.#throughCrashes(RECLAIM_AS_KEEPER).catch(async (e) => {
       if (!/the catalog cannot be read/.test(e.message)) throw e;
       site.log.push(`round ${this.#round}: ${e.message}`);
       tally.refused++;
-      await verify(archive, NOW, quiet);
+      await verify(await this.#open(), NOW, quiet);
     });
-    assert.equal(archive.monitor.done.staged.files, staged);
     tally.merged += done?.merge.length ?? 0;
     tally.repacked += done?.repack.length ?? 0;
     tally.removed += done?.remove.length ?? 0;
@@ -242,7 +303,7 @@ export class Years {
   }
 
   async #finishDrain(): Promise<void> {
-    const { left } = (await drain(await this.#open(), { target: "a" }))!;
+    const { left } = (await this.#throughCrashes(DRAIN_A))!;
     // What a lying target has left of a store is no pack of the archive.
     assert.deepEqual(left.filter(({ reason }) => !/has no record|is removing/.test(reason)), []);
     assert.ok(this.site.places.a.packs().length <= 2 * left.length);
@@ -250,22 +311,42 @@ export class Years {
     await this.#checkAll();
   }
 
-  #weigh(): void {
-    const sums = new Set(this.#calms.flatMap(({ files }) => [...files.values()]));
-    const needed = sums.values().reduce((n, sum) => n + this.#churn.written.get(sum)!, 0);
-    for (const name of this.#configured) {
-      const held = this.site.places[name].objects.values().reduce(
-        (n, bytes) => n + bytes.length,
-        0,
-      );
-      this.tally.worstRatio = Math.max(
-        this.tally.worstRatio,
-        Math.ceil(1000 * held / needed) / 1000,
-      );
-      if (held > 1.3 * needed) {
-        this.#excesses.push(`round ${this.#round}: ${name} holds ${held} for ${needed}`);
+  /** By target. */
+  #audit(): Map<string, Audit> {
+    const { now, places, policy } = this.site, all = this.#configured;
+    return new Map(all.map((name) => {
+      const names = this.#isDraining ? [...new Set([name, ...all])] : [name];
+      const audit = new Audit(names.map((name) => places[name]));
+      try {
+        audit.check(this.#calms, now - policy.catalog.keepMs);
+      } catch (cause) {
+        throw new Error(`round ${this.#round}, target ${name}`, { cause });
       }
+      this.tally.audited += audit.times.length;
+      return [name, audit];
+    }));
+  }
+
+  #weighNow(name: string): number {
+    const held = this.site.places[name].objects.values().reduce((n, { length }) => n + length, 0);
+    this.#peaks.set(name, Math.max(held, this.#peaks.get(name) ?? 0));
+    return held;
+  }
+
+  #weigh(audits: Map<string, Audit>): void {
+    const sums = new Set(this.#calms.flatMap(({ files }) => [...files.values()])), { tally } = this;
+    const needed = sums.values().reduce((n, sum) => n + this.#churn.written.get(sum)!, 0);
+    for (const [name, audit] of audits) {
+      tally.afterRound = Math.max(tally.afterRound, rounded(this.#weighNow(name) / needed));
+      const ratio = rounded(this.#peaks.get(name)! / needed);
+      const parts = Object.entries(audit.parts()).sort()
+        .map(([part, bytes]) => `${part} ${rounded(bytes / needed)}`);
+      const line = `round ${this.#round}: ${name} held ${ratio}; then ${parts.join(", ")}`;
+      this.trace(line);
+      if (ratio > tally.worstRatio) Object.assign(tally, { worstRatio: ratio, worstRound: line });
+      if (ratio > 1.3) this.#excesses.push(line);
     }
+    this.#peaks.clear();
   }
 
   #stage(archive: Archive, ino: number): Promise<void> {
@@ -306,7 +387,18 @@ export class Years {
   /** The oldest calm, and the end of some storm. */
   async #restoreSome(): Promise<void> {
     await this.#restoreCalm(this.#calms[0]);
-    const at = this.#churn.pick(this.#calms.slice(1)).at - 1_800_000;
+    await this.#restoreTime(this.#churn.pick(this.#calms.slice(1)).at - 1_800_000);
+  }
+
+  /** All but those that the calms restore. */
+  async #restoreOtherPoints(audits: Map<string, Audit>): Promise<void> {
+    const times = new Set(audits.values().flatMap(({ times }) => times));
+    const all = [...times].sort((a, b) => a - b);
+    for (const { at } of this.#calms) times.delete(all.findLast((time) => time <= at)!);
+    for (const at of times) await this.#restoreTime(at);
+  }
+
+  async #restoreTime(at: number): Promise<void> {
     for (const [path, sum] of await this.#restored(at, this.#configured)) {
       assert.ok(this.#churn.written.has(sum), `round ${this.#round}: ${path} at ${at}`);
     }
