@@ -29,7 +29,8 @@ const packsText = (files: number, bytes: number): string => amountText({ files, 
 const deedsText = (deeds: readonly { bytes: number }[]): string =>
   packsText(deeds.length, sum(deeds.map(({ bytes }) => bytes)));
 
-function planLines({ merge, remove, repack, wait }: Reclaiming, will: string): string[] {
+function planLines(plan: Reclaiming, will: string): string[] {
+  const { merge, remove, repack, postpone, wait } = plan;
   const lines = merge.map(({ target, points }) =>
     `${will} merge ${counted(points, "old point")} on ${target}`
   );
@@ -37,6 +38,9 @@ function planLines({ merge, remove, repack, wait }: Reclaiming, will: string): s
   if (repack.length > 0) {
     const frees = formatSize(sum(repack.map(({ frees }) => frees)), " ");
     lines.push(`${will} repack ${deedsText(repack)}, which frees about ${frees} in a later run`);
+  }
+  if (postpone.length > 0) {
+    lines.push(`${will} leave ${deedsText(postpone)} for later runs to repack, as room is freed`);
   }
   if (wait.length > 0) {
     const first = timeText(wait.reduce((time, { until }) => Math.min(time, until), Infinity));

@@ -89,7 +89,7 @@ const namesIn = once(({ xattrs }: InodeRecord) =>
 
 function pointsOn(place: ModelPlace): Point[] {
   const heads = [...place.objects].flatMap(([key, bytes]) =>
-    /^catalog\/(points|bases|moved)\//.test(key) && headIn(bytes) || []
+    /^catalog\/(points\/\d+$|bases|moved)/.test(key) && headIn(bytes) || []
   ).sort(comparePoints);
   const base = heads.findLast(({ merged }) => merged);
   return heads.filter((head) => !base || head === base || comparePoints(head, base) > 0)
