@@ -10,7 +10,15 @@ import type { FsError } from "../../fs/io/errors.ts";
 import type { Range } from "../../fs/live/volume.ts";
 import { readLabelling } from "../catalog/documents.ts";
 import { DamageError, isTargetFailure, survivable, TargetError } from "../errors.ts";
-import { packKey, packPrefix, type Piece, sha256Of } from "../pack/manifest.ts";
+import { contentsOf, latestFirst, stemOf } from "../pack/editions.ts";
+import {
+  packKey,
+  packOfKey,
+  packPrefix,
+  type Piece,
+  readManifest,
+  sha256Of,
+} from "../pack/manifest.ts";
 import { decodeMap } from "../pack/sparse_map.ts";
 import type { Archive } from "../state/home.ts";
 import type { PackRecord } from "../state/pack_records.ts";
@@ -112,7 +120,29 @@ export class Fetcher {
     if (now && this.#order(now).some((name) => !names.includes(name))) {
       return this.fetch(piece, use);
     }
+    const moved = obstacle === null && now === null ? await this.#inOtherEdition(piece) : null;
+    if (moved !== null) return this.fetch(moved, use);
     throw obstacle ?? new DamageError(`no good copy in pack ${piece.pack} (${damages.join("; ")})`);
+  }
+
+  /** Its pack may have been repacked since the stamp was read, or before a late keeper set it. */
+  async #inOtherEdition(piece: Piece): Promise<Piece | null> {
+    const found: { record: PackRecord; target: Target; key: string }[] = [];
+    for (const target of this.archive.targets.values()) {
+      for await (const key of target.list(packPrefix(stemOf(piece.pack)).slice(0, -1))) {
+        const id = packOfKey(key),
+          record = id === null ? null : await this.copies.records.reread(id);
+        if (record !== null && id !== piece.pack) found.push({ record, target, key });
+      }
+    }
+    for (const { target, key } of found.sort((a, b) => latestFirst(a.record, b.record))) {
+      const manifest = await readManifest(target, key).catch((e) =>
+        e instanceof DamageError ? null : Promise.reject(e)
+      );
+      const entry = manifest?.entries.find((one) => contentsOf(one.piece) === contentsOf(piece));
+      if (entry !== undefined) return entry.piece;
+    }
+    return null;
   }
 
   /** Bad copies come last: most of their files are good. Without a record any target may have it. */

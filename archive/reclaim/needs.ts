@@ -42,6 +42,8 @@ export async function* filesIn(volume: Volume, pack: string): AsyncIterable<Stam
 export class Needs implements Disposable {
   /** What the kept points say of packs. */
   readonly catalog = new KnownPacks(() => {});
+  /** Inodes that some point has with a piece whose pack they have no tag of. */
+  readonly untagged = new Set<number>();
   readonly #tables: Tables;
   /** By stem: the packs that stamps name. */
   readonly #named = new Map<string, Set<string>>();
@@ -127,8 +129,10 @@ export class Needs implements Disposable {
   #addRecord(record: InodeRecord, age: number, era: number): void {
     if (record.xattrs.length === 0) return;
     this.catalog.learnRecord(record, age, era);
-    const stamp = newestStamp(new Map(record.xattrs));
-    if (stamp !== null) this.#add(stamp);
+    const xattrs = new Map(record.xattrs), stamp = newestStamp(xattrs);
+    if (stamp === null) return;
+    this.#add(stamp);
+    if (stamp.pieces.some(({ pack }) => !xattrs.has(packTag(pack)))) this.untagged.add(record.ino);
   }
 
   #add({ pieces }: Stamp): void {

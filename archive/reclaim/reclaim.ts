@@ -40,7 +40,7 @@ import {
   unreadableCatalog,
 } from "./points.ts";
 import { Remover } from "./remover.ts";
-import { repack, restamp } from "./repack.ts";
+import { repack, restamp, retag } from "./repack.ts";
 import { isAtHand, Stock, type Stocked } from "./stock.ts";
 
 export interface ReclaimOptions {
@@ -170,6 +170,7 @@ class Pass {
     }).catch((e) => {
       throw unreadableCatalog(unreadable(e));
     });
+    if (!dryRun) await retag(agent.volume, this.needs.untagged);
     const stock = await Stock.take(agent, await Copies.of(agent), agent.targets.keys());
     // One that was unmounted meanwhile has listed nothing.
     await this.#requireTargets();

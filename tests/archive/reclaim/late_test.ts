@@ -1,7 +1,8 @@
-/** The point of a keeper that stood still keeps no pack for longer than `keep`. */
+/** What a keeper does after it stood still keeps no pack for too long, and cuts no file off. */
 
 import assert from "node:assert/strict";
 import { writePoint } from "../../../archive/catalog/point.ts";
+import { copyFiles } from "../../../archive/agent/commands.ts";
 import { drain } from "../../../archive/reclaim/drain.ts";
 import { before, GRACE, KEEP, textOf, textsOf, Yard } from "./yard.ts";
 
@@ -33,4 +34,27 @@ Deno.test("a drained point that adds to a much earlier one holds up no merging",
   assert.deepEqual((await drain(await y.open(), { target: "a" }))!.left, []);
   await y.days(GRACE + 3);
   assert.deepEqual([y.has(pack, "b"), await y.textsAt()], [false, textsOf("y")]);
+});
+
+const PIECE = /^set scoutfs\.hide\.archive\.\d/;
+
+Deno.test("a file that is stamped late with an edition that is gone reads at once, and is mended", async () => {
+  const [y] = await Yard.beforeRepacking();
+  // The second edition goes too, and takes its tag along.
+  await y.reclaim({}, before(PIECE, () => y.days(KEEP + GRACE)));
+  assert.ok(!y.has(y.packOf("y")));
+  assert.deepEqual(await y.fork().texts(), textsOf("y"));
+  await y.reclaim();
+  assert.ok(y.has(y.packOf("y")));
+});
+
+Deno.test("a file that two copiers stamp at once moves when its pack is repacked", async () => {
+  const y = await Yard.begin();
+  for (const name of ["x", "y"]) y.put(name, textOf(name));
+  const archive = await y.open({ step: before(PIECE, () => y.run(), 2) });
+  await copyFiles(archive, [1], { wait: false, dryRun: false }, () => {});
+  const pack = y.packOf("y");
+  y.remove("x");
+  await y.days(KEEP + GRACE);
+  assert.deepEqual([y.has(pack), y.has(y.packOf("y"))], [false, true]);
 });

@@ -17,7 +17,8 @@ import { contentsOf, stemOf } from "../../../archive/pack/editions.ts";
 import { packOfKey, parseManifest, type Piece, sha256Of } from "../../../archive/pack/manifest.ts";
 import { decodeMap } from "../../../archive/pack/sparse_map.ts";
 import { isFile } from "../../../archive/state/inodes.ts";
-import { newestStamp } from "../../../archive/state/stamp.ts";
+import { newestStamp, packTag } from "../../../archive/state/stamp.ts";
+import type { Node } from "../model/disk.ts";
 import type { ModelPlace } from "../model/target.ts";
 
 /** A time at which all files were copied and in the catalog. */
@@ -117,6 +118,8 @@ export class Audit {
   /** The times of all points that are kept. */
   readonly times: number[] = [];
   readonly #stored = new Map<string, Stored>();
+  /** By the name of a piece: the editions that have it. */
+  readonly #packs = new Map<string, Set<string>>();
   /** Names of the pieces of the calms, and of all kept points. */
   readonly #needed = new Set<string>();
   readonly #kept = new Set<string>();
@@ -130,13 +133,17 @@ export class Audit {
       for (const key of place.packs()) {
         for (const one of piecesIn(place.objects.get(key)!, packOfKey(key)!)) {
           this.#stored.set(one.name, one);
+          this.#packs.set(
+            one.name,
+            (this.#packs.get(one.name) ?? new Set<string>()).add(one.piece.pack),
+          );
         }
       }
     }
   }
 
   /** Each point after `since`, and the last before, has its contents; each calm exactly its files. */
-  check(calms: readonly Calm[], since: number): this {
+  check(calms: readonly Calm[], since: number): void {
     const points = this.places.flatMap(pointsOn).sort((a, b) => comparePoints(a.head, b.head));
     const byTime = points.toSorted((a, b) => a.head.time - b.head.time);
     const pointAt = (at: number) => byTime.findLast(({ head }) => head.time <= at);
@@ -159,7 +166,14 @@ export class Audit {
       }
       for (const calm of calmsAt.get(point) ?? []) this.#requireFiles(inodes, calm);
     }
-    return this;
+  }
+
+  /** A file's own stamp must lead to its contents, and a search for their pack to the file. */
+  checkFile(path: string, { xattrs }: Node): void {
+    for (const piece of newestStamp(xattrs)?.pieces ?? []) {
+      assert.ok(this.#packs.get(nameOf(piece))?.has(piece.pack), `${path} has lost ${piece.pack}`);
+      assert.ok(xattrs.has(packTag(piece.pack)), `${path} has no tag of ${piece.pack}`);
+    }
   }
 
   /** In bytes, what the first target holds. */

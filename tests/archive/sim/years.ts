@@ -8,6 +8,7 @@
  * Demanded after each round, of each target alone (of all together during the drain):
  * - Every kept point has its contents, and every kept calm exactly its files (audit.ts). Some are
  *   really restored every 20 rounds, all calms after the drain, and all points at the end.
+ * - Every file's stamp names a pack that has its contents.
  * - At no moment of the round did it hold over 1.3 times what is needed. Held are all its objects.
  *   Needed is the data of the files of the kept calms, counted from what users wrote: equal contents
  *   once, and no holes, headers or catalog.
@@ -313,12 +314,13 @@ export class Years {
 
   /** By target. */
   #audit(): Map<string, Audit> {
-    const { now, places, policy } = this.site, all = this.#configured;
+    const { now, places, policy } = this.site, all = this.#configured, files = this.#churn.files();
     return new Map(all.map((name) => {
       const names = this.#isDraining ? [...new Set([name, ...all])] : [name];
       const audit = new Audit(names.map((name) => places[name]));
       try {
         audit.check(this.#calms, now - policy.catalog.keepMs);
+        for (const [path, node] of files) audit.checkFile(path, node);
       } catch (cause) {
         throw new Error(`round ${this.#round}, target ${name}`, { cause });
       }
