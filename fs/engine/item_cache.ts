@@ -60,6 +60,8 @@ const KEPT_MISSES = 7;
 const PASSING_PAGES = 32;
 /** The cache counts as full from this part of its limit on. */
 const FULL = 7 / 8;
+/** Pages that are remembered as found last; a power of two. */
+const FINGERS = 64;
 
 /** Fails an assertion about an item; the message costs nothing before that. */
 function broken(key: Key, what: string): never {
@@ -88,6 +90,8 @@ export class ItemCache {
   /** Oldest first. */
   readonly #passing: Page[] = [];
   #misses = 0;
+  /** By lock and type of key: an operation comes back to its few pages, and so does the next. */
+  readonly #fingers = new Array<Page | null>(FINGERS).fill(null);
 
   constructor(
     private readonly blocks: BlockCache,
@@ -165,13 +169,14 @@ export class ItemCache {
       const page = this.#cover(op, lock, from, true);
       let i = page.search(from);
       if (i < 0) i = ~i;
+      const isLast = page.compareEnd(last) >= 0;
       for (; i < page.count; i++) {
         if ((page.flags(i) & ITEM_DELETED) !== 0) continue;
-        if (page.compareKey(i, last) > 0) return;
+        if (isLast && page.compareKey(i, last) > 0) return;
         op.noteRead(page.length(i));
         if (!visit(page, i)) return;
       }
-      if (page.compareEnd(last) >= 0) return;
+      if (isLast) return;
       from = page.end.inc();
     }
   }
@@ -570,9 +575,12 @@ export class ItemCache {
   // ---- pages of a lock ----
 
   #find(lock: ClusterLock, key: Key): Page | null {
+    const finger = (key.type + 13 * (lock.start.firstLo >>> 10)) & (FINGERS - 1);
+    const last = this.#fingers[finger];
+    if (last !== null && last.lock === lock && last.attached && last.covers(key)) return last;
     const i = pageIndex(lock.pages, key);
     if (i < 0) return null;
     const page = lock.pages[i]!;
-    return page.compareEnd(key) >= 0 ? page : null;
+    return page.compareEnd(key) >= 0 ? this.#fingers[finger] = page : null;
   }
 }

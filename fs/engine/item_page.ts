@@ -44,6 +44,8 @@ export const PAGE_MAX_VALS = 32768;
 const GROW_BYTES = 8192;
 /** Items for which a page is made that is expected to fill. */
 const FRESH_ITEMS = 64;
+/** A search looks at so many items from where the last one ended, before it halves. */
+const NEAR_PROBES = 3;
 /** What pages need of the cluster lock that they stand under. */
 export interface PageOwner {
   readonly start: Key;
@@ -120,6 +122,8 @@ export class Page {
   readonly #firstLo: number = 0;
   readonly #type: number = 0;
   readonly #secondHi: number = 0;
+  /** Where the last search ended. */
+  #near = 0;
   words: Uint32Array;
   vals: Uint8Array;
   /** All of `vals`. */
@@ -185,6 +189,10 @@ export class Page {
     return compareWords(this.words, SLOT, key);
   }
 
+  covers(key: Key): boolean {
+    return this.compareStart(key) <= 0 && this.compareEnd(key) >= 0;
+  }
+
   get start(): Key {
     return this.#keyAt(0);
   }
@@ -224,7 +232,7 @@ export class Page {
   second(i: number): number {
     const o = (BOUNDS + i) * SLOT;
     const hi = this.words[o + 3]!;
-    return hi < 0x20_0000 ? hi * TWO32 + this.words[o + 4]! : this.key(i).second;
+    return hi === 0 ? this.words[o + 4]! : this.key(i).second;
   }
 
   /** Key of item `i` against `key`, of any zone. */
@@ -266,13 +274,14 @@ export class Page {
     const { words } = this;
     let lo = 0;
     let hi = this.count;
-    while (lo < hi) {
-      const mid = (lo + hi) >>> 1;
-      const c = compareWords(words, (BOUNDS + mid) * SLOT, key);
-      if (c === 0) return mid;
-      if (c < 0) lo = mid + 1;
-      else hi = mid;
+    for (let at = Math.min(this.#near, hi - 1), probes = 1; lo < hi; probes++) {
+      const c = compareWords(words, (BOUNDS + at) * SLOT, key);
+      if (c === 0) return this.#near = at;
+      if (c < 0) lo = at + 1;
+      else hi = at;
+      at = probes >= NEAR_PROBES ? (lo + hi) >>> 1 : c < 0 ? lo : hi - 1;
     }
+    this.#near = lo;
     return ~lo;
   }
 
@@ -348,12 +357,13 @@ export class Page {
       vals.set(this.vals.subarray(0, this.top));
       top = this.top;
     } else {
+      const { words, vals: old } = this;
       for (let i = 0; i < this.count; i++) {
         const o = (BOUNDS + i) * SLOT;
-        const n = this.words[o + META]! & LEN_MASK;
-        const off = this.words[o + VAL]!;
-        for (let k = 0; k < n; k++) vals[top + k] = this.vals[off + k]!;
-        this.words[o + VAL] = top;
+        const n = words[o + META]! & LEN_MASK;
+        const off = words[o + VAL]!;
+        for (let k = 0; k < n; k++) vals[top + k] = old[off + k]!;
+        words[o + VAL] = top;
         top += n;
       }
     }
