@@ -91,14 +91,13 @@ export function addHiddenTree(
   }
   const lookup = table[abi.LOOKUP]!;
   table[abi.LOOKUP] = (req) =>
-    req.ino === ROOT_INO && req.hasName(NAME_BYTES) ? tree.enter(req) : lookup(req);
+    req.ino === ROOT_INO && req.endsWithName(0, NAME_BYTES) ? tree.enter(req) : lookup(req);
   // The kernel itself refuses all other ways to make a name that is there.
   for (const [opcode, names] of [[abi.RENAME, 8], [abi.RENAME2, 16]]) {
     const rename = table[opcode]!;
     table[opcode] = (req) => {
       const newDir = req.u64(0);
-      const replaces = newDir === ROOT_INO &&
-        bytesEqual(req.name(names + req.name(names).length + 1), NAME_BYTES);
+      const replaces = newDir === ROOT_INO && req.endsWithName(names, NAME_BYTES);
       return replaces || isHiddenNode(newDir) ? -EPERM : rename(req);
     };
   }

@@ -163,12 +163,11 @@ export class FuseRequest implements Caller {
     return kept.window(length);
   }
 
-  /** Whether the arguments are this name and nothing else. */
-  hasName(name: Uint8Array): boolean {
-    if (this.length !== IN_HEADER + name.length + 1) return false;
-    for (let i = 0; i < name.length; i++) {
-      if (this.in.bytes[IN_HEADER + i] !== name[i]) return false;
-    }
+  /** Whether the last of the names that begin at `o` of the arguments is this one. */
+  endsWithName(o: number, name: Uint8Array): boolean {
+    const { bytes } = this.in, first = IN_HEADER + o, start = this.length - name.length - 1;
+    if (start < first || (start > first && bytes[start - 1] !== 0)) return false;
+    for (let i = 0; i < name.length; i++) if (bytes[start + i] !== name[i]) return false;
     return true;
   }
 

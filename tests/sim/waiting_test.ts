@@ -1,6 +1,7 @@
 /** Single situations around offline data, over the model of the kernel. */
 
 import assert from "node:assert/strict";
+import { EPERM } from "../../format/errno.ts";
 import { bytesOfText } from "../../format/text.ts";
 import { CMD_LOCK } from "../../format/wire.ts";
 import { isHiddenNode } from "../../fs/fuse/hidden_tree.ts";
@@ -68,4 +69,13 @@ Deno.test("an entry .scoutfs that another program made is reached only by renami
     assert.ok(isHiddenNode((await kernel.lookup(1, ".scoutfs"))!.ino));
     await kernel.rename(1, ".scoutfs", 1, "found");
     assert.equal((await kernel.lookup(1, "found"))?.ino, ino);
+  }));
+
+Deno.test("nothing is renamed to .scoutfs in the root, but to names that end so", () =>
+  withTwoHosts(async ({ fs, kernel }) => {
+    const root = { uid: 0, gid: 0, pid: 0, umask: 0 }, name = bytesOfText("a");
+    const ino = await fs.runner.run((op) => create(op, fs, 1, name, 0o40755), root);
+    await assert.rejects(kernel.rename(1, "a", 1, ".scoutfs"), { errno: EPERM });
+    await kernel.rename(1, "a", 1, "a.scoutfs");
+    assert.equal((await kernel.lookup(1, "a.scoutfs"))?.ino, ino);
   }));
