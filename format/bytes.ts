@@ -23,12 +23,15 @@ export function getU64(v: DataView, o: number): number {
 
 /** Stores the integer `n`, 0 … 2^53−1, as le64. */
 export function setU64(v: DataView, o: number, n: number): void {
-  const hi = Math.floor(n / TWO32);
-  if (!(hi >= 0 && hi < HIGH_LIMIT) || n % 1 !== 0) {
-    throw new FormatError(`${n} is not an integer between 0 and 2^53−1`);
-  }
-  v.setUint32(o, n >>> 0, true);
+  const lo = n >>> 0, hi = lo === n ? 0 : highWord(n);
+  v.setUint32(o, lo, true);
   v.setUint32(o + 4, hi, true);
+}
+
+function highWord(n: number): number {
+  const hi = Math.floor(n / TWO32);
+  if (hi >= 0 && hi < HIGH_LIMIT && Number.isInteger(n)) return hi;
+  throw new FormatError(`${n} is not an integer between 0 and 2^53−1`);
 }
 
 /** The two's complement le64 at byte `o`; throws FormatError outside ±(2^53−1). */
@@ -43,7 +46,7 @@ export function getU64Bytes(b: Uint8Array, o: number): number {
   const lo = (b[o]! | b[o + 1]! << 8 | b[o + 2]! << 16 | b[o + 3]! << 24) >>> 0;
   const hi = (b[o + 4]! | b[o + 5]! << 8 | b[o + 6]! << 16 | b[o + 7]! << 24) >>> 0;
   if (hi >= HIGH_LIMIT) throw tooLarge(BigInt(hi) << 32n | BigInt(lo));
-  return hi * TWO32 + lo;
+  return hi === 0 ? lo : hi * TWO32 + lo;
 }
 
 /** Stores the integer `n`, −2^53 … 2^53−1, in two's complement. */
@@ -111,7 +114,10 @@ export abstract class View {
   }
 
   zero(): void {
-    for (let i = this.o, end = this.o + sizeOf(this); i < end; i++) this.v.setUint8(i, 0);
+    const { v } = this, end = this.o + sizeOf(this);
+    let i = this.o;
+    for (; i + 4 <= end; i += 4) v.setUint32(i, 0);
+    for (; i < end; i++) v.setUint8(i, 0);
   }
 
   isZero(): boolean {

@@ -126,9 +126,10 @@ export class DataCache {
       if (slot === NO_SLOT) return this.#awaitRoom();
       this.#use(slot);
       const place = slot * CHUNK_BLOCKS + from;
-      if (from + count === CHUNK_BLOCKS || this.#grants[place + count] === NO_GRANT) {
-        this.#finished?.push(slot);
-      }
+      if (
+        this.#finished !== null &&
+        (from + count === CHUNK_BLOCKS || this.#grants[place + count] === NO_GRANT)
+      ) this.#finished.push(slot);
       if (this.#lacks(place, count, grant)) {
         this.#plan(this.#missing ??= new Load(), b, place, count, grant);
       }
@@ -157,7 +158,7 @@ export class DataCache {
   #lacks(first: number, count: number, grant: number): boolean {
     let lacks = false;
     for (let place = first; place < first + count; place++) {
-      const coming = this.#coming[place]!;
+      const coming = this.#runsInFlight === 0 ? null : this.#coming[place]!;
       if (coming === null) lacks ||= this.#grants[place] !== grant;
       else if (this.#awaited.at(-1) !== coming) this.#awaited.push(coming);
     }
@@ -294,7 +295,7 @@ export class DataCache {
 
   #use(slot: number): void {
     this.#epochs[slot] = this.#epoch;
-    this.#spent.delete(slot);
+    if (this.#spent.size > 0) this.#spent.delete(slot);
   }
 
   /** An empty slot for a chunk that has none. */

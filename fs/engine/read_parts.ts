@@ -3,7 +3,10 @@
  * The windows are good until anything else runs; who answers later copies them (`moveTo`).
  */
 
+const NOTHING = new Uint8Array(0);
+
 export class ReadParts {
+  /** The first `#count` count; an array that shrinks would be allocated anew each time. */
   readonly #parts: Uint8Array[] = [];
   #count = 0;
   #length = 0;
@@ -23,7 +26,7 @@ export class ReadParts {
   }
 
   clear(): void {
-    this.#parts.length = 0;
+    for (let i = 0; i < this.#count; i++) this.#parts[i] = NOTHING;
     this.#count = 0;
     this.#length = 0;
   }
@@ -32,9 +35,9 @@ export class ReadParts {
   add(bytes: Uint8Array): void {
     if (bytes.length === 0) return;
     this.#length += bytes.length;
-    const last = this.#parts[this.#count - 1];
+    const last = this.#count === 0 ? null : this.#parts[this.#count - 1]!;
     if (
-      last !== undefined && last.buffer === bytes.buffer &&
+      last !== null && last.buffer === bytes.buffer &&
       last.byteOffset + last.length === bytes.byteOffset
     ) {
       this.#parts[this.#count - 1] = new Uint8Array(
@@ -44,8 +47,7 @@ export class ReadParts {
       );
       return;
     }
-    this.#parts.push(bytes);
-    this.#count++;
+    this.#parts[this.#count++] = bytes;
   }
 
   /** Keeps only the bytes [skip, skip + length). */

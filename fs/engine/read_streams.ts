@@ -77,7 +77,7 @@ export class ReadStreams {
 
   /** Tells of a read of blocks [first, end). Returns its stream if more is to be read ahead. */
   follow(ino: number, first: number, end: number, waits: boolean): Stream | null {
-    const s = this.#streamOf(ino, first, end);
+    const s = this.#streamOf(ino, first, end, waits);
     if (s === null) return null;
     const streams = this.#count(s);
     const share = Math.min(this.#budget / streams, Math.max(ALL_WINDOWS / streams, OWN_WINDOW));
@@ -90,8 +90,8 @@ export class ReadStreams {
     return s.wanted - s.ahead >= s.window / 4 ? s : null;
   }
 
-  /** Null for a read that follows no other; it may be the first of a stream. */
-  #streamOf(ino: number, first: number, end: number): Stream | null {
+  /** Null for a read that follows no other; if it waits, it may be the first of a stream. */
+  #streamOf(ino: number, first: number, end: number, waits: boolean): Stream | null {
     let streams = this.#files.get(ino);
     if (streams === undefined) {
       if (this.#files.size >= FILES) this.#files.delete(this.#files.keys().next().value!);
@@ -104,11 +104,13 @@ export class ReadStreams {
       if (i < streams.length - 1) streams.push(...streams.splice(i, 1));
       return end === s.next ? null : s;
     }
+    const starts = first === 0 && end >= STARTING_BLOCKS;
+    if (!waits && !starts) return null;
     const s = streams.length < STREAMS_OF_FILE ? new Stream() : streams.shift()!;
     streams.push(s);
     s.next = s.ahead = end;
     s.window = 0;
-    return first === 0 && end >= STARTING_BLOCKS ? s : null;
+    return starts ? s : null;
   }
 
   /** How many streams are at work, `s` among them. */

@@ -17,4 +17,10 @@ export class Scratch {
   readonly headPage = new Uint8Array(SM_SIZE);
   readonly tailPage = new Uint8Array(SM_SIZE);
   readonly endPage = new Uint8Array(SM_SIZE);
+  readonly #entryValues: Uint8Array[] = [];
+
+  /** `entryBytes` up to the end of a name of this length. */
+  entryValue(nameLength: number): Uint8Array {
+    return this.#entryValues[nameLength] ??= this.entryBytes.subarray(0, Dirent.SIZE + nameLength);
+  }
 }

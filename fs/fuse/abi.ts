@@ -295,11 +295,10 @@ export function putDirent(
   v.setUint32(o + 16, length, true);
   v.setUint32(o + 20, type, true);
   // Names are short: loops beat calls.
-  let at = o + DIRENT;
-  for (let i = 0; i < length; i++) bytes[at++] = names[from + i]!;
-  const padded = o + align8(DIRENT + length);
-  while (at < padded) bytes[at++] = 0;
-  return padded - o;
+  const size = align8(DIRENT + length);
+  setU64(v, o + size - 8, 0);
+  for (let i = 0, at = o + DIRENT; i < length; i++) bytes[at + i] = names[from + i]!;
+  return size;
 }
 
 /** Bytes before each fuse_dirent of a listing: a fuse_entry_out, all zeros where none is given. */

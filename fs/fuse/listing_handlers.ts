@@ -57,12 +57,12 @@ function readdirHandler(context: ServeContext, known: KnownNames, listings: List
       const end = listings.end(handle, from, inode.nextReaddirPos);
       const leasing = wantsInodes && leases.available(req.pid, lock), listed: Listed[] = [];
       let at = 0, previous = -1;
+      if (lead > 0) bytes.fill(0, 0, room);
       readdir(op, fs, dir, from, (ino, pos, type, names, off, nameLength) => {
         // An entry's cookie is the position of the next one that there is (behaviours NS-4).
         if (previous >= 0) abi.setDirentNext(view, previous, pos);
         if (pos >= end && pos >= DIRENT_FIRST_POS) return false;
         if (at + lead + abi.align8(abi.DIRENT + nameLength) > room) return false;
-        if (lead > 0) bytes.fill(0, at, at + lead);
         if (leasing && pos >= DIRENT_FIRST_POS) listed.push({ ino, at, nameLength });
         previous = at += lead;
         at += abi.putDirent(view, bytes, at, ino, pos + 1, dtOf(type), names, off, nameLength);

@@ -32,8 +32,11 @@ export function corruption(fs: Fs, source: string, details: string): CorruptErro
 
 /** The fields of a stored entry. */
 export class Entry extends Dirent {
-  private constructor(readonly item: Item) {
+  declare readonly item: Item;
+
+  private constructor(item: Item) {
     super(item.view, item.off);
+    this.item = item;
   }
 
   /**
@@ -136,7 +139,7 @@ export function addLink(op: Op, fs: Fs, link: Link, type: number, name: Uint8Arr
   entry.pos = link.pos;
   entry.type = type;
   entryBytes.set(name, Dirent.SIZE);
-  const val = entryBytes.subarray(0, Dirent.SIZE + name.length);
+  const val = fs.scratch.entryValue(name.length);
   fs.items.create(op, link.dirLock, direntKey(link.dir, link.hash, link.pos), val);
   fs.items.create(op, link.dirLock, readdirKey(link.dir, link.pos), val);
   fs.items.create(op, link.inoLock, backrefKey(link.ino, link.dir, link.pos), val);
