@@ -55,6 +55,14 @@ static void *aligned(size_t n)
 	return p;
 }
 
+/* A virtual machine's host takes free memory back, and whoever uses it first would pay for that. */
+static void touch_free_memory(size_t n)
+{
+	void *p = mmap(NULL, n, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_POPULATE, -1, 0);
+	if (p == MAP_FAILED || munmap(p, n))
+		die("alloc", "");
+}
+
 static uint64_t rng_state = 88172645463325252ull;
 static uint64_t rng(uint64_t *s)
 {
@@ -269,6 +277,8 @@ int main(int argc, char **argv)
 		int fd = open(file("big", 0), wr ? O_CREAT | O_TRUNC | O_WRONLY : O_RDONLY, 0644);
 		if (fd < 0)
 			die("open", path);
+		if (!wr)
+			touch_free_memory(2 * n * MIB);
 		t0 = now();
 		for (long i = 0; i < n; i++)
 			if ((wr ? write(fd, buf, MIB) : read(fd, buf, MIB)) != MIB)
