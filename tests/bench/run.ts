@@ -130,6 +130,20 @@ function options(args: string[]): Options {
   return o;
 }
 
+/** Hundredths of a second for which the measured processor has been idle. */
+const idleTicks = (): number =>
+  Number(/^cpu0 \d+ \d+ \d+ (\d+)/m.exec(Deno.readTextFileSync("/proc/stat"))![1]);
+
+/** What one server left for later (FORGETs, deletions, merges) is not to slow down the next one. */
+function awaitIdle(): void {
+  for (let tries = 0; tries < 40; tries++) {
+    const before = idleTicks();
+    must("sleep", ["0.05"]);
+    if (idleTicks() - before >= 5) return;
+  }
+  console.error("the machine is not idle");
+}
+
 function measure(workload: string, bed: Bed, row: Row, o: Options): number {
   const count = Math.max(1, Math.floor(row.count(o)));
   // What `rename` renames: unlink has taken the files of the create row.
@@ -137,9 +151,8 @@ function measure(workload: string, bed: Bed, row: Row, o: Options): number {
   if (row.cold) {
     must("sync", ["-f", bed.dir]);
     Deno.writeTextFileSync("/proc/sys/vm/drop_caches", "3");
-    // Every server now gets its FORGETs, on the processor that is about to be measured.
-    must("sleep", ["0.1"]);
   }
+  awaitIdle();
   const run = () => must("taskset", ["-c", "0", workload, row.op, bed.dir, `${count}`]);
   if (row.warm) run();
   const out = run();
