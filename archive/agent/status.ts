@@ -113,8 +113,8 @@ export async function archiveStatus(archive: Archive): Promise<ArchiveStatus> {
     const record = recordOf(info), isUnread = (name: string) => copies.isUnread(name, record);
     const lacks = (name: string) =>
       copies.belongs(name, record!) && !copies.isVerified(name, record);
-    if (names.some(isUnread) && names.filter(lacks).every(isUnread)) unreadPacks++;
-    else incompletePacks++;
+    if (record === null || !names.filter(lacks).every(isUnread)) incompletePacks++;
+    else if (names.some(isUnread)) unreadPacks++;
   });
   return {
     archive: archive.id,

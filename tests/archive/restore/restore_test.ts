@@ -318,3 +318,12 @@ Deno.test("status calls a copy that only a spoilt point had recorded unread, and
     assert.deepEqual(await told(), ["verified,verified", 0, 0, 0]);
   }
 });
+
+Deno.test("after a whole restore, status finds no pack that lacks a copy", async () => {
+  const s = await Scene.begin(["a", "b"]);
+  s.put("w", "w");
+  await s.run();
+  s.lose();
+  assert.deepEqual(await s.restore(), []);
+  assert.equal((await archiveStatus(await s.open())).incompletePacks, 0);
+});
