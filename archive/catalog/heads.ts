@@ -15,6 +15,7 @@ import {
   encodeSegment,
   hasObject,
   isLost,
+  nullIfLost,
   readSegment,
   type Segment,
   storeVerified,
@@ -62,7 +63,11 @@ async function copyPoint(env: ArchiveEnv, from: Shelf, head: PointHead, to: Shel
   const copied = async (segments: readonly Segment[]) => {
     const copies: Segment[] = [];
     for (const segment of segments) {
-      const [copy, bytes] = encodeSegment(nextKey(), await readSegment(from.target, segment));
+      // A target that has lost the head may still have the segment.
+      const plain = await readSegment(from.target, segment).catch(async (e) =>
+        isLost(e) && await readSegment(to.target, segment).catch(nullIfLost) || Promise.reject(e)
+      );
+      const [copy, bytes] = encodeSegment(nextKey(), plain);
       await storeVerified(to.target, copy.key, bytes);
       copies.push(copy);
     }
@@ -161,14 +166,17 @@ async function voidReplaced(archive: Archive, shelf: Shelf): Promise<void> {
   }
 }
 
-/** Returns how many points it copied. `tip`: an id that the target should have. */
+/**
+ * Returns how many points it copied. `tip`: an id that the target should have. Fails where another
+ * try may repair more, so that nobody gives those points up.
+ */
 export async function mendHeads(
   archive: Archive,
   name: string,
   tip: string | null,
 ): Promise<number> {
   const target = archive.targets.get(name)!;
-  let shelf = await readShelf(target, archive.id), copied = 0;
+  let shelf = await readShelf(target, archive.id), copied = 0, hindrance: unknown = null;
   const isWhole = () =>
     lostHeads(shelf, null).every(({ error }) => !isLost(error)) &&
     lostLinks(shelf, null).length === 0 &&
@@ -178,6 +186,7 @@ export async function mendHeads(
     try {
       copied += await copyLost(archive, await readShelf(other, archive.id), shelf, tip);
     } catch (e) {
+      if (!isLost(e)) hindrance = e;
       archive.monitor.log(
         `warning: cannot copy points from ${other.name} to ${name}: ${survivable(e).message}`,
       );
@@ -186,5 +195,6 @@ export async function mendHeads(
     shelf = await readShelf(target, archive.id);
   }
   if (copied > 0) archive.monitor.log(`copied points to ${name} in place of lost ones: ${copied}`);
+  if (hindrance !== null && !isWhole()) throw hindrance;
   return copied;
 }

@@ -49,7 +49,8 @@ export async function mendSegments(
     // By their sums: each target's bases have keys of their own.
     const twins = Map.groupBy(await segmentsOn(archive, other).catch(away) ?? [], (s) => s.sha256);
     for (const segment of bad) {
-      for (const twin of twins.get(segment.sha256) ?? []) {
+      // Its head there may be lost, which leaves the key.
+      for (const twin of [...twins.get(segment.sha256) ?? [], segment]) {
         const bytes = await readCompressed(other, twin).catch(away);
         if (bytes === undefined) continue;
         await storeSpare(archive, target, segment, bytes);

@@ -87,12 +87,11 @@ export async function giveUpPoints(
     throw new FsError(EINVAL, `${why}: run \`scoutfs archive restore --all\` first`);
   }
   const names = [...archive.targets.keys()];
+  const refuse = (e: FsError): never => {
+    throw new FsError(survivable(e).errno, `no point is given up: ${e.message}`);
+  };
   const requireAll = async () => {
-    for (const name of names) {
-      await requireOwned(archive, name).catch((e) => {
-        throw new FsError(survivable(e).errno, `no point is given up: ${e.message}`);
-      });
-    }
+    for (const name of names) await requireOwned(archive, name).catch(refuse);
   };
   await requireAll();
   if (dryRun) {
@@ -104,7 +103,7 @@ export async function giveUpPoints(
   }
   const damaged: string[] = [];
   for (const name of names) {
-    if ((await mendCatalog(archive, name)).loss !== null) damaged.push(name);
+    if ((await mendCatalog(archive, name).catch(refuse)).loss !== null) damaged.push(name);
   }
   await requireAll();
   for (const name of damaged) {

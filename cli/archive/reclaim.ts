@@ -140,7 +140,7 @@ export async function drainTarget(report: Report, target: string, options: Drain
   if (left.length > 0) {
     const when = left.every(({ isWaiting }) => isWaiting)
       ? "later"
-      : "once the errors are resolved";
+      : "once the errors are resolved: `scoutfs archive verify` repairs what it can";
     report.problem(`not all is done: keep target ${target}, and run this again ${when}`);
   }
 }

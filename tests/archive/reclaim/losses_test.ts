@@ -5,6 +5,8 @@ import { runOnce } from "../../../archive/agent/agent.ts";
 import { agentOf } from "../../../archive/agent/destinations.ts";
 import { archiveStatus } from "../../../archive/agent/status.ts";
 import { writePoint } from "../../../archive/catalog/point.ts";
+import { readShelf } from "../../../archive/catalog/shelf.ts";
+import { TargetError } from "../../../archive/errors.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { type GivenUp, giveUpPoints } from "../../../archive/reclaim/give_up.ts";
 import { mendCatalog } from "../../../archive/reclaim/mend_catalog.ts";
@@ -218,4 +220,30 @@ Deno.test("a point that is merged while the next one reads it is no loss", async
   const step = before(/^a: read catalog\/segments/, () => y.days(KEEP + 1));
   await writePoint(await y.open({ step }));
   assert.equal(await problems(y), "");
+});
+
+Deno.test("a point whose head is lost on one target and a segment on the other is not given up", async () => {
+  const { start, times } = await begin(["a", "b"]);
+  for (const [headless, other] of [["a", "b"], ["b", "a"]]) {
+    for (const first of [headless, other]) {
+      const y = start.fork();
+      const { live } = await readShelf((await y.open()).targets.get(other)!, (await y.open()).id);
+      spoil(-3)(y, headless);
+      y.places[other].spoil(live.at(-3)!.head.records[0].key);
+      assert.equal((await mendCatalog(await y.open(), first)).loss, null);
+      assert.deepEqual(await giveUp(y), []);
+      for (const name of ["a", "b"]) assert.equal(await namesAt(y, times, name), "0123");
+    }
+  }
+});
+
+Deno.test("no point is given up because its copying failed once", async () => {
+  const { start: y, times } = await begin(["a", "b"]);
+  spoil(-3)(y, "a");
+  const step = before(/^a: store catalog\/moved/, () => {
+    throw new TargetError("a", "unavailable", "no answer");
+  });
+  await assert.rejects(giveUp(y, false, y.env({ step })), /no point is given up: .*no answer/);
+  assert.deepEqual(await giveUp(y), []);
+  assert.equal(await namesAt(y, times, "a"), "0123");
 });
