@@ -93,8 +93,13 @@ function pointsOn(place: ModelPlace): Point[] {
     /^catalog\/(points\/\d+$|bases|moved)/.test(key) && headIn(bytes) || []
   ).sort(comparePoints);
   const base = heads.findLast(({ merged }) => merged);
-  return heads.filter((head) => !base || head === base || comparePoints(head, base) > 0)
-    .filter(({ merged }) => !merged?.retired).map((head) => ({ head, place }));
+  const live = heads.filter((head) => !base || head === base || comparePoints(head, base) > 0);
+  const ids = new Set(heads.map(({ id }) => id));
+  for (const { id, previous } of live) {
+    const isMerged = previous && previous.nr > 0 && previous.nr <= (base?.merged?.upTo ?? 0);
+    assert.ok(!previous || ids.has(previous.id) || isMerged, `point ${id} adds to a lost one`);
+  }
+  return live.filter(({ merged }) => !merged?.retired).map((head) => ({ head, place }));
 }
 
 function segmentOf({ objects }: ModelPlace, { key, sha256 }: Segment): Uint8Array {

@@ -19,7 +19,6 @@ import { FsError } from "../../../fs/io/errors.ts";
 import { runOnce } from "../../../archive/agent/agent.ts";
 import { releaseFiles, stageFiles } from "../../../archive/agent/commands.ts";
 import { agentOf } from "../../../archive/agent/destinations.ts";
-import { verify } from "../../../archive/agent/verify.ts";
 import { sha256Of } from "../../../archive/pack/manifest.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { drain } from "../../../archive/reclaim/drain.ts";
@@ -67,7 +66,7 @@ const rounded = (ratio: number) => Math.ceil(1000 * ratio) / 1000;
 export class Years {
   readonly site: Site;
   readonly tally = {
-    ...{ crashes: 0, sleepers: 0, merged: 0, repacked: 0, removed: 0, refused: 0 },
+    ...{ crashes: 0, sleepers: 0, merged: 0, repacked: 0, removed: 0 },
     ...{ undeleted: 0, drained: 0, restores: 0, audited: 0 },
     /** The highest ratios: after a round, and at any moment. */
     ...{ afterRound: 0, worstRatio: 0, worstRound: "" },
@@ -284,15 +283,10 @@ export class Years {
       tally.undeleted++;
     }
     if (site.random.oneIn(4)) await releaseFiles(archive, [1], NOW, quiet);
-    const done = await this.#throughCrashes(RECLAIM_AS_KEEPER).catch(async (e) => {
-      if (!/the catalog cannot be read/.test(e.message)) throw e;
-      site.log.push(`round ${this.#round}: ${e.message}`);
-      tally.refused++;
-      await verify(await this.#open(), NOW, quiet);
-    });
-    tally.merged += done?.merge.length ?? 0;
-    tally.repacked += done?.repack.length ?? 0;
-    tally.removed += done?.remove.length ?? 0;
+    const done = (await this.#throughCrashes(RECLAIM_AS_KEEPER))!;
+    tally.merged += done.merge.length;
+    tally.repacked += done.repack.length;
+    tally.removed += done.remove.length;
     const files = new Map(churn.files().map(([path, node]) => [path, churn.sumOf(node)!]));
     this.#calms.push({ at: site.now += 1000, files });
   }
