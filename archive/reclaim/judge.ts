@@ -62,8 +62,8 @@ export class Judgement {
   readonly #shrinkable: Stocked[] = [];
   /** Editions beside a later one, also where a pass was interrupted. */
   readonly #outdated = new Set<Stocked>();
-  /** Of bad copies that were replaced, in packs too young to be repacked. */
-  #replacedBytes = 0;
+  /** Those of them that are too young to lose an entry, and have bad copies that were replaced. */
+  readonly #young = new Set<Stocked>();
   /** In all copies, of dead packs without facts. */
   readonly #strayBytes = new Map<Stocked, number>();
 
@@ -140,8 +140,8 @@ export class Judgement {
     const unrecorded = editions.filter(({ record }) => record === null);
     if (unrecorded.length > 0) return void this.unrecorded.push(...unrecorded);
     if (all.length === 1 && inUse.every((other) => other === id)) {
-      if (isOld) this.#shrinkable.push(latest);
-      else this.#replacedBytes += Math.max(0, this.#spareKeysOf(latest)) * latest.facts!.size;
+      if (!isOld && this.#spareKeysOf(latest) > 0) this.#young.add(latest);
+      if (isOld || this.#young.has(latest)) this.#shrinkable.push(latest);
     } else await this.#succession(all, editions, inUse);
   }
 
@@ -225,8 +225,9 @@ export class Judgement {
       new Set(this.dead.filter(which).map(({ pack }) => pack));
     const due = deadPacks(this.judging.isDue), outdated = this.#outdated.difference(due);
     const waiting = deadPacks(({ mayBeYoung }) => !mayBeYoung).difference(due).union(outdated);
-    left += this.#replacedBytes +
-      this.#bytesOf(deadPacks(({ mayBeYoung }) => mayBeYoung).difference(due));
+    // Else what a pack frees beyond its edition may never add up to another one.
+    const mayOvershoot = due.size > 0 && left > allowed * this.neededBytes;
+    left += this.#bytesOf(deadPacks(({ mayBeYoung }) => mayBeYoung).difference(due));
     const little = ROOM * allowed * this.neededBytes - this.#bytesOf(waiting);
     let room = Math.max(little, this.#bytesOf(due)), isFirst = outdated.size === 0;
     for (const { pack, needed, waste, share } of candidates) {
@@ -235,14 +236,15 @@ export class Judgement {
       if (share < LEAST_GAIN || isMet && !isCheap || allowed === 1) break;
       if (!this.#mayRepack(pack, needed)) continue;
       const adds = needed * stock.namesOf(pack).length, chosen = this.repackings.length;
-      left -= waste;
-      if (adds > room && !isFirst) {
+      if (adds > room && !isFirst && !(mayOvershoot && room > 0)) {
         this.postponed.push(pack);
+        left -= waste;
         continue;
       }
       await this.#attempt(pack, () => this.#measure(pack, needed));
       // One whose manifest cannot be read must not take the room of the others for ever.
       if (this.repackings.length === chosen) continue;
+      left -= waste;
       room -= adds;
       isFirst = false;
     }
@@ -262,6 +264,11 @@ export class Judgement {
     await this.needs.addFilesIn(pack.id);
     const needed = this.needs.contentsIn(pack.id), { entries } = await this.stock.manifestOf(pack);
     const dead = entries.filter(({ piece }) => !needed.has(contentsOf(piece)));
+    if (this.#young.has(pack)) {
+      // An edition has equal contents once.
+      const distinct = new Set(entries.map(({ piece }) => contentsOf(piece)));
+      if (dead.length > 0 || distinct.size < entries.length) return;
+    }
     const sum = (all: typeof entries) => all.reduce((n, { piece }) => n + spaceOf(piece), 0);
     const bytes = Math.round(pack.facts!.size * (1 - sum(dead) / (PACK_OVERHEAD + sum(entries))));
     const gain = 1 -

@@ -40,7 +40,7 @@ function planLines(plan: Reclaiming, will: string): string[] {
     lines.push(`${will} repack ${deedsText(repack)}, which frees about ${frees} in a later run`);
   }
   if (postpone.length > 0) {
-    lines.push(`${will} leave ${deedsText(postpone)} for later runs to repack, as room is freed`);
+    lines.push(`${will} leave ${deedsText(postpone)} to repack: run this again in a day`);
   }
   if (wait.length > 0) {
     const first = timeText(wait.reduce((time, { until }) => Math.min(time, until), Infinity));

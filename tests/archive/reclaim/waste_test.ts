@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { reclaimIfDue } from "../../../archive/reclaim/reclaim.ts";
 import { KILLED } from "../model/site.ts";
-import { GRACE, KEEP, Yard } from "./yard.ts";
+import { GRACE, KEEP, textOf, Yard } from "./yard.ts";
 
 const namesOf = (prefix: string, count: number) =>
   Array.from({ length: count }, (_, i) => `${prefix}${100 + i}`);
@@ -25,8 +25,9 @@ Deno.test("leftovers that must stay are made up for by repacking others, a littl
       y.places.a.objects.set(key, other.places.a.objects.get(key)!);
       return key;
     },
-    // A bad copy that was replaced.
+    // A bad copy that was replaced, of a young pack whose next edition would lack an entry.
     async (y: Yard) => {
+      y.put("z", textOf("z100"));
       const key = y.keyOf(await y.pack(...namesOf("z", 15))).replace(/tar$/, "1.tar");
       y.places.a.objects.set(key, new Uint8Array(1));
       return key;
@@ -54,26 +55,41 @@ Deno.test("a pack with three times `waste` dead is repacked although that is met
   assert.deepEqual([y.has(pack), lenient.has(pack)], [false, true]);
 });
 
-/** The next pass finds 15 packs of which two thirds are dead. */
-async function afterGreatDeletion(): Promise<[Yard, packs: string[]]> {
+Deno.test("a young pack's bad copy goes early, unless a version is only in its manifest", async () => {
+  for (const hasMore of [false, true]) {
+    const y = await Yard.begin();
+    for (const name of ["x", "y"]) y.put(name, textOf(name));
+    const copied = await y.copy(), pack = y.packOf("y");
+    y.places.a.objects.set(y.keyOf(pack).replace(/tar$/, "1.tar"), new Uint8Array(1));
+    if (hasMore) y.remove("x");
+    await y.days(2);
+    assert.equal(y.has(pack), hasMore);
+    assert.deepEqual(Object.keys(await y.textsAt(copied)), ["x", "y"]);
+  }
+});
+
+/** The next pass finds 15 packs of three files, of which so many are dead. */
+async function afterGreatDeletion(dead = 2): Promise<[Yard, packs: string[]]> {
   const y = await Yard.begin(), packs = [];
   for (const name of namesOf("d", 15)) packs.push(await y.pack(...namesOf(`${name}/`, 3)));
-  y.remove(...namesOf("d", 15).flatMap((name) => namesOf(`${name}/`, 2)));
+  y.remove(...namesOf("d", 15).flatMap((name) => namesOf(`${name}/`, dead)));
   await y.until(({ repack }) => repack.length > 0);
   return [y, packs];
 }
 
-Deno.test("after a great deletion a target grows by one edition, and the passes grow quickly", async () => {
-  const [y] = await afterGreatDeletion(), { a } = y.places, counts = [];
-  const held = () => a.packs().reduce((n, key) => n + a.objects.get(key)!.length, 0);
-  const most = held() + 30_000;
-  assert.equal((await y.plan()).postpone.length, 14);
-  for (let day = 0; day < 5; day++, y.now += DAY_MS) {
-    counts.push((await y.reclaim()).repack.length);
-    assert.deepEqual((await y.reclaim()).repack, [], "the old editions are still there");
-    assert.ok(held() <= most);
+Deno.test("after a great deletion a pass adds one edition at most, and the passes grow quickly", async () => {
+  for (const [dead, expected] of [[2, [1, 3, 8, 3, 0]], [1, [1, 2, 3, 5, 4]]] as const) {
+    const [y] = await afterGreatDeletion(dead), { a } = y.places, counts = [];
+    const held = () => a.packs().reduce((n, key) => n + a.objects.get(key)!.length, 0);
+    assert.equal((await y.plan()).postpone.length, 14);
+    for (let day = 0; day < 5; day++, y.now += DAY_MS) {
+      const most = held() + (3 - dead) * 22_000 + 5000;
+      counts.push((await y.reclaim()).repack.length);
+      assert.deepEqual((await y.reclaim()).repack, [], "the old editions are still there");
+      assert.ok(held() <= most);
+    }
+    assert.deepEqual(counts, expected);
   }
-  assert.deepEqual(counts, [1, 2, 5, 7, 0]);
 });
 
 Deno.test("the keeper comes back daily while packs are postponed, and no longer", async () => {
