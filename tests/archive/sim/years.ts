@@ -332,6 +332,8 @@ export class Years {
   #weigh(audits: Map<string, Audit>): void {
     const sums = new Set(this.#calms.flatMap(({ files }) => [...files.values()])), { tally } = this;
     const needed = sums.values().reduce((n, sum) => n + this.#churn.written.get(sum)!, 0);
+    // A crash can take back all of the first files. These peaks then count in the next round.
+    if (needed === 0 && this.#round === 1) return;
     for (const [name, audit] of audits) {
       tally.afterRound = Math.max(tally.afterRound, rounded(this.#weighNow(name) / needed));
       const ratio = rounded(this.#peaks.get(name)! / needed);
