@@ -16,7 +16,7 @@ import type { PackedFile, Piece } from "../pack/manifest.ts";
 import { lengthOf } from "../pack/sparse_map.ts";
 import { changeAll } from "../state/inodes.ts";
 import { TO_COPY } from "../state/queues.ts";
-import type { Copies } from "./copies.ts";
+import { Copies } from "./copies.ts";
 import { CutReader, cutsOf, wholeCut } from "./cuts.ts";
 import type { Agent } from "./destinations.ts";
 import { Fetcher } from "./fetch.ts";
@@ -25,13 +25,15 @@ import { Pacer } from "./pacer.ts";
 import { placeForReleasing } from "./release.ts";
 import { retryNames, tryingAgain } from "./retries.ts";
 import { stageFile } from "./stage_file.ts";
-import { outcome, type Subject, type Tell } from "./survey.ts";
+import { outcome, type Subject, survey, type Tell } from "./survey.ts";
 
 /** Files up to this size are read many at a time, and so many bytes of them. */
 const SMALL_BYTES = 256 << 10;
 const GROUP_BYTES = 8 << 20;
 /** Of a file's further names, and of its attributes, in a pack. The catalog has them all. */
 const MAX_EXTRA_CHARS = 128 << 10;
+/** After so long another process may have copied what a survey found without a copy. */
+const SURVEY_MS = 300_000;
 
 const byPath = (a: Subject, b: Subject): number => a.paths[0] < b.paths[0] ? -1 : 1;
 
@@ -40,6 +42,8 @@ export class Copier implements AsyncDisposable {
   readonly #reader = new CutReader();
   readonly #pacer: Pacer;
   #changes: InodeChange[] = [];
+  /** Callers survey a batch while the one before it is added. */
+  #lastAddAt: number;
 
   /** Once `isCalledOff`, the files that it was given and has not begun stay as they are. */
   constructor(
@@ -49,11 +53,14 @@ export class Copier implements AsyncDisposable {
   ) {
     this.packs = new OpenPacks(agent, tell);
     this.#pacer = new Pacer(agent);
+    this.#lastAddAt = agent.clock.now();
   }
 
   /** `committedSeq`: of a moment before the files were surveyed. */
   async add(files: readonly Subject[], copies: Copies, committedSeq: number): Promise<void> {
-    const due: Subject[] = [];
+    const { clock } = this.agent, due: Subject[] = [];
+    let surveyedAt = this.#lastAddAt, copied = new Map<number, Subject>(), done = 0;
+    this.#lastAddAt = clock.now();
     for (const file of files) {
       if (!await copies.needsPacking(file)) this.#pass(file);
       else if (file.verdict === null) this.#postpone(file, "its directory is being moved");
@@ -63,7 +70,15 @@ export class Copier implements AsyncDisposable {
     const groups = loadedAhead(this.#groups(due.sort(byPath)), (group) => this.#readSmall(group));
     for await (const [group, contents] of groups) {
       for (const file of group) {
-        if (!this.isCalledOff()) await this.#copy(file, copies, contents.get(file) ?? null);
+        if (this.isCalledOff()) break;
+        if (clock.now() - surveyedAt >= SURVEY_MS) {
+          surveyedAt = clock.now();
+          copied = await this.#copiedMeanwhile(due.slice(done));
+        }
+        const fresh = copied.get(file.info.ino);
+        if (fresh?.info.dataVersion === file.info.dataVersion) this.#pass(fresh);
+        else await this.#copy(file, copies, contents.get(file) ?? null);
+        done++;
       }
       if (this.isCalledOff()) break;
     }
@@ -73,6 +88,15 @@ export class Copier implements AsyncDisposable {
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.packs[Symbol.asyncDispose]();
+  }
+
+  /** By inode. A second copy would stay on the targets for all of `keep`. */
+  async #copiedMeanwhile(files: readonly Subject[]): Promise<Map<number, Subject>> {
+    const copies = await Copies.of(this.agent), copied = new Map<number, Subject>();
+    for (const file of (await survey(this.agent, files.map(({ info }) => info))).files) {
+      if (!await copies.needsPacking(file)) copied.set(file.info.ino, file);
+    }
+    return copied;
   }
 
   async #readSmall(files: readonly Subject[]): Promise<Map<Subject, Uint8Array | FsError>> {

@@ -58,3 +58,16 @@ Deno.test("a file that two copiers stamp at once moves when its pack is repacked
   await y.days(KEEP + GRACE);
   assert.deepEqual([y.has(pack), y.has(y.packOf("y"))], [false, true]);
 });
+
+Deno.test("a copier that stood still leaves out the files that were copied meanwhile", async () => {
+  const y = await Yard.begin(), names = [..."stuvwxyz"];
+  y.set({ packBytes: 32 << 10 });
+  for (const name of names) y.put(name, textOf(name));
+  const meanwhile = () => y.run().then(() => y.days(1)), results: string[] = [];
+  const archive = await y.open({ step: before(/^a: list labels/, meanwhile) });
+  await copyFiles(archive, [1], { wait: false, dryRun: false }, ({ result }) => {
+    results.push(result);
+  });
+  assert.deepEqual(results.sort(), [...Array(7).fill("already"), "done"]);
+  assert.deepEqual([y.places.a.packs().length, await y.textsAt()], [9, textsOf(...names)]);
+});
