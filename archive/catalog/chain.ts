@@ -11,6 +11,7 @@ import { noteLoss } from "../state/losses.ts";
 import { beginPoint, requireOwned } from "../state/ownership.ts";
 import type { Target } from "../targets/target.ts";
 import { type PointHead, POINTS } from "./documents.ts";
+import type { Fence } from "./fence.ts";
 import { InodeSet } from "./inode_set.ts";
 import { hasObject, isLost, readSegment } from "./objects.ts";
 import { BASES, comparePoints, readHead, slotsIn, voidKey } from "./shelf.ts";
@@ -71,10 +72,10 @@ export class Chain {
   }
 
   /** Makes a point count whose segments the target has. */
-  async append(head: Omit<PointHead, "previous">): Promise<void> {
+  async append(head: Omit<PointHead, "previous">, fence: Fence): Promise<void> {
     const previous = this.tip && { nr: this.tip.nr, id: this.tip.id };
     const nr = await beginPoint(this.archive, this.target, head.id);
-    await POINTS.store(this.target, nr, { ...head, previous });
+    await fence.pass(this.target, nr, () => POINTS.store(this.target, nr, { ...head, previous }));
     const { era, id, seq, serial, partial } = head;
     await this.#setTip({ nr, era, id, seq, serial, partial });
   }

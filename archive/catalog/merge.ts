@@ -25,6 +25,8 @@ import { type InodeRecord, isRecord } from "./record.ts";
 import { BASES, nextSlot, type Shelf, type Shelved, supersedes } from "./shelf.ts";
 
 const SEGMENT_CHARS = 1 << 20;
+/** A point's writer numbers its segments from 0, and stays below this. */
+const FURTHER_SEGMENTS = 1e6;
 
 export interface Line {
   readonly text: string;
@@ -98,9 +100,12 @@ export function baseFor(shelf: Shelf, { head }: Shelved, retired?: true): Shelve
 
 /** For further segments of a point. The numbers are random: other processes may store some too. */
 export function segmentKeys({ random }: ArchiveEnv, point: string): () => string {
-  let nr = (1 + random.u32()) * 1e6;
+  let nr = (1 + random.u32()) * FURTHER_SEGMENTS;
   return () => segmentKey(point, nr++);
 }
+
+/** Whether the point's writer stored the segment, rather than a merge or a copy. */
+export const isOriginal = (key: string): boolean => +key.split(".")[1] < FURTHER_SEGMENTS;
 
 /** A head that does not read back is removed again, so that it is not taken for a lost point. */
 export async function storeHead(target: Target, key: string, head: PointHead): Promise<void> {

@@ -18,6 +18,7 @@ import type { Archive } from "../state/home.ts";
 import { FOREVER, START } from "../state/queues.ts";
 import { Chain } from "./chain.ts";
 import { segmentKey } from "./documents.ts";
+import { Fence, Overtaken } from "./fence.ts";
 import { batchesOf, InodeSet } from "./inode_set.ts";
 import { encodeSegment, type Segment, storeVerified } from "./objects.ts";
 import type { InodeRecord } from "./record.ts";
@@ -28,6 +29,8 @@ export interface PointOptions {
   readonly onInodes?: ((infos: InodeInfo[]) => Promise<void>) | undefined;
   /** Whether to look for deleted inodes. Without it: when that is cheap or due. */
   readonly census?: boolean | undefined;
+  /** Ends all points that are being written (fence.ts). This one is written even without changes. */
+  readonly fences?: boolean | undefined;
 }
 
 export interface PointResult {
@@ -50,9 +53,6 @@ const CENSUS_PAUSE = 9;
 const BATCH = 1024;
 const MOST_TRIES = 8, PAUSE_MS = 200;
 
-/** Another process has taken this point's number, or has written points while this one stood still. */
-class Overtaken extends Error {}
-
 const subjectOf = (name: string): string => `catalog on ${name}`;
 
 /** When the catalog was last known to be current on some target. */
@@ -68,6 +68,7 @@ export async function writePoint(
   options: PointOptions = {},
 ): Promise<PointResult> {
   using _lock = await archive.spool.lock("catalog");
+  if (options.fences) await Fence.raise(archive);
   for (let tries = 1;; tries++) {
     try {
       return await new PointWriter(archive, options).write(tries < MOST_TRIES);
@@ -125,6 +126,7 @@ class PointWriter {
     const { home, clock, volume, monitor } = this.archive;
     this.#mayRetry = mayRetry;
     const began = clock.now(), newestBefore = await newestPointTime(this.archive);
+    const fence = await Fence.read(this.archive);
     await this.#openChains();
     const partial = await home.get<boolean>("partial") ?? false, time = clock.now();
     const { known, seq, alive } = await this.#recordChanges();
@@ -134,10 +136,10 @@ class PointWriter {
     if (newest !== newestBefore && newest! > began + SKEW_MS) throw new Overtaken();
     await this.#keepFailures();
     const serial = await home.get<number>("catalog.serial") ?? 0;
-    const isWritten = !this.#recorder.recorded.isEmpty ||
+    const isWritten = this.options.fences || !this.#recorder.recorded.isEmpty ||
       alive !== null && !known!.without(alive).next().done ||
       this.#chains.values().some((chain) => !chain.isAt(serial, partial));
-    if (isWritten) await this.#finish({ serial: serial + 1, seq, time, partial }, alive);
+    if (isWritten) await this.#finish({ serial: serial + 1, seq, time, partial }, alive, fence);
     await followClock(this.archive, time);
     await home.set("catalog.time", time);
     await volume.sync();
@@ -242,6 +244,7 @@ class PointWriter {
   async #finish(
     fields: { serial: number; seq: number; time: number; partial: boolean },
     alive: InodeSet | null,
+    fence: Fence,
   ): Promise<void> {
     const { home, volume, policy } = this.archive, recorder = this.#recorder;
     const records = await recorder.finish(), inodes: Segment[] = [];
@@ -257,7 +260,7 @@ class PointWriter {
     const owner = { archive: this.archive.id, volume: volume.fsid, era };
     const head = { ...owner, id: this.#id, ...fields, targets, records, census, inodes };
     await home.set("catalog.serial", fields.serial);
-    await this.#eachTarget((name) => this.#chains.get(name)!.append(head));
+    await this.#eachTarget((name) => this.#chains.get(name)!.append(head, fence));
     if (policy.catalog.targets.every((name) => this.#names.has(name))) {
       await home.set("catalog.failed", [...recorder.failures.keys()]);
     }

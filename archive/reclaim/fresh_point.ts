@@ -27,9 +27,12 @@ export async function writeFreshPoint(archive: Archive): Promise<void> {
 }
 
 /** For a target that may be full. Null: all have the point. */
-export async function writeOrRehearsePoint(archive: Archive): Promise<Unwritten | null> {
+export async function writeOrRehearsePoint(
+  archive: Archive,
+  fences: boolean,
+): Promise<Unwritten | null> {
   await awaitCommits(archive);
-  const target = await offerPoint(archive).catch((e) =>
+  const target = await offerPoint(archive, fences).catch((e) =>
     isTargetFailure(e, "unavailable") ? (e as TargetError).target : Promise.reject(e)
   );
   if (target === undefined) return null;
@@ -57,10 +60,11 @@ async function awaitCommits(archive: Archive): Promise<void> {
 }
 
 /** Returns a target that did not take it. */
-async function offerPoint(archive: Archive): Promise<string | undefined> {
+async function offerPoint(archive: Archive, fences = false): Promise<string | undefined> {
   const { home, policy } = archive;
   const { targets } = await writePoint(archive, {
     census: true,
+    fences,
     onInodes: requeueChanged(archive),
   });
   const missed = policy.catalog.targets.find((name) => !targets.includes(name));

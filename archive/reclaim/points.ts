@@ -10,7 +10,7 @@
 import { bytesOfText } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { PointHead } from "../catalog/documents.ts";
-import { baseFor, recordsAt } from "../catalog/merge.ts";
+import { baseFor, isOriginal, recordsAt } from "../catalog/merge.ts";
 import { isLost, readSegment, type Segment } from "../catalog/objects.ts";
 import {
   comparePoints,
@@ -106,6 +106,11 @@ export interface Leftovers {
   readonly keys: readonly string[];
 }
 
+const UNFINISHED = "u";
+
+/** Whether the sentence is for leftovers that a fence (catalog/fence.ts) keeps from getting a head. */
+export const isFenceable = (id: string): boolean => id.startsWith(UNFINISHED);
+
 const pointOfKey = (key: string): string => key.split("/").at(-1)!.split(".")[0];
 
 /** Removes what the target's base supersedes. */
@@ -138,9 +143,14 @@ export async function removeSuperseded(remover: Remover, name: string): Promise<
   const unnamed = listed.filter((key) =>
     ![liveIds, oldIds].some((ids) => ids.has(pointOfKey(key)))
   );
-  return [...Map.groupBy(unnamed, pointOfKey).values()].map((keys) => (
-    { id: `s${sha256Of(bytesOfText([name, ...keys].join())).slice(0, 32)}`, name, keys }
-  ));
+  // A target that is unmounted for a moment hides heads.
+  const hasAllHeads = shelf.live.some(({ nr }) => nr === shelf.lastNr) &&
+    shelf.unreadable.every(({ error }) => error instanceof DamageError);
+  const takesFence = hasAllHeads && archive.policy.catalog.targets.includes(name);
+  return [...Map.groupBy(unnamed, pointOfKey).values()].map((keys) => {
+    const kind = takesFence && keys.every(isOriginal) ? UNFINISHED : "s";
+    return { id: kind + sha256Of(bytesOfText([name, ...keys].join())).slice(0, 32), name, keys };
+  });
 }
 
 export const GIVE_UP =

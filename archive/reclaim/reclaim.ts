@@ -33,6 +33,7 @@ import { type Dead, Judgement } from "./judge.ts";
 import { mendCatalog } from "./mend_catalog.ts";
 import { filesIn, Needs } from "./needs.ts";
 import {
+  isFenceable,
   type Keeping,
   keepingOf,
   type Leftovers,
@@ -161,7 +162,8 @@ class Pass {
     const timely = this.#sentences.filter(({ since }) => since <= now + SKEW_MS);
     this.#oldest = new Map(timely.map((s) => [s.id, s]));
     this.#removing = new Map((await this.#condemned.list("removing")).map((s) => [s.id, s]));
-    const unwritten = this.#unwritten = dryRun ? null : await writeOrRehearsePoint(agent);
+    const fences = this.#oldest.values().some((sentence) => this.#isFenced(sentence));
+    const unwritten = this.#unwritten = dryRun ? null : await writeOrRehearsePoint(agent, fences);
     if (unwritten) this.#refusal = `target ${unwritten.target} took no point`;
     const keepings = await this.#readCatalog().catch(async (e) => {
       if (dryRun || !isLost(e)) throw e;
@@ -297,12 +299,17 @@ class Pass {
     return leftovers;
   }
 
+  /** By this pass's point. The wait only spares a writer that is still at work. */
+  #isFenced({ id, since }: Sentence): boolean {
+    return isFenceable(id) && since + shortGraceMs(this.agent.policy) <= this.#now;
+  }
+
   async #removeLeftovers({ id, name, keys }: Leftovers): Promise<void> {
     const sentence = this.#oldest.get(id);
     if (sentence === undefined) return await this.#condemn(id);
-    // A head that comes later still has expired, and counts for nothing.
+    // Without a fence: a head that comes later still has expired, and counts for nothing.
     const { reclaim: { graceMs }, catalog: { keepMs } } = this.agent.policy;
-    if (this.#now < sentence.since + keepMs + graceMs) return;
+    if (!this.#isFenced(sentence) && this.#now < sentence.since + keepMs + graceMs) return;
     await this.#remover.remove(name, keys);
     await this.#condemned.drop("condemned", sentence);
   }

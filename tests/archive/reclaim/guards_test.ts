@@ -332,7 +332,7 @@ Deno.test("a late point that is superseded is no tip to add to", async () => {
   await y.pack("x");
   y.put("y", "");
   const meanwhile = () => y.pack("z").then(() => y.days(KEEP + 1));
-  await writePoint(await y.open({ step: before(/^set .*catalog\.serial/, meanwhile) }));
+  await writePoint(await y.open({ step: before(/^a: store catalog\/segments/, meanwhile) }));
   await y.point({ census: false });
   assert.match(y.log.join(), /was replaced; the catalog is written anew/);
 });
