@@ -7,7 +7,7 @@
 
 import { DamageError } from "../errors.ts";
 import type { Archive } from "../state/home.ts";
-import { noteLoss } from "../state/losses.ts";
+import { lostTipsOn, noteLoss } from "../state/losses.ts";
 import { beginPoint, requireOwned } from "../state/ownership.ts";
 import type { Target } from "../targets/target.ts";
 import { type PointHead, POINTS } from "./documents.ts";
@@ -18,6 +18,9 @@ import { BASES, comparePoints, readHead, slotsIn, voidKey } from "./shelf.ts";
 
 /** A chain's newest point, as Home has it under `chain.ID`. */
 type Tip = Pick<PointHead, "era" | "id" | "seq" | "serial" | "partial"> & { readonly nr: number };
+
+/** They must fit into one attribute. */
+const MOST_LOST_TIPS = 1000;
 
 /** The chain ends, but no point is lost. */
 class Replaced extends DamageError {}
@@ -114,7 +117,10 @@ export class Chain {
       if (!isLost(e)) throw e;
       const { archive, target: { name } } = this, { message: reason } = e as Error;
       archive.monitor.log(`warning: ${reason}; the catalog is written anew`);
-      if (!(e instanceof Replaced)) await noteLoss(archive, name, { reason, triedAt: 0 });
+      if (!(e instanceof Replaced)) {
+        const tips = [...await lostTipsOn(archive, name), this.tip!.id].slice(-MOST_LOST_TIPS);
+        await noteLoss(archive, name, { reason, triedAt: 0, tips });
+      }
       await this.#setTip(null);
     }
   }

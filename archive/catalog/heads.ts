@@ -42,20 +42,40 @@ export function missingPoints(from: Shelf, to: Shelf): Shelved[] {
   );
 }
 
-/** `points`: some of `from`, in their order. */
+/** Those of the ids that no point on the shelf has. */
+export const lacking = ({ live }: Shelf, ids: readonly string[]): string[] =>
+  ids.filter((id) => !live.some(({ head }) => head.id === id));
+
+/**
+ * `points`: some of `from`, in their order. One that is lost is left out with those that add to it,
+ * and its error is thrown when the others are copied.
+ */
 export async function copyPoints(env: ArchiveEnv, from: Shelf, points: Shelved[], to: Shelf) {
   const all = [...to.live, ...points].map(({ head }) => head).sort(comparePoints);
+  const left = new Set<string | undefined>();
+  let loss: unknown;
   for (const { head } of points) {
+    if (left.has(head.previous?.id)) {
+      left.add(head.id);
+      continue;
+    }
     const addsTo = [...from.live, from.base].find((p) => p && p.head.id === head.previous?.id)
       ?.head;
     const isMerged = addsTo && supersedes(to.base, { key: "", head: addsTo });
     // It adds to any later state just as well, and no point between the two could be merged.
-    const last = all.findLast((other) => other.era === head.era && comparePoints(other, head) < 0);
+    const last = all.findLast((other) =>
+      other.era === head.era && comparePoints(other, head) < 0 && !left.has(other.id)
+    );
     const isThere = isMerged || all.some(({ id }) => id === head.previous?.id);
     const id = isThere && (last ?? to.base?.head)?.id;
     const previous = id ? { nr: 0, id } : head.previous;
-    await copyPoint(env, from, { ...head, previous }, to);
+    await copyPoint(env, from, { ...head, previous }, to).catch((e) => {
+      if (!isLost(e)) throw e;
+      loss ??= e;
+      left.add(head.id);
+    });
   }
+  if (left.size > 0) throw loss;
 }
 
 async function copyPoint(env: ArchiveEnv, from: Shelf, head: PointHead, to: Shelf): Promise<void> {
@@ -124,7 +144,7 @@ function standInSlot(to: Shelf, point: Shelved): Shelved {
 }
 
 /** Returns how many points it copied. */
-async function copyLost(archive: Archive, from: Shelf, to: Shelf, tip: string | null) {
+async function copyLost(archive: Archive, from: Shelf, to: Shelf, tips: readonly string[]) {
   const { target } = to, base = standIn(from, to);
   await requireOwned(archive, target.name);
   if (base !== undefined) {
@@ -132,7 +152,7 @@ async function copyLost(archive: Archive, from: Shelf, to: Shelf, tip: string | 
     to = await readShelf(target, archive.id);
   }
   const wanted = new Set([
-    tip,
+    ...tips,
     ...lostLinks(to, null),
     ...lostHeads(to, null).map(({ order }) => order?.id),
   ]);
@@ -167,24 +187,24 @@ async function voidReplaced(archive: Archive, shelf: Shelf): Promise<void> {
 }
 
 /**
- * Returns how many points it copied. `tip`: an id that the target should have. Fails where another
+ * Returns how many points it copied. `tips`: ids that the target should have. Fails where another
  * try may repair more, so that nobody gives those points up.
  */
 export async function mendHeads(
   archive: Archive,
   name: string,
-  tip: string | null,
+  tips: readonly string[],
 ): Promise<number> {
   const target = archive.targets.get(name)!;
   let shelf = await readShelf(target, archive.id), copied = 0, hindrance: unknown = null;
   const isWhole = () =>
     lostHeads(shelf, null).every(({ error }) => !isLost(error)) &&
     lostLinks(shelf, null).length === 0 &&
-    (tip === null || shelf.live.some(({ head }) => head.id === tip));
+    lacking(shelf, tips).length === 0;
   for (const other of archive.targets.values()) {
     if (other === target || isWhole()) continue;
     try {
-      copied += await copyLost(archive, await readShelf(other, archive.id), shelf, tip);
+      copied += await copyLost(archive, await readShelf(other, archive.id), shelf, tips);
     } catch (e) {
       if (!isLost(e)) hindrance = e;
       archive.monitor.log(

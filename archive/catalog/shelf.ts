@@ -13,6 +13,7 @@ import { TargetError } from "../errors.ts";
 import { inFlight } from "../restore/in_flight.ts";
 import type { Target } from "../targets/target.ts";
 import { isHead, type PointHead, POINTS } from "./documents.ts";
+import { type Gap, gapsIn } from "./gaps.ts";
 import { isLost, readDocument } from "./objects.ts";
 
 export const BASES = "catalog/bases/";
@@ -49,6 +50,7 @@ export interface Shelf {
   readonly lastNr: number;
   /** The numbers that have a mark. Until they are superseded, their heads are in none of the lists. */
   readonly voided: ReadonlySet<number>;
+  readonly gaps: readonly Gap[];
 }
 
 export const voidKey = (nr: number): string => `${POINTS.key(nr)}.void`;
@@ -162,5 +164,6 @@ export async function readShelf(target: Target, archive: string): Promise<Shelf>
     superseded,
     lastNr: numbers.at(-1) ?? 0,
     voided,
+    gaps: gapsIn(keys),
   };
 }

@@ -10,6 +10,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import { Copies } from "../agent/copies.ts";
 import { type Agent, agentOf, checkCopy } from "../agent/destinations.ts";
 import { POINTS } from "../catalog/documents.ts";
+import { markGap } from "../catalog/gaps.ts";
 import { copyPoints, missingPoints } from "../catalog/heads.ts";
 import { baseFor, merge } from "../catalog/merge.ts";
 import { readSegment } from "../catalog/objects.ts";
@@ -296,6 +297,7 @@ class Drain {
     for (const other of last === undefined ? [] : agent.policy.catalog.targets) {
       await requireOwned(agent, other);
       const to = await this.#shelf(other);
+      for (const gap of from.gaps) await markGap(to.target, gap);
       await copyPoints(agent, from, missingPoints(from, to), to);
       const all = await this.#shelf(other);
       requireHeads(all, null);

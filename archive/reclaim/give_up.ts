@@ -10,9 +10,17 @@
 import { EAGAIN, EINVAL } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { Chain } from "../catalog/chain.ts";
+import { type Gap, markGap } from "../catalog/gaps.ts";
 import { markVoid } from "../catalog/heads.ts";
 import { isLost, nullIfLost, readSegment } from "../catalog/objects.ts";
-import { lostHeads, readShelf, type Shelf, type Shelved, type Slot } from "../catalog/shelf.ts";
+import {
+  comparePoints,
+  lostHeads,
+  readShelf,
+  type Shelf,
+  type Shelved,
+  type Slot,
+} from "../catalog/shelf.ts";
 import { survivable } from "../errors.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
@@ -55,6 +63,16 @@ async function lostOn(archive: Archive, name: string) {
   return { shelf, slots, whole, told: { target: name, points: slots.length, from, to } };
 }
 
+/** Between the whole points around it. */
+function gapAt(points: readonly Shelved[], slot: Slot | Shelved, now: number): Gap {
+  const order = "head" in slot ? slot.head : slot.order;
+  const next = points.find(({ nr = 0, head }) =>
+    order === undefined ? nr > slot.nr! : comparePoints(head, order) > 0
+  );
+  const earlier = next === undefined ? points : points.slice(0, points.indexOf(next));
+  return { from: earlier.at(-1)?.head.time ?? 0, to: next?.head.time ?? now };
+}
+
 /** Returns whether it removed a head. */
 async function giveUpOn(archive: Archive, name: string, announce: (lost: GivenUp) => void) {
   const isInUse = archive.policy.catalog.targets.includes(name);
@@ -68,6 +86,12 @@ async function giveUpOn(archive: Archive, name: string, announce: (lost: GivenUp
     );
   }
   announce(told);
+  const points = shelf.live.filter((point) => !slots.includes(point)), now = archive.clock.now();
+  const gaps = slots.map((slot) => gapAt(points, slot, now));
+  // First, so that no interruption leaves a gap without its mark.
+  for (const gap of new Map(gaps.map((gap) => [gap.to, gap])).values()) {
+    await markGap(shelf.target, gap);
+  }
   for (const { key, nr } of slots) {
     if (nr === undefined) await new Remover(archive).remove(name, [key]);
     else await markVoid(archive, shelf, nr);

@@ -83,7 +83,9 @@ export async function healthOf(archive: Archive): Promise<Health> {
   const copies = await Copies.of(archive), records = await Array.fromAsync(copies.records.all());
   const losses = await Promise.all(archive.targets.keys().map((name) => lossOn(archive, name)));
   return {
-    catalogProblems: losses.flatMap((loss) => loss === null ? [] : lossText(loss.reason)),
+    catalogProblems: losses.flatMap((loss) =>
+      loss === null ? [] : lossText(loss.reason, loss.triedAt > 0)
+    ),
     media: (await mediaOf(archive, copies, records)).map(statusOf),
     endangered: await endangeredIn(archive, copies, records),
     clockProblem: await clockJump(archive, archive.clock.now()),

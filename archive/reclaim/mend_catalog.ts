@@ -6,7 +6,7 @@
 import { FsError } from "../../fs/io/errors.ts";
 import { requeueChanged } from "../agent/requeue.ts";
 import { Chain } from "../catalog/chain.ts";
-import { mendHeads } from "../catalog/heads.ts";
+import { lacking, mendHeads } from "../catalog/heads.ts";
 import { isLost } from "../catalog/objects.ts";
 import { verifyCatalog, writePoint } from "../catalog/point.ts";
 import { readShelf } from "../catalog/shelf.ts";
@@ -14,7 +14,7 @@ import { mendSegments } from "../catalog/spares.ts";
 import { survivable, TargetError } from "../errors.ts";
 import { DAY_MS } from "../policy/units.ts";
 import type { Archive } from "../state/home.ts";
-import { lossOn, noteLoss } from "../state/losses.ts";
+import { type Loss, lossOn, lostTipsOn, noteLoss } from "../state/losses.ts";
 import { requireOwned } from "../state/ownership.ts";
 import { keepingOf, lossText, requireHeads, requireSegments } from "./points.ts";
 
@@ -43,17 +43,18 @@ async function lossOfPoints(
 }
 
 /** A newest head that has vanished breaks no link. */
-async function lossOfTip({ targets, id }: Archive, name: string, tip: string | null) {
-  if (tip === null) return null;
-  const { live } = await readShelf(targets.get(name)!, id);
-  return live.some(({ head }) => head.id === tip) ? null : `point ${tip} is lost`;
+async function lossOfTips({ targets, id }: Archive, name: string, tips: readonly string[]) {
+  if (tips.length === 0) return null;
+  const [lost] = lacking(await readShelf(targets.get(name)!, id), tips);
+  return lost === undefined ? null : `point ${lost} is lost`;
 }
 
 /** As `mendCatalog`, but it changes nothing. */
 export async function inspectCatalog(archive: Archive, name: string): Promise<Mended> {
   await requireOwned(archive, name);
   const tip = await Chain.tipOf(archive, name), { left } = await mendSegments(archive, name, true);
-  const loss = await lossOfPoints(archive, name, left > 0) ?? await lossOfTip(archive, name, tip);
+  const tips = (await lostTipsOn(archive, name)).concat(tip ?? []);
+  const loss = await lossOfPoints(archive, name, left > 0) ?? await lossOfTips(archive, name, tips);
   return { wasWhole: loss === null && tip !== null, loss };
 }
 
@@ -67,8 +68,9 @@ async function repair(archive: Archive, name: string) {
   if (point?.targets.includes(name) === false) {
     throw new TargetError(name, "unavailable", "it took no new point");
   }
-  const lostTip = hasTip ? null : tip, copied = await mendHeads(archive, name, lostTip);
-  return { wasWhole: hasTip && mended + copied === 0, hasBadSegments: left > 0, lostTip };
+  const tips = (await lostTipsOn(archive, name)).concat(hasTip ? [] : tip ?? []);
+  const copied = await mendHeads(archive, name, tips);
+  return { wasWhole: hasTip && mended + copied === 0, hasBadSegments: left > 0, tips };
 }
 
 /** Reads all points on the target, and repairs what it can. */
@@ -76,27 +78,36 @@ export async function mendCatalog(archive: Archive, name: string): Promise<Mende
   await requireOwned(archive, name);
   // A target that is full takes no repair, and its loss must be told all the same.
   const done = await repair(archive, name).catch(survivable);
-  const reason = await lossOfPoints(archive, name, done instanceof FsError || done.hasBadSegments);
+  // Another try may bring these back.
+  const tips = done instanceof FsError ? await lostTipsOn(archive, name) : [];
+  const reason =
+    await lossOfPoints(archive, name, done instanceof FsError || done.hasBadSegments) ??
+      await lossOfTips(archive, name, tips);
   // One that was unmounted meanwhile has listed nothing.
   await requireOwned(archive, name);
-  await noteLoss(archive, name, reason === null ? null : { reason, triedAt: archive.clock.now() });
+  const triedAt = archive.clock.now(), since = (await lossOn(archive, name))?.since ?? triedAt;
+  await noteLoss(archive, name, reason === null ? null : { reason, triedAt, since, tips });
   if (done instanceof FsError) throw done;
-  const loss = reason ?? await lossOfTip(archive, name, done.lostTip);
+  const loss = reason ?? await lossOfTips(archive, name, done.tips);
   return { wasWhole: done.wasWhole && loss === null, loss };
 }
 
-/** For the keeper and `run --once`. It tries each day: a target may be back, or the point expired. */
+/** The pauses double up to a day, so that a target that misread for a moment is soon cleared. */
+const isDue = ({ triedAt, since = 0 }: Loss, now: number): boolean =>
+  Math.abs(now - triedAt) >= Math.min(DAY_MS, Math.abs(triedAt - since));
+
+/** For the keeper and `run --once`. It tries again: a target may be back, or the point expired. */
 export async function watchCatalog(archive: Archive): Promise<void> {
   const { monitor, clock } = archive;
   for (const name of archive.targets.keys()) {
     const subject = `old points on ${name}`;
     let loss = await lossOn(archive, name);
-    if (loss !== null && Math.abs(clock.now() - loss.triedAt) >= DAY_MS) {
+    if (loss !== null && isDue(loss, clock.now())) {
       // A target that fails has an alert of its own.
       await mendCatalog(archive, name).catch(survivable);
       loss = await lossOn(archive, name);
     }
     if (loss === null) monitor.clear(subject);
-    else monitor.raise(subject, lossText(loss.reason));
+    else monitor.raise(subject, lossText(loss.reason, loss.triedAt > 0));
   }
 }

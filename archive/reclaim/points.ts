@@ -10,6 +10,7 @@
 import { bytesOfText } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { PointHead } from "../catalog/documents.ts";
+import { gapKey } from "../catalog/gaps.ts";
 import { baseFor, isOriginal, recordsAt } from "../catalog/merge.ts";
 import { isLost, readSegment, type Segment } from "../catalog/objects.ts";
 import {
@@ -135,6 +136,8 @@ export async function removeSuperseded(remover: Remover, name: string): Promise<
     ...listed.filter(isOld),
     ...superseded.filter(({ nr }) => isFree(nr)).map((s) => s.key),
     ...[...shelf.voided].filter((nr) => base !== null && isFree(nr)).map(voidKey),
+    ...shelf.gaps.filter(({ to }) => base && (base.head.merged!.retired || to <= base.head.time))
+      .map(gapKey),
   ];
   if (keys.length > 0) {
     for (const segment of segmentsOf(base!.head)) await readSegment(target, segment);
@@ -157,10 +160,14 @@ export const GIVE_UP =
   "`scoutfs archive reclaim --give-up-points` drops the points that are not whole";
 
 /** What an administrator can do about a kept point that is damaged or missing. */
-export const lossText = (reason: string): string =>
-  `${UNREADABLE}: ${reason}: run \`scoutfs archive verify\` once; if it cannot repair this, ${GIVE_UP}`;
+export function lossText(reason: string, wasRepairTried: boolean): string {
+  const advice = wasRepairTried
+    ? "a repair has failed; unless a target that is away has the point,"
+    : "run `scoutfs archive verify` once; if it cannot repair this,";
+  return `${UNREADABLE}: ${reason}: ${advice} ${GIVE_UP}`;
+}
 
-export function unreadableCatalog(e: FsError): FsError {
+export function unreadableCatalog(e: FsError, wasRepairTried: boolean): FsError {
   const away = `${UNREADABLE}: ${e.message}: reclaiming goes on once every target answers`;
-  return new FsError(e.errno, isLost(e) ? lossText(e.message) : away);
+  return new FsError(e.errno, isLost(e) ? lossText(e.message, wasRepairTried) : away);
 }

@@ -16,6 +16,7 @@ import { Copies } from "../agent/copies.ts";
 import { type Agent, agentOf } from "../agent/destinations.ts";
 import { mendIncomplete } from "../agent/verify.ts";
 import { Chain } from "../catalog/chain.ts";
+import { lacking } from "../catalog/heads.ts";
 import { merge } from "../catalog/merge.ts";
 import { isLost } from "../catalog/objects.ts";
 import { readShelf, type Shelf } from "../catalog/shelf.ts";
@@ -25,7 +26,7 @@ import { unreadable } from "../restore/sources.ts";
 import { requireSteadyClock, SKEW_MS, trustClock } from "../state/clock.ts";
 import { Condemned, type Sentence, shortGraceMs } from "../state/condemned.ts";
 import type { Archive } from "../state/home.ts";
-import { forgetLosses } from "../state/losses.ts";
+import { forgetLosses, lostTipsOn } from "../state/losses.ts";
 import { requireOwned } from "../state/ownership.ts";
 import type { Term } from "../state/term.ts";
 import { type Unwritten, writeOrRehearsePoint } from "./fresh_point.ts";
@@ -170,13 +171,13 @@ class Pass {
       for (const name of agent.targets.keys()) await mendCatalog(agent, name);
       return await this.#readCatalog();
     }).catch((e) => {
-      throw unreadableCatalog(unreadable(e));
+      throw unreadableCatalog(unreadable(e), !dryRun);
     });
     if (!dryRun) await retag(agent.volume, this.needs.untagged);
     const stock = await Stock.take(agent, await Copies.of(agent), agent.targets.keys());
     // One that was unmounted meanwhile has listed nothing.
     await this.#requireTargets();
-    if (!dryRun) await forgetLosses(agent);
+    if (!dryRun) await forgetLosses(agent, unwritten !== null);
     for (const id of this.#removing.keys()) stock.get(id);
     const judging = {
       now,
@@ -207,9 +208,12 @@ class Pass {
     for (const target of agent.targets.values()) {
       const tip = catalog.targets.includes(target.name) && await Chain.tipOf(agent, target.name);
       const shelf = await readShelf(target, agent.id);
-      if (tip && !shelf.live.some(({ head }) => head.id === tip)) {
+      // A target that takes no point takes no repair, and a former tip must not keep it full.
+      const former = this.#unwritten ? [] : await lostTipsOn(agent, target.name);
+      const [lost] = lacking(shelf, former.concat(tip || []));
+      if (lost !== undefined) {
         throw shelf.unreadable.at(-1)?.error ??
-          new DamageError(`target ${target.name}: point ${tip} is lost`);
+          new DamageError(`target ${target.name}: point ${lost} is lost`);
       }
       shelves.push(shelf);
     }

@@ -9,6 +9,7 @@ import { ROOT_INO } from "../../format/constants.ts";
 import { textOfBytes } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { PointHead } from "../catalog/documents.ts";
+import { type Gap, gapKey } from "../catalog/gaps.ts";
 import { InodeSet } from "../catalog/inode_set.ts";
 import { parseJson, readSegment, type Segment } from "../catalog/objects.ts";
 import { type InodeRecord, isRecord } from "../catalog/record.ts";
@@ -63,6 +64,8 @@ export class History {
   points: Point[] = [];
   /** Why a point that is newer than all of `points` may be missing. */
   lostEnd: string | null = null;
+  /** By key: targets have the same. */
+  readonly gaps = new Map<string, Gap>();
   /** By era: the inodes of its newest point. */
   readonly alive = new Map<number, InodeSet>();
 
@@ -177,6 +180,7 @@ export class History {
     const shelf = await readShelf(target, archive).catch((e) => fail(e, true));
     if (shelf === undefined) return false;
     for (const { error, nr } of shelf.unreadable) fail(error, nr === shelf.lastNr);
+    for (const gap of shelf.gaps) this.gaps.set(gapKey(gap), gap);
     for (const { head } of shelf.live) {
       const key = [
         head.id,

@@ -2,6 +2,7 @@
 
 import { EINVAL } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { gapText } from "../catalog/gaps.ts";
 import type { ArchiveEnv } from "../env.ts";
 import type { Archive } from "../state/home.ts";
 import { foreignSources } from "./adopt.ts";
@@ -31,6 +32,12 @@ async function planAll(planning: Planning, paths: readonly string[]): Promise<nu
   }
   const damages = new Set(used.values().map((point) => point.damage));
   if ((at ?? Infinity) > (history.points.at(-1)?.time ?? 0)) damages.add(history.lostEnd);
+  const time = history.points.findLast((point) => used.has(point))?.time ?? null;
+  // Another target may have a whole point within the gap.
+  const gap = history.gaps.values().find(({ from, to }) =>
+    at !== undefined && from < at && at < to && (time ?? 0) <= from
+  );
+  if (gap !== undefined) damages.add(`${gapText(gap)}, and with them renames and deletions`);
   for (const damage of damages) {
     if (damage !== null) {
       tell({ kind: "damage", path: null, message: `files may be missing or old: ${damage}` });
@@ -39,7 +46,7 @@ async function planAll(planning: Planning, paths: readonly string[]): Promise<nu
   if (history.points.length === 0) {
     tell({ kind: "note", path: null, message: "no catalog was found: only the packs are used" });
   }
-  return history.points.findLast((point) => used.has(point))?.time ?? null;
+  return time;
 }
 
 /** The records come before the files, which can then be staged and released at once. */

@@ -1,5 +1,6 @@
 /** What the archive has of one path. */
 
+import { gapText } from "../catalog/gaps.ts";
 import { type InodeRecord, timeOf } from "../catalog/record.ts";
 import type { ArchiveEnv } from "../env.ts";
 import { isDirectory, isFile, millisecondsOf } from "../state/inodes.ts";
@@ -67,6 +68,12 @@ export async function versionsOf(
       const mtime = millisecondsOf(timeOf(record.mtime));
       versions.push({ time, until, type: typeOf(record), size, mtime, uid, restorable, packs });
     }
+  }
+  const times = versions.flatMap(({ time, until }) => [time, until ?? Infinity]);
+  for (const gap of inventory.history.gaps.values()) {
+    if (!times.some((time) => gap.from < time && time <= gap.to)) continue;
+    const message = `${gapText(gap)}: what changed then is listed too late, or not at all`;
+    tell({ kind: "note", path: null, message });
   }
   return versions;
 }

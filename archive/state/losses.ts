@@ -9,6 +9,10 @@ export interface Loss {
   readonly reason: string;
   /** When a repair was tried last; 0: never. */
   readonly triedAt: number;
+  /** When the first of these repairs failed. */
+  readonly since?: number | undefined;
+  /** Points that were the newest and may be lost. No later head tells of them. */
+  readonly tips?: readonly string[] | undefined;
 }
 
 const keyOf = async ({ home }: Archive, name: string): Promise<string> =>
@@ -23,6 +27,13 @@ export async function noteLoss(archive: Archive, name: string, loss: Loss | null
   await archive.home.set(await keyOf(archive, name), loss);
 }
 
-export async function forgetLosses(archive: Archive): Promise<void> {
-  for (const name of archive.targets.keys()) await noteLoss(archive, name, null);
+export const lostTipsOn = async (archive: Archive, name: string): Promise<readonly string[]> =>
+  (await lossOn(archive, name))?.tips ?? [];
+
+/** `keepsTips`: no repair of these could be tried. */
+export async function forgetLosses(archive: Archive, keepsTips: boolean): Promise<void> {
+  for (const name of archive.targets.keys()) {
+    if (keepsTips && (await lostTipsOn(archive, name)).length > 0) continue;
+    await noteLoss(archive, name, null);
+  }
 }

@@ -190,7 +190,7 @@ Deno.test("nothing goes while a kept point cannot be read; it goes on when that 
     const y = start.fork();
     await harm(y);
     await y.assertRefused(
-      /the catalog cannot be read, so nothing is removed: target [ab]: .*run `scoutfs archive verify`/,
+      /the catalog cannot be read, so nothing is removed: target [ab]: .*a repair has failed/,
     );
     await y.verify();
     for (let day = 0; day <= KEEP; day++) await y.days(1).catch(() => assert.ok(y.has(pack)));

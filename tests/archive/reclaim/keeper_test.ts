@@ -47,7 +47,10 @@ Deno.test("a keeper that never reclaims alerts too, until clock and catalog are 
   await rig.whileRunning(async ({ alerts }) => {
     await rig.sleep(30_000);
     assert.match(alerts.get("clock")!, /the clock is 365 days after .* --trust-clock/);
-    assert.match(alerts.get("old points on a")!, /0000000001 has a wrong checksum: run/);
+    assert.match(
+      alerts.get("old points on a")!,
+      /0000000001 has a wrong checksum: a repair has failed/,
+    );
     a.objects.set(head, sound);
     await trustClock(await rig.archive(), rig.now += DAY_MS);
     await rig.sleep(30_000);

@@ -9,8 +9,10 @@ import { readShelf } from "../../../archive/catalog/shelf.ts";
 import { TargetError } from "../../../archive/errors.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { type GivenUp, giveUpPoints } from "../../../archive/reclaim/give_up.ts";
-import { mendCatalog } from "../../../archive/reclaim/mend_catalog.ts";
+import { mendCatalog, watchCatalog } from "../../../archive/reclaim/mend_catalog.ts";
 import { verifyDue } from "../../../archive/reclaim/scrub.ts";
+import { drain } from "../../../archive/reclaim/drain.ts";
+import { versionsOf } from "../../../archive/restore/versions.ts";
 import { adopt } from "../../../archive/restore/adopt.ts";
 import { openArchive } from "../../../archive/state/home.ts";
 import { before, GRACE, KEEP, Yard } from "./yard.ts";
@@ -40,11 +42,23 @@ async function begin(names: string[]) {
   return { start: y, pack, times };
 }
 
+/** A `?` follows those of a restore that told of damage. */
 async function namesAt(y: Yard, times: number[], target: string): Promise<string> {
   const names: string[] = [];
-  for (const time of times) names.push(...Object.keys(await y.textsAt(time, [target])));
+  for (const at of times) {
+    const fork = y.fork();
+    fork.lose();
+    const problems = await fork.restore({ all: true, at }, fork.env({ targets: [target] }));
+    for (const name of Object.keys(fork.places)) if (name !== target) delete fork.places[name];
+    names.push(
+      ...Object.keys(await fork.texts()),
+      ...problems.map((p) => p === "damage" ? "?" : p),
+    );
+  }
   return names.join("");
 }
+
+const GAP = "0?0?0?0?";
 
 const problems = async (y: Yard) => (await archiveStatus(await y.open())).catalogProblems.join();
 
@@ -60,7 +74,8 @@ async function giveUp(y: Yard, dryRun = false, env = y.env()): Promise<GivenUp[]
   return all;
 }
 
-const ADVICE = /nothing is removed: target a: .*archive verify.*reclaim --give-up-points/;
+const ADVICE = /nothing is removed: target a: .*a repair has failed.*reclaim --give-up-points/;
+const FIRST_ADVICE = /nothing is removed: target a: .*archive verify.*reclaim --give-up-points/;
 
 Deno.test("whoever finds a lost point, status and an alert tell of it until it has expired", async () => {
   const { start } = await begin(["a"]);
@@ -78,7 +93,9 @@ Deno.test("whoever finds a lost point, status and an alert tell of it until it h
     assert.equal(await problems(y), "");
     harm(y, "a");
     await find(y);
-    assert.match(await problems(y), ADVICE);
+    // Only the writer of a point tries no repair.
+    assert.match(await problems(y), i === 2 ? FIRST_ADVICE : ADVICE);
+    assert.equal((await problems(y)).includes("verify"), i === 2);
     assert.match(await alerts(y), ADVICE);
     y.now += (KEEP - 1) * DAY_MS;
     assert.match(await alerts(y), ADVICE);
@@ -140,7 +157,7 @@ Deno.test("a head whose point no other target has is not voided by the repair of
 Deno.test("points are given up on demand; whole ones stay, and reclaiming goes on", async () => {
   const { start, pack, times } = await begin(["a"]);
   const segment: Harm = (y) => y.places.a.spoil(y.keys("catalog/segments/").at(-6)!);
-  const left = ["0000", "0000", "0000", "0122", null, null, "0000"];
+  const left = [GAP, GAP, GAP, "012?2?", null, null, GAP];
   for (const [i, harm] of [...Object.values(HARMS), segment].entries()) {
     const y = start.fork();
     harm(y, "a");
@@ -187,7 +204,7 @@ Deno.test("repairing and giving up go on after a crash at any store", async () =
       await y.reclaim();
       assert.deepEqual([y.has(pack), await namesAt(y, times, "a")], [
         false,
-        names.length > 1 ? "0123" : "0000",
+        names.length > 1 ? "0123" : GAP,
       ], `store ${nth}`);
     }
   }
@@ -246,4 +263,89 @@ Deno.test("no point is given up because its copying failed once", async () => {
   await assert.rejects(giveUp(y, false, y.env({ step })), /no point is given up: .*no answer/);
   assert.deepEqual(await giveUp(y), []);
   assert.equal(await namesAt(y, times, "a"), "0123");
+});
+
+Deno.test("a newest head that has vanished is copied back, whoever meets it first", async () => {
+  const { start, times } = await begin(["a", "b"]);
+  const finders: ((y: Yard) => Promise<unknown>)[] = [
+    (y) => y.reclaim(),
+    (y) => y.point().then(() => y.reclaim()),
+    (y) => y.point().then(() => alerts(y)),
+    async (y) => {
+      await y.point();
+      y.places.b.fault = "away";
+      await assert.rejects(mendCatalog(await y.open(), "a"), /target b: it is away/);
+      y.places.b.fault = null;
+      await y.reclaim();
+    },
+    async (y) => {
+      y.places.a.fault = "full";
+      await y.reclaim();
+      assert.equal(y.keys("packs/").length, 1, "the dead pack has gone");
+      y.places.a.fault = null;
+      await y.reclaim();
+    },
+  ];
+  for (const [i, find] of finders.entries()) {
+    const y = start.fork();
+    y.places.a.objects.delete(headOf(y, "a", -1));
+    await find(y);
+    assert.deepEqual([await namesAt(y, times, "a"), await problems(y)], ["0123", ""], `${i}`);
+  }
+});
+
+Deno.test("a vanished newest head that no target has holds up no reclaiming", async () => {
+  const { start: y, pack } = await begin(["a"]);
+  y.places.a.objects.delete(headOf(y, "a", -1));
+  await y.reclaim();
+  assert.deepEqual([y.has(pack), await problems(y)], [false, ""]);
+});
+
+/** On `a`, the points of the names 1 to 3 are not whole, and a new base has 4. */
+async function beginAnew(names: string[]) {
+  const { start: y, times } = await begin(names);
+  y.use("a");
+  y.places.a.spoil(y.keys("catalog/segments/").at(-6)!);
+  y.move("3", "4");
+  await mendCatalog(await y.open({ targets: ["a"] }), "a");
+  return { y, times: [...times, y.now] };
+}
+
+Deno.test("the points behind one that is lost on both targets are copied all the same", async () => {
+  const { start: y, times } = await begin(["a", "b"]), lost = y.keys("catalog/segments/").at(-6)!;
+  for (const name of ["a", "b"]) y.places[name].spoil(lost);
+  const heads = [headOf(y, "a", -3)];
+  await y.verify();
+  for (const nr of [4, 5]) {
+    y.move(`${nr - 1}`, `${nr}`);
+    times.push(await y.run());
+  }
+  for (const key of [...heads, headOf(y, "a", -2)]) y.places.a.objects.delete(key);
+  await y.verify();
+  assert.equal(await namesAt(y, times.slice(-2), "a"), "45");
+});
+
+Deno.test("restore and versions tell of points that were given up, also after a drain", async () => {
+  const { y, times } = await beginAnew(["a", "b"]), notes: string[] = [];
+  y.drop("catalog/", "b");
+  await giveUp(y);
+  assert.equal(await namesAt(y, times, "a"), `${GAP}4`);
+  await versionsOf(y.env(), "4", ({ message }) => notes.push(message));
+  assert.match(notes.join(), /^the points between .* were given up: .* listed too late[^:]*$/);
+  await versionsOf(y.env(), "x", assert.fail as () => void);
+  y.use("b");
+  assert.deepEqual((await drain(await y.open(), { target: "a" }))!.left, []);
+  assert.equal(await namesAt(y, times, "b"), `${GAP}4`);
+  assert.deepEqual(y.keys("catalog/points/gap"), []);
+});
+
+Deno.test("a repair that failed is tried again soon, then less and less often", async () => {
+  const { start: y } = await begin(["a"]), hours: number[] = [];
+  spoil(-3)(y, "a");
+  await mendCatalog(await y.open(), "a");
+  for (let hour = 1; hour <= 80; hour++) {
+    y.now += 3_600_000;
+    await watchCatalog(await y.open({ step: before(/^a: /, () => hours.push(hour)) }));
+  }
+  assert.deepEqual(hours, [1, 2, 4, 8, 16, 32, 56, 80]);
 });

@@ -48,7 +48,7 @@ Deno.test("a segment that another target has is copied by verify, reclaim and th
 Deno.test("a segment that no target has is bad until it expires", async () => {
   const [y, segment] = await begin(), { catalog } = y.policy;
   for (const place of Object.values(y.places)) place.spoil(segment);
-  await y.assertRefused(/verify` once; if it cannot repair this, .*--give-up-points/);
+  await y.assertRefused(/a repair has failed; .*--give-up-points/);
   assert.deepEqual([await verified(y), await verified(y)], ["bad,bad", "bad,bad"]);
   y.now += 2000;
   y.set({ catalog: { ...catalog, keepMs: 1000 } });
