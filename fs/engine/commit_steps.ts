@@ -124,25 +124,13 @@ export class CommitSteps {
     this.#sliceEnd = this.env.clock.now() + SLICE_MS;
   }
 
-  /**
-   * Returns what waits for the flush of the data device, and repeats it when called again; null if
-   * none is needed. A slow device flushes while the metadata is written.
-   */
-  beginDataFlush(): (() => Promise<void>) | null {
-    const { dirtyData } = this.env;
-    if (!dirtyData.isUnflushed) return null;
-    const begun = dirtyData.writesDirectly ? [] : [dirtyData.flush()];
-    begun[0]?.catch(() => {}); // Looked at by the caller.
-    return () => begun.pop() ?? dirtyData.flush();
-  }
-
   /** Flushes the data device while the own server is at work. */
-  async keepPromise(flush: () => Promise<void>): Promise<void> {
+  async keepPromise(): Promise<void> {
     // The message is sent when this turn ends.
     await sleep(this.env.clock, 0);
     let flushed = false;
     try {
-      await flush();
+      await this.env.dirtyData.flush();
       flushed = true;
     } finally {
       this.env.flushPact?.end(flushed);

@@ -92,6 +92,11 @@ export class DirtyData {
     return this.#flushed < this.#written;
   }
 
+  /** Writes that have succeeded. */
+  get written(): number {
+    return this.#written;
+  }
+
   get writesDirectly(): boolean {
     return this.#queue.writesDirectly;
   }

@@ -7,15 +7,15 @@
  *
  * Invariants:
  * - Holds are taken only while open or draining, and an operation applies in the same turn of the
- *   event loop, so everything a commit finds belongs together. Draining writes the file data that has
- *   gathered, so that a slow or silent data device holds up no change. Items do not change from
- *   "writing" to the next "open"; reading goes on, and writes are deferred (deferred_writes.ts).
+ *   event loop, so everything a commit finds belongs together. Items do not change while "writing"
+ *   or "reopening"; reading goes on, and writes are deferred (deferred_writes.ts). A commit whose
+ *   data device falls silent goes back to draining (commit_data.ts).
  * - Order on the devices: file data and metadata blocks, a flush of both, then the super write that is
  *   the commit point (transactions-and-logs §2 R3), by the server after COMMIT_LOG_TREES. Both
  *   devices are flushed before that message, unless the server runs in this process
  *   (`ServerLink.ownServer`): that flushes the metadata device itself between receiving the message
- *   and writing the super, and waits there for our flush of the data device, which goes on
- *   meanwhile (io/flush_pact.ts).
+ *   and writing the super, and waits there for our flush of a data device that is called directly,
+ *   which goes on meanwhile (io/flush_pact.ts).
  * - The next transaction's blocks are used after GET_LOG_TREES is answered, which an own server
  *   gets together with COMMIT_LOG_TREES, to be done in this order by one server commit
  *   (transactions-and-logs §28 point 8).
@@ -56,6 +56,7 @@ import { type AllocTree, ListAllocator } from "../trees/meta_alloc.ts";
 import type { HoldOptions, Op, Transactions } from "./op.ts";
 import type { Roots } from "./roots.ts";
 import { appendSrch } from "../trees/srch_file.ts";
+import { CommitData, type Freezing } from "./commit_data.ts";
 import { type CommitEnv, CommitSteps } from "./commit_steps.ts";
 import { SyncLoop } from "./sync_loop.ts";
 import { Room } from "./trans_room.ts";
@@ -122,6 +123,8 @@ interface Cycle {
   readonly itemsClean: Milestone;
   /** The next transaction is open. */
   readonly opened: Milestone;
+  /** Items can change again: in the next transaction, or in this one. */
+  thawed: Milestone;
   /** Somebody waits for the next transaction. */
   wanted: boolean;
 }
@@ -172,12 +175,14 @@ export class Trans implements Transactions {
   #endPause: () => void = () => {};
   readonly #writer: BlockWriter;
   readonly #steps: CommitSteps;
+  readonly #data: CommitData;
   readonly #syncLoop = new SyncLoop();
   #drain: (() => Promise<void>) | null = null;
 
   constructor(private readonly env: TransEnv) {
     this.#writer = new BlockWriter(env.cache);
     this.#steps = new CommitSteps(env, this);
+    this.#data = new CommitData(env, this.#steps);
     this.lock = new TransLock(env.locks, env.clock);
     env.locks.onLoseTransactions = (release) => this.#endForWalk(release);
     env.link.setHandler(CMD_SYNC_LOG_TREES, (_payload, respond) => {
@@ -244,7 +249,7 @@ export class Trans implements Transactions {
       if (this.#state === "dead") throw errnoError(ENOLINK);
       assert(this.#cycle !== null, "a hold before the first transaction is open");
       this.#want(this.#cycle);
-      op.waitPinned(this.#cycle.opened.promise);
+      op.waitPinned(this.#cycle.thawed.promise);
     }
     const { applied } = this.env.deferred;
     if (applied !== null && !op.passesDeferred) op.wait(applied);
@@ -440,7 +445,7 @@ export class Trans implements Transactions {
     const error = errnoError(ENOLINK);
     const cycle = this.#cycle;
     if (cycle !== null) {
-      for (const g of [cycle.durable, cycle.itemsClean, cycle.opened]) {
+      for (const g of [cycle.durable, cycle.itemsClean, cycle.opened, cycle.thawed]) {
         g.fail(error);
       }
     }
@@ -477,11 +482,11 @@ export class Trans implements Transactions {
       durable: new Milestone(),
       itemsClean: new Milestone(),
       opened: new Milestone(),
+      thawed: new Milestone(),
       wanted: false,
     };
     this.#cycle = cycle;
-    const { isDirty, isUnflushed, writesDirectly } = this.env.dirtyData;
-    const isQueued = (isDirty || isUnflushed) && !writesDirectly;
+    const isQueued = this.#data.isPending && !this.env.dirtyData.writesDirectly;
     const overlaps = isQueued && this.#syncLoop.continues(this.env.clock.now(), this.holds);
     this.#state = isQueued && !overlaps ? "draining" : "writing";
     this.#clearDeadline();
@@ -508,11 +513,9 @@ export class Trans implements Transactions {
     // The operation that asked may still be running.
     await null;
     this.#steps.beginSlice();
-    const { wrote, flushData } = await this.#writeBoth(overlaps);
-    const promised = env.link.ownServer && env.flushPact !== undefined ? flushData : null;
-    if (flushData !== null && promised === null) {
-      await this.#steps.run("flushing the data device", flushData);
-    }
+    const wrote = await this.#writeBoth(cycle, overlaps);
+    const promised = env.dirtyData.isUnflushed && env.link.ownServer && env.flushPact !== undefined;
+    if (!promised) await this.#data.finish();
     if (wrote && !env.link.ownServer) {
       await this.#steps.run("flushing the metadata device", () => env.cache.queue.flush());
     }
@@ -532,6 +535,7 @@ export class Trans implements Transactions {
     else this.#install(next);
     this.#cycle = null;
     cycle.opened.pass();
+    cycle.thawed.pass();
   }
 
   /** `opened`: the answer to a request that went with the commit. */
@@ -546,28 +550,30 @@ export class Trans implements Transactions {
     });
   }
 
-  /** Writes file data and metadata: in this order, or at the same time. */
-  async #writeBoth(
-    overlaps: boolean,
-  ): Promise<{ wrote: boolean; flushData: (() => Promise<void>) | null }> {
-    if (overlaps) this.env.dirtyData.hurry();
-    const early = overlaps ? await this.#writeMetadata() : null;
-    await this.#writeData();
-    const flushData = this.#steps.beginDataFlush();
-    return { wrote: early ?? await this.#writeMetadata(), flushData };
+  /** Writes file data and metadata; returns whether there was any metadata. */
+  async #writeBoth(cycle: Cycle, overlaps: boolean): Promise<boolean> {
+    if (overlaps) {
+      this.env.dirtyData.hurry();
+      return (await Promise.all([this.#data.finish(), this.#writeMetadata()]))[1];
+    }
+    if (this.#state === "draining") await this.#data.drain(this.#freezing(cycle));
+    else await this.#data.write();
+    return await this.#writeMetadata();
   }
 
-  /** Ends in the state "writing", with all file data written and no write in flight. */
-  async #writeData(): Promise<void> {
-    const { dirtyData } = this.env;
-    const write = () => dirtyData.write(() => this.#steps.slice());
-    if (this.#state === "draining") {
-      if (dirtyData.isDirty) await this.#steps.run("writing file data", write);
-      else await this.#steps.run("flushing the data device", () => dirtyData.flush());
-      this.checkAlive();
-      this.#state = "writing";
-    }
-    while (dirtyData.isDirty) await this.#steps.run("writing file data", write);
+  #freezing(cycle: Cycle): Freezing {
+    return {
+      freeze: () => {
+        this.checkAlive();
+        this.#state = "writing";
+      },
+      thaw: () => {
+        if (this.#state === "dead") return;
+        this.#state = "draining";
+        cycle.thawed.pass();
+        cycle.thawed = new Milestone();
+      },
+    };
   }
 
   /** Whether there was any block to write. */
@@ -634,10 +640,10 @@ export class Trans implements Transactions {
    */
   async #commitLogTrees(
     lt: LogTrees,
-    promised: (() => Promise<void>) | null,
+    promised: boolean,
   ): Promise<{ opened: Promise<LogTrees> | null }> {
     const { link, flushPact } = this.env;
-    if (promised !== null) flushPact?.promise();
+    if (promised) flushPact?.promise();
     // On small devices a pool is flagged long before it runs out.
     const lacksData = lt.dataAvail.isLow && lt.dataAvail.totalLen < DATA_REFILL_BLOCKS / 4;
     // A repetition stays paired, whoever leads now: it may need the second answer as its proof.
@@ -648,7 +654,7 @@ export class Trans implements Transactions {
     committed.catch(() => {}); // Looked at below.
     const opened = paired ? this.#getLogTrees() : null;
     opened?.catch(() => {}); // Looked at below, or in the next step.
-    if (promised !== null) await this.#steps.keepPromise(promised);
+    if (promised) await this.#steps.keepPromise();
     if (opened === null) {
       await committed;
       return { opened };

@@ -2,7 +2,8 @@
  * How file data is flushed beside the metadata of the same commit when the server runs in this
  * process: the mount tells the server of the commit first and flushes the data device then, while the
  * server writes and flushes its blocks. The server waits for that before its super write, which makes
- * both valid. So a commit waits for two flushes one after the other, not for three.
+ * both valid. So a commit waits for two flushes one after the other, not for three. Only for
+ * a device that is called directly: one that fell silent would stop the commits of all mounts.
  *
  * Two numbers in the gate's memory: commits whose data was promised, and the last of them whose
  * flush ended, negative if it failed. After a failure the server commits nothing until the mount,

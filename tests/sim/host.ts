@@ -81,11 +81,13 @@ export class SimHost {
     this.kernel = new Kernel(reactor, release);
     const superBlock = new SmallBlocks(cluster.meta, FSID).readSuper();
     const meta = new HostDevice(cluster.meta, this), data = new HostDevice(cluster.data, this);
+    // Now and then a path fails over: long enough for a commit to let changes go on.
+    const dataMs = () => node.random.oneIn(200) ? 2000 : this.diskMs * 10 || 5;
     this.fs = new MountedFs({
       meta,
       data,
       metaQueue: node.newQueue(meta, reactor, () => this.diskMs || 1),
-      dataQueue: node.newQueue(data, reactor, () => this.diskMs * 10 || 5),
+      dataQueue: node.newQueue(data, reactor, dataMs),
       superBlock,
       rid: node.rid,
       link: this.#judged(node.client),

@@ -231,6 +231,46 @@ Deno.test("a silent data device holds up only who needs it; memory stays bounded
   await m.unmount();
 });
 
+for (const kind of ["write", "flush"] as const) {
+  Deno.test(`changes go on when a commit's last ${kind} of data gets no answer`, async () => {
+    const flushPact = { promise: () => assert.fail("the server would wait"), end() {} };
+    const { cluster, m, ino, data } = await mounted({ flushPact });
+    for (const dev of [cluster.meta, cluster.data]) dev.startRecording();
+    await put(m, ino, 0, filled(4096, 1));
+    const first = data.stall(["write"]), synced = m.sync();
+    await idle();
+    await put(m, ino, 4096, filled(4096, 1));
+    first();
+    const resume = data.stall([kind]);
+    await idle();
+    await put(m, ino, 8192, filled(4096, 1));
+    const made = newFile(m, "made meanwhile");
+    assert.ok(await waits(made));
+    await cluster.timers.advance(1000);
+    assert.ok(!await waits(made) && await waits(synced));
+    resume();
+    await synced;
+    same(await afterPowerCut(cluster, ino), filled(12_288, 1));
+  });
+}
+
+Deno.test("a commit ends although every flush is slow and a writer never pauses", async () => {
+  const { cluster, m, ino, data } = await mounted();
+  await put(m, ino, 0, filled(4096, 1));
+  let resume = data.stall(["flush"]), isSynced = false;
+  void m.sync().then(() => isSynced = true);
+  for (let flushes = 1; !isSynced; flushes++) {
+    assert.ok(flushes < 8, "it is thawed again and again");
+    await idle();
+    await put(m, ino, flushes * 4096, filled(4096, 1));
+    await cluster.timers.advance(3000);
+    resume();
+    resume = data.stall(["flush"]);
+  }
+  resume();
+  await m.unmount();
+});
+
 Deno.test("writers go on during a commit; attributes are at once what they will be", async () => {
   const { cluster, m, ino } = await mounted();
   await put(m, ino, 0, filled(5000, 1));

@@ -1,0 +1,71 @@
+/**
+ * The file data of a commit (trans.ts): written and flushed so that a slow or silent data device holds
+ * up no other change.
+ *
+ * Invariants:
+ * - `drain` ends with the transaction frozen, all data durable and no write in flight.
+ * - Nothing of the transaction's metadata is written before that, so it can be thawed.
+ */
+
+import type { CommitEnv, CommitSteps } from "./commit_steps.ts";
+
+/** A device that ends nothing for so long counts as silent. Doubled each time, so that commits end. */
+const PATIENCE_MS = 500;
+
+/** Stops changes of items, and lets them join the commit again. */
+export interface Freezing {
+  freeze(): void;
+  thaw(): void;
+}
+
+export class CommitData {
+  constructor(private readonly env: CommitEnv, private readonly steps: CommitSteps) {}
+
+  /** Something is unwritten or unflushed. */
+  get isPending(): boolean {
+    return this.env.dirtyData.isDirty || this.env.dirtyData.isUnflushed;
+  }
+
+  /** First what has gathered, while changes go on; then, frozen, what they have added. */
+  async drain(trans: Freezing): Promise<void> {
+    let patience = PATIENCE_MS;
+    await this.#step();
+    for (trans.freeze(); this.isPending; trans.freeze()) {
+      using _ = this.#whenSilent(patience, () => {
+        patience *= 2;
+        trans.thaw();
+      });
+      await this.#step();
+    }
+  }
+
+  /** For a frozen transaction: leaves the flush. */
+  async write(): Promise<void> {
+    while (this.env.dirtyData.isDirty) await this.#step();
+  }
+
+  /** For a frozen transaction. */
+  async finish(): Promise<void> {
+    while (this.isPending) await this.#step();
+  }
+
+  #step(): Promise<void> {
+    const { env: { dirtyData }, steps } = this;
+    return dirtyData.isDirty
+      ? steps.run("writing file data", () => dirtyData.write(() => steps.slice()))
+      : steps.run("flushing the data device", () => dirtyData.flush());
+  }
+
+  #whenSilent(ms: number, act: () => void): Disposable {
+    const { clock, dirtyData } = this.env;
+    const watch = () => {
+      const { written } = dirtyData;
+      return clock.setTimer(ms, () => {
+        if (dirtyData.written === written) act();
+        else timer = watch();
+      });
+    };
+    let timer = watch();
+    return { [Symbol.dispose]: () => clock.clearTimer(timer) };
+  }
+}
