@@ -80,6 +80,24 @@ for (const method of ["auto", "aio", "threads"]) {
   );
 }
 
+slowTest(
+  "requests that the kernel splits for lack of huge pages do not overfill a silent device's queue",
+  `
+  # PR_SET_THP_DISABLE
+  python3 -c 'import ctypes, os, sys; assert ctypes.CDLL(None).prctl(41, 1, 0, 0, 0) == 0
+os.execvp(sys.argv[1], sys.argv[1:])' scoutfs mount -o $OPTIONS $DATA "$MNT"
+  head -c 16M /dev/zero >"$MNT/cold"; sync "$MNT/cold"
+  kill -STOP $data_disk
+  dd if=/dev/zero of="$MNT/new" bs=1M count=200 status=none & writer=$!
+  eventually '[ $(stat -c %s "$MNT/new") -ge $((64 << 20)) ]'
+  dd if="$MNT/cold" of=/dev/null bs=1M iflag=direct status=none & reader=$!
+  eventually '[ $(in_flight $DATA reads) -gt 0 ]'
+  mkdir "$MNT/made"
+  kill -CONT $data_disk; wait $reader; wait $writer
+  down
+`,
+);
+
 for (
   const end of [
     "kill -9 $pid",

@@ -5,27 +5,35 @@
 
 import { SM_SIZE } from "../../../format/constants.ts";
 import type { BlockDevice } from "../device.ts";
+import { PAGE } from "../memory.ts";
 
 export interface Depth {
   readonly requests: number;
   /** The kernel splits what is larger. */
   readonly requestBytes: number;
+  /** And what is larger than this, unless its pages happen to be neighbours in memory. */
+  readonly scatteredBytes: number;
 }
 
 /** For image files and where sysfs does not tell; also the most that is used. */
-const MOST: Depth = { requests: 128, requestBytes: 1 << 20 };
+const MOST = { requests: 128, requestBytes: 1 << 20 };
 const LEAST_REQUESTS = 4;
 
 /** `share`: the part of the kernel's queue that this user of the device may fill. */
 export function depthOf(dev: BlockDevice, share: number): Depth {
   const setting = (name: string) => (dev.isBlockDevice ? queueSetting(dev, name) : 0) || Infinity;
-  const requests = Math.min(MOST.requests, Math.floor(setting("nr_requests") * share));
-  const bytes = Math.min(MOST.requestBytes, setting("max_sectors_kb") * 1024);
-  return {
-    requests: Math.max(LEAST_REQUESTS, requests),
-    requestBytes: Math.max(SM_SIZE, bytes - bytes % SM_SIZE),
-  };
+  const shared = Math.min(MOST.requests, Math.floor(setting("nr_requests") * share));
+  const requests = Math.max(LEAST_REQUESTS, shared);
+  const scatteredBytes = Math.min(MOST.requestBytes, setting("max_segments") * PAGE);
+  // A transfer fits into the quarter of the queue that reads and writes leave to each other.
+  const fitting = scatteredBytes * Math.floor(requests / 4);
+  const bytes = Math.min(MOST.requestBytes, fitting, setting("max_sectors_kb") * 1024);
+  return { requests, requestBytes: Math.max(SM_SIZE, bytes - bytes % SM_SIZE), scatteredBytes };
 }
+
+/** The places in the kernel's queue that a transfer may take. */
+export const placesOf = (depth: Depth, bytes: number): number =>
+  Math.max(1, Math.ceil(bytes / depth.scatteredBytes));
 
 /** 0: unknown. A partition has the queue of its disk. */
 function queueSetting(dev: BlockDevice, name: string): number {

@@ -3,8 +3,8 @@
  * AIO; AIO also reads where io_uring is off, and threads do what the kernel offers no way for.
  *
  * Invariants:
- * - At most `Depth.requests` transfers are under way. Reads and writes each leave a quarter of that
- *   to the other kind.
+ * - The transfers under way take at most `Depth.requests` places in the kernel's queue. Reads and
+ *   writes each leave a quarter of that to the other kind.
  * - The gate is checked when a write leaves the queue, and counts the write until it has ended.
  */
 
@@ -15,7 +15,7 @@ import { DeviceError } from "../../io/errors.ts";
 import type { BlockDevice } from "../device.ts";
 import { POLLIN } from "../libc.ts";
 import type { SystemReactor } from "../reactor.ts";
-import { type Depth, depthOf } from "./depth.ts";
+import { type Depth, depthOf, placesOf } from "./depth.ts";
 import { answersInMicroseconds, DirectCalls } from "./direct_calls.ts";
 import { THREAD_DEPTH, transferOnThread } from "./threads.ts";
 import { KernelTransfers, MAX_BUFFERS, type TransferKind } from "./transfers.ts";
@@ -43,7 +43,8 @@ interface Request {
 interface Lane {
   readonly kernel: KernelTransfers | null;
   readonly waiting: Request[];
-  underWay: number;
+  /** Places that its transfers take. */
+  places: number;
 }
 
 export class SystemQueue implements DeviceQueue {
@@ -68,9 +69,11 @@ export class SystemQueue implements DeviceQueue {
     const calls = () => new DirectCalls(reactor, isFast);
     this.#reactor = reactor;
     this.#isQuick = isFast;
-    this.#depth = aio === null ? { ...depth, requests: THREAD_DEPTH } : depth;
-    this.#reads = { kernel: ring ?? aio, waiting: [], underWay: 0 };
-    this.#writes = { kernel: aio, waiting: [], underWay: 0 };
+    // A thread may sleep for a place.
+    const ofThreads = { ...depth, requests: THREAD_DEPTH, scatteredBytes: Infinity };
+    this.#depth = aio === null ? ofThreads : depth;
+    this.#reads = { kernel: ring ?? aio, waiting: [], places: 0 };
+    this.#writes = { kernel: aio, waiting: [], places: 0 };
     this.#direct = { read: calls(), write: calls(), flush: calls() };
     for (const kernel of [aio, ring]) {
       if (kernel === null) continue;
@@ -155,11 +158,7 @@ export class SystemQueue implements DeviceQueue {
   }
 
   #advance(lane: Lane): void {
-    const { requests } = this.#depth;
-    while (
-      lane.waiting.length > 0 && lane.underWay < requests * 0.75 &&
-      this.#reads.underWay + this.#writes.underWay < requests
-    ) {
+    while (lane.waiting.length > 0 && this.#fits(lane, lane.waiting[0]!.runs.at(-1)!)) {
       const request = lane.waiting[0]!, run = request.runs.pop()!;
       if (request.runs.length === 0) lane.waiting.shift();
       try {
@@ -171,18 +170,25 @@ export class SystemQueue implements DeviceQueue {
     }
   }
 
+  #fits(lane: Lane, run: Run): boolean {
+    const { requests } = this.#depth, places = placesOf(this.#depth, run.bytes);
+    return lane.places + places <= requests * 0.75 &&
+      this.#reads.places + this.#writes.places + places <= requests;
+  }
+
   #start(lane: Lane, request: Request, run: Run): void {
     const { dev } = this, { kind } = request, gate = kind === "read" ? null : dev.gate;
     if (kind !== "flush") dev.checkRange(kind, run.bytes, run.off);
     gate?.beginWrite();
-    lane.underWay++;
+    const places = placesOf(this.#depth, run.bytes);
+    lane.places += places;
     request.underWay++;
     const began = this.#reactor.now();
     const done = (result: number): void => {
       gate?.endWrite();
       this.#isQuick ||= kind === "read" && result > 0 &&
         this.#reactor.now() - began < QUICK_READ_MS;
-      lane.underWay--;
+      lane.places -= places;
       request.underWay--;
       if (result !== run.bytes) request.failure ??= failureOf(dev, kind, run, result);
       settleIfOver(request);
