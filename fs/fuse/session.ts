@@ -13,19 +13,10 @@ import { FormatError, setU64 } from "../../format/bytes.ts";
 import { Cancel } from "../engine/op.ts";
 import { assert, AssertionError, FsError } from "../io/errors.ts";
 import { errno, Iovecs, libc, POLLIN } from "../sys/libc.ts";
-import { Arena, mapMemory, PAGE } from "../sys/memory.ts";
+import { Arena, PAGE } from "../sys/memory.ts";
 import type { FdHandle, SystemReactor } from "../sys/reactor.ts";
-import {
-  BATCH_FORGET,
-  FORGET,
-  IN_HEADER,
-  INTERRUPT,
-  MAX_IO,
-  OPCODES,
-  OUT_HEADER,
-  WRITE,
-  WRITE_IN,
-} from "./abi.ts";
+import { BATCH_FORGET, FORGET, INTERRUPT, MAX_IO, OPCODES, OUT_HEADER, WRITE } from "./abi.ts";
+import { BufferPool } from "./buffer_pool.ts";
 import { Latencies } from "./latencies.ts";
 import { Lingering } from "./lingering.ts";
 import { type Buffer, bufferOf, FuseRequest, OUT_BYTES } from "./request.ts";
@@ -41,7 +32,7 @@ const FRAME_BYTES = OUT_BYTES + PAGE;
 const MAX_PARTS = MAX_IO / PAGE + 1;
 /** Data up to this is copied behind the header: cheaper than telling the kernel where it is. */
 const COPIED_BYTES = 16 << 10;
-/** Request objects, and buffers of each size, that are kept for reuse after a burst of waiters. */
+/** Request objects that are kept for reuse after a burst of waiters. */
 const POOLED = 512;
 const NOTHING: Buffer = bufferOf(new Uint8Array(0));
 
@@ -73,10 +64,9 @@ export class FuseSession {
   readonly #clock: Pick<SystemReactor, "now">;
   /** Requests answered or dropped so far. */
   served = 0;
-  readonly #inputs: Buffer[] = [];
+  readonly #buffers = new BufferPool();
   readonly #idle: FuseRequest[] = [];
   readonly #arena = new Arena(1 << 20);
-  readonly #dataPool = new Map<number, Uint8Array[]>();
   readonly #parked = new Map<number, FuseRequest>();
   readonly #iovecs = new Iovecs(1 + MAX_PARTS);
   readonly #lingering: Lingering;
@@ -93,7 +83,7 @@ export class FuseSession {
     private readonly fd: number,
     private readonly options: SessionOptions,
   ) {
-    this.#current = this.#takeRequest();
+    this.#current = this.#takeRequest(this.#buffers.takeInput());
     this.#clock = reactor;
     this.#lingering = new Lingering(reactor);
     this.#handle = reactor.watch(fd, POLLIN, (revents) => this.#polled(revents));
@@ -120,8 +110,7 @@ export class FuseSession {
    */
   takeData(req: FuseRequest, bytes: number): Uint8Array {
     assert(req.dataBuffer === null, "a request has two data buffers");
-    const size = sizeClass(bytes);
-    return req.dataBuffer = this.#dataPool.get(size)?.pop() ?? mapMemory(size);
+    return req.dataBuffer = this.#buffers.takeData(bytes);
   }
 
   /**
@@ -207,14 +196,10 @@ export class FuseSession {
   /** `req` is answered when `answer` settles; the next one gets an object of its own. */
   #park(req: FuseRequest, answer: Promise<number>): void {
     this.#parked.set(req.unique, req);
-    const next = this.#takeRequest();
-    if (req.opcode !== WRITE) {
-      // Everything else was copied out: the large buffer serves the next request.
-      this.#inputs.push(next.in);
-      next.in = req.in;
-      req.in = NOTHING;
-    }
-    this.#current = next;
+    // Everything but a WRITE was copied out: the large buffer serves the next request.
+    const keepsInput = req.opcode === WRITE;
+    this.#current = this.#takeRequest(keepsInput ? this.#buffers.takeInput() : req.in);
+    if (!keepsInput) req.in = NOTHING;
     answer.then(
       (length) => {
         this.#parked.delete(req.unique);
@@ -312,8 +297,7 @@ export class FuseSession {
     this.options.onEnd(why);
   }
 
-  #takeRequest(): FuseRequest {
-    const input = this.#inputs.pop() ?? newInput();
+  #takeRequest(input: Buffer): FuseRequest {
     const req = this.#idle.pop();
     if (req !== undefined) {
       req.in = input;
@@ -323,7 +307,7 @@ export class FuseSession {
   }
 
   #giveBack(req: FuseRequest): void {
-    if (req.in !== NOTHING && this.#inputs.length < POOLED) this.#inputs.push(req.in);
+    if (req.in !== NOTHING) this.#buffers.giveInput(req.in);
     req.in = NOTHING;
     req.undo = null;
     req.cancel = new Cancel();
@@ -343,21 +327,6 @@ export class FuseSession {
     const buffer = req.dataBuffer;
     if (buffer === null) return;
     req.dataBuffer = null;
-    const pool = this.#dataPool.get(buffer.length);
-    if (pool === undefined) this.#dataPool.set(buffer.length, [buffer]);
-    else if (pool.length < POOLED) pool.push(buffer);
+    this.#buffers.giveData(buffer);
   }
-}
-
-/** Data buffers come in powers of two, so that they can be reused. */
-function sizeClass(bytes: number): number {
-  let size = PAGE;
-  while (size < bytes) size *= 2;
-  return size;
-}
-
-/** The payload of a WRITE begins at a page. */
-function newInput(): Buffer {
-  const lead = PAGE - IN_HEADER - WRITE_IN;
-  return bufferOf(mapMemory(PAGE + MAX_IO).subarray(lead));
 }

@@ -17,6 +17,7 @@ const HUGE_PAGE = 2 << 20;
 
 const PROT_READ_WRITE = 3;
 const MAP_PRIVATE_ANONYMOUS = 0x22;
+const MADV_DONTNEED = 4;
 const MADV_HUGEPAGE = 14;
 
 const mappings = new FinalizationRegistry<{ at: Deno.PointerObject; bytes: number }>((m) => {
@@ -37,6 +38,12 @@ export function mapMemory(bytes: number): Uint8Array<ArrayBuffer> {
   const buffer = Deno.UnsafePointerView.getArrayBuffer(at, length);
   mappings.register(buffer, { at, bytes: length });
   return new Uint8Array(buffer);
+}
+
+/** Gives the pages of a whole mapping of `mapMemory` back to the system; it reads as zeros then. */
+export function discardMemory(mapping: ArrayBufferLike): void {
+  const at = Deno.UnsafePointer.of(mapping as ArrayBuffer);
+  if (libc.madvise(at, BigInt(mapping.byteLength), MADV_DONTNEED) < 0) throw sysError("madvise");
 }
 
 /** Hands out page-aligned pieces of larger mappings; each lives while it is referenced. */
