@@ -19,6 +19,9 @@ const PF_MEMALLOC = 0x800;
 /** Hundredths of a second. User and system time are rounded down each, so this proves one. */
 const ENOUGH_TIME = 3;
 const TAKING_REPLY = /fuse_(dentry_revalidate|lookup|readdir)/;
+/** On its way back to user mode: by the function's name, or an interrupt as the outermost frame. */
+const PREEMPTED_OUTSIDE =
+  /exit_to_user_?mode|do_notify_resume|asm_(sysvec_\w+|common_interrupt)\S*\s*$/;
 /**
  * A thread of which nothing is shown at so many calls in a row is in an execve(2), or guarded by a
  * security module. It may wait for another mount that waits for us, so it is given up.
@@ -64,7 +67,12 @@ export class ReplyWatch {
       return false;
     }
     const time = Number(fields[11]) + Number(fields[12]);
-    if (fields[0] === "R") return time - (this.#firstTime ??= time) >= ENOUGH_TIME;
+    if (fields[0] === "R") {
+      if (time - (this.#firstTime ??= time) >= ENOUGH_TIME) return true;
+      // One that is starved would need long for that.
+      const stack = await this.read("stack");
+      return stack === null || (PREEMPTED_OUTSIDE.test(stack) && !stack.includes("fuse"));
+    }
     if (fields[0] !== "D") return true;
     const stack = await this.read("stack");
     if (stack === "") return null;

@@ -29,6 +29,16 @@ Deno.test("a runnable thread must have run, and not to reclaim memory", async ()
   assert.ok(!await hasTaken([stat("R", 50), stat("R", 60, 0x800), stat("R", 61)]));
 });
 
+Deno.test("a starved thread has taken its reply if it was preempted in user mode", async () => {
+  const frames = (...names: string[]) => names.map((name) => `[<0>] ${name}+0x1/0x9\n`).join("");
+  const tick = ["irqentry_exit", "asm_sysvec_apic_timer_interrupt"], call = "do_syscall_64";
+  assert.ok(await hasTaken([stat("R")], frames(...tick)));
+  assert.ok(await hasTaken([stat("R")], frames("exit_to_usermode_loop", call)));
+  assert.ok(!await hasTaken([stat("R")], frames(...tick, "lookup_fast", call)));
+  assert.ok(!await hasTaken([stat("R")], frames("request_wait_answer", "fuse_lookup_name", call)));
+  assert.ok(!await hasTaken([stat("R")], frames("fuse_lookup", "exit_to_user_mode_loop", call)));
+});
+
 Deno.test("an uninterruptible sleep counts unless it is within the taking", async () => {
   assert.ok(!await hasTaken([stat("D")], "d_alloc_parallel\nfuse_readdir_uncached"));
   assert.ok(!await hasTaken([stat("D")], "fuse_iget\nfuse_lookup_name"));
