@@ -52,7 +52,7 @@ export function getU64Bytes(b: Uint8Array, o: number): number {
 /** Stores the integer `n`, −2^53 … 2^53−1, in two's complement. */
 export function setI64(v: DataView, o: number, n: number): void {
   const hi = Math.floor(n / TWO32);
-  if (!(hi >= -HIGH_LIMIT && hi < HIGH_LIMIT) || n % 1 !== 0) {
+  if (!(hi >= -HIGH_LIMIT && hi < HIGH_LIMIT) || Math.floor(n) !== n) {
     throw new FormatError(`${n} is not an integer between −2^53 and 2^53−1`);
   }
   v.setUint32(o, n >>> 0, true);

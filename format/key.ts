@@ -295,14 +295,16 @@ export const minKey = (a: Key, b: Key): Key => a.compare(b) <= 0 ? a : b;
 export const maxKey = (a: Key, b: Key): Key => a.compare(b) >= 0 ? a : b;
 
 function high(n: number | bigint): number {
-  return typeof n === "number" ? checked(n) : Number(BigInt.asUintN(64, n) >> 32n);
+  return typeof n === "number" && n >>> 0 === n ? 0 : highOfLarge(n);
 }
 
 function low(n: number | bigint): number {
   return typeof n === "number" ? n >>> 0 : Number(BigInt.asUintN(32, n));
 }
 
-function checked(n: number): number {
+/** Apart, so that the usual case is small enough to be inlined. */
+function highOfLarge(n: number | bigint): number {
+  if (typeof n === "bigint") return Number(BigInt.asUintN(64, n) >> 32n);
   if (!Number.isSafeInteger(n) || n < 0) throw new FormatError(`${n} cannot be a key field`);
   return Math.floor(n / TWO32);
 }

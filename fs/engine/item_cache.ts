@@ -120,7 +120,7 @@ export class ItemCache {
 
   /** The item with exactly `key`, or null. Suspends while the range is not cached. */
   lookup(op: Op, lock: ClusterLock, key: Key): Item | null {
-    this.#checkRead(op, lock, key);
+    this.#checkRead(op, lock);
     const page = this.#cover(op, lock, key);
     const i = page.search(key);
     const item = i < 0 || (page.flags(i) & ITEM_DELETED) !== 0 ? null : new Item(key, page, i);
@@ -130,8 +130,7 @@ export class ItemCache {
 
   /** The first item with a key in [key, last], `last` bounded by the lock's end, or null. */
   next(op: Op, lock: ClusterLock, key: Key, last: Key): Item | null {
-    this.#checkRead(op, lock, key);
-    if (lock.end.compare(last) < 0) last = lock.end;
+    this.#checkRead(op, lock);
     let from = key;
     let found: Item | null = null;
     while (from.compare(last) <= 0) {
@@ -144,9 +143,8 @@ export class ItemCache {
         if (at.compare(last) <= 0) found = new Item(at, page, i);
         break;
       }
-      const end = page.end;
-      if (end.compare(last) >= 0) break;
-      from = end.inc();
+      if (page.compareEnd(lock.end) >= 0) break;
+      from = page.end.inc();
     }
     op.noteRead(found === null ? 0 : found.length);
     return found;
@@ -163,7 +161,8 @@ export class ItemCache {
     last: Key,
     visit: (page: Page, i: number) => boolean,
   ): void {
-    this.#checkRead(op, lock, key);
+    this.#checkRead(op, lock);
+    assert(lock.covers(key), "items are visited under a lock that does not cover them");
     if (lock.end.compare(last) < 0) last = lock.end;
     for (let from = key; from.compare(last) <= 0;) {
       const page = this.#cover(op, lock, from, true);
@@ -186,9 +185,8 @@ export class ItemCache {
     return this.#find(lock, key) !== null;
   }
 
-  #checkRead(op: Op, lock: ClusterLock, key: Key): void {
+  #checkRead(op: Op, lock: ClusterLock): void {
     assert(op.holdsLock(lock, LOCK_READ), "an item is read without its lock");
-    assert(lock.covers(key), "an item is read under a lock that does not cover it");
   }
 
   /** The page that covers `key`; reads it from the trees if there is none. */
@@ -198,6 +196,8 @@ export class ItemCache {
       page.recent = true;
       return page;
     }
+    // Pages lie within their lock, so a key that is found needs no such check.
+    assert(lock.covers(key), "an item is read under a lock that does not cover it");
     const hasRoom = this.bytes < this.limits.itemCacheBytes * FULL;
     const wide = scanning || hasRoom;
     const passing = !wide && !op.holdsLock(lock, LOCK_WRITE) && this.#misses !== 0;

@@ -122,8 +122,10 @@ export class Page {
   readonly #firstLo: number = 0;
   readonly #type: number = 0;
   readonly #secondHi: number = 0;
-  /** Where the last search ended. */
+  readonly #secondLo: number = 0;
+  /** Where the last search ended, and whether that was near the one before. Among hashes it is not. */
   #near = 0;
+  #staysNear = true;
   words: Uint32Array;
   vals: Uint8Array;
   /** All of `vals`. */
@@ -162,6 +164,7 @@ export class Page {
     this.#firstLo = start.firstLo | 0;
     this.#type = start.type;
     this.#secondHi = start.secondHi | 0;
+    this.#secondLo = start.secondLo | 0;
     putKey(this.words, 0, start);
     putKey(this.words, SLOT, end);
   }
@@ -181,6 +184,7 @@ export class Page {
     if (this.#firstLo !== (key.firstLo | 0)) return this.#firstLo >>> 0 < key.firstLo ? -1 : 1;
     if (this.#type !== key.type) return this.#type - key.type;
     if (this.#secondHi !== (key.secondHi | 0)) return this.#secondHi >>> 0 < key.secondHi ? -1 : 1;
+    if (this.#secondLo !== (key.secondLo | 0)) return this.#secondLo >>> 0 < key.secondLo ? -1 : 1;
     return compareWords(this.words, 0, key);
   }
 
@@ -274,15 +278,20 @@ export class Page {
     const { words } = this;
     let lo = 0;
     let hi = this.count;
-    for (let at = Math.min(this.#near, hi - 1), probes = 1; lo < hi; probes++) {
+    let probes = this.#staysNear ? 1 : NEAR_PROBES;
+    for (let at = this.#staysNear ? Math.min(this.#near, hi - 1) : hi >>> 1; lo < hi; probes++) {
       const c = compareWords(words, (BOUNDS + at) * SLOT, key);
-      if (c === 0) return this.#near = at;
+      if (c === 0) return this.#endAt(at);
       if (c < 0) lo = at + 1;
       else hi = at;
       at = probes >= NEAR_PROBES ? (lo + hi) >>> 1 : c < 0 ? lo : hi - 1;
     }
-    this.#near = lo;
-    return ~lo;
+    return ~this.#endAt(lo);
+  }
+
+  #endAt(i: number): number {
+    this.#staysNear = Math.abs(i - this.#near) < NEAR_PROBES;
+    return this.#near = i;
   }
 
   /** Is item `i` the one with `key`? */

@@ -333,7 +333,7 @@ export class Op {
     this.dropPins();
     this.dropHeld();
     this.missing.clear();
-    this.waits.length = 0;
+    if (this.waits.length > 0) this.waits.length = 0;
     if (this.fillPin !== null) {
       this.fillPin.live = false;
       this.fillPin = null;

@@ -56,6 +56,14 @@ class Batch {
   /** Those that may not have taken their replies. */
   readonly threads = new Set<number>();
   readonly expired = Promise.withResolvers<void>();
+  /** Most leases repeat the one before. */
+  #lastThread = -1;
+  #lastGroup = -1;
+
+  add(thread: number, group: number): void {
+    if (thread !== this.#lastThread) this.threads.add(this.#lastThread = thread);
+    if (group !== this.#lastGroup) this.groups.add(this.#lastGroup = group);
+  }
 }
 
 export class NameLeases {
@@ -99,8 +107,7 @@ export class NameLeases {
   /** A reply that is sent before any timer fires gives `thread` a lease that is `available`. */
   grant(thread: number, lock: ClusterLock): void {
     if (this.#open === null) void this.#follow(this.#open = new Batch(), this.host!);
-    this.#open.groups.add(lock.firstIno);
-    this.#open.threads.add(thread);
+    this.#open.add(thread, lock.firstIno);
   }
 
   /** The group's lock is to go: resolves when its leases have expired, null if there are none. */
