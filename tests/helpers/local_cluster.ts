@@ -18,6 +18,8 @@ import { type LockHolder, LockServer } from "../../net/server/lock_server.ts";
 import { type OpenMapPeer, OpenMaps } from "../../net/server/open_maps.ts";
 import { openServerStore, type ServerStore } from "../../net/store/store.ts";
 import { SeededRandom } from "./sim_reactor.ts";
+import { FlushPact } from "../../fs/io/flush_pact.ts";
+import { Gate } from "../../fs/io/gate.ts";
 import { ShuffledQueue } from "./shuffled_queue.ts";
 
 // As mounts do: with tables, checksums are much of the time of every test that commits.
@@ -214,6 +216,9 @@ export class LocalCluster {
   maps: OpenMaps;
   store: ServerStore;
   readonly serverQueue: ShuffledQueue | undefined;
+  /** For the one mount that is to act as the leader's. */
+  readonly flushPact = new FlushPact(new Gate(), () => this.#wakeServer());
+  #wakeServer = () => {};
   #ticking: ReturnType<typeof setInterval> | undefined;
   readonly #links = new Map<bigint, LocalLink>();
   #nextRid = 1n;
@@ -286,6 +291,7 @@ export class LocalCluster {
       queue: this.serverQueue,
       random: this.random,
       onDamage: (e) => this.onDamage(e),
+      awaitData: () => this.flushPact.wait(() => new Promise((wake) => this.#wakeServer = wake)),
       dataDeviceSize: () => this.data.size,
       sendSync: (rid) => this.#links.get(rid)?.sync(),
       mergeNow: () => {

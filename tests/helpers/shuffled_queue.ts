@@ -43,7 +43,7 @@ export class ShuffledQueue implements DeviceQueue {
   }
 
   readNow = () => false;
-  writeNow = () => false;
+  writeNow: DeviceQueue["writeNow"] = () => false;
 
   read(pieces: readonly Piece[]): Promise<void> {
     return allEnded(pieces.map((p) => this.#read(p).finally(() => this.reading.delete(p))));

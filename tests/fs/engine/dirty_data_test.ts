@@ -96,3 +96,15 @@ Deno.test("dirty data: stores and drops beside writes that end late or fail equa
     { numRuns: 60 },
   );
 });
+
+Deno.test("dirty data: a direct write does not overtake a queued one", async () => {
+  const { dev, queue, dirty, stored } = bench(1), direct = new DirectQueue(dev);
+  const resume = queue.stall(), newer = new Uint8Array(4096).fill(2);
+  dirty.edit(7).fill(1);
+  dirty.hurry();
+  queue.writeNow = (pieces) => direct.writeNow(pieces);
+  if (!dirty.writeThrough(7, newer)) dirty.store(7, newer);
+  resume();
+  while (dirty.isDirty) await dirty.write(() => Promise.resolve());
+  assert.deepEqual(stored(7), newer);
+});

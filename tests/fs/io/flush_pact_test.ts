@@ -9,7 +9,7 @@ import { write } from "../../../fs/ops/data.ts";
 import { create } from "../../../fs/ops/names.ts";
 import { ROOT_CALLER } from "../../../fs/engine/caller.ts";
 import { CMD_COMMIT_LOG_TREES } from "../../../format/wire.ts";
-import { LocalCluster } from "../../helpers/local_cluster.ts";
+import { LocalCluster, settle } from "../../helpers/local_cluster.ts";
 import { LocalFs } from "../../helpers/local_fs.ts";
 
 Deno.test("flush pact: the server goes on when the promised flush has ended well", async () => {
@@ -53,8 +53,14 @@ Deno.test("flush pact: a mount promises, tells its server, flushes; and again af
   const cluster = await LocalCluster.make({ dataBytes: 64 << 20 });
   const events: string[] = [];
   const flushPact = {
-    promise: () => void events.push("promise"),
-    end: (flushed: boolean) => void events.push(flushed ? "flushed" : "failed"),
+    promise() {
+      events.push("promise");
+      cluster.flushPact.promise();
+    },
+    end(flushed: boolean) {
+      events.push(flushed ? "flushed" : "failed");
+      cluster.flushPact.end(flushed);
+    },
   };
   const m = await LocalFs.mount(cluster, { flushPact });
   const { flush } = cluster.data;
@@ -69,11 +75,14 @@ Deno.test("flush pact: a mount promises, tells its server, flushes; and again af
   await write(m.fs, { ino, offset: 0, data, caller, id: 1, ...flags });
   cluster.requests.length = events.length = 0;
   cluster.data.inject({ op: "flush", kind: "fail", nth: 0 });
+  const committed = cluster.superBlock().hdr.seq;
   let synced = false;
   const done = m.sync().then(() => synced = true);
   for (let i = 0; i < 10_000 && events.length < 3; i++) await null;
   assert.deepEqual(events, ["promise", "flush, the server knows", "failed"]);
+  await settle();
   assert.ok(!synced);
+  assert.equal(cluster.superBlock().hdr.seq, committed, "a commit refers to unflushed data");
   for (let ms = 0; !synced && ms < 10_000; ms += 100) await cluster.timers.advance(100);
   await done;
   assert.deepEqual(events.slice(3), ["promise", "flush, the server knows", "flushed"]);
