@@ -32,16 +32,7 @@ export function tmpfs(): { path: string; close(): Promise<void> } {
   return {
     path,
     async close() {
-      // A loop device lets go of its file when its last user, a server that is ending, does.
-      for (let tries = 0;; tries++) {
-        try {
-          must("umount", [path]);
-          break;
-        } catch (e) {
-          if (tries === 50) throw e;
-          await new Promise((resolve) => setTimeout(resolve, 100));
-        }
-      }
+      await unmount(path);
       Deno.removeSync(path);
     },
   };
@@ -88,9 +79,21 @@ export async function serve(
     await new Promise((resolve) => setTimeout(resolve, 100));
   }
   return async () => {
-    must("umount", [mountpoint]);
+    await unmount(mountpoint);
     await end;
   };
+}
+
+/** A loop device lets go of its file only when its last user, a server that is ending, does. */
+async function unmount(path: string): Promise<void> {
+  for (let tries = 0;; tries++) {
+    try {
+      return void must("umount", [path]);
+    } catch (e) {
+      if (tries === 50) throw e;
+      await new Promise((resolve) => setTimeout(resolve, 100));
+    }
+  }
 }
 
 function isMounted(path: string): boolean {

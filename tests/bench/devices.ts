@@ -195,7 +195,8 @@ export async function benchDevices(args: string[]): Promise<void> {
   const rates = new Map<string, number[]>();
   const isNeeded = (row: Row) => rows.some((r) => r === row || r.needs === row);
   for (let round = 0; round < Number(values.rounds); round++) {
-    for (const [name, system] of systems) {
+    // Whoever comes first gets other memory.
+    for (const [name, system] of round % 2 === 0 ? systems : [...systems].reverse()) {
       system.make();
       for (const phase of [WRITES, READS]) {
         const unmount = await system.mount(dir);
