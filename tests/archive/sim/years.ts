@@ -79,6 +79,8 @@ export class Years {
   #configured = ["a", "b"];
   #round = 0;
   #drainEnds = Infinity;
+  /** A keeper that stands still in one step can take others beside it, after its storm has ended. */
+  #isStormy = false;
   /** Told at the end, so that they hide no loss. */
   readonly #excesses: string[] = [];
   /** Keepers that stand still. */
@@ -180,6 +182,7 @@ export class Years {
 
   /** Agents are restarted for a new configuration. */
   async #addTarget(): Promise<void> {
+    this.#isStormy = true;
     for (const { wake } of this.#sleepers.splice(0)) await wake();
     this.#endFaults();
     this.#configured = ["a", "b", "c"];
@@ -216,6 +219,7 @@ export class Years {
   }
 
   #endFaults(): void {
+    this.#isStormy = false;
     for (const place of Object.values(this.site.places)) place.fault = null;
   }
 
@@ -226,6 +230,7 @@ export class Years {
     const fatal = random.oneIn(2)
       ? /./
       : /: (store|remove)|^(rename|unlink|create|set .*archive\.\d)/;
+    this.#isStormy = true;
     let left = random.below(fatal.test("any") ? 2500 : 30) >> (sleeps > 0 ? 1 : 0);
     const ended: Promise<unknown> = this.#throughCrashes(program, async (what, crash) => {
       this.#disturb();
@@ -251,7 +256,8 @@ export class Years {
     site.now++;
     if (random.oneIn(1000)) this.#churn.touch();
     if (random.oneIn(100)) site.disk.commit();
-    if (random.oneIn(1500)) place.fault = this.#churn.pick(FAULTS);
+    const fault = random.oneIn(1500) && this.#churn.pick(FAULTS);
+    if (fault && this.#isStormy) place.fault = fault;
     if (random.oneIn(40)) place.fault = null;
   }
 
