@@ -204,7 +204,11 @@ export async function mendHeads(
   for (const other of archive.targets.values()) {
     if (other === target || isWhole()) continue;
     try {
-      copied += await copyLost(archive, await readShelf(other, archive.id), shelf, tips);
+      // One that is unmounted, now or meanwhile, seems to lack the points too.
+      await requireOwned(archive, other.name);
+      copied += await readShelf(other, archive.id)
+        .then((from) => copyLost(archive, from, shelf, tips))
+        .finally(() => requireOwned(archive, other.name));
     } catch (e) {
       if (!isLost(e)) hindrance = e;
       archive.monitor.log(

@@ -278,6 +278,13 @@ Deno.test("a newest head that has vanished is copied back, whoever meets it firs
       y.places.b.fault = null;
       await y.reclaim();
     },
+    ...[/^b: /, /^b: list catalog\/points/].map((when) => async (y: Yard) => {
+      await y.point();
+      const archive = await y.open({ step: before(when, () => y.places.b.fault = "unmounted") });
+      await assert.rejects(mendCatalog(archive, "a"), /target b: it has no label/);
+      y.places.b.fault = null;
+      await y.reclaim();
+    }),
     async (y) => {
       y.places.a.fault = "full";
       await y.reclaim();
