@@ -111,6 +111,11 @@ class Drain {
   readonly #packs: Stocked[];
   readonly #left: Left[] = [];
   readonly #remover: Remover;
+  /**
+   * Targets on which a bad copy could not be replaced, with the reason. One that misreads would have
+   * all its copies marked as bad, and then stored a second time.
+   */
+  readonly #doubted = new Map<string, FsError>();
 
   constructor(
     private readonly agent: Agent,
@@ -214,6 +219,7 @@ class Drain {
   async #move(pack: Stocked): Promise<boolean> {
     const { stock, name, agent } = this, { records, ids } = stock.copies;
     for (const other of this.to.filter((other) => stock.copies.isVerified(other, pack.record))) {
+      if (this.#doubted.has(other)) throw this.#doubted.get(other);
       await stock.requireCopy(pack.record, other, true).catch((e) => {
         // It is marked as bad, and made anew.
         if (!(e instanceof DamageError)) throw e;
@@ -252,7 +258,10 @@ class Drain {
     const sealed = { ...facts, read: (into: Uint8Array, at: number) => file.read(into, at) };
     for (const name of this.#lacking(pack)) {
       const stored = await agent.destinations.store(name, sealed);
-      if (stored instanceof FsError) throw stored;
+      if (stored instanceof FsError) {
+        if (stock.copies.on(name, pack.record)?.state === "bad") this.#doubted.set(name, stored);
+        throw stored;
+      }
       pack.record ??= await records.add(facts);
       await records.setCopy(pack.record, stored.id, stored.copy);
     }

@@ -228,3 +228,19 @@ Deno.test("a point that such an agent ends after the drain is moved by the next"
     await y.days(KEEP + 1);
   }
 });
+
+Deno.test("a destination that misreads for a while does not get every pack a second time", async () => {
+  const y = await Yard.begin(["a", "b"]), names = [..."uvwxyz"];
+  for (const name of names) await y.pack(name);
+  y.use("b");
+  const misread: Step = (what) => {
+    y.places.b.fault = what.startsWith("b: read packs") ? "misreads" : null;
+  };
+  const { packs, left } = await drained(y, {}, misread);
+  assert.deepEqual([packs, left.length, y.places.a.packs().length], [0, 6, 6]);
+  assert.match(reasons({ left: left.slice(-1) }), /target b: .* does not read back/);
+  y.places.b.fault = null;
+  assert.deepEqual((await drained(y)).left, []);
+  assert.equal(y.places.b.packs().length, 7, "only the first pack is there twice");
+  assert.deepEqual(await y.textsAt(), textsOf(...names));
+});
