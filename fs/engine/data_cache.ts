@@ -23,7 +23,7 @@
 
 import { SM_SIZE } from "../../format/constants.ts";
 import type { Piece } from "../io/device.ts";
-import { addPiece, type DeviceQueue } from "../io/device_queue.ts";
+import type { DeviceQueue } from "../io/device_queue.ts";
 import { assert } from "../io/errors.ts";
 import type { ReadParts } from "./read_parts.ts";
 
@@ -42,9 +42,8 @@ const NO_SLOT = -1;
 
 /** Blocks that are read together. A *place* is a block's index in the memory: slot × 16 + 0…15. */
 class Load {
-  readonly pieces: Piece[] = [];
   /** Each within one slot. */
-  readonly runs: { place: number; count: number; grant: number }[] = [];
+  readonly runs: { blkno: number; place: number; count: number; grant: number }[] = [];
 }
 
 export class DataCache {
@@ -88,7 +87,7 @@ export class DataCache {
     this.#epochs = new Float64Array(chunks);
   }
 
-  /** The device answers in microseconds: there is no latency that reading ahead could cover. */
+  /** The device answers in microseconds. */
   get readsDirectly(): boolean {
     return this.#queue.readsDirectly;
   }
@@ -117,6 +116,8 @@ export class DataCache {
 
   /** Appends the memory of `len` blocks from `blkno` on to `parts`, for a reader under `grant`. */
   read(blkno: number, len: number, grant: number, parts: ReadParts): void {
+    // Places that follow each other become one window: making one costs more than the rest.
+    let first = 0, gathered = 0;
     for (let b = blkno, end = blkno + len; b < end;) {
       const from = b % CHUNK_BLOCKS, count = Math.min(end - b, CHUNK_BLOCKS - from);
       const chunk = (b - from) / CHUNK_BLOCKS;
@@ -133,9 +134,15 @@ export class DataCache {
       if (this.#lacks(place, count, grant)) {
         this.#plan(this.#missing ??= new Load(), b, place, count, grant);
       }
-      parts.add(this.#memory(place, count));
+      if (!continues(first + gathered, place)) {
+        if (gathered > 0) parts.add(this.#memory(first, gathered));
+        first = place;
+        gathered = 0;
+      }
+      gathered += count;
       b += count;
     }
+    if (gathered > 0) parts.add(this.#memory(first, gathered));
   }
 
   /**
@@ -146,8 +153,9 @@ export class DataCache {
     const load = this.#missing, awaited = this.#awaited;
     if (load !== null) {
       this.counts.reads++;
-      if (this.#queue.readNow(load.pieces)) this.#validate(load);
-      else awaited.push(this.#start(load));
+      const pieces = this.#piecesOf(load);
+      if (this.#queue.readNow(pieces)) this.#validate(load);
+      else awaited.push(this.#start(load, pieces));
     }
     if (awaited.length > 0) return awaited.length === 1 ? awaited[0]! : Promise.all(awaited);
     this.#finished?.forEach((slot) => this.#spent.add(slot));
@@ -188,7 +196,7 @@ export class DataCache {
     }
     if (load.runs.length === 0) return true;
     this.counts.ahead++;
-    this.#start(load);
+    this.#start(load, this.#piecesOf(load));
     return true;
   }
 
@@ -220,7 +228,7 @@ export class DataCache {
   #forgetIn(slot: number, blkno: number, len: number): void {
     const base = this.#chunk[slot]! * CHUNK_BLOCKS;
     const from = Math.max(blkno - base, 0), to = Math.min(blkno + len - base, CHUNK_BLOCKS);
-    this.#grants.fill(NO_GRANT, slot * CHUNK_BLOCKS + from, slot * CHUNK_BLOCKS + to);
+    this.#setGrants(slot * CHUNK_BLOCKS + from, to - from, NO_GRANT);
     if (to - from === CHUNK_BLOCKS) this.#spent.add(slot);
   }
 
@@ -239,18 +247,36 @@ export class DataCache {
         this.#grants[to++] = NO_GRANT;
       }
       if (to === place) continue;
-      addPiece(load.pieces, this.#memory(place, to - place), (blkno + place - first) * SM_SIZE);
-      load.runs.push({ place, count: to - place, grant });
+      load.runs.push({ blkno: blkno + place - first, place, count: to - place, grant });
       place = to;
     }
   }
 
-  #validate(load: Load): void {
-    for (const { place, count, grant } of load.runs) this.#grants.fill(grant, place, place + count);
+  /** Runs that are neighbours on the device and in memory are one piece. */
+  #piecesOf({ runs }: Load): Piece[] {
+    const pieces: Piece[] = [];
+    for (let i = 0; i < runs.length;) {
+      const { blkno, place } = runs[i]!;
+      let count = runs[i++]!.count;
+      while (runs[i]?.blkno === blkno + count && continues(place + count, runs[i]!.place)) {
+        count += runs[i++]!.count;
+      }
+      pieces.push({ buf: this.#memory(place, count), off: blkno * SM_SIZE });
+    }
+    return pieces;
   }
 
-  #start(load: Load): Promise<void> {
-    const read = this.#queue.read(load.pieces);
+  #validate(load: Load): void {
+    for (const { place, count, grant } of load.runs) this.#setGrants(place, count, grant);
+  }
+
+  /** For so few, `fill` costs many times as much. */
+  #setGrants(first: number, count: number, grant: number): void {
+    for (let place = first; place < first + count; place++) this.#grants[place] = grant;
+  }
+
+  #start(load: Load, pieces: Piece[]): Promise<void> {
+    const read = this.#queue.read(pieces);
     const ended: Promise<void> = read.then(
       () => this.#ended(load, ended, true),
       () => this.#ended(load, ended, false),
@@ -271,7 +297,7 @@ export class DataCache {
     for (const { place, count } of load.runs) {
       this.#coming.fill(null, place, place + count);
       this.#loading[slotOf(place)]!--;
-      if (!isRead) this.#grants.fill(NO_GRANT, place, place + count);
+      if (!isRead) this.#setGrants(place, count, NO_GRANT);
     }
     this.#runsInFlight -= load.runs.length;
     this.#inFlight.delete(ended);
@@ -306,7 +332,7 @@ export class DataCache {
     this.#slots.set(chunk, slot);
     this.#chunk[slot] = chunk;
     this.#used[slot] = 0;
-    this.#grants.fill(NO_GRANT, slot * CHUNK_BLOCKS, (slot + 1) * CHUNK_BLOCKS);
+    this.#setGrants(slot * CHUNK_BLOCKS, CHUNK_BLOCKS, NO_GRANT);
     return slot;
   }
 
@@ -343,5 +369,9 @@ export class DataCache {
     return NO_SLOT;
   }
 }
+
+/** Whether `place` is the one at `end`, and in the same slab as the one before. */
+const continues = (end: number, place: number): boolean =>
+  place === end && place % (SLAB_CHUNKS * CHUNK_BLOCKS) !== 0;
 
 const slotOf = (place: number): number => Math.floor(place / CHUNK_BLOCKS);

@@ -77,6 +77,8 @@ export class FuseSession {
   #lastLine = "";
   /** Requests come faster than they are answered. */
   #several = false;
+  /** Much data was sent: the batch ends, so that the next reader finds what has been read ahead. */
+  #sentData = false;
 
   constructor(
     reactor: SystemReactor,
@@ -141,9 +143,13 @@ export class FuseSession {
   #serve(): boolean {
     const limit = this.#several || this.served % PROBE === 0 ? BATCH : 1;
     for (let i = 0; i < limit; i++) {
-      if (this.#serveOne()) continue;
-      this.#several = i > 1;
-      return false;
+      if (!this.#serveOne()) {
+        this.#several = i > 1;
+        return false;
+      }
+      if (!this.#sentData) continue;
+      this.#sentData = false;
+      return true;
     }
     return limit > 1;
   }
@@ -262,6 +268,7 @@ export class FuseSession {
       const iovecs = this.#iovecs.bytes as Uint8Array<ArrayBuffer>;
       const n = libc.writev(this.fd, iovecs, parts.count + 1);
       if (n !== total) this.#writeFailed(req, errno());
+      this.#sentData = true;
     }
     this.#releaseData(req);
   }

@@ -28,12 +28,14 @@ export function readAhead(
 ): void {
   const files = offset === 0 ? fs.readStreams.sequence.follow(ino) : null;
   if (files !== null) guess(fs, ino, (op) => readSmallFiles(op, fs, files.first, files.end));
-  if (fs.dataCache.readsDirectly) return;
+  // With no latency to cover, only large reads gain: the device copies while we answer.
+  const { readsDirectly } = fs.dataCache;
+  if (readsDirectly && length <= SMALL_FILE_BYTES) return;
   const first = Math.floor(offset / SM_SIZE), end = blocksOf(offset + length);
   const memo = fs.readMemos.at(ino);
   // Small files are no streams, and would take the memory of those that are.
   if (memo.ino === ino && end >= blocksOf(memo.size)) return;
-  const stream = fs.readStreams.follow(ino, first, end, waits);
+  const stream = fs.readStreams.follow(ino, first, end, waits && !readsDirectly);
   if (stream !== null) guess(fs, ino, (op) => advance(op, fs, ino, stream));
 }
 
