@@ -66,11 +66,12 @@ function paxRecords(m: Member): string {
   if (!fitsName(linkTo)) text += paxRecord("linkpath", linkTo);
   if (!fits(m.uid, MAX_ID)) text += paxRecord("uid", `${m.uid}`);
   if (!fits(m.gid, MAX_ID)) text += paxRecord("gid", `${m.gid}`);
-  if (mtime.nsec !== 0 || !fits(mtime.sec, MAX_NUMBER)) {
-    text += paxRecord("mtime", decimalOf(mtime));
-  }
   for (const [name, value] of m.xattrs ?? []) {
     text += paxRecord(`SCHILY.xattr.${name.replace(/[%=]/g, encodeURIComponent)}`, value);
+  }
+  // A fraction of a second is not worth 1 KiB for every file: manifest and catalog have it.
+  if ((mtime.nsec !== 0 && text !== "") || !fits(mtime.sec, MAX_NUMBER)) {
+    text += paxRecord("mtime", decimalOf(mtime));
   }
   return text;
 }

@@ -17,7 +17,7 @@ import type { Target } from "../targets/target.ts";
 import { type Keeping, requireHeads } from "./points.ts";
 
 /** About what a piece takes in a pack beside its data: headers, and a line of the manifest. */
-const PIECE_OVERHEAD = 2000;
+const PIECE_OVERHEAD = 1000;
 /** For `KnownPack.since`. */
 const EXPIRED = 0, KEPT = 1;
 

@@ -80,6 +80,15 @@ for (const [program, unpack] of Object.entries(UNPACK)) {
   });
 }
 
+Deno.test("an ordinary file has one block of header, and its exact time in the manifest", async () => {
+  const rig = await Rig.make(), mtime = { sec: 1_700_000_000, nsec: 123_456_789 };
+  for (const name of ["f", "g"]) rig.disk.edit(rig.file(name, 512).ino).mtime = mtime;
+  await rig.once();
+  const [key] = rig.places.a.packs();
+  const { entries: [f, g] } = await readManifest(rig.env().targets.get("a")!, key);
+  assert.deepEqual([g.piece.at - f.piece.at, g.mtime], [1024, mtime]);
+});
+
 async function smallPack() {
   const rig = await Rig.make(), { disk, places: { a } } = rig;
   disk.link(rig.file("f\udcff", 100).ino, disk.at("link"));
