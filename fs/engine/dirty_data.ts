@@ -159,6 +159,12 @@ export class DirtyData {
     chunk.keptGrant = grant;
   }
 
+  /** A block was written up to its end: whoever appends goes on in the next one. */
+  unkeep(blkno: number): void {
+    const chunk = this.#chunkOf(blkno);
+    if (chunk.kept === blkno - chunk.first) chunk.kept = -1;
+  }
+
   /** Blocks go to a file under another lock: nothing of them stays valid under the old one. */
   handOver(blkno: number, len: number): void {
     this.#clean.forget(blkno, len);
