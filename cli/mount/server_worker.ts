@@ -68,6 +68,7 @@ runWorker<ToServer>((context) => {
         onDamage: (e) => tell(failure(new FsError(e.errno, `${e.message}; run fsck`))),
         // By a timer, so that sockets are read between the turns of long work.
         schedule: (turn) => reactor.setTimer(0, turn),
+        onCommit: (mounts) => pact.listed(mounts),
         awaitData: () => pact.wait(doze),
         dataDeviceSize: () => data.sizeNow(),
       }),

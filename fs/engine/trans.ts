@@ -14,8 +14,8 @@
  *   the commit point (transactions-and-logs §2 R3), by the server after COMMIT_LOG_TREES. Both
  *   devices are flushed before that message, unless the server runs in this process
  *   (`ServerLink.ownServer`): that flushes the metadata device itself between receiving the message
- *   and writing the super, and waits there for our flush of a data device that is called directly,
- *   which goes on meanwhile (io/flush_pact.ts).
+ *   and writing the super, and waits there for our flush of the data device, if that was left
+ *   to go on meanwhile (io/flush_pact.ts).
  * - The next transaction's blocks are used after GET_LOG_TREES is answered, which an own server
  *   gets together with COMMIT_LOG_TREES, to be done in this order by one server commit
  *   (transactions-and-logs §28 point 8).
@@ -553,8 +553,11 @@ export class Trans implements Transactions {
   /** Writes file data and metadata; returns whether there was any metadata. */
   async #writeBoth(cycle: Cycle, overlaps: boolean): Promise<boolean> {
     if (overlaps) {
-      this.env.dirtyData.hurry();
-      return (await Promise.all([this.#data.finish(), this.#writeMetadata()]))[1];
+      const { dirtyData, link, flushPact } = this.env;
+      dirtyData.hurry();
+      const mayPromise = link.ownServer && flushPact?.isAlone === true;
+      const data = mayPromise ? this.#data.write() : this.#data.finish();
+      return (await Promise.all([data, this.#writeMetadata()]))[1];
     }
     if (this.#state === "draining") await this.#data.drain(this.#freezing(cycle));
     else await this.#data.write();

@@ -86,6 +86,8 @@ export interface StoreOptions {
    * Resolves when file data that commits of this process's mount tell of is durable; DeviceError.
    */
   awaitData?: () => Promise<void>;
+  /** A commit begins; it lists so many mounted clients. */
+  onCommit?: (mounts: number) => void;
   /** Bytes of the data device now, for resizing; without it the data device cannot grow. */
   dataDeviceSize?: () => number;
 }
@@ -460,6 +462,7 @@ export class StoreCore {
   async #commit(wantsRoom: boolean): Promise<void> {
     if (this.#refusal !== null) throw this.#refusal;
     const { alloc } = this.tree, { queue } = this.cache;
+    this.options.onCommit?.(this.mountedCount);
     this.#refillIdle();
     this.#drainIdle();
     alloc.finish();

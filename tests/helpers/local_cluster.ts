@@ -291,6 +291,7 @@ export class LocalCluster {
       queue: this.serverQueue,
       random: this.random,
       onDamage: (e) => this.onDamage(e),
+      onCommit: (mounts) => this.flushPact.listed(mounts),
       awaitData: () => this.flushPact.wait(() => new Promise((wake) => this.#wakeServer = wake)),
       dataDeviceSize: () => this.data.size,
       sendSync: (rid) => this.#links.get(rid)?.sync(),

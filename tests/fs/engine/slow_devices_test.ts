@@ -233,7 +233,11 @@ Deno.test("a silent data device holds up only who needs it; memory stays bounded
 
 for (const kind of ["write", "flush"] as const) {
   Deno.test(`changes go on when a commit's last ${kind} of data gets no answer`, async () => {
-    const flushPact = { promise: () => assert.fail("the server would wait"), end() {} };
+    const flushPact = {
+      isAlone: true,
+      promise: () => assert.fail("the server would wait"),
+      end() {},
+    };
     const { cluster, m, ino, data } = await mounted({ flushPact });
     for (const dev of [cluster.meta, cluster.data]) dev.startRecording();
     await put(m, ino, 0, filled(4096, 1));
@@ -253,6 +257,44 @@ for (const kind of ["write", "flush"] as const) {
     same(await afterPowerCut(cluster, ino), filled(12_288, 1));
   });
 }
+
+/** A mount beside its server, and `others` more, in a loop of fsync whose second flush is stalled. */
+async function stalledSyncLoop(others: number) {
+  const cluster = await LocalCluster.make({ queued: true, metaBytes: 2 ** 30, dataBytes: 2 ** 33 });
+  const m = await LocalFs.mount(cluster, { flushPact: cluster.flushPact });
+  const other = others > 0 ? await LocalFs.mount(cluster) : null;
+  const ino = await newFile(m, "f");
+  await put(m, ino, 0, filled(4096, 1));
+  await m.fs.trans.commit();
+  for (const dev of [cluster.meta, cluster.data]) dev.startRecording();
+  await put(m, ino, 4096, filled(4096, 1));
+  cluster.requests.length = 0;
+  const resume = m.queues.dataQueue!.stall(["flush"]), synced = m.sync();
+  assert.ok(await waits(synced));
+  await cluster.timers.advance(100);
+  return { cluster, other, ino, resume, synced };
+}
+
+Deno.test("a lone mount's server works while a loop of fsync flushes, up to the super", async () => {
+  const { cluster, ino, resume, synced } = await stalledSyncLoop(0);
+  assert.ok(cluster.requests.includes(CMD_COMMIT_LOG_TREES));
+  assert.ok(await waits(synced));
+  same(await afterPowerCut(cluster, ino), filled(4096, 1));
+  resume();
+  await synced;
+  same(await afterPowerCut(cluster, ino), filled(8192, 1));
+});
+
+Deno.test("a loop of fsync on a silent data device stops no other mount's commits", async () => {
+  const { cluster, other, ino, resume, synced } = await stalledSyncLoop(1);
+  const committed = other!.fs.trans.commit();
+  await cluster.timers.advance(100);
+  assert.ok(!await waits(committed) && await waits(synced));
+  resume();
+  await cluster.timers.advance(100);
+  await synced;
+  same(await afterPowerCut(cluster, ino), filled(8192, 1));
+});
 
 Deno.test("a commit ends although every flush is slow and a writer never pauses", async () => {
   const { cluster, m, ino, data } = await mounted();
@@ -327,6 +369,13 @@ Deno.test("a deferred write that fails is logged, and reported once by fsync and
     await m.fs.sync(whose);
   }
   assert.match(m.log.join(), /failed after it was answered/);
+});
+
+Deno.test("a stream of unaligned writes leaves only its last block in the cache", async () => {
+  const { m, ino } = await mounted();
+  for (let i = 0; i < 8; i++) await put(m, ino, i * 100_000, filled(100_000, 1));
+  await m.sync();
+  assert.equal(m.fs.dataCache.blocks, 1);
 });
 
 Deno.test("a log that is appended to and synced is not read back", async () => {

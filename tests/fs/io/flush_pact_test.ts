@@ -53,6 +53,7 @@ Deno.test("flush pact: a mount promises, tells its server, flushes; and again af
   const cluster = await LocalCluster.make({ dataBytes: 64 << 20 });
   const events: string[] = [];
   const flushPact = {
+    isAlone: false,
     promise() {
       events.push("promise");
       cluster.flushPact.promise();
