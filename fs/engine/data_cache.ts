@@ -25,6 +25,7 @@ import { SM_SIZE } from "../../format/constants.ts";
 import type { Piece } from "../io/device.ts";
 import type { DeviceQueue } from "../io/device_queue.ts";
 import { assert } from "../io/errors.ts";
+import { ChunkIndex, NO_SLOT, SlotQueue } from "./data_slots.ts";
 import type { ReadParts } from "./read_parts.ts";
 
 /** Blocks of a chunk, the unit of memory. */
@@ -38,7 +39,6 @@ const LEAST_CHUNKS = 320;
 /** Read through the queue and not used yet; otherwise "used" is 1 or 0. */
 const FRESH = 2;
 const NO_GRANT = -1;
-const NO_SLOT = -1;
 
 /** Blocks that are read together. A *place* is a block's index in the memory: slot × 16 + 0…15. */
 class Load {
@@ -51,19 +51,18 @@ export class DataCache {
   readonly counts = { reads: 0, ahead: 0 };
 
   readonly #queue: DeviceQueue;
-  /** Chunk number (block / 16) → slot. */
-  readonly #slots = new Map<number, number>();
+  /** A chunk's number is its first block's / 16. All slots that were made are in it. */
+  readonly #index: ChunkIndex;
+  readonly #slots: number;
   readonly #slabs: Uint8Array[] = [];
   /** Per place: the grant under which it was read, and the end of the read that fills it. */
   readonly #grants: Float64Array;
   readonly #coming: (Promise<void> | null)[] = [];
-  /** Per slot: its chunk, runs being read, use since the clock's hand passed, the last request. */
-  readonly #chunk: Float64Array;
+  /** Per slot: runs being read, use since the clock's hand passed, the last request. */
   readonly #loading: Uint8Array;
   readonly #used: Uint8Array;
   readonly #epochs: Float64Array;
-  /** Slots, oldest first. */
-  readonly #spent = new Set<number>();
+  readonly #spent: SlotQueue;
   /** The ends of all reads in flight, oldest first; they do not reject. */
   readonly #inFlight = new Set<Promise<void>>();
   #runsInFlight = 0;
@@ -81,7 +80,9 @@ export class DataCache {
     this.#queue = queue;
     const chunks = Math.max(LEAST_CHUNKS, Math.floor(limitBytes / CHUNK_BYTES));
     this.#grants = new Float64Array(chunks * CHUNK_BLOCKS);
-    this.#chunk = new Float64Array(chunks);
+    this.#slots = chunks;
+    this.#index = new ChunkIndex(chunks);
+    this.#spent = new SlotQueue(chunks);
     this.#loading = new Uint8Array(chunks);
     this.#used = new Uint8Array(chunks);
     this.#epochs = new Float64Array(chunks);
@@ -121,8 +122,8 @@ export class DataCache {
     for (let b = blkno, end = blkno + len; b < end;) {
       const from = b % CHUNK_BLOCKS, count = Math.min(end - b, CHUNK_BLOCKS - from);
       const chunk = (b - from) / CHUNK_BLOCKS;
-      let slot = this.#slots.get(chunk);
-      if (slot !== undefined) this.#used[slot] = this.#used[slot] === FRESH ? 0 : 1;
+      let slot = this.#index.slotOf(chunk);
+      if (slot !== NO_SLOT) this.#used[slot] = this.#used[slot] === FRESH ? 0 : 1;
       else slot = this.#isBusy(1 / 4) ? NO_SLOT : this.#takeSlot(chunk);
       if (slot === NO_SLOT) return this.#awaitRoom();
       this.#use(slot);
@@ -210,23 +211,24 @@ export class DataCache {
 
   /** Blocks that change: what is cached of them is not valid any more. */
   forget(blkno: number, len: number): void {
-    if (this.#slots.size === 0) return;
+    if (this.#made === 0) return;
     const first = Math.floor(blkno / CHUNK_BLOCKS);
     const last = Math.floor((blkno + len - 1) / CHUNK_BLOCKS);
-    if (last - first > this.#slots.size) {
-      for (const [chunk, slot] of this.#slots) {
+    if (last - first > this.#made) {
+      for (let slot = 0; slot < this.#made; slot++) {
+        const chunk = this.#index.chunkOf(slot);
         if (chunk >= first && chunk <= last) this.#forgetIn(slot, blkno, len);
       }
       return;
     }
     for (let chunk = first; chunk <= last; chunk++) {
-      const slot = this.#slots.get(chunk);
-      if (slot !== undefined) this.#forgetIn(slot, blkno, len);
+      const slot = this.#index.slotOf(chunk);
+      if (slot !== NO_SLOT) this.#forgetIn(slot, blkno, len);
     }
   }
 
   #forgetIn(slot: number, blkno: number, len: number): void {
-    const base = this.#chunk[slot]! * CHUNK_BLOCKS;
+    const base = this.#index.chunkOf(slot) * CHUNK_BLOCKS;
     const from = Math.max(blkno - base, 0), to = Math.min(blkno + len - base, CHUNK_BLOCKS);
     this.#setGrants(slot * CHUNK_BLOCKS + from, to - from, NO_GRANT);
     if (to - from === CHUNK_BLOCKS) this.#spent.add(slot);
@@ -236,7 +238,7 @@ export class DataCache {
 
   /** Whether more than this share of the memory is being read into. */
   #isBusy(share: number): boolean {
-    return this.#runsInFlight > this.#chunk.length * share;
+    return this.#runsInFlight > this.#slots * share;
   }
 
   /** Adds to `load` those of `len` blocks of one chunk that are neither valid nor coming. */
@@ -275,6 +277,10 @@ export class DataCache {
     for (let place = first; place < first + count; place++) this.#grants[place] = grant;
   }
 
+  #setComing(first: number, count: number, ended: Promise<void> | null): void {
+    for (let place = first; place < first + count; place++) this.#coming[place] = ended;
+  }
+
   #start(load: Load, pieces: Piece[]): Promise<void> {
     const read = this.#queue.read(pieces);
     const ended: Promise<void> = read.then(
@@ -284,7 +290,7 @@ export class DataCache {
     // Already now, so that a `forget` from here on counts.
     this.#validate(load);
     for (const { place, count } of load.runs) {
-      this.#coming.fill(ended, place, place + count);
+      this.#setComing(place, count, ended);
       this.#loading[slotOf(place)]!++;
       this.#used[slotOf(place)] ||= FRESH;
     }
@@ -295,7 +301,7 @@ export class DataCache {
 
   #ended(load: Load, ended: Promise<void>, isRead: boolean): void {
     for (const { place, count } of load.runs) {
-      this.#coming.fill(null, place, place + count);
+      this.#setComing(place, count, null);
       this.#loading[slotOf(place)]!--;
       if (!isRead) this.#setGrants(place, count, NO_GRANT);
     }
@@ -313,7 +319,8 @@ export class DataCache {
   /** Null when there is no room. */
   #placeOf(blkno: number): number | null {
     const chunk = Math.floor(blkno / CHUNK_BLOCKS);
-    const slot = this.#slots.get(chunk) ?? this.#takeSlot(chunk);
+    let slot = this.#index.slotOf(chunk);
+    if (slot === NO_SLOT) slot = this.#takeSlot(chunk);
     if (slot === NO_SLOT) return null;
     this.#use(slot);
     return slot * CHUNK_BLOCKS + blkno % CHUNK_BLOCKS;
@@ -321,27 +328,26 @@ export class DataCache {
 
   #use(slot: number): void {
     this.#epochs[slot] = this.#epoch;
-    if (this.#spent.size > 0) this.#spent.delete(slot);
+    this.#spent.delete(slot);
   }
 
   /** An empty slot for a chunk that has none. */
   #takeSlot(chunk: number): number {
     const slot = this.#takeSpent() ??
-      (this.#made < this.#chunk.length ? this.#newSlot() : this.#evict());
+      (this.#made < this.#slots ? this.#newSlot() : this.#evict());
     if (slot === NO_SLOT) return slot;
-    this.#slots.set(chunk, slot);
-    this.#chunk[slot] = chunk;
+    this.#index.add(slot, chunk);
     this.#used[slot] = 0;
     this.#setGrants(slot * CHUNK_BLOCKS, CHUNK_BLOCKS, NO_GRANT);
     return slot;
   }
 
   #takeSpent(): number | null {
-    for (const slot of this.#spent) {
+    for (let slot = this.#spent.oldest; slot !== NO_SLOT; slot = this.#spent.oldest) {
       if (this.#epochs[slot] === this.#epoch) break;
       this.#spent.delete(slot);
       if (this.#loading[slot] !== 0) continue;
-      this.#slots.delete(this.#chunk[slot]!);
+      this.#index.remove(slot);
       return slot;
     }
     return null;
@@ -361,7 +367,7 @@ export class DataCache {
       this.#hand = (slot + 1) % this.#made;
       if (this.#loading[slot] !== 0 || this.#epochs[slot] === this.#epoch) continue;
       if (this.#used[slot] === 0) {
-        this.#slots.delete(this.#chunk[slot]!);
+        this.#index.remove(slot);
         return slot;
       }
       this.#used[slot] = 0;

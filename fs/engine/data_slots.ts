@@ -1,0 +1,100 @@
+/**
+ * The two tables of the data cache (data_cache.ts), over slots that are numbered from 0. A stream
+ * replaces 16,000 entries of each for every GiB; a Map and a Set spend most of that time on rebuilding
+ * themselves and on skipping what was deleted.
+ */
+
+export const NO_SLOT = -1;
+
+/** So many neighbouring chunks have their buckets in one line of the processor's cache. */
+const NEIGHBOUR_BITS = 4;
+const NEIGHBOURS = 1 << NEIGHBOUR_BITS;
+
+/** Which slot holds which chunk of the device: a hash table with chains through the slots. */
+export class ChunkIndex {
+  readonly #buckets: Int32Array;
+  readonly #next: Int32Array;
+  readonly #chunks: Float64Array;
+  readonly #shift: number;
+
+  constructor(slots: number) {
+    const bits = Math.max(NEIGHBOUR_BITS + 1, Math.ceil(Math.log2(slots)));
+    this.#buckets = new Int32Array(2 ** bits).fill(NO_SLOT);
+    this.#next = new Int32Array(slots);
+    this.#chunks = new Float64Array(slots);
+    this.#shift = 32 - (bits - NEIGHBOUR_BITS);
+  }
+
+  /** NO_SLOT when none holds it. */
+  slotOf(chunk: number): number {
+    let slot = this.#buckets[this.#bucketOf(chunk)]!;
+    while (slot !== NO_SLOT && this.#chunks[slot] !== chunk) slot = this.#next[slot]!;
+    return slot;
+  }
+
+  chunkOf(slot: number): number {
+    return this.#chunks[slot]!;
+  }
+
+  /** Neither is in the index. */
+  add(slot: number, chunk: number): void {
+    const bucket = this.#bucketOf(chunk);
+    this.#chunks[slot] = chunk;
+    this.#next[slot] = this.#buckets[bucket]!;
+    this.#buckets[bucket] = slot;
+  }
+
+  /** It is in the index. */
+  remove(slot: number): void {
+    const bucket = this.#bucketOf(this.#chunks[slot]!), next = this.#next;
+    let before = this.#buckets[bucket]!;
+    if (before === slot) {
+      this.#buckets[bucket] = next[slot]!;
+      return;
+    }
+    while (next[before] !== slot) before = next[before]!;
+    next[before] = next[slot]!;
+  }
+
+  #bucketOf(chunk: number): number {
+    const line = Math.imul(Math.floor(chunk / NEIGHBOURS), 0x9e3779b1) >>> this.#shift;
+    return line << NEIGHBOUR_BITS | chunk & NEIGHBOURS - 1;
+  }
+}
+
+/** A set of slots in the order in which they were added: a ring through them and one more entry. */
+export class SlotQueue {
+  /** NO_SLOT for a slot that is not in the queue. */
+  readonly #next: Int32Array;
+  readonly #previous: Int32Array;
+  readonly #ends: number;
+
+  constructor(slots: number) {
+    this.#next = new Int32Array(slots + 1).fill(NO_SLOT);
+    this.#previous = new Int32Array(slots + 1);
+    this.#next[slots] = this.#previous[slots] = this.#ends = slots;
+  }
+
+  /** NO_SLOT when it is empty. */
+  get oldest(): number {
+    const slot = this.#next[this.#ends]!;
+    return slot === this.#ends ? NO_SLOT : slot;
+  }
+
+  /** One that is there keeps its place. */
+  add(slot: number): void {
+    if (this.#next[slot] !== NO_SLOT) return;
+    const last = this.#previous[this.#ends]!;
+    this.#next[last] = this.#previous[this.#ends] = slot;
+    this.#previous[slot] = last;
+    this.#next[slot] = this.#ends;
+  }
+
+  delete(slot: number): void {
+    const next = this.#next[slot]!, previous = this.#previous[slot]!;
+    if (next === NO_SLOT) return;
+    this.#next[previous] = next;
+    this.#previous[next] = previous;
+    this.#next[slot] = NO_SLOT;
+  }
+}
