@@ -23,16 +23,10 @@
  *   stopped, until it succeeds or the mount is aborted (ENOLINK). Where stored structures of its
  *   own (log tree, allocators) are damaged, which no repetition repairs, it is aborted: nothing of
  *   it is stable.
- * - A hold is only given when the metadata lists can take what the commit will write (`Room`).
+ * - A hold is only given with the space that it needs (trans_space.ts).
  */
 
-import {
-  CMD_COMMIT_LOG_TREES,
-  CMD_GET_LOG_TREES,
-  CMD_STATFS,
-  CMD_SYNC_LOG_TREES,
-  NetStatfs,
-} from "../../format/wire.ts";
+import { CMD_COMMIT_LOG_TREES, CMD_GET_LOG_TREES, CMD_SYNC_LOG_TREES } from "../../format/wire.ts";
 import { FormatError } from "../../format/bytes.ts";
 import { EIO, ENOENT, ENOLINK } from "../../format/errno.ts";
 import { LogTrees } from "../../format/log_trees.ts";
@@ -49,10 +43,8 @@ import {
   errnoOf,
   FsError,
   isDamage,
-  noSpace,
 } from "../io/errors.ts";
-import type { ServerLink } from "../io/link.ts";
-import { type AllocTree, ListAllocator } from "../trees/meta_alloc.ts";
+import { ListAllocator } from "../trees/meta_alloc.ts";
 import type { HoldOptions, Op, Transactions } from "./op.ts";
 import type { Roots } from "./roots.ts";
 import { appendSrch } from "../trees/srch_file.ts";
@@ -60,6 +52,7 @@ import { CommitData, type Freezing } from "./commit_data.ts";
 import { type CommitEnv, CommitSteps } from "./commit_steps.ts";
 import { SyncLoop } from "./sync_loop.ts";
 import { Room } from "./trans_room.ts";
+import { DATA_REFILL_BLOCKS, type Opened, type SpaceEnv, TransSpace } from "./trans_space.ts";
 import { TransLock } from "./trans_lock.ts";
 import type { LockClient } from "./lock_client.ts";
 import type { DeferredWrites } from "./deferred_writes.ts";
@@ -72,25 +65,15 @@ const COMMIT_INTERVAL_MS = 10_000;
 /** What others get of the server's time before it opens a transaction that nobody waits for. */
 const PAUSE_MS = 2;
 const CLEAN_CHUNK_PAGES = 64;
-const DEFAULT_ITEMS = 64;
-/** Data space below which the server is asked for more (256 MiB), transactions-and-logs §11.4. */
-const DATA_REFILL_BLOCKS = 65536;
-/**
- * Waits for space that other mounts give back: the first, and the last, each twice the one before.
- */
-const SHARE_FIRST_MS = 20;
-const SHARE_LAST_MS = 640;
 const NO_PAYLOAD = new Uint8Array(0);
 
-export interface TransEnv extends CommitEnv {
-  readonly link: ServerLink;
+export interface TransEnv extends CommitEnv, SpaceEnv {
   readonly meta: Device;
   readonly data: Device;
   readonly deferred: DeferredWrites;
   readonly roots: Roots;
   readonly locks: LockClient;
   readonly options: { readonly commitSeconds: number };
-  readonly limits: { readonly dirtyItemBytes: number };
   /**
    * A commit met something that cannot be, or damage that no repetition gets around; the
    * transaction was aborted.
@@ -135,15 +118,6 @@ interface SrchEntry {
   id: number;
 }
 
-/** What exists while a transaction does. */
-interface Opened {
-  /** The received value, kept up to date in place; becomes the commit's message. */
-  readonly lt: LogTrees;
-  readonly tree: AllocTree;
-  readonly data: DataAllocator;
-  readonly room: Room;
-}
-
 export class Trans implements Transactions {
   /** This mount got another log tree: there may be something to merge. */
   onNewLogTree: () => void = () => {};
@@ -161,7 +135,6 @@ export class Trans implements Transactions {
   #openedAt = 0;
   #closing = false;
   #isLast = false;
-  #reclaiming: Promise<void> | null = null;
   /** The next transaction was asked for and is not open yet. */
   #nextAsked = false;
   /** The server has asked for the commit of the transaction that is about to open. */
@@ -177,12 +150,17 @@ export class Trans implements Transactions {
   readonly #steps: CommitSteps;
   readonly #data: CommitData;
   readonly #syncLoop = new SyncLoop();
-  #drain: (() => Promise<void>) | null = null;
+  readonly #space: TransSpace;
 
   constructor(private readonly env: TransEnv) {
     this.#writer = new BlockWriter(env.cache);
     this.#steps = new CommitSteps(env, this);
     this.#data = new CommitData(env, this.#steps);
+    this.#space = new TransSpace(env, {
+      opened: () => this.#opened(),
+      isEmpty: () => this.#isEmpty,
+      commit: () => this.commit(),
+    });
     this.lock = new TransLock(env.locks, env.clock);
     env.locks.onLoseTransactions = (release) => this.#endForWalk(release);
     env.link.setHandler(CMD_SYNC_LOG_TREES, (_payload, respond) => {
@@ -238,7 +216,7 @@ export class Trans implements Transactions {
 
   /** What may free space when there is none: resolves when pending deletions are done. */
   onNoSpace(drain: () => Promise<void>): void {
-    this.#drain = drain;
+    this.#space.drain = drain;
   }
 
   // ---- gathering ----
@@ -260,79 +238,8 @@ export class Trans implements Transactions {
   hold(op: Op, options: HoldOptions): number {
     this.holds++;
     const seq = this.openSeq(op);
-    const { lt, data, room } = this.#opened();
-    const { allocating } = options;
-    if (allocating && lt.metaAvail.isLow) this.#noSpace(op, allocating);
-    if (!room.suffices(options.items ?? DEFAULT_ITEMS, this.#srch.length, data.finishCost)) {
-      if (this.#isEmpty) this.#noSpace(op, allocating);
-      op.waitPinned(this.commit());
-    }
-    if (this.env.items.dirtyBytes > this.env.limits.dirtyItemBytes) op.waitPinned(this.commit());
-    const blocks = options.dataBlocks ?? 0;
-    if (blocks > 0) this.#reserveData(op, blocks, options);
+    this.#space.reserve(op, options, this.#srch.length);
     return seq;
-  }
-
-  #reserveData(op: Op, blocks: number, options: HoldOptions): void {
-    const { allocating, fewerDataBlocks } = options;
-    const { lt, data } = this.#opened();
-    const low = lt.dataAvail.isLow;
-    // On small devices the server's refills are small too.
-    const refill = Math.min(DATA_REFILL_BLOCKS, Math.floor(data.availableAtOpen / 4));
-    if (data.available < refill && !low && data.used) op.waitPinned(this.commit());
-    switch (data.reserve(blocks, options.dataAfter)) {
-      case "ok":
-        return;
-      case "room":
-        if (this.#isEmpty) this.#noSpace(op, allocating);
-        op.waitPinned(this.commit());
-        break;
-      case "empty": {
-        // ENOBUFS of the specification: what was freed, or the server's pool, comes with a commit.
-        const tried = op.once("data", () => ({ committed: !data.used }));
-        if (!tried.committed) {
-          tried.committed = true;
-          op.waitPinned(this.commit());
-        }
-        if (fewerDataBlocks === true && data.reserved > 0) return;
-        this.#noSpace(op, allocating, true);
-      }
-    }
-  }
-
-  /**
-   * ENOSPC, but only after a commit had its chance to free space, and for allocating operations
-   * also the pending deletions, which are themselves of the other kind, and other mounts.
-   */
-  #noSpace(op: Op, allocating: boolean, ofData = false): never {
-    const tried = op.once("space", () => ({ waited: false }));
-    if (tried.waited) throw noSpace();
-    tried.waited = true;
-    if (allocating) op.wait(this.#reclaimSpace(ofData));
-    op.waitPinned(this.commit());
-  }
-
-  #reclaimSpace(ofData: boolean): Promise<void> {
-    this.#reclaiming ??= (async () => {
-      if (this.#drain !== null) await this.#drain();
-      await this.commit();
-      if (ofData) await this.#awaitShare();
-    })().finally(() => this.#reclaiming = null);
-    return this.#reclaiming;
-  }
-
-  /**
-   * The server has asked other mounts to give back some of the data space that was handed out to
-   * them; it comes with one of the next transactions.
-   */
-  async #awaitShare(): Promise<void> {
-    const { clock, link } = this.env;
-    for (let ms = SHARE_FIRST_MS; ms <= SHARE_LAST_MS && this.dataAvailable === 0; ms *= 2) {
-      const volume = NetStatfs.at(await link.request(CMD_STATFS, NO_PAYLOAD));
-      if (volume.freeDataBlocks === 0) return;
-      await sleep(clock, ms);
-      await this.commit();
-    }
   }
 
   // ---- applying ----
