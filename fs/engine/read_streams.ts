@@ -21,30 +21,40 @@ const OWN_WINDOW = 1024;
 /** Streams that read within so many requests share the memory. */
 const ROUND_REQUESTS = 256;
 
-/** Files follow each other when their inode numbers rise by at most this. */
+/** Files follow each other when their inode numbers rise by at most this, on average. */
 const FILE_GAP = 4;
+/** Threads that share a listing overtake each other by at most so many inode numbers. */
+const OVERTAKING = 32;
 /** After so many, as many as followed so far are read ahead, up to the limit. */
 const LEAST_FILES = 4;
 const MAX_FILES_AHEAD = 64;
 
-/** A reader that goes through files in the order of their creation, which is that of listings. */
+/** Readers that go through files in the order of their creation, which is that of listings. */
 export class FileSequence {
-  #last = 0;
+  #start = 0;
+  #highest = 0;
+  /** Inode numbers that were left out beyond `FILE_GAP`; slower threads may still make up for them. */
+  #skipped = 0;
   #length = 0;
   /** Inodes below were read ahead already. */
   #ahead = 0;
 
   /** The beginning of a file is read. Returns the inodes [first, end) to read ahead, if any. */
   follow(ino: number): { first: number; end: number } | null {
-    const gap = ino - this.#last;
-    this.#last = ino;
-    if (gap < 0 || gap > FILE_GAP) this.#length = this.#ahead = 0;
-    if (gap === 0 || ++this.#length < LEAST_FILES) return null;
-    const window = Math.min(this.#length, MAX_FILES_AHEAD), first = Math.max(this.#ahead, ino + 1);
-    if (first - ino > window / 2) return null;
+    const gap = ino - this.#highest;
+    if (gap === 0) return null;
+    this.#skipped = Math.max(0, this.#skipped + Math.max(gap, 0) - FILE_GAP);
+    if (gap < -OVERTAKING || this.#skipped > OVERTAKING) {
+      this.#length = this.#ahead = this.#skipped = 0;
+      this.#start = this.#highest = ino;
+    }
+    const last = this.#highest = Math.max(this.#highest, ino);
+    if (++this.#length < LEAST_FILES || last === this.#start || this.#skipped > 0) return null;
+    const window = Math.min(this.#length, MAX_FILES_AHEAD), first = Math.max(this.#ahead, last + 1);
+    if (first - last > window / 2) return null;
     // Under the reader's lock only.
-    this.#ahead = Math.min(ino + 1 + window, groupStart(ino) + INODE_GROUP_SIZE);
-    return first < this.#ahead ? { first, end: this.#ahead } : null;
+    const end = Math.min(last + 1 + window, groupStart(ino) + INODE_GROUP_SIZE);
+    return first < end ? { first, end: this.#ahead = end } : null;
   }
 }
 

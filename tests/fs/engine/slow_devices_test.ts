@@ -466,6 +466,24 @@ Deno.test("small files that are read in order are read ahead, and show later wri
   }
 });
 
+Deno.test("small files are read ahead for threads that overtake each other, not for skippers", async () => {
+  const { cluster, m: writer } = await mounted(), inos: number[] = [];
+  for (let i = 0; i < 200; i++) {
+    inos.push(await newFile(writer, `${i}`));
+    await put(writer, inos[i], 0, filled(8192, i));
+  }
+  await writer.sync();
+  const read = async (order: number[]) => {
+    const m = await LocalFs.mount(cluster);
+    for (const i of order) same(await get(m, inos[i], 0, 8192), filled(8192, i));
+    return m.fs.dataCache.counts;
+  };
+  const all = [...inos.keys()];
+  assert.ok((await read(all.map((i) => i ^ 7))).reads <= 16);
+  assert.equal((await read(all.filter((i) => i % 8 === 0))).ahead, 0);
+  assert.equal((await read(all.toReversed())).ahead, 0);
+});
+
 Deno.test("scattered writes during a commit are bounded by the memory that they will take", async () => {
   const { m, ino } = await mounted({ limits: { writeBehindBytes: 8 * MIB } });
   const resume = await freeze(m);
