@@ -3,7 +3,7 @@
  * together with what looks after caches and waiting callers. It makes no system call itself.
  */
 
-import { EAGAIN } from "../../format/errno.ts";
+import { EAGAIN, ENOTTY } from "../../format/errno.ts";
 import { IOC_MOVE_BLOCKS, IOC_RELEASE } from "../../format/ioctl.ts";
 import type { RequestId } from "../engine/data_waiters.ts";
 import type { Fs } from "../engine/fs.ts";
@@ -28,6 +28,9 @@ import type { FuseRequest } from "./request.ts";
 import type { Handler } from "./session.ts";
 import { WaitBudget } from "./wait_budget.ts";
 import { WaitingCallers } from "./waiting_callers.ts";
+
+/** The type byte of TCGETS and its like. */
+const TERMINAL_IOCTLS = 0x54;
 
 export interface FrontParts
   extends LockParts, Pick<ServeContext, "kernel" | "notifier" | "leases" | "takeData"> {
@@ -63,6 +66,7 @@ export function assembleFront(parts: FrontParts): Front {
   rules.begin(handlers);
   if (!fs.options.localLocks) new LockHandlers(context, parts).begin(handlers);
   new NodeAliases(context, rules, agentDir).begin(handlers);
+  handlers[abi.IOCTL] = noTerminal(handlers[abi.IOCTL]!);
   const callers = watchWaiters(parts, context.fills);
   // The kernel knows the root without having looked it up.
   fs.refs.addLookup(abi.ROOT_NODE);
@@ -93,6 +97,11 @@ function contextOf(parts: FrontParts): ServeContext {
     },
     takeData: parts.takeData,
   };
+}
+
+/** Python and Perl ask of every file that they open whether it is a terminal. */
+function noTerminal(ioctl: Handler): Handler {
+  return (req) => (req.u32(12) >>> 8 & 0xff) === TERMINAL_IOCTLS ? -ENOTTY : ioctl(req);
 }
 
 /** No store to a mapping may come between the checks of these ioctls and their changes. */
