@@ -45,6 +45,7 @@ export function fileHandlers(context: ServeContext, table: HandlerTable): void {
     return opened instanceof Promise ? opened.then(ready) : ready(opened);
   };
   table[abi.OPEN] = (req) => {
+    context.leases.returned(req.pid);
     const flags = req.u32(0);
     // The kernel has checked that the caller may write, also with O_RDONLY.
     if ((flags & O_TRUNC) === 0) return open(req, flags);

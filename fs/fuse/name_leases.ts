@@ -64,6 +64,11 @@ class Batch {
     if (thread !== this.#lastThread) this.threads.add(this.#lastThread = thread);
     if (group !== this.#lastGroup) this.groups.add(this.#lastGroup = group);
   }
+
+  remove(thread: number): void {
+    this.threads.delete(thread);
+    this.#lastThread = -1;
+  }
 }
 
 export class NameLeases {
@@ -83,10 +88,11 @@ export class NameLeases {
     private readonly pauses = DEFAULT_PAUSES,
   ) {}
 
-  /** `thread` makes a request: it has taken all earlier replies. */
+  /** `thread` makes a request and waits for it: it has taken all earlier replies. */
   returned(thread: number): void {
+    this.#open?.remove(thread);
     if (this.#unstarted.size === 0) return;
-    for (const batch of this.#unstarted) batch.threads.delete(thread);
+    for (const batch of this.#unstarted) batch.remove(thread);
   }
 
   /** May `thread` have leases under `lock`? One outside our pid namespace, 0, cannot be watched. */

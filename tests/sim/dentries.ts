@@ -49,7 +49,7 @@ export class Dentries<Node> implements LeaseHost {
     return dentry !== undefined && this.ticks() <= dentry.until ? dentry.node : null;
   }
 
-  /** Has a thread make a request whose reply names entries of `dir`. */
+  /** Has a thread make a request whose reply may name entries of `dir`. */
   async ask<T>(dir: number, call: (thread: number, enter: Enter<Node>) => Promise<T>): Promise<T> {
     let thread = FIRST_THREAD;
     while (this.#calling.has(thread)) thread++;

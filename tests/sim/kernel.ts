@@ -258,10 +258,14 @@ export class Kernel implements KernelNotifier {
     const flags = writing ? O_RDWR : 0;
     const { args, view } = fields(8);
     view.setUint32(0, flags, true);
-    const [nr, answer] = await this.channel.call(abi.OPEN, node.ino, args, (a) => {
-      node.users++;
-      return [4, 8].map((at) => check(a).view.getUint32(at, true));
-    });
+    const [nr, answer] = await this.names.ask(
+      node.ino,
+      (thread) =>
+        this.channel.call(abi.OPEN, node.ino, args, (a) => {
+          node.users++;
+          return [4, 8].map((at) => check(a).view.getUint32(at, true));
+        }, thread),
+    );
     if ((answer & (abi.FOPEN_DIRECT_IO | abi.FOPEN_KEEP_CACHE)) === 0) await this.#drop(node);
     const flushed = (answer & abi.FOPEN_NOFLUSH) === 0;
     return { node, flags, direct: (answer & abi.FOPEN_DIRECT_IO) !== 0, nr, flushed };

@@ -33,6 +33,22 @@ Deno.test("a lease runs from the moment at which its thread asks again", async (
   assert.ok(expired);
 });
 
+for (const isLeasedAgain of [false, true]) {
+  const outcome = isLeasedAgain ? "is watched for its next lease" : "need not be watched";
+  Deno.test(`a thread that asks again at once ${outcome}`, async () => {
+    const { clock, leases } = world();
+    leases.grant(THREAD, A);
+    leases.returned(THREAD);
+    if (isLeasedAgain) leases.grant(THREAD, A);
+    let expired = false;
+    void leases.recall(A.firstIno)!.then(() => expired = true);
+    await clock.advance(50);
+    assert.ok(!expired);
+    await clock.advance(1000);
+    assert.equal(expired, !isLeasedAgain);
+  });
+}
+
 Deno.test("no leases under a shared lock, and none at all after another mount waited", async () => {
   const { clock, leases } = world();
   const available = () => [A, B].map((lock) => leases.available(THREAD, lock));
