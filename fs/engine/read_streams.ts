@@ -50,7 +50,8 @@ export class FileSequence {
     }
     const last = this.#highest = Math.max(this.#highest, ino);
     if (++this.#length < LEAST_FILES || last === this.#start || this.#skipped > 0) return null;
-    const window = Math.min(this.#length, MAX_FILES_AHEAD), first = Math.max(this.#ahead, last + 1);
+    const window = Math.min(this.#length, last - this.#start + 1, MAX_FILES_AHEAD);
+    const first = Math.max(this.#ahead, last + 1);
     if (first - last > window / 2) return null;
     // Under the reader's lock only.
     const end = Math.min(last + 1 + window, groupStart(ino) + INODE_GROUP_SIZE);
