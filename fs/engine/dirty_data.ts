@@ -159,7 +159,7 @@ export class DirtyData {
     chunk.keptGrant = grant;
   }
 
-  /** A block was written up to its end: whoever appends goes on in the next one. */
+  /** An append has filled the block, and goes on in the next one. */
   unkeep(blkno: number): void {
     const chunk = this.#chunkOf(blkno);
     if (chunk.kept === blkno - chunk.first) chunk.kept = -1;

@@ -157,7 +157,8 @@ export class Placement {
     }
     const page = dirtyData.edit(blkno);
     // A log that is appended to and synced would otherwise read its last block back each time.
-    if (this.#pos + this.#bytes >= (block + 1) * SM_SIZE) dirtyData.unkeep(blkno);
+    const end = (block + 1) * SM_SIZE;
+    if (this.#h.inode.size < end && this.#pos + this.#bytes >= end) dirtyData.unkeep(blkno);
     else if (this.#pos > 0) dirtyData.keep(blkno, this.#h.lock.refreshGen);
     if (wasDirty) return page;
     if (fresh) return page.fill(0);
