@@ -185,10 +185,6 @@ export class Trans implements Transactions {
   get state(): State {
     return this.#state;
   }
-  /** Data blocks that can be allocated before the next commit. */
-  get dataAvailable(): number {
-    return this.#open === null ? 0 : this.#open.data.available;
-  }
   /** Data blocks that `allocData` can give without another hold. */
   get dataReserved(): number {
     return this.#open === null ? 0 : this.#open.data.reserved;
@@ -421,7 +417,7 @@ export class Trans implements Transactions {
     await null;
     this.#steps.beginSlice();
     const wrote = await this.#writeBoth(cycle, overlaps);
-    const promised = env.dirtyData.isUnflushed && env.link.ownServer && env.flushPact !== undefined;
+    const promised = env.dirtyData.isUnflushed && this.#mayPromise(overlaps);
     if (!promised) await this.#data.finish();
     if (wrote && !env.link.ownServer) {
       await this.#steps.run("flushing the metadata device", () => env.cache.queue.flush());
@@ -460,15 +456,19 @@ export class Trans implements Transactions {
   /** Writes file data and metadata; returns whether there was any metadata. */
   async #writeBoth(cycle: Cycle, overlaps: boolean): Promise<boolean> {
     if (overlaps) {
-      const { dirtyData, link, flushPact } = this.env;
-      dirtyData.hurry();
-      const mayPromise = link.ownServer && flushPact?.isAlone === true;
-      const data = mayPromise ? this.#data.write() : this.#data.finish();
+      this.env.dirtyData.hurry();
+      const data = this.#mayPromise(true) ? this.#data.write() : this.#data.finish();
       return (await Promise.all([data, this.#writeMetadata()]))[1];
     }
     if (this.#state === "draining") await this.#data.drain(this.#freezing(cycle));
     else await this.#data.write();
     return await this.#writeMetadata();
+  }
+
+  /** Whether the server may be told before the data device is flushed. */
+  #mayPromise(isQueued: boolean): boolean {
+    const { link, flushPact } = this.env;
+    return link.ownServer && flushPact !== undefined && (!isQueued || flushPact.isAlone);
   }
 
   #freezing(cycle: Cycle): Freezing {

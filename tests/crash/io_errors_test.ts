@@ -53,7 +53,10 @@ async function run(
   const cluster = await LocalCluster.make({ dataBytes: 2 ** 31, seed, queued: seed > 1 });
   // So that much has to be read again.
   const limits = { blockCacheBytes: 1 << 20 };
-  const m = await LocalFs.mount(cluster, { limits });
+  const pact = seed % 2 === 1 ? { flushPact: cluster.flushPact } : {};
+  const m = await LocalFs.mount(cluster, { limits, ...pact });
+  // A loop of fsync is committed in another order.
+  const syncEvery = seed === 5 ? 1 : 8;
   const work = new Workload(m, new SeededRandom(seed));
   breakDevices(cluster);
   const errors: FsError[] = [];
@@ -64,7 +67,9 @@ async function run(
       cluster.mergeSoon = true;
       await cluster.timers.advance(3000);
     }
-    if (i % 8 === 0) assert.ok(!(await ended(cluster, m.sync()) instanceof FsError), "a sync");
+    if (i % syncEvery === 0) {
+      assert.ok(!(await ended(cluster, m.sync()) instanceof FsError), "a sync");
+    }
   }
   cluster.meta.clearFaults();
   cluster.data.clearFaults();

@@ -258,25 +258,24 @@ for (const kind of ["write", "flush"] as const) {
   });
 }
 
-/** A mount beside its server, and `others` more, in a loop of fsync whose second flush is stalled. */
-async function stalledSyncLoop(others: number) {
+/** The only mount, beside its server, before the second fsync of a loop. */
+async function syncLoop() {
   const cluster = await LocalCluster.make({ queued: true, metaBytes: 2 ** 30, dataBytes: 2 ** 33 });
   const m = await LocalFs.mount(cluster, { flushPact: cluster.flushPact });
-  const other = others > 0 ? await LocalFs.mount(cluster) : null;
   const ino = await newFile(m, "f");
   await put(m, ino, 0, filled(4096, 1));
   await m.fs.trans.commit();
   for (const dev of [cluster.meta, cluster.data]) dev.startRecording();
   await put(m, ino, 4096, filled(4096, 1));
   cluster.requests.length = 0;
-  const resume = m.queues.dataQueue!.stall(["flush"]), synced = m.sync();
-  assert.ok(await waits(synced));
-  await cluster.timers.advance(100);
-  return { cluster, other, ino, resume, synced };
+  return { cluster, m, ino, data: m.queues.dataQueue! };
 }
 
 Deno.test("a lone mount's server works while a loop of fsync flushes, up to the super", async () => {
-  const { cluster, ino, resume, synced } = await stalledSyncLoop(0);
+  const { cluster, m, ino, data } = await syncLoop();
+  const resume = data.stall(["flush"]), synced = m.sync();
+  await idle();
+  await cluster.timers.advance(100);
   assert.ok(cluster.requests.includes(CMD_COMMIT_LOG_TREES));
   assert.ok(await waits(synced));
   same(await afterPowerCut(cluster, ino), filled(4096, 1));
@@ -285,16 +284,36 @@ Deno.test("a lone mount's server works while a loop of fsync flushes, up to the 
   same(await afterPowerCut(cluster, ino), filled(8192, 1));
 });
 
-Deno.test("a loop of fsync on a silent data device stops no other mount's commits", async () => {
-  const { cluster, other, ino, resume, synced } = await stalledSyncLoop(1);
-  const committed = other!.fs.trans.commit();
+Deno.test("no super is written until a loop of fsync has repeated its failed flush", async () => {
+  const { cluster, m, ino } = await syncLoop();
+  cluster.data.inject({ op: "flush", kind: "fail", nth: 0 });
+  const synced = m.sync();
+  await idle();
   await cluster.timers.advance(100);
-  assert.ok(!await waits(committed) && await waits(synced));
-  resume();
-  await cluster.timers.advance(100);
-  await synced;
+  assert.ok(cluster.requests.includes(CMD_COMMIT_LOG_TREES) && await waits(synced));
+  same(await afterPowerCut(cluster, ino), filled(4096, 1));
+  while (await waits(synced)) await cluster.timers.advance(1000);
   same(await afterPowerCut(cluster, ino), filled(8192, 1));
 });
+
+for (const joins of ["before its fsync", "during its write"]) {
+  Deno.test(`a loop's silent data device stops no mount that joined ${joins}`, async () => {
+    const { cluster, m, ino, data } = await syncLoop();
+    const early = joins === "before its fsync" ? await LocalFs.mount(cluster) : null;
+    const endWrite = data.stall(["write"]), synced = m.sync();
+    const other = early ?? await LocalFs.mount(cluster);
+    endWrite();
+    const resume = data.stall(["flush"]);
+    await idle();
+    const committed = other.fs.trans.commit();
+    await cluster.timers.advance(100);
+    assert.ok(!await waits(committed) && await waits(synced));
+    resume();
+    await cluster.timers.advance(100);
+    await synced;
+    same(await afterPowerCut(cluster, ino), filled(8192, 1));
+  });
+}
 
 Deno.test("a commit ends although every flush is slow and a writer never pauses", async () => {
   const { cluster, m, ino, data } = await mounted();
@@ -385,6 +404,10 @@ Deno.test("a log that is appended to and synced is not read back", async () => {
   for (let i = 0; i < 20; i++) await put(m, ino, 0, filled(700, 1), { append: true, sync: true });
   assert.equal(cluster.data.reads, before);
   same(await get(m, ino, 0, MIB), filled(14_001, 1));
+  for (let i = 0; i < 5; i++) await put(m, ino, 3584, filled(512, i), { sync: true });
+  const read = cluster.data.reads;
+  await put(m, ino, 3584, filled(512, 1), { sync: true });
+  assert.equal(cluster.data.reads, read, "nor is a record that is overwritten");
 });
 
 Deno.test("readers wait together; streams are read ahead across extents, others not", async () => {
@@ -482,6 +505,7 @@ Deno.test("small files are read ahead for threads that overtake each other, not 
   assert.ok((await read(all.map((i) => i ^ 7))).reads <= 16);
   assert.equal((await read(all.filter((i) => i % 8 === 0))).ahead, 0);
   assert.equal((await read(all.toReversed())).ahead, 0);
+  assert.ok((await read(all.map((i) => 100 + i % 2))).ahead <= 1);
 });
 
 Deno.test("scattered writes during a commit are bounded by the memory that they will take", async () => {

@@ -1,0 +1,45 @@
+/** A power cut after every write and flush of a lone loop of fsync, whose commits overlap the most. */
+
+import assert from "node:assert/strict";
+import { ROOT_CALLER } from "../../fs/engine/caller.ts";
+import { write } from "../../fs/ops/data.ts";
+import { create } from "../../fs/ops/names.ts";
+import { LocalCluster } from "../helpers/local_cluster.ts";
+import { LocalFs } from "../helpers/local_fs.ts";
+import { readBytes } from "../helpers/read_bytes.ts";
+import { SeededRandom } from "../helpers/sim_reactor.ts";
+import { Timeline } from "../helpers/timeline.ts";
+
+const RECORD = 3000, RECORDS = 10;
+const caller = { ...ROOT_CALLER, umask: 0 };
+const FLAGS = { append: true, direct: false, sync: true, killSuidgid: false, pageWrite: false };
+
+Deno.test("a loop of fsync leaves whole records, and all that were acknowledged", async () => {
+  const blank = await LocalCluster.make({ dataBytes: 64 << 20 });
+  blank.stop();
+  const volume = Timeline.from(blank.meta, blank.data);
+  const cluster = await LocalCluster.open(volume.meta, volume.data, 1, true);
+  const m = await LocalFs.mount(cluster, { flushPact: cluster.flushPact });
+  const ino = await m.run((op, fs) => create(op, fs, 1, Uint8Array.of(102), 0o100644), caller);
+  await m.fs.trans.commit();
+  const first = volume.length, acknowledged: number[] = [];
+  for (let i = 1; i <= RECORDS; i++) {
+    // The data device flushes last of all.
+    const resume = m.queues.dataQueue!.stall(["flush"]), data = new Uint8Array(RECORD).fill(i);
+    const written = write(m.fs, { ino, offset: 0, data, caller, id: 1, ...FLAGS });
+    await new Promise((resolve) => setTimeout(resolve, 0));
+    await cluster.timers.advance(1);
+    resume();
+    await written;
+    acknowledged.push(volume.length);
+  }
+  const random = new SeededRandom(1);
+  for (let point = first; point <= volume.length; point++) {
+    const { meta, data } = volume.crash(point, () => random.oneIn(3));
+    const after = await LocalFs.mount(await LocalCluster.open(meta, data));
+    const found = await readBytes(after.fs, { ino, offset: 0, length: 1 << 20, caller, id: 1 });
+    const least = acknowledged.filter((at) => at <= point).length * RECORD;
+    assert.ok(found.length === least || found.length === least + RECORD, `size at ${point}`);
+    assert.ok(found.every((byte, at) => byte === Math.floor(at / RECORD) + 1), `data at ${point}`);
+  }
+});
