@@ -18,10 +18,13 @@ import { mountTest, run, type TestVolume } from "../helpers/volume.ts";
  */
 const STRESSORS = [
   ..."access chattr chdir chmod chown copy-file dentry dir dirdeep dirmany dnotify dup".split(" "),
-  ..."eventfd fallocate fanotify fcntl fiemap file-ioctl filename flock fpunch fsize".split(" "),
+  ..."eventfd fanotify fcntl fiemap file-ioctl filename flock fpunch fsize".split(" "),
   ..."fstat getdent handle hdd inode-flags inotify io iomix ioprio lease link".split(" "),
-  ..."locka lockf lockofd mknod open rename symlink sync-file touch utime verity xattr".split(" "),
+  ..."locka lockf lockofd mknod open rename symlink touch utime verity xattr".split(" "),
 ];
+
+/** These two of the class fill the device, and some of the others take ENOSPC for a fault. */
+const FILLERS = ["fallocate", "sync-file"];
 
 const seconds = Deno.env.get("SCOUTFS_STRESS_SECONDS");
 const AT_ONCE = seconds === undefined ? 6 : 1;
@@ -38,9 +41,10 @@ const FIO: [string, string[]][] = [
 
 async function stress(v: TestVolume): Promise<void> {
   const dir = `${v.mnt}/stress`;
-  for (let i = 0; i < STRESSORS.length; i += AT_ONCE) {
+  const groups = FILLERS.map((name) => [name]);
+  for (let i = 0; i < STRESSORS.length; i += AT_ONCE) groups.push(STRESSORS.slice(i, i + AT_ONCE));
+  for (const names of groups) {
     await Deno.mkdir(dir);
-    const names = STRESSORS.slice(i, i + AT_ONCE);
     const r = await run("stress-ng", [
       ...names.flatMap((name) => [`--${name}`, "1"]),
       ...["-t", `${seconds ?? 1}s`, "--temp-path", dir, "--verify"],
