@@ -10,6 +10,9 @@ import { ensurePackages, TEST_PACKAGES } from "./setup.ts";
 /** A test file that takes longer hangs. */
 const FILE_MS = 10 * 60_000;
 
+/** A niceness that gives way, and still leaves a test a quarter of a contested processor. */
+const YIELDING = 5;
+
 const root = new URL("..", import.meta.url).pathname;
 const deno = Deno.execPath();
 
@@ -61,21 +64,25 @@ const results = new Map<string, FileResult>();
 let shown = Promise.resolve();
 
 /** Takes files from `queue` until it is empty. */
-async function work(queue: string[]): Promise<void> {
+async function work(queue: string[], niceness: number): Promise<void> {
   for (let file = queue.shift(); file !== undefined; file = queue.shift()) {
     // Files that were asked for by name may be long forms.
     const limit = words.length > 0 ? new AbortController().signal : AbortSignal.timeout(FILE_MS);
-    const result = await runTestFile(file, { SCOUTFS_GOLDEN_CACHE: golden }, limit);
+    const result = await runTestFile(file, { SCOUTFS_GOLDEN_CACHE: golden }, limit, niceness);
     results.set(file, result);
     shown = shown.then(() => show(result.output));
   }
 }
 
-// Tests of whole programs share the machine's devices and helpers, so they take turns. They wait
-// much for the kernel: the others run beside them.
+// Tests of whole programs share the machine's devices and helpers, so they take turns, and their
+// row is the longest. Two of the others run beside them, on the processor time that they leave.
 const isProgram = (file: string) => /^tests\/(mount|cli|cluster)\//.test(file);
 const others = files.filter((file) => !isProgram(file));
-await Promise.all([work(others), work(files.filter(isProgram)).then(() => work(others))]);
+await Promise.all([
+  work(files.filter(isProgram), 0),
+  work(others, YIELDING),
+  work(others, YIELDING),
+]);
 await shown;
 Deno.removeSync(golden, { recursive: true });
 

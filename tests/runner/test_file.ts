@@ -25,12 +25,14 @@ export async function runTestFile(
   file: string,
   env: Record<string, string>,
   limit: AbortSignal,
+  niceness = 0,
 ): Promise<FileResult> {
   const log = Deno.makeTempFileSync({ prefix: "scoutfs-test-output-" });
   const mark = { SCOUTFS_TEST_OUTPUT: log };
   const test = [Deno.execPath(), "test", "-A", "--no-check", "--preload", PRELOAD, file];
+  const command = [...APART, "nice", `-n${niceness}`, ...test];
   const child = new Deno.Command("sh", {
-    args: ["-c", 'exec "$@" >> "$SCOUTFS_TEST_OUTPUT" 2>&1', "sh", ...APART, ...test],
+    args: ["-c", 'exec "$@" >> "$SCOUTFS_TEST_OUTPUT" 2>&1', "sh", ...command],
     cwd: ROOT,
     env: { NO_COLOR: "1", DENO_NO_UPDATE_CHECK: "1", ...env, ...mark },
     stdin: "null",
