@@ -60,6 +60,8 @@ export interface ClientEnv {
   readonly queue?: DeviceQueue | undefined;
   /** Where file data is, if its flushes may be left until the own server has the commit. */
   readonly dataDevice?: Device;
+  /** Whether a commit may tell of metadata blocks that are not written yet (flush_pact.ts). */
+  readonly owesBlocks?: () => boolean;
   readonly random: Random;
   readonly fsid: bigint;
   readonly fmtVers: number;
@@ -365,6 +367,10 @@ export class ClientConnection implements ServerLink {
     }
     // Our item was durable before the server answered (cluster §13.3), its ELECT before it started.
     if (this.#serverTerm === 0 && !this.#mounted.has(this.#env.rid)) return this.#retreat();
+    const isOwn = leader.slot === this.#env.slot;
+    if (!isOwn && this.#env.owesBlocks?.()) {
+      throw new ProtocolError("it cannot take our commit before that is written");
+    }
     if (g.serverTerm !== this.#serverTerm) {
       if (this.#blocks.readSlot(leader.slot).events[QUORUM_EVENT_ELECT].term < g.serverTerm) {
         throw new ProtocolError("it serves a copy of this volume");
@@ -375,7 +381,7 @@ export class ClientConnection implements ServerLink {
       this.#lockParty?.newServer((g.flags & GREETING_FLAG_FILE_LOCKS) !== 0);
     }
     this.#serverTerm = g.serverTerm;
-    this.#ownServer = leader.slot === this.#env.slot;
+    this.#ownServer = isOwn;
     // What was submitted to the own server may tell of blocks that were left to it to flush.
     if (!this.#ownServer) {
       this.#env.device.flush();

@@ -62,11 +62,14 @@ function assemble(context: WorkerContext, device: () => string): Parts {
       if (link.serverTerm === 0) tell({ is: "refused", errno, message });
     },
   });
+  const wakeServer = () => post(init.serverBox, { do: "flushed" } satisfies ToServer);
+  const flushPact = new FlushPact(gate, wakeServer);
   const link: ClientConnection = new ClientConnection({
     reactor: network,
     device: meta,
     queue: metaQueue,
     dataDevice: data,
+    owesBlocks: () => !flushPact.blocks.isKept,
     random,
     fsid: init.fsid,
     fmtVers: volume.fmtVers,
@@ -89,10 +92,7 @@ function assemble(context: WorkerContext, device: () => string): Parts {
     data,
     metaQueue,
     dataQueue: openQueue(context, data, "data"),
-    flushPact: new FlushPact(
-      gate,
-      () => post(init.serverBox, { do: "flushed" } satisfies ToServer),
-    ),
+    flushPact,
     superBlock: volume.superBlock,
     rid: init.rid,
     link,

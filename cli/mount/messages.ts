@@ -83,7 +83,7 @@ export type ToQuorum =
 export type ToServer =
   /** rids in hexadecimal, see ServerControl.start. */
   | { do: "start"; term: number; inherited: string[] }
-  /** The flush that a commit waits for has ended (fs/io/flush_pact.ts). */
+  /** The pledge that a commit waits for has ended (fs/io/flush_pact.ts). */
   | { do: "flushed" }
   /** The answer to "callRoll". */
   | { do: "rollCalled"; silent: number[] }

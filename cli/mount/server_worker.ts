@@ -2,7 +2,7 @@
 
 import "./any_cwd.ts";
 import { errnoOf, FsError } from "../../fs/io/errors.ts";
-import { FlushPact } from "../../fs/io/flush_pact.ts";
+import { FlushPact, LOOK_MS } from "../../fs/io/flush_pact.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { type BlockDevice, openDevice } from "../../fs/sys/device.ts";
 import { post } from "../../fs/sys/mailbox.ts";
@@ -22,9 +22,6 @@ import { Question } from "./question.ts";
 import { failure, runWorker } from "./worker.ts";
 import { openQueue } from "./queues.ts";
 import { waitAtMost } from "../../fs/io/env.ts";
-
-/** A commit that waits for the mount's flush looks so often whether the gate has closed. */
-const LOOK_MS = 100;
 
 runWorker<ToServer>((context) => {
   const { init, reactor, gate, counters, log, tell, knownDead } = context;
@@ -69,7 +66,9 @@ runWorker<ToServer>((context) => {
         // By a timer, so that sockets are read between the turns of long work.
         schedule: (turn) => reactor.setTimer(0, turn),
         onCommit: (mounts) => pact.listed(mounts),
-        awaitData: () => pact.wait(doze),
+        awaitBlocks: () => pact.blocks.wait(doze),
+        awaitBlocksNow: () => pact.blocks.waitNow(),
+        awaitData: () => pact.data.wait(doze),
         dataDeviceSize: () => data.sizeNow(),
       }),
     keyring: context.keyring,

@@ -17,7 +17,7 @@ import { setBloom } from "../trees/bloom.ts";
 import { insertList } from "../trees/btree_log.ts";
 import { whenLoaded } from "../trees/block_miss.ts";
 import { prefetchLeaves } from "../trees/btree_preload.ts";
-import type { FlushPromise } from "../io/flush_pact.ts";
+import type { FlushPromise, Pledging } from "../io/flush_pact.ts";
 import type { DirtyItem } from "./dirty_items.ts";
 import type { ItemCache } from "./item_cache.ts";
 import type { DirtyData } from "./dirty_data.ts";
@@ -30,10 +30,7 @@ const INSERT_CHUNK = 512;
 export interface CommitEnv {
   /** File data that must be durable before a commit (items-and-operations §15.5). */
   readonly dirtyData: DirtyData;
-  /**
-   * Set when the server runs in this process (flush_pact.ts); else data is flushed before it is
-   * told.
-   */
+  /** Set when the server may run in this process; without it nothing is left for later. */
   readonly flushPact?: FlushPromise;
   readonly clock: Timers;
   readonly items: ItemCache;
@@ -125,15 +122,21 @@ export class CommitSteps {
   }
 
   /** Flushes the data device while the own server is at work. */
-  async keepPromise(): Promise<void> {
+  async flushBehindMessage(): Promise<void> {
     // The message is sent when this turn ends.
     await sleep(this.env.clock, 0);
-    let flushed = false;
-    try {
-      await this.env.dirtyData.flush();
-      flushed = true;
-    } finally {
-      this.env.flushPact?.end(flushed);
-    }
+    await this.env.dirtyData.flush();
+  }
+}
+
+/** Makes the pledge at once, and ends it with `work`. */
+export async function pledged(pledge: Pledging, work: () => Promise<void>): Promise<void> {
+  let isDone = false;
+  pledge.promise();
+  try {
+    await work();
+    isDone = true;
+  } finally {
+    pledge.end(isDone);
   }
 }

@@ -12,12 +12,18 @@ const MAX_HOLDS = 2;
 export class SyncLoop {
   #at = -Infinity;
   #holds = 0;
+  #isLoop = false;
 
   /** A commit with file data begins; `holds` counts those of all operations so far. */
   continues(now: number, holds: number): boolean {
-    const isLoop = now - this.#at < MAX_ROUND_MS && holds - this.#holds <= MAX_HOLDS;
+    this.#isLoop = now - this.#at < MAX_ROUND_MS && holds - this.#holds <= MAX_HOLDS;
     this.#at = now;
     this.#holds = holds;
-    return isLoop;
+    return this.#isLoop;
+  }
+
+  /** The last commit was of a loop, and no more than its next write has come since. */
+  goesOn(holds: number): boolean {
+    return this.#isLoop && holds - this.#holds <= MAX_HOLDS;
   }
 }

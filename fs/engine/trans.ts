@@ -14,8 +14,8 @@
  *   the commit point (transactions-and-logs §2 R3), by the server after COMMIT_LOG_TREES. Both
  *   devices are flushed before that message, unless the server runs in this process
  *   (`ServerLink.ownServer`): that flushes the metadata device itself between receiving the message
- *   and writing the super, and waits there for our flush of the data device, if that was left
- *   to go on meanwhile (io/flush_pact.ts).
+ *   and writing the super, and waits there for what was left to go on meanwhile: the writing of
+ *   our blocks, and our flush of the data device (io/flush_pact.ts).
  * - The next transaction's blocks are used after GET_LOG_TREES is answered, which an own server
  *   gets together with COMMIT_LOG_TREES, to be done in this order by one server commit
  *   (transactions-and-logs §28 point 8).
@@ -30,7 +30,7 @@ import { CMD_COMMIT_LOG_TREES, CMD_GET_LOG_TREES, CMD_SYNC_LOG_TREES } from "../
 import { FormatError } from "../../format/bytes.ts";
 import { EIO, ENOENT, ENOLINK } from "../../format/errno.ts";
 import { LogTrees } from "../../format/log_trees.ts";
-import { BlockWriter } from "../trees/block_cache.ts";
+import { BlockWriter, SEND_BLOCKS } from "../trees/block_cache.ts";
 import { DataAllocator, type DataPiece } from "../trees/data_alloc.ts";
 import type { Device } from "../io/device.ts";
 import { sleep, type TimerId } from "../io/env.ts";
@@ -44,12 +44,13 @@ import {
   FsError,
   isDamage,
 } from "../io/errors.ts";
+import type { Pledging } from "../io/flush_pact.ts";
 import { ListAllocator } from "../trees/meta_alloc.ts";
 import type { HoldOptions, Op, Transactions } from "./op.ts";
 import type { Roots } from "./roots.ts";
 import { appendSrch } from "../trees/srch_file.ts";
 import { CommitData, type Freezing } from "./commit_data.ts";
-import { type CommitEnv, CommitSteps } from "./commit_steps.ts";
+import { type CommitEnv, CommitSteps, pledged } from "./commit_steps.ts";
 import { SyncLoop } from "./sync_loop.ts";
 import { Room } from "./trans_room.ts";
 import { DATA_REFILL_BLOCKS, type Opened, type SpaceEnv, TransSpace } from "./trans_space.ts";
@@ -110,6 +111,8 @@ interface Cycle {
   thawed: Milestone;
   /** Somebody waits for the next transaction. */
   wanted: boolean;
+  /** The writing of metadata blocks, if the server is told before it ends. */
+  blocks: Promise<void> | null;
 }
 
 interface SrchEntry {
@@ -197,6 +200,11 @@ export class Trans implements Transactions {
   /** A commit is being written: no item can change. */
   get isFrozen(): boolean {
     return this.#state === "writing" || this.#state === "reopening";
+  }
+
+  /** The write that is being applied is probably the next of a loop of fsync. */
+  get expectsSync(): boolean {
+    return this.#syncLoop.goesOn(this.holds);
   }
 
   /** No transaction will be opened before one is needed. */
@@ -387,6 +395,7 @@ export class Trans implements Transactions {
       opened: new Milestone(),
       thawed: new Milestone(),
       wanted: false,
+      blocks: null,
     };
     this.#cycle = cycle;
     const isQueued = this.#data.isPending && !this.env.dirtyData.writesDirectly;
@@ -422,10 +431,10 @@ export class Trans implements Transactions {
     if (wrote && !env.link.ownServer) {
       await this.#steps.run("flushing the metadata device", () => env.cache.queue.flush());
     }
-    const { opened } = await this.#steps.run(
-      "COMMIT_LOG_TREES",
-      () => this.#commitLogTrees(lt, promised),
-    );
+    const [{ opened }] = await Promise.all([
+      this.#steps.run("COMMIT_LOG_TREES", () => this.#commitLogTrees(lt, promised)),
+      cycle.blocks,
+    ]);
     // Whatever was read before may lack what is evicted from now on.
     env.roots.forget();
     cycle.durable.pass();
@@ -458,11 +467,11 @@ export class Trans implements Transactions {
     if (overlaps) {
       this.env.dirtyData.hurry();
       const data = this.#mayPromise(true) ? this.#data.write() : this.#data.finish();
-      return (await Promise.all([data, this.#writeMetadata()]))[1];
+      return (await Promise.all([data, this.#writeMetadata(cycle)]))[1];
     }
     if (this.#state === "draining") await this.#data.drain(this.#freezing(cycle));
     else await this.#data.write();
-    return await this.#writeMetadata();
+    return await this.#writeMetadata(cycle);
   }
 
   /** Whether the server may be told before the data device is flushed. */
@@ -487,7 +496,7 @@ export class Trans implements Transactions {
   }
 
   /** Whether there was any block to write. */
-  async #writeMetadata(): Promise<boolean> {
+  async #writeMetadata(cycle: Cycle): Promise<boolean> {
     const { lt, tree, data } = this.#opened();
     await this.#steps.insertItems(lt, tree);
     await this.#steps.change("writing allocators", () => {
@@ -501,8 +510,19 @@ export class Trans implements Transactions {
     lt.inodeCountDelta += this.#inodeDelta;
     this.#inodeDelta = 0;
     if (this.#writer.dirtyCount === 0) return false;
-    await this.#steps.run("writing metadata", () => this.#writer.send(() => this.#steps.slice()));
+    const pledge = this.#pledgeForBlocks(),
+      send = () => this.#writer.send(() => this.#steps.slice());
+    const sent = this.#steps.run("writing metadata", pledge ? () => pledged(pledge, send) : send);
+    if (pledge === null) await sent;
+    else (cycle.blocks = sent).catch(() => {}); // Looked at with the server's answer.
     return true;
+  }
+
+  /** Only for as few as go to the device at once: the server's thread may stand still for them. */
+  #pledgeForBlocks(): Pledging | null {
+    const { link, flushPact, cache } = this.env;
+    const isWorthIt = !cache.queue.writesDirectly && this.#writer.dirtyCount <= SEND_BLOCKS;
+    return isWorthIt && link.ownServer && flushPact?.isAlone ? flushPact.blocks : null;
   }
 
   /**
@@ -553,7 +573,7 @@ export class Trans implements Transactions {
     promised: boolean,
   ): Promise<{ opened: Promise<LogTrees> | null }> {
     const { link, flushPact } = this.env;
-    if (promised) flushPact?.promise();
+    const flushed = promised && pledged(flushPact!.data, () => this.#steps.flushBehindMessage());
     // On small devices a pool is flagged long before it runs out.
     const lacksData = lt.dataAvail.isLow && lt.dataAvail.totalLen < DATA_REFILL_BLOCKS / 4;
     // A repetition stays paired, whoever leads now: it may need the second answer as its proof.
@@ -564,7 +584,7 @@ export class Trans implements Transactions {
     committed.catch(() => {}); // Looked at below.
     const opened = paired ? this.#getLogTrees() : null;
     opened?.catch(() => {}); // Looked at below, or in the next step.
-    if (promised) await this.#steps.keepPromise();
+    if (flushed) await flushed;
     if (opened === null) {
       await committed;
       return { opened };

@@ -24,8 +24,8 @@ const CLOSED = 0;
 const LEASE = 1;
 /** Writes that a device has and has not ended. */
 const WRITES = 2;
-/** These three words, and four for the flushes of file data (flush_pact.ts). */
-const SHARED_BYTES = 28;
+/** These three words, and seven of flush_pact.ts. */
+const SHARED_BYTES = 40;
 
 /** After a look that found nothing, the next one is due so much later. */
 const LOOK_SECONDS = 1;

@@ -120,7 +120,8 @@ export class Placement {
     const data = payload.data.subarray(done, done + bytes);
     for (const run of runs) this.#storeRun(run, data, payload);
     extents.account();
-    fs.dirtyData.writeBehind();
+    if (fs.trans.expectsSync) fs.dirtyData.hurry();
+    else fs.dirtyData.writeBehind();
     return bytes;
   }
 

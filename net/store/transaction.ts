@@ -86,6 +86,10 @@ export interface StoreOptions {
    * Resolves when file data that commits of this process's mount tell of is durable; DeviceError.
    */
   awaitData?: () => Promise<void>;
+  /** Resolves when the metadata blocks that they tell of are written; DeviceError. */
+  awaitBlocks?: () => Promise<void>;
+  /** The same for a step, which cannot yield. */
+  awaitBlocksNow?: () => void;
   /** A commit begins; it lists so many mounted clients. */
   onCommit?: (mounts: number) => void;
   /** Bytes of the data device now, for resizing; without it the data device cannot grow. */
@@ -170,6 +174,7 @@ export class StoreCore {
     this.cache = new BlockCache(dev, dirty.hdr.fsid, {
       queue: options.queue,
       random: options.random,
+      beforeReread: options.awaitBlocksNow,
       ...(options.cacheBytes === undefined ? {} : { limitBytes: options.cacheBytes }),
     });
     this.writer = new BlockWriter(this.cache);
@@ -467,6 +472,7 @@ export class StoreCore {
     this.#drainIdle();
     alloc.finish();
     await this.writer.send(() => {});
+    await this.options.awaitBlocks?.();
     await queue.flush();
     await this.options.awaitData?.();
     if (this.#refusal !== null) throw this.#refusal;

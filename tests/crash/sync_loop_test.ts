@@ -14,7 +14,18 @@ const RECORD = 3000, RECORDS = 10;
 const caller = { ...ROOT_CALLER, umask: 0 };
 const FLAGS = { append: true, direct: false, sync: true, killSuidgid: false, pageWrite: false };
 
-Deno.test("a loop of fsync leaves whole records, and all that were acknowledged", async () => {
+/** Stalls the request of a commit that is to end last of all. */
+const LATE = {
+  "the flush of data": (m: LocalFs) => m.queues.dataQueue!.stall(["flush"]),
+  "the mount's metadata": (m: LocalFs) => m.queues.metaQueue!.stall(["write"]),
+};
+
+for (const [late, stall] of Object.entries(LATE)) {
+  Deno.test(`a loop of fsync leaves whole records, and all acknowledged: ${late} is late`, () =>
+    crashEverywhere(stall));
+}
+
+async function crashEverywhere(stall: (m: LocalFs) => () => void): Promise<void> {
   const blank = await LocalCluster.make({ dataBytes: 64 << 20 });
   blank.stop();
   const volume = Timeline.from(blank.meta, blank.data);
@@ -24,8 +35,7 @@ Deno.test("a loop of fsync leaves whole records, and all that were acknowledged"
   await m.fs.trans.commit();
   const first = volume.length, acknowledged: number[] = [];
   for (let i = 1; i <= RECORDS; i++) {
-    // The data device flushes last of all.
-    const resume = m.queues.dataQueue!.stall(["flush"]), data = new Uint8Array(RECORD).fill(i);
+    const resume = stall(m), data = new Uint8Array(RECORD).fill(i);
     const written = write(m.fs, { ino, offset: 0, data, caller, id: 1, ...FLAGS });
     await new Promise((resolve) => setTimeout(resolve, 0));
     await cluster.timers.advance(1);
@@ -42,4 +52,4 @@ Deno.test("a loop of fsync leaves whole records, and all that were acknowledged"
     assert.ok(found.length === least || found.length === least + RECORD, `size at ${point}`);
     assert.ok(found.every((byte, at) => byte === Math.floor(at / RECORD) + 1), `data at ${point}`);
   }
-});
+}

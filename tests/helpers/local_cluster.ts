@@ -9,7 +9,7 @@ import { SuperBlock } from "../../format/super.ts";
 import { SM_SIZE, SUPER_BLKNO } from "../../format/constants.ts";
 import { CMD_LOCK, CMD_NAMES, CMD_OPEN_INO_MAP, CMD_SYNC_LOG_TREES } from "../../format/wire.ts";
 import type { TimerId, Timers } from "../../fs/io/env.ts";
-import { assert, errnoOf, FsError } from "../../fs/io/errors.ts";
+import { assert, DeviceError, errnoOf, FsError } from "../../fs/io/errors.ts";
 import type { ServerLink } from "../../fs/io/link.ts";
 import { MemDevice } from "../../fs/io/memory_device.ts";
 import { useFastCrc32c } from "../../fs/sys/crc.ts";
@@ -218,6 +218,10 @@ export class LocalCluster {
   readonly serverQueue: ShuffledQueue | undefined;
   /** For the one mount that is to act as the leader's. */
   readonly flushPact = new FlushPact(new Gate(), () => this.#wakeServer());
+  /** That mount's queue of the metadata device. */
+  leadersQueue: ShuffledQueue | undefined;
+  /** How often the server needed a block that the mount had not written yet. */
+  blocksAwaited = 0;
   #wakeServer = () => {};
   #ticking: ReturnType<typeof setInterval> | undefined;
   readonly #links = new Map<bigint, LocalLink>();
@@ -286,13 +290,24 @@ export class LocalCluster {
     });
   }
 
+  #landLeadersBlocks(): void {
+    const { writing } = this.leadersQueue!;
+    this.blocksAwaited++;
+    if (writing.size === 0) throw new DeviceError("meta", "a write of the mount failed");
+    for (const { buf, off } of writing) this.meta.write(buf, off);
+  }
+
   #openStore(): ServerStore {
+    const doze = () => new Promise<void>((wake) => this.#wakeServer = wake);
     return openServerStore(this.meta, this.superBytes(), {
       queue: this.serverQueue,
       random: this.random,
       onDamage: (e) => this.onDamage(e),
       onCommit: (mounts) => this.flushPact.listed(mounts),
-      awaitData: () => this.flushPact.wait(() => new Promise((wake) => this.#wakeServer = wake)),
+      awaitBlocks: () => this.flushPact.blocks.wait(doze),
+      // With one thread, the device does at once what a server would wait for.
+      awaitBlocksNow: () => void (this.flushPact.blocks.isKept || this.#landLeadersBlocks()),
+      awaitData: () => this.flushPact.data.wait(doze),
       dataDeviceSize: () => this.data.size,
       sendSync: (rid) => this.#links.get(rid)?.sync(),
       mergeNow: () => {

@@ -45,6 +45,7 @@ export class LocalFs {
     const link = await cluster.connect();
     const log: string[] = [];
     const queues = cluster.newQueues();
+    if (how.flushPact !== undefined) cluster.leadersQueue = queues.metaQueue;
     const fs = new MountedFs({
       meta: cluster.meta,
       data: cluster.data,

@@ -184,6 +184,7 @@ export class SimCluster {
 }
 
 export interface NodeOptions {
+  owesBlocks: () => boolean;
   addr: number;
   knownDead: (rid: bigint) => boolean;
   /** Does not start a client: only quorum and server. */
@@ -384,6 +385,7 @@ export class SimNode {
       slot: slot ?? -1,
       onRefused: (leader) => tellQuorum(() => this.quorum?.leaderRefuses(leader)),
       onRejected,
+      owesBlocks: () => options.owesBlocks?.() ?? false,
       keepaliveMs: 24_000,
       gate: this.gate,
       log,

@@ -94,7 +94,7 @@ for (const wrap of [2 ** 31, 2 ** 32]) {
 
 Deno.test("the count of flushes wraps, and a failure is still told from success", async () => {
   for (const flushed of [true, false]) {
-    const gate = new Gate(), pact = new FlushPact(gate);
+    const gate = new Gate(), pact = new FlushPact(gate).data;
     new Int32Array(gate.shared).fill(2 ** 31 - 3, 3, 5);
     for (let i = 0; i < 5; i++) {
       pact.promise();

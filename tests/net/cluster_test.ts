@@ -452,6 +452,17 @@ Deno.test("open maps: the union of the others, once everybody has greeted", asyn
   assert.ok(again.test(0) && !again.test(14));
 });
 
+Deno.test("a mount whose commit is not written yet goes only to its own server", async () => {
+  const c = new SimCluster(30, { slots: 1 });
+  let owes = true;
+  await mounted(c, c.node(0, { owesBlocks: () => true }));
+  const b = c.node(null, { owesBlocks: () => owes });
+  const isActive = () => b.client.state === "active";
+  await assert.rejects(c.world.until(5_000, isActive, "mounted"), /mounted/);
+  owes = false;
+  await mounted(c, b, 5_000);
+});
+
 Deno.test("a server of another process is only told what is flushed; the own one flushes itself", async () => {
   const c = new SimCluster(31, { slots: 2 });
   const a = c.node(0);

@@ -235,8 +235,8 @@ for (const kind of ["write", "flush"] as const) {
   Deno.test(`changes go on when a commit's last ${kind} of data gets no answer`, async () => {
     const flushPact = {
       isAlone: true,
-      promise: () => assert.fail("the server would wait"),
-      end() {},
+      blocks: { promise() {}, end() {} },
+      data: { promise: () => assert.fail("the server would wait"), end() {} },
     };
     const { cluster, m, ino, data } = await mounted({ flushPact });
     for (const dev of [cluster.meta, cluster.data]) dev.startRecording();
@@ -294,6 +294,67 @@ Deno.test("no super is written until a loop of fsync has repeated its failed flu
   same(await afterPowerCut(cluster, ino), filled(4096, 1));
   while (await waits(synced)) await cluster.timers.advance(1000);
   same(await afterPowerCut(cluster, ino), filled(8192, 1));
+});
+
+Deno.test("a lone mount's server works while its blocks are written, up to the flush", async () => {
+  const { cluster, m, ino } = await syncLoop();
+  const resume = m.queues.metaQueue!.stall(["write"]), synced = m.sync();
+  const { writes, flushes } = cluster.meta;
+  await idle();
+  await cluster.timers.advance(100);
+  assert.ok(cluster.meta.writes > writes && await waits(synced));
+  assert.equal(cluster.meta.flushes, flushes);
+  resume();
+  await synced;
+  same(await afterPowerCut(cluster, ino), filled(8192, 1));
+});
+
+Deno.test("no super is written until a lone mount has repeated its failed write", async () => {
+  const { cluster, m, ino } = await syncLoop();
+  const resume = m.queues.metaQueue!.stall(["write"]), synced = m.sync();
+  await idle();
+  await cluster.timers.advance(100);
+  cluster.meta.inject({ op: "write", kind: "fail", nth: 0 });
+  resume();
+  assert.ok(await waits(synced));
+  same(await afterPowerCut(cluster, ino), filled(4096, 1));
+  while (await waits(synced)) await cluster.timers.advance(1000);
+  same(await afterPowerCut(cluster, ino), filled(8192, 1));
+  await m.unmount();
+  assert.deepEqual(checkVolume(cluster.meta, cluster.data, { clean: true }).problems, []);
+});
+
+Deno.test("a server that needs a block of the mount in flight waits for it", async () => {
+  const { cluster, m, ino } = await syncLoop();
+  cluster.onDamage = (e) => assert.fail(e);
+  await m.sync();
+  // The server takes the freed extent out of a tree that this commit writes.
+  await truncate(m.fs, ino, 4096, caller, 3);
+  const resume = m.queues.metaQueue!.stall(["write"]), synced = m.sync();
+  await idle();
+  assert.equal(cluster.blocksAwaited, 1);
+  resume();
+  await synced;
+  same(await afterPowerCut(cluster, ino), filled(4096, 1));
+});
+
+Deno.test("beside other mounts, the server is told only of blocks that are written", async () => {
+  const { cluster, m } = await syncLoop(), other = await LocalFs.mount(cluster);
+  const resume = m.queues.metaQueue!.stall(["write"]), synced = m.sync();
+  await idle();
+  assert.ok(!cluster.requests.includes(CMD_COMMIT_LOG_TREES));
+  assert.ok(!await waits(other.fs.trans.commit()));
+  resume();
+  await synced;
+});
+
+Deno.test("the write of a loop of fsync goes out before its fsync, and no other write", async () => {
+  const { m, ino, data } = await syncLoop();
+  assert.equal(data.writing.size, 0);
+  await m.fs.trans.commit();
+  data.stall(["write"]);
+  for (let i = 2; i < 10; i++) await put(m, ino, i * MIB, filled(4096, 1));
+  assert.ok(data.writing.size >= 1 && data.writing.size <= 2);
 });
 
 for (const joins of ["before its fsync", "during its write"]) {

@@ -15,7 +15,7 @@ import { LocalFs } from "../../helpers/local_fs.ts";
 Deno.test("flush pact: the server goes on when the promised flush has ended well", async () => {
   const doze = () => assert.fail("it has to wait");
   const gate = new Gate();
-  const mount = new FlushPact(gate), server = new FlushPact(new Gate(gate.shared));
+  const mount = new FlushPact(gate).data, server = new FlushPact(new Gate(gate.shared)).data;
   await server.wait(doze); // Nothing was promised.
   mount.promise();
   mount.end(true);
@@ -34,11 +34,11 @@ Deno.test("flush pact: the server goes on when the promised flush has ended well
 
 Deno.test("flush pact: a server that waits is woken by the flush, and only by that", async () => {
   const gate = new Gate(), wakers: (() => void)[] = [];
-  const mount = new FlushPact(gate, () => wakers.pop()!());
+  const mount = new FlushPact(gate, () => wakers.pop()!()).data;
   mount.promise();
   let wentOn = false;
   const doze = () => new Promise<void>((resolve) => wakers.push(resolve));
-  const waited = new FlushPact(new Gate(gate.shared)).wait(doze).then(() => wentOn = true);
+  const waited = new FlushPact(new Gate(gate.shared)).data.wait(doze).then(() => wentOn = true);
   wakers.pop()!();
   await new Promise((resolve) => setTimeout(resolve, 0));
   assert.ok(!wentOn);
@@ -49,20 +49,48 @@ Deno.test("flush pact: a server that waits is woken by the flush, and only by th
   mount.end(true);
 });
 
+Deno.test("flush pact: a step stands still until the mount's thread has ended its work", async () => {
+  const module = (name: string) => new URL(`../../../fs/io/${name}.ts`, import.meta.url);
+  const source = `import { FlushPact } from "${module("flush_pact")}";
+    import { Gate } from "${module("gate")}";
+    onmessage = ({ data: [shared, how] }) => setTimeout(() => {
+      const gate = new Gate(shared);
+      if (how === "close") gate.close();
+      else new FlushPact(gate).blocks.end(how === "write");
+    }, 20);
+    postMessage("ready");`;
+  const mount = new Worker(`data:text/javascript,${encodeURIComponent(source)}`, {
+    type: "module",
+  });
+  await new Promise((resolve) => mount.onmessage = resolve);
+  const gate = new Gate(), { blocks, data } = new FlushPact(gate);
+  const waitFor = (how: string) => {
+    blocks.promise();
+    assert.ok(!blocks.isKept && data.isKept);
+    mount.postMessage([gate.shared, how]);
+    blocks.waitNow();
+  };
+  assert.throws(() => waitFor("fail"), DeviceError);
+  waitFor("write");
+  assert.ok(blocks.isKept);
+  assert.throws(() => waitFor("close"), { errno: ENOLINK });
+  mount.terminate();
+});
+
 Deno.test("flush pact: a mount promises, tells its server, flushes; and again after a failure", async () => {
   const cluster = await LocalCluster.make({ dataBytes: 64 << 20 });
   const events: string[] = [];
-  const flushPact = {
-    isAlone: false,
+  const pledge = {
     promise() {
       events.push("promise");
-      cluster.flushPact.promise();
+      cluster.flushPact.data.promise();
     },
     end(flushed: boolean) {
       events.push(flushed ? "flushed" : "failed");
-      cluster.flushPact.end(flushed);
+      cluster.flushPact.data.end(flushed);
     },
   };
+  const flushPact = { isAlone: false, blocks: cluster.flushPact.blocks, data: pledge };
   const m = await LocalFs.mount(cluster, { flushPact });
   const { flush } = cluster.data;
   cluster.data.flush = () => {
