@@ -125,11 +125,14 @@ export class CommitSteps {
   async flushBehindMessage(): Promise<void> {
     // The message is sent when this turn ends.
     await sleep(this.env.clock, 0);
-    await this.env.dirtyData.flush();
+    await this.run("flushing the data device", () => this.env.dirtyData.flush());
   }
 }
 
-/** Makes the pledge at once, and ends it with `work`. */
+/**
+ * Makes the pledge at once, and ends it with `work`. That includes its repetitions: a pledge that
+ * fails would fail all requests that share the server's commit.
+ */
 export async function pledged(pledge: Pledging, work: () => Promise<void>): Promise<void> {
   let isDone = false;
   pledge.promise();

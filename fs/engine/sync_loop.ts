@@ -22,7 +22,7 @@ export class SyncLoop {
     return this.#isLoop;
   }
 
-  /** The last commit was of a loop, and no more than its next write has come since. */
+  /** The last commit with file data was of a loop, and no more than its next write has come since. */
   goesOn(holds: number): boolean {
     return this.#isLoop && holds - this.#holds <= MAX_HOLDS;
   }

@@ -510,11 +510,11 @@ export class Trans implements Transactions {
     lt.inodeCountDelta += this.#inodeDelta;
     this.#inodeDelta = 0;
     if (this.#writer.dirtyCount === 0) return false;
-    const pledge = this.#pledgeForBlocks(),
-      send = () => this.#writer.send(() => this.#steps.slice());
-    const sent = this.#steps.run("writing metadata", pledge ? () => pledged(pledge, send) : send);
-    if (pledge === null) await sent;
-    else (cycle.blocks = sent).catch(() => {}); // Looked at with the server's answer.
+    const send = () =>
+      this.#steps.run("writing metadata", () => this.#writer.send(() => this.#steps.slice()));
+    const pledge = this.#pledgeForBlocks();
+    if (pledge === null) await send();
+    else (cycle.blocks = pledged(pledge, send)).catch(() => {}); // Looked at with the answer.
     return true;
   }
 

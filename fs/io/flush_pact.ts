@@ -7,7 +7,7 @@
  * | `blocks` | writes its metadata blocks  | it flushes them, or finds one to be wrong |
  * | `data`   | flushes the data device     | it writes the super block                 |
  *
- * Each spares a commit one wait for a device. A pledge that is not kept stops the commits of all
+ * Each spares a commit one wait for a device. An open pledge stops the commits of all
  * mounts: so they are only made while the volume has no other mount, and `data` also for a device
  * that is called directly. The state is in the gate's memory.
  */
@@ -38,7 +38,7 @@ export const LOOK_MS = 100;
 export interface Pledging {
   /** The server is about to be told of a commit that needs this work. */
   promise(): void;
-  /** After a failure the server commits nothing until the mount has repeated the work. */
+  /** `isDone` false: the mount has given up, and the server's commits fail. */
   end(isDone: boolean): void;
 }
 

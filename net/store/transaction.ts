@@ -14,7 +14,8 @@
  *   that were written are clean by then and move again when changed, so that a super that reached
  *   the device in spite of the error stays valid.
  * - While a commit waits for the device the server goes on: locks are granted, and the stable state
- *   is read. No step runs meanwhile, so what is being written does not change.
+ *   is read. No step runs meanwhile, so what is being written does not change. A step that reads
+ *   stops the thread, also until this process's mount has written the block (`awaitBlocksNow`).
  * - Steps of work run one after the other; whatever a step leaves behind, also when it throws an
  *   FsError, is consistent, because it will be in the next commit (transactions-and-logs T18).
  *   Anything else that is thrown is a defect: the store stops without writing, and the server with

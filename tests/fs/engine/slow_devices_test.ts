@@ -6,7 +6,7 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { EIO } from "../../../format/errno.ts";
-import { CMD_COMMIT_LOG_TREES, LOCK_WRITE } from "../../../format/wire.ts";
+import { CMD_ALLOC_INODES, CMD_COMMIT_LOG_TREES, LOCK_WRITE } from "../../../format/wire.ts";
 import { ROOT_CALLER } from "../../../fs/engine/caller.ts";
 import { getattr } from "../../../fs/ops/attr.ts";
 import { write, type WriteRequest } from "../../../fs/ops/data.ts";
@@ -323,6 +323,21 @@ Deno.test("no super is written until a lone mount has repeated its failed write"
   await m.unmount();
   assert.deepEqual(checkVolume(cluster.meta, cluster.data, { clean: true }).problems, []);
 });
+
+for (const [on, op] of [["meta", "write"], ["data", "flush"]] as const) {
+  Deno.test(`a lone mount's failed ${op} of ${on} fails no other request to its server`, async () => {
+    const { cluster, m } = await syncLoop();
+    const resume = m.queues[`${on}Queue`]!.stall([op]), synced = m.sync();
+    await idle();
+    await cluster.timers.advance(100);
+    cluster[on].inject({ op, kind: "fail", nth: 0 });
+    resume();
+    assert.ok(await waits(synced));
+    const asked = m.link.request(CMD_ALLOC_INODES, Uint8Array.of(1, 0, 0, 0, 0, 0, 0, 0));
+    while (await waits(asked)) await cluster.timers.advance(1000);
+    await synced;
+  });
+}
 
 Deno.test("a server that needs a block of the mount in flight waits for it", async () => {
   const { cluster, m, ino } = await syncLoop();

@@ -77,7 +77,7 @@ Deno.test("flush pact: a step stands still until the mount's thread has ended it
   mount.terminate();
 });
 
-Deno.test("flush pact: a mount promises, tells its server, flushes; and again after a failure", async () => {
+Deno.test("flush pact: a mount promises, tells its server, and flushes until that succeeds", async () => {
   const cluster = await LocalCluster.make({ dataBytes: 64 << 20 });
   const events: string[] = [];
   const pledge = {
@@ -107,13 +107,13 @@ Deno.test("flush pact: a mount promises, tells its server, flushes; and again af
   const committed = cluster.superBlock().hdr.seq;
   let synced = false;
   const done = m.sync().then(() => synced = true);
-  for (let i = 0; i < 10_000 && events.length < 3; i++) await null;
-  assert.deepEqual(events, ["promise", "flush, the server knows", "failed"]);
+  for (let i = 0; i < 10_000 && events.length < 2; i++) await null;
   await settle();
+  assert.deepEqual(events, ["promise", "flush, the server knows"]);
   assert.ok(!synced);
   assert.equal(cluster.superBlock().hdr.seq, committed, "a commit refers to unflushed data");
   for (let ms = 0; !synced && ms < 10_000; ms += 100) await cluster.timers.advance(100);
   await done;
-  assert.deepEqual(events.slice(3), ["promise", "flush, the server knows", "flushed"]);
+  assert.deepEqual(events.slice(2), ["flush, the server knows", "flushed"]);
   await m.unmount();
 });
