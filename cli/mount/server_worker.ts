@@ -2,7 +2,7 @@
 
 import "./any_cwd.ts";
 import { errnoOf, FsError } from "../../fs/io/errors.ts";
-import { FlushPact, LOOK_MS } from "../../fs/io/flush_pact.ts";
+import { FlushPact, PledgeWatch } from "../../fs/io/flush_pact.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { type BlockDevice, openDevice } from "../../fs/sys/device.ts";
 import { post } from "../../fs/sys/mailbox.ts";
@@ -21,16 +21,13 @@ import { guardedNetwork } from "./network.ts";
 import { Question } from "./question.ts";
 import { failure, runWorker } from "./worker.ts";
 import { openQueue } from "./queues.ts";
-import { waitAtMost } from "../../fs/io/env.ts";
 
 runWorker<ToServer>((context) => {
   const { init, reactor, gate, counters, log, tell, knownDead } = context;
   const device = openDevice(init.metaPath, { write: true, gate });
   const data: BlockDevice = openDevice(init.dataPath, { write: false });
   const queue = openQueue(context, device, "server");
-  const pact = new FlushPact(gate);
-  let wake = () => {};
-  const doze = () => waitAtMost(reactor, LOOK_MS, new Promise((resolve) => wake = resolve));
+  const pledges = new PledgeWatch(new FlushPact(gate), init.rid, reactor);
   const random = new SystemRandom();
   const name = mountName(init.fsid, init.rid);
   const { fenceRun, fenceRunArgs } = init.options;
@@ -65,10 +62,7 @@ runWorker<ToServer>((context) => {
         onDamage: (e) => tell(failure(new FsError(e.errno, `${e.message}; run fsck`))),
         // By a timer, so that sockets are read between the turns of long work.
         schedule: (turn) => reactor.setTimer(0, turn),
-        onCommit: (mounts) => pact.listed(mounts),
-        awaitBlocks: () => pact.blocks.wait(doze),
-        awaitBlocksNow: () => pact.blocks.waitNow(),
-        awaitData: () => pact.data.wait(doze),
+        pledges,
         dataDeviceSize: () => data.sizeNow(),
       }),
     keyring: context.keyring,
@@ -97,7 +91,7 @@ runWorker<ToServer>((context) => {
       counters.add("quorum_elected");
       server.start(message.term, message.inherited.map((rid) => BigInt(`0x${rid}`)));
     } else if (message.do === "flushed") {
-      wake();
+      pledges.wake();
     } else if (message.do === "rollCalled") {
       rollCall.answered(message.silent);
     } else if (message.do === "report") {

@@ -7,6 +7,7 @@
  * - Nothing of the transaction's metadata is written before that, so it can be thawed.
  */
 
+import { sleep } from "../io/env.ts";
 import type { CommitEnv, CommitSteps } from "./commit_steps.ts";
 
 /** A device that ends nothing for so long counts as silent. Doubled each time, so that commits end. */
@@ -47,6 +48,13 @@ export class CommitData {
   /** For a frozen transaction. */
   async finish(): Promise<void> {
     while (this.isPending) await this.#step();
+  }
+
+  /** As `finish`, while the own server is at work: a direct call would hold back the message to it. */
+  async finishBehindMessage(): Promise<void> {
+    // The message is sent when this turn ends.
+    await sleep(this.env.clock, 0);
+    await this.finish();
   }
 
   #step(): Promise<void> {

@@ -120,18 +120,11 @@ export class CommitSteps {
   beginSlice(): void {
     this.#sliceEnd = this.env.clock.now() + SLICE_MS;
   }
-
-  /** Flushes the data device while the own server is at work. */
-  async flushBehindMessage(): Promise<void> {
-    // The message is sent when this turn ends.
-    await sleep(this.env.clock, 0);
-    await this.run("flushing the data device", () => this.env.dirtyData.flush());
-  }
 }
 
 /**
- * Makes the pledge at once, and ends it with `work`. That includes its repetitions: a pledge that
- * fails would fail all requests that share the server's commit.
+ * Makes the pledge at once, and ends it with `work`. That includes its repetitions: the server
+ * has the commit, and waits for the one that succeeds.
  */
 export async function pledged(pledge: Pledging, work: () => Promise<void>): Promise<void> {
   let isDone = false;

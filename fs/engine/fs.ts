@@ -37,6 +37,7 @@ import { ReadMemos } from "./read_memos.ts";
 import { InodeRefs } from "./refs.ts";
 import { Roots } from "./roots.ts";
 import { Scratch } from "./scratch.ts";
+import { SyncLoop } from "./sync_loop.ts";
 import { Trans } from "./trans.ts";
 import { type DeviceQueue, DirectQueue } from "../io/device_queue.ts";
 import { DeferredWrites } from "./deferred_writes.ts";
@@ -70,6 +71,8 @@ export interface FsParts {
   readonly limits?: EngineLimits;
   readonly log?: (line: string) => void;
   readonly paranoid?: ParanoidOptions | null;
+  /** Chooses the order of a commit; every choice is safe. */
+  readonly syncLoop?: SyncLoop;
   readonly counters?: Counters;
   /** How processes are judged, and their memory and descriptors reached. */
   readonly credentials?: Credentials;
@@ -220,6 +223,7 @@ export abstract class Fs {
       data,
       dirtyData: this.dirtyData,
       deferred: this.deferred,
+      syncLoop: parts.syncLoop ?? new SyncLoop(),
       ...(parts.flushPact === undefined ? {} : { flushPact: parts.flushPact }),
       clock: parts.clock,
       items: this.items,

@@ -15,7 +15,7 @@
  *   devices are flushed before that message, unless the server runs in this process
  *   (`ServerLink.ownServer`): that flushes the metadata device itself between receiving the message
  *   and writing the super, and waits there for what was left to go on meanwhile: the writing of
- *   our blocks, and our flush of the data device (io/flush_pact.ts).
+ *   our blocks, and the writing and flushing of file data (io/flush_pact.ts).
  * - The next transaction's blocks are used after GET_LOG_TREES is answered, which an own server
  *   gets together with COMMIT_LOG_TREES, to be done in this order by one server commit
  *   (transactions-and-logs §28 point 8).
@@ -51,7 +51,7 @@ import type { Roots } from "./roots.ts";
 import { appendSrch } from "../trees/srch_file.ts";
 import { CommitData, type Freezing } from "./commit_data.ts";
 import { type CommitEnv, CommitSteps, pledged } from "./commit_steps.ts";
-import { SyncLoop } from "./sync_loop.ts";
+import type { SyncLoop } from "./sync_loop.ts";
 import { Room } from "./trans_room.ts";
 import { DATA_REFILL_BLOCKS, type Opened, type SpaceEnv, TransSpace } from "./trans_space.ts";
 import { TransLock } from "./trans_lock.ts";
@@ -72,6 +72,7 @@ export interface TransEnv extends CommitEnv, SpaceEnv {
   readonly meta: Device;
   readonly data: Device;
   readonly deferred: DeferredWrites;
+  readonly syncLoop: SyncLoop;
   readonly roots: Roots;
   readonly locks: LockClient;
   readonly options: { readonly commitSeconds: number };
@@ -152,7 +153,6 @@ export class Trans implements Transactions {
   readonly #writer: BlockWriter;
   readonly #steps: CommitSteps;
   readonly #data: CommitData;
-  readonly #syncLoop = new SyncLoop();
   readonly #space: TransSpace;
 
   constructor(private readonly env: TransEnv) {
@@ -204,7 +204,7 @@ export class Trans implements Transactions {
 
   /** The write that is being applied is probably the next of a loop of fsync. */
   get expectsSync(): boolean {
-    return this.#syncLoop.goesOn(this.holds);
+    return this.env.syncLoop.goesOn(this.holds);
   }
 
   /** No transaction will be opened before one is needed. */
@@ -399,7 +399,7 @@ export class Trans implements Transactions {
     };
     this.#cycle = cycle;
     const isQueued = this.#data.isPending && !this.env.dirtyData.writesDirectly;
-    const overlaps = isQueued && this.#syncLoop.continues(this.env.clock.now(), this.holds);
+    const overlaps = isQueued && this.env.syncLoop.continues(this.env.clock.now(), this.holds);
     this.#state = isQueued && !overlaps ? "draining" : "writing";
     this.#clearDeadline();
     this.#run(cycle, overlaps).catch((e: unknown) => {
@@ -425,15 +425,21 @@ export class Trans implements Transactions {
     // The operation that asked may still be running.
     await null;
     this.#steps.beginSlice();
-    const wrote = await this.#writeBoth(cycle, overlaps);
-    const promised = env.dirtyData.isUnflushed && this.#mayPromise(overlaps);
-    if (!promised) await this.#data.finish();
+    const overlapping = overlaps ? this.#data.finish() : null;
+    overlapping?.catch(() => {}); // Looked at below.
+    if (this.#state === "draining") await this.#data.drain(this.#freezing(cycle));
+    else if (!overlaps) await this.#data.write();
+    const wrote = await this.#writeMetadata(cycle);
+    const pledge = this.#pledgeForData();
+    const data = pledge && pledged(pledge, () => overlapping ?? this.#data.finishBehindMessage());
+    if (data === null) await (overlapping ?? this.#data.finish());
     if (wrote && !env.link.ownServer) {
       await this.#steps.run("flushing the metadata device", () => env.cache.queue.flush());
     }
     const [{ opened }] = await Promise.all([
-      this.#steps.run("COMMIT_LOG_TREES", () => this.#commitLogTrees(lt, promised)),
+      this.#steps.run("COMMIT_LOG_TREES", () => this.#commitLogTrees(lt)),
       cycle.blocks,
+      data,
     ]);
     // Whatever was read before may lack what is evicted from now on.
     env.roots.forget();
@@ -462,22 +468,12 @@ export class Trans implements Transactions {
     });
   }
 
-  /** Writes file data and metadata; returns whether there was any metadata. */
-  async #writeBoth(cycle: Cycle, overlaps: boolean): Promise<boolean> {
-    if (overlaps) {
-      this.env.dirtyData.hurry();
-      const data = this.#mayPromise(true) ? this.#data.write() : this.#data.finish();
-      return (await Promise.all([data, this.#writeMetadata(cycle)]))[1];
-    }
-    if (this.#state === "draining") await this.#data.drain(this.#freezing(cycle));
-    else await this.#data.write();
-    return await this.#writeMetadata(cycle);
-  }
-
-  /** Whether the server may be told before the data device is flushed. */
-  #mayPromise(isQueued: boolean): boolean {
+  /** Whether the server may be told before file data is durable. */
+  #pledgeForData(): Pledging | null {
     const { link, flushPact } = this.env;
-    return link.ownServer && flushPact !== undefined && (!isQueued || flushPact.isAlone);
+    return this.#data.isPending && link.ownServer && flushPact !== undefined
+      ? flushPact.data
+      : null;
   }
 
   #freezing(cycle: Cycle): Freezing {
@@ -568,12 +564,8 @@ export class Trans implements Transactions {
    * behind it and makes both stable in one commit; `opened` is the promise of its answer. Not when
    * space is low: then the server's commit between the two brings freed blocks nearer to reuse.
    */
-  async #commitLogTrees(
-    lt: LogTrees,
-    promised: boolean,
-  ): Promise<{ opened: Promise<LogTrees> | null }> {
-    const { link, flushPact } = this.env;
-    const flushed = promised && pledged(flushPact!.data, () => this.#steps.flushBehindMessage());
+  async #commitLogTrees(lt: LogTrees): Promise<{ opened: Promise<LogTrees> | null }> {
+    const { link } = this.env;
     // On small devices a pool is flagged long before it runs out.
     const lacksData = lt.dataAvail.isLow && lt.dataAvail.totalLen < DATA_REFILL_BLOCKS / 4;
     // A repetition stays paired, whoever leads now: it may need the second answer as its proof.
@@ -584,7 +576,6 @@ export class Trans implements Transactions {
     committed.catch(() => {}); // Looked at below.
     const opened = paired ? this.#getLogTrees() : null;
     opened?.catch(() => {}); // Looked at below, or in the next step.
-    if (flushed) await flushed;
     if (opened === null) {
       await committed;
       return { opened };

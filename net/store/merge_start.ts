@@ -9,6 +9,9 @@
  * asks for its next transaction gets a new log tree, once a round, and those in the way are asked to
  * commit. Whoever comes last finds that the condition holds. It fails when a mount wrote under a
  * lock that it was given meanwhile; then another round begins. Mounts go on working all the time.
+ *
+ * A commit that is taken back leaves its traces here. They can cost a round, but start no merge too
+ * early: a first seq is noted again when that tree is really opened, and an unknown one counts as 0.
  */
 
 import { nrItems } from "../../format/btree_block.ts";

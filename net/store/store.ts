@@ -3,6 +3,7 @@
  *
  *   commands.ts         every command with what answers it
  *   transaction.ts      changes, commits, space              §13, §14
+ *   work_queue.ts       what goes into which commit
  *   reserve.ts          how much to hand out and keep back   §13.4, §25
  *   log_trees.ts        transactions of clients              §15.2, §15.3, §16.3
  *   zones.ts            zones of the data device             §5.4
@@ -109,6 +110,10 @@ class Store implements ServerStore {
     } catch (e) {
       if (errnoOf(e) !== ENOLINK) core.options.log?.(`merged log trees are not freed yet: ${e}`);
     }
+  }
+
+  beginStop(): void {
+    this.core.beginStop();
   }
 
   stop(): Promise<void> {

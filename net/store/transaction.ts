@@ -9,10 +9,12 @@
  *   lists are filled from `meta_alloc[A]` and drained into `meta_alloc[F]`.
  *   Roles change only after a super write (§13.2).
  * - Only the super write switches state. Before it every block that it reaches is written and
- *   flushed, after it the device is flushed again, and only then is anybody answered. A failure
+ *   flushed, and nobody is answered until it is durable itself. A failure
  *   is reported to all who wait; what is dirty stays so and the next commit starts over. Blocks
  *   that were written are clean by then and move again when changed, so that a super that reached
  *   the device in spite of the error stays valid.
+ * - An early commit (work_queue.ts) begins from the stable state. If it does not get to its super
+ *   write, all that it changed is forgotten, as by a server that starts again.
  * - While a commit waits for the device the server goes on: locks are granted, and the stable state
  *   is read. No step runs meanwhile, so what is being written does not change. A step that reads
  *   stops the thread, also until this process's mount has written the block (`awaitBlocksNow`).
@@ -49,6 +51,10 @@ import {
 } from "../../fs/trees/meta_alloc.ts";
 import { type DataPolicy, dataPolicy, type MetaPolicy, metaPolicy } from "./reserve.ts";
 import type { DeviceQueue } from "../../fs/io/device_queue.ts";
+import type { OwnPledges } from "../../fs/io/flush_pact.ts";
+import { type Step, type Work, WorkQueue } from "./work_queue.ts";
+
+export type { Step };
 
 export interface StoreOptions {
   /** The device's queue; without it commits stop the thread. */
@@ -83,39 +89,17 @@ export interface StoreOptions {
   /** Instead of `metaPolicy` of net/store/reserve.ts: tests that want many small commits. */
   metaPolicy?: (totalBlocks: number, clients: number) => MetaPolicy;
   counters?: Counters;
-  /**
-   * Resolves when file data that commits of this process's mount tell of is durable; DeviceError.
-   */
-  awaitData?: () => Promise<void>;
-  /** Resolves when the metadata blocks that they tell of are written; DeviceError. */
-  awaitBlocks?: () => Promise<void>;
-  /** The same for a step, which cannot yield. */
-  awaitBlocksNow?: () => void;
-  /** A commit begins; it lists so many mounted clients. */
-  onCommit?: (mounts: number) => void;
+  /** Of the mount in this process, if it may make any. */
+  pledges?: OwnPledges;
   /** Bytes of the data device now, for resizing; without it the data device cannot grow. */
   dataDeviceSize?: () => number;
 }
-
-/**
- * Work in steps. Each call changes structures and says whether the work is finished; if not, it is
- * called again after a commit. A step starts with room for `holdBudget` blocks.
- */
-export type Step = () => boolean;
 
 /** Who learns of the transactions of clients: net/store/merge_start.ts. */
 export interface TransactionWatcher {
   /** `rid` is between two transactions; its log tree may be another one afterwards. */
   arrive(rid: bigint): void;
   opened(lt: LogTrees): void;
-}
-
-interface Work {
-  step: Step;
-  /** Run when the commit after the last step failed. */
-  undo: (() => void) | undefined;
-  resolve: () => void;
-  reject: (e: unknown) => void;
 }
 
 /** Byte offset of the super block. */
@@ -125,6 +109,8 @@ const SUPER_OFFSET = SUPER_BLKNO * SM_SIZE;
 const ROOM_COMMITS = 8;
 
 const LAST_NR = 0xffff_ffff_ffff_ffffn;
+
+const stopping = (): FsError => new FsError(ENOLINK, "the server is stopping");
 
 export class StoreCore {
   readonly cache: BlockCache;
@@ -155,7 +141,9 @@ export class StoreCore {
   #counterValue: number;
   /** Why nothing is done any more. */
   #refusal: FsError | null = null;
-  #queue: Work[] = [];
+  readonly #queue: WorkQueue;
+  /** No step has run, and no commit has failed, since `dirty` was the stable super. */
+  #isEmpty = true;
   #scheduled = false;
   #meta: MetaPolicy;
   #data: DataPolicy;
@@ -175,9 +163,10 @@ export class StoreCore {
     this.cache = new BlockCache(dev, dirty.hdr.fsid, {
       queue: options.queue,
       random: options.random,
-      beforeReread: options.awaitBlocksNow,
+      beforeReread: () => options.pledges?.awaitBlocksNow(),
       ...(options.cacheBytes === undefined ? {} : { limitBytes: options.cacheBytes }),
     });
+    this.#queue = new WorkQueue(options.pledges, () => this.#schedule());
     this.writer = new BlockWriter(this.cache);
     this.readTree = { cache: this.cache, writer: this.writer };
     this.#availHeads = [dirty.serverMetaAvail(0), dirty.serverMetaAvail(1)];
@@ -366,24 +355,35 @@ export class StoreCore {
    * (transactions-and-logs §15).
    */
   run(step: Step, undo?: () => void): Promise<void> {
+    return this.#enqueue(step, undo, null);
+  }
+
+  /** As `run`, for work that ends or opens a transaction of `rid`: it may have to start over. */
+  runForTransaction(rid: bigint, makeStep: () => Step): Promise<void> {
+    return this.#enqueue(makeStep(), undefined, this.options.pledges?.isOwn(rid) ? makeStep : null);
+  }
+
+  #enqueue(step: Step, undo: Work["undo"], anew: Work["anew"]): Promise<void> {
     if (this.#refusal !== null) return Promise.reject(this.#refusal);
     return new Promise((resolve, reject) => {
-      this.#queue.push({ step, undo, resolve, reject });
+      this.#queue.add({ step, undo, anew, resolve, reject });
       this.#schedule();
     });
   }
 
+  /** See ServerStore. */
+  beginStop(): void {
+    this.#queue.stopPostponing(stopping());
+  }
+
   /** Refuses everything from now on; resolves when no write is in flight. */
   stop(): Promise<void> {
-    this.#refuse(new FsError(ENOLINK, "the server is stopping"));
+    this.#refuse(stopping());
     return this.#lastTurn;
   }
 
   #refuse(why: FsError): void {
-    const refusal = this.#refusal ??= why;
-    const queue = this.#queue;
-    this.#queue = [];
-    for (const work of queue) work.reject(refusal);
+    this.#queue.rejectAll(this.#refusal ??= why);
   }
 
   /** What is stored cannot be worked on. */
@@ -401,13 +401,18 @@ export class StoreCore {
 
   /** One batch: a step of every queued work, one commit, the answers. */
   async #runTurn(): Promise<void> {
-    const batch = this.#queue;
-    this.#queue = [];
+    const { works, pledges } = this.#queue.take(this.#isEmpty);
     const finished: Work[] = [];
     const unfinished: Work[] = [];
-    for (const work of batch) {
+    for (const work of works) {
+      // An early batch has one commit.
+      if (pledges !== null && !this.#hasRoomForStep) {
+        unfinished.push(work);
+        continue;
+      }
       try {
         if (!this.#hasRoomForStep) await this.#makeRoom(finished, unfinished);
+        this.#isEmpty = false;
         (work.step() ? finished : unfinished).push(work);
       } catch (e) {
         const error = asCorrupt(e, "the server's structures");
@@ -416,19 +421,32 @@ export class StoreCore {
         else if (!(error instanceof FsError)) this.stop(); // a defect: what it touched stays unwritten
       }
     }
-    if (finished.length + unfinished.length > 0) await this.#commitFor(finished, unfinished);
-    if (unfinished.length > 0) this.#queue = [...unfinished, ...this.#queue];
+    if (finished.length + unfinished.length > 0) {
+      await this.#commitFor(finished, unfinished, pledges);
+    }
+    this.#queue.resume(unfinished);
     this.#scheduled = false;
     if (this.#refusal !== null) this.#refuse(this.#refusal);
-    else if (this.#queue.length > 0) this.#schedule();
+    else if (this.#queue.isReady) this.#schedule();
   }
 
   /**
    * Commits and answers. On failure every work of the batch learns of it; the error is returned.
    */
-  async #commitFor(finished: Work[], unfinished: Work[]): Promise<{ error: unknown } | null> {
+  async #commitFor(
+    finished: Work[],
+    unfinished: Work[],
+    pledges: OwnPledges | null,
+  ): Promise<{ error: unknown } | null> {
     try {
-      await this.#commit(unfinished.length > 0);
+      if (pledges === null) {
+        await this.#writeBlocks();
+        await this.cache.queue.flush();
+      } else if (!await this.#writeEarly(pledges)) {
+        this.#queue.takeBack([...finished.splice(0), ...unfinished.splice(0)], pledges);
+        return null;
+      }
+      await this.#writeSuper(unfinished.length > 0);
     } catch (e) {
       const error = asCorrupt(e, "the server's structures");
       if (isDamage(error)) this.#damaged(error);
@@ -456,33 +474,54 @@ export class StoreCore {
       if (tries === ROOM_COMMITS) {
         throw new FsError(ENOSPC, `${this.dev.name}: no metadata blocks left for the server`);
       }
-      const failed = await this.#commitFor(finished, unfinished);
+      const failed = await this.#commitFor(finished, unfinished, null);
       if (failed !== null) throw failed.error;
     }
   }
 
-  /**
-   * transactions-and-logs §13.4. Throws with everything dirty kept. `wantsRoom`: work goes on behind
-   * it, and may wait for a full list.
-   */
-  async #commit(wantsRoom: boolean): Promise<void> {
+  /** With a flush and `#writeSuper`: transactions-and-logs §13.4. All throw with what is dirty kept. */
+  #writeBlocks(): Promise<void> {
     if (this.#refusal !== null) throw this.#refusal;
-    const { alloc } = this.tree, { queue } = this.cache;
-    this.options.onCommit?.(this.mountedCount);
+    this.#isEmpty = false;
+    this.options.pledges?.listed(this.mountedCount);
     this.#refillIdle();
     this.#drainIdle();
-    alloc.finish();
-    await this.writer.send(() => {});
-    await this.options.awaitBlocks?.();
-    await queue.flush();
-    await this.options.awaitData?.();
+    this.tree.alloc.finish();
+    return this.writer.send(() => {});
+  }
+
+  /** Whether all is durable that the super will refer to; if not, the transaction is empty again. */
+  async #writeEarly(pledges: OwnPledges): Promise<boolean> {
+    let isDurable = false;
+    try {
+      await this.#writeBlocks();
+      if (!await pledges.blocksWritten()) return false;
+      await this.cache.queue.flush();
+      return isDurable = await pledges.dataDurable();
+    } finally {
+      if (!isDurable) this.#forgetTransaction();
+    }
+  }
+
+  /** The counter stays: numbers may be skipped. So does what the watcher has seen (merge_start.ts). */
+  #forgetTransaction(): void {
+    this.writer.forgetAll();
+    this.tree.alloc.forget();
+    this.dirty.copyFrom(this.stable);
+    this.#isEmpty = true;
+  }
+
+  /** `wantsRoom`: work goes on behind this commit, and may wait for a full list. */
+  async #writeSuper(wantsRoom: boolean): Promise<void> {
     if (this.#refusal !== null) throw this.#refusal;
+    const { alloc } = this.tree;
     this.dirty.seq = this.#counterValue;
     this.dirty.hdr.seq = this.stable.hdr.seq + 1n;
     sealBlock(this.#superBuf);
-    await queue.write([{ buf: this.#superBuf, off: SUPER_OFFSET }]);
-    await queue.flush();
+    await this.cache.queue.write([{ buf: this.#superBuf, off: SUPER_OFFSET }]);
+    await this.cache.queue.flush();
     this.stable.copyFrom(this.dirty);
+    this.#isEmpty = true;
     this.commits++;
     this.options.counters?.add("server_commit_worker");
     // A list that got back what it gave goes on: its blocks stay neighbours, written by one call.

@@ -1,6 +1,7 @@
 /** A power cut after every write and flush of a lone loop of fsync, whose commits overlap the most. */
 
 import assert from "node:assert/strict";
+import { CMD_ALLOC_INODES } from "../../format/wire.ts";
 import { ROOT_CALLER } from "../../fs/engine/caller.ts";
 import { write } from "../../fs/ops/data.ts";
 import { create } from "../../fs/ops/names.ts";
@@ -16,6 +17,7 @@ const FLAGS = { append: true, direct: false, sync: true, killSuidgid: false, pag
 
 /** Stalls the request of a commit that is to end last of all. */
 const LATE = {
+  "the write of data": (m: LocalFs) => m.queues.dataQueue!.stall(["write"]),
   "the flush of data": (m: LocalFs) => m.queues.dataQueue!.stall(["flush"]),
   "the mount's metadata": (m: LocalFs) => m.queues.metaQueue!.stall(["write"]),
 };
@@ -38,7 +40,9 @@ async function crashEverywhere(stall: (m: LocalFs) => () => void): Promise<void>
     const resume = stall(m), data = new Uint8Array(RECORD).fill(i);
     const written = write(m.fs, { ino, offset: 0, data, caller, id: 1, ...FLAGS });
     await new Promise((resolve) => setTimeout(resolve, 0));
-    await cluster.timers.advance(1);
+    // Every third is so late that the server takes its commit back, and makes another.
+    await cluster.timers.advance(i % 3 === 0 ? 100 : 1);
+    if (i % 3 === 0) await m.link.request(CMD_ALLOC_INODES, Uint8Array.of(1, 0, 0, 0, 0, 0, 0, 0));
     resume();
     await written;
     acknowledged.push(volume.length);

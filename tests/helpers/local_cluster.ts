@@ -18,7 +18,7 @@ import { type LockHolder, LockServer } from "../../net/server/lock_server.ts";
 import { type OpenMapPeer, OpenMaps } from "../../net/server/open_maps.ts";
 import { openServerStore, type ServerStore } from "../../net/store/store.ts";
 import { SeededRandom } from "./sim_reactor.ts";
-import { FlushPact } from "../../fs/io/flush_pact.ts";
+import { FlushPact, PledgeWatch } from "../../fs/io/flush_pact.ts";
 import { Gate } from "../../fs/io/gate.ts";
 import { ShuffledQueue } from "./shuffled_queue.ts";
 
@@ -188,6 +188,25 @@ export class LocalLink implements ServerLink, LockHolder, OpenMapPeer {
   }
 }
 
+/** With one thread, the device does at once what a server would stand still for. */
+class LeadersPledges extends PledgeWatch {
+  constructor(private readonly cluster: LocalCluster) {
+    super(cluster.flushPact, 0n, cluster.timers);
+  }
+
+  override isOwn(rid: bigint): boolean {
+    return rid === this.cluster.leader?.rid;
+  }
+
+  override awaitBlocksNow(): void {
+    if (this.pact.blocks.isKept) return;
+    const { cluster } = this, { writing } = cluster.leader!.metaQueue!;
+    cluster.blocksAwaited++;
+    if (writing.size === 0) throw new DeviceError("meta", "a write of the mount failed");
+    for (const { buf, off } of writing) cluster.meta.write(buf, off);
+  }
+}
+
 export interface ClusterOptions {
   readonly metaBytes?: number;
   readonly dataBytes?: number;
@@ -217,12 +236,12 @@ export class LocalCluster {
   store: ServerStore;
   readonly serverQueue: ShuffledQueue | undefined;
   /** For the one mount that is to act as the leader's. */
-  readonly flushPact = new FlushPact(new Gate(), () => this.#wakeServer());
-  /** That mount's queue of the metadata device. */
-  leadersQueue: ShuffledQueue | undefined;
+  readonly flushPact = new FlushPact(new Gate(), () => this.#pledges.wake());
+  /** That mount. */
+  leader: { rid: bigint; metaQueue: ShuffledQueue | undefined } | undefined;
   /** How often the server needed a block that the mount had not written yet. */
   blocksAwaited = 0;
-  #wakeServer = () => {};
+  readonly #pledges: PledgeWatch = new LeadersPledges(this);
   #ticking: ReturnType<typeof setInterval> | undefined;
   readonly #links = new Map<bigint, LocalLink>();
   #nextRid = 1n;
@@ -290,24 +309,12 @@ export class LocalCluster {
     });
   }
 
-  #landLeadersBlocks(): void {
-    const { writing } = this.leadersQueue!;
-    this.blocksAwaited++;
-    if (writing.size === 0) throw new DeviceError("meta", "a write of the mount failed");
-    for (const { buf, off } of writing) this.meta.write(buf, off);
-  }
-
   #openStore(): ServerStore {
-    const doze = () => new Promise<void>((wake) => this.#wakeServer = wake);
     return openServerStore(this.meta, this.superBytes(), {
       queue: this.serverQueue,
       random: this.random,
       onDamage: (e) => this.onDamage(e),
-      onCommit: (mounts) => this.flushPact.listed(mounts),
-      awaitBlocks: () => this.flushPact.blocks.wait(doze),
-      // With one thread, the device does at once what a server would wait for.
-      awaitBlocksNow: () => void (this.flushPact.blocks.isKept || this.#landLeadersBlocks()),
-      awaitData: () => this.flushPact.data.wait(doze),
+      pledges: this.#pledges,
       dataDeviceSize: () => this.data.size,
       sendSync: (rid) => this.#links.get(rid)?.sync(),
       mergeNow: () => {

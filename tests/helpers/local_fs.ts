@@ -45,7 +45,9 @@ export class LocalFs {
     const link = await cluster.connect();
     const log: string[] = [];
     const queues = cluster.newQueues();
-    if (how.flushPact !== undefined) cluster.leadersQueue = queues.metaQueue;
+    if (how.flushPact !== undefined) {
+      cluster.leader = { rid: link.rid, metaQueue: queues.metaQueue };
+    }
     const fs = new MountedFs({
       meta: cluster.meta,
       data: cluster.data,

@@ -18,6 +18,7 @@ import type { Key } from "../../format/key.ts";
 import type { Device } from "../../fs/io/device.ts";
 import type { FsError } from "../../fs/io/errors.ts";
 import type { Network } from "../../fs/io/networks.ts";
+import { FlushPact, PledgeWatch } from "../../fs/io/flush_pact.ts";
 import { Gate } from "../../fs/io/gate.ts";
 import { MemDevice } from "../../fs/io/memory_device.ts";
 import { makeFilesystem } from "../../fs/volume/mkfs.ts";
@@ -101,6 +102,8 @@ export class SimCluster {
   readonly log: string[] = [];
   /** Rids that completed a farewell, that were fenced, and that were reclaimed. */
   readonly farewells = new Set<bigint>();
+  /** Waits of servers for the data of their own mounts. */
+  readonly pledges = { pledgeKept: 0, pledgeLate: 0 };
   readonly fenced = new Set<bigint>();
   readonly reclaimed = new Set<bigint>();
   /** Greatest term of a server that was up (invariant 7). */
@@ -184,7 +187,6 @@ export class SimCluster {
 }
 
 export interface NodeOptions {
-  owesBlocks: () => boolean;
   addr: number;
   knownDead: (rid: bigint) => boolean;
   /** Does not start a client: only quorum and server. */
@@ -267,6 +269,7 @@ export class SimNode {
   readonly random: SeededRandom;
   readonly gate = new Gate();
   readonly device: Device;
+  readonly flushPact: FlushPact;
   readonly server: Server;
   readonly quorum: QuorumService | null;
   readonly client: ClientConnection;
@@ -328,6 +331,17 @@ export class SimNode {
         onStranger: (from) => this.quorum?.heardStranger(from),
       });
     };
+    const pledges = new PledgeWatch(new FlushPact(this.gate), this.rid, this.serverReactor);
+    // No mount counts as the only one: a server that stood still for a block would stop the world.
+    pledges.listed = () => {};
+    const { dataDurable } = pledges;
+    pledges.dataDurable = async () => {
+      const isKept = await dataDurable.call(pledges);
+      cluster.pledges[isKept ? "pledgeKept" : "pledgeLate"]++;
+      return isKept;
+    };
+    const wakeServer = () => this.serverReactor.setTimer(0, () => pledges.wake());
+    this.flushPact = new FlushPact(this.gate, wakeServer);
     this.server = new Server({
       reactor: keyed(this.serverReactor),
       device: this.device,
@@ -342,6 +356,7 @@ export class SimNode {
           queue: this.newQueue(this.device, this.serverReactor),
           random: this.random,
           cacheBytes: 8 << 20,
+          pledges,
           ...hooks,
           log,
         }));
@@ -385,7 +400,7 @@ export class SimNode {
       slot: slot ?? -1,
       onRefused: (leader) => tellQuorum(() => this.quorum?.leaderRefuses(leader)),
       onRejected,
-      owesBlocks: () => options.owesBlocks?.() ?? false,
+      owesWrites: () => !this.flushPact.areKept,
       keepaliveMs: 24_000,
       gate: this.gate,
       log,

@@ -8,6 +8,7 @@ import { QUORUM_EVENT_ELECT, QUORUM_EVENT_STOP } from "../../format/constants.ts
 import { ENOSPC } from "../../format/errno.ts";
 import { LogTrees } from "../../format/log_trees.ts";
 import {
+  CMD_COMMIT_LOG_TREES,
   CMD_GET_LOG_TREES,
   CMD_GET_ROOTS,
   CMD_OPEN_INO_MAP,
@@ -452,16 +453,34 @@ Deno.test("open maps: the union of the others, once everybody has greeted", asyn
   assert.ok(again.test(0) && !again.test(14));
 });
 
-Deno.test("a mount whose commit is not written yet goes only to its own server", async () => {
-  const c = new SimCluster(30, { slots: 1 });
-  let owes = true;
-  await mounted(c, c.node(0, { owesBlocks: () => true }));
-  const b = c.node(null, { owesBlocks: () => owes });
-  const isActive = () => b.client.state === "active";
-  await assert.rejects(c.world.until(5_000, isActive, "mounted"), /mounted/);
-  owes = false;
-  await mounted(c, b, 5_000);
-});
+for (const owed of ["blocks", "data"] as const) {
+  Deno.test(`a new leader gets no commit whose ${owed} are owed, and does not fence its mount`, async () => {
+    const c = new SimCluster(30, { slots: 3 }), nodes = [c.node(0), c.node(1), c.node(2)];
+    for (const n of nodes) await mounted(c, n);
+    const old = c.leader!, { client, flushPact } = old;
+    const lt = await complete(c, client.request(CMD_GET_LOG_TREES, EMPTY), "log trees");
+    const events: string[] = [];
+    flushPact[owed].promise();
+    void client.request(CMD_COMMIT_LOG_TREES, lt).then(() => events.push("committed"));
+    await c.world.run(10);
+    // It may be elected again.
+    for (let elections = 0; client.ownServer; elections++) {
+      assert.ok(elections < 20, c.log.join("\n"));
+      const term = client.serverTerm;
+      old.server.stop();
+      await c.world.until(60_000, () => client.serverTerm > term, "the next server");
+    }
+    const next = client.request(CMD_GET_LOG_TREES, EMPTY);
+    await c.world.run(60_000);
+    assert.ok(old.alive && events.length === 0);
+    await complete(c, client.request(CMD_GET_ROOTS, EMPTY), "another request");
+    old.device.flush = () => void events.push("flushed");
+    flushPact[owed].end(true);
+    const opened = LogTrees.at(await complete(c, next, "the next transaction"));
+    assert.equal(opened.commitTransSeq, LogTrees.at(lt).getTransSeq);
+    assert.deepEqual(events.slice(-2), ["flushed", "committed"]);
+  });
+}
 
 Deno.test("a server of another process is only told what is flushed; the own one flushes itself", async () => {
   const c = new SimCluster(31, { slots: 2 });

@@ -62,6 +62,7 @@ export interface Outcome {
   readonly calls: number;
   readonly archived: Archive["counts"];
   readonly locks: LockJudge["counts"];
+  readonly pledges: SimCluster["pledges"];
 }
 
 export interface PlanOptions {
@@ -386,5 +387,12 @@ export async function simulate(plan: Plan): Promise<Outcome> {
   }
   const calls = run.history.reads + run.history.writes;
   const { archive, locks } = run;
-  return { problems, timeline: run.story(), calls, archived: archive.counts, locks: locks.counts };
+  return {
+    problems,
+    timeline: run.story(),
+    calls,
+    archived: archive.counts,
+    locks: locks.counts,
+    pledges: run.cluster.pledges,
+  };
 }

@@ -271,18 +271,22 @@ async function syncLoop() {
   return { cluster, m, ino, data: m.queues.dataQueue! };
 }
 
-Deno.test("a lone mount's server works while a loop of fsync flushes, up to the super", async () => {
-  const { cluster, m, ino, data } = await syncLoop();
-  const resume = data.stall(["flush"]), synced = m.sync();
-  await idle();
-  await cluster.timers.advance(100);
-  assert.ok(cluster.requests.includes(CMD_COMMIT_LOG_TREES));
-  assert.ok(await waits(synced));
-  same(await afterPowerCut(cluster, ino), filled(4096, 1));
-  resume();
-  await synced;
-  same(await afterPowerCut(cluster, ino), filled(8192, 1));
-});
+for (const kind of ["write", "flush"] as const) {
+  for (const others of [0, 1]) {
+    Deno.test(`the server of ${1 + others} mounts works during a loop's ${kind}, up to the super`, async () => {
+      const { cluster, m, ino, data } = await syncLoop();
+      if (others > 0) await LocalFs.mount(cluster);
+      const resume = data.stall([kind]), synced = m.sync(), { flushes } = cluster.meta;
+      assert.ok(await waits(synced));
+      assert.ok(cluster.requests.includes(CMD_COMMIT_LOG_TREES));
+      assert.equal(cluster.meta.flushes, flushes + 1);
+      same(await afterPowerCut(cluster, ino), filled(4096, 1));
+      resume();
+      await synced;
+      same(await afterPowerCut(cluster, ino), filled(8192, 1));
+    });
+  }
+}
 
 Deno.test("no super is written until a loop of fsync has repeated its failed flush", async () => {
   const { cluster, m, ino } = await syncLoop();
@@ -334,8 +338,8 @@ for (const [on, op] of [["meta", "write"], ["data", "flush"]] as const) {
     resume();
     assert.ok(await waits(synced));
     const asked = m.link.request(CMD_ALLOC_INODES, Uint8Array.of(1, 0, 0, 0, 0, 0, 0, 0));
-    while (await waits(asked)) await cluster.timers.advance(1000);
-    await synced;
+    assert.ok(!await waits(asked) && await waits(synced));
+    while (await waits(synced)) await cluster.timers.advance(1000);
   });
 }
 
@@ -377,13 +381,19 @@ for (const joins of ["before its fsync", "during its write"]) {
     const { cluster, m, ino, data } = await syncLoop();
     const early = joins === "before its fsync" ? await LocalFs.mount(cluster) : null;
     const endWrite = data.stall(["write"]), synced = m.sync();
-    const other = early ?? await LocalFs.mount(cluster);
+    await idle();
+    const joined = Promise.resolve(early ?? LocalFs.mount(cluster));
+    await idle();
+    await cluster.timers.advance(100);
+    assert.ok(!await waits(joined));
+    const other = await joined;
     endWrite();
     const resume = data.stall(["flush"]);
     await idle();
     const committed = other.fs.trans.commit();
     await cluster.timers.advance(100);
     assert.ok(!await waits(committed) && await waits(synced));
+    same(await afterPowerCut(cluster, ino), filled(4096, 1));
     resume();
     await cluster.timers.advance(100);
     await synced;

@@ -22,7 +22,6 @@ Deno.test("flush pact: the server goes on when the promised flush has ended well
   await server.wait(doze);
   mount.promise();
   mount.end(false);
-  // Until the mount has flushed, whoever else commits meanwhile.
   for (let i = 0; i < 2; i++) await assert.rejects(server.wait(doze), DeviceError);
   mount.promise();
   mount.end(true);
@@ -37,16 +36,25 @@ Deno.test("flush pact: a server that waits is woken by the flush, and only by th
   const mount = new FlushPact(gate, () => wakers.pop()!()).data;
   mount.promise();
   let wentOn = false;
-  const doze = () => new Promise<void>((resolve) => wakers.push(resolve));
-  const waited = new FlushPact(new Gate(gate.shared)).data.wait(doze).then(() => wentOn = true);
+  const doze = () => new Promise<boolean>((resolve) => wakers.push(() => resolve(true)));
+  const waited = new FlushPact(new Gate(gate.shared)).data.wait(doze).then((isKept) =>
+    wentOn = isKept
+  );
   wakers.pop()!();
   await new Promise((resolve) => setTimeout(resolve, 0));
   assert.ok(!wentOn);
   mount.end(true);
-  await waited;
+  assert.ok(await waited);
   // Nobody waits for this one, so nobody is woken.
   mount.promise();
   mount.end(true);
+});
+
+Deno.test("flush pact: a server whose patience ends learns whether the work has ended", async () => {
+  const { data } = new FlushPact(new Gate());
+  data.promise();
+  assert.equal(await data.wait(() => Promise.resolve(false)), false);
+  assert.equal(await data.wait(() => (data.end(true), Promise.resolve(false))), true);
 });
 
 Deno.test("flush pact: a step stands still until the mount's thread has ended its work", async () => {
