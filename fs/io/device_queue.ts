@@ -28,6 +28,8 @@ export interface DeviceQueue {
   writeNow(pieces: readonly Piece[]): boolean;
   read(pieces: readonly Piece[]): Promise<void>;
   write(pieces: readonly Piece[]): Promise<void>;
+  /** Resolves when this piece is durable; other writes may still need a flush. */
+  writeDurably(piece: Piece): Promise<void>;
   flush(): Promise<void>;
 }
 
@@ -57,9 +59,19 @@ export class DirectQueue implements DeviceQueue {
     return Promise.try(() => void this.writeNow(pieces));
   }
 
+  writeDurably(piece: Piece): Promise<void> {
+    return writeAndFlush(this, piece);
+  }
+
   flush(): Promise<void> {
     return Promise.try(() => this.dev.flush());
   }
+}
+
+/** `writeDurably` in two requests. */
+export async function writeAndFlush(queue: DeviceQueue, piece: Piece): Promise<void> {
+  await queue.write([piece]);
+  await queue.flush();
 }
 
 /** Fills `buf` from byte `off`, by the faster of the two ways. */

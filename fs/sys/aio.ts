@@ -33,6 +33,9 @@ export const IOCB_CMD_FDSYNC = 3;
 export const IOCB_CMD_PREADV = 7;
 export const IOCB_CMD_PWRITEV = 8;
 
+/** Of a write: it ends when it is durable. Kernels before 4.13 do not take it. */
+export const RWF_DSYNC = 2;
+
 const IOCB_BYTES = 64;
 const IOCB_FLAG_RESFD = 1;
 const EVENT_WORDS = 8;
@@ -67,9 +70,10 @@ export class Aio {
   }
 
   /** Prepares an operation for the next `submit`; `id` comes back with its end. */
-  add(command: number, off: number, address: bigint, length: number, id: number): void {
+  add(command: number, off: number, address: bigint, length: number, id: number, flags = 0): void {
     const at = this.#added++ * IOCB_BYTES, v = this.#iocbs;
     v.setUint32(at, id, true);
+    v.setUint32(at + 12, flags, true);
     v.setUint16(at + 16, command, true);
     v.setBigUint64(at + 24, address, true);
     v.setUint32(at + 32, length, true);

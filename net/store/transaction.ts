@@ -518,8 +518,7 @@ export class StoreCore {
     this.dirty.seq = this.#counterValue;
     this.dirty.hdr.seq = this.stable.hdr.seq + 1n;
     sealBlock(this.#superBuf);
-    await this.cache.queue.write([{ buf: this.#superBuf, off: SUPER_OFFSET }]);
-    await this.cache.queue.flush();
+    await this.cache.queue.writeDurably({ buf: this.#superBuf, off: SUPER_OFFSET });
     this.stable.copyFrom(this.dirty);
     this.#isEmpty = true;
     this.commits++;

@@ -15,6 +15,12 @@ const succeeds = (script: string): boolean =>
 export const whyNoLoops = (): string | null =>
   succeeds('test -w "$(losetup --find)"') ? null : "needs loop devices";
 
+export const whyNoFlushCounts = (): string | null =>
+  whyNoLoops() ??
+    (succeeds("awk 'NF < 20 { exit 1 }' /proc/diskstats")
+      ? null
+      : "needs Linux 5.5, which counts flushes");
+
 export const whyNoTmpfs = (): string | null =>
   succeeds("unshare -m mount -t tmpfs trial /tmp") ? null : "needs the right to mount";
 

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import type { Device, Piece } from "../../fs/io/device.ts";
-import { allEnded, type DeviceQueue } from "../../fs/io/device_queue.ts";
+import { allEnded, type DeviceQueue, writeAndFlush } from "../../fs/io/device_queue.ts";
 import type { Random } from "../../fs/io/env.ts";
 
 type Kind = "read" | "write" | "flush";
@@ -51,6 +51,10 @@ export class ShuffledQueue implements DeviceQueue {
 
   write(pieces: readonly Piece[]): Promise<void> {
     return allEnded(pieces.map((p) => this.#write(p).finally(() => this.writing.delete(p))));
+  }
+
+  writeDurably(piece: Piece): Promise<void> {
+    return writeAndFlush(this, piece);
   }
 
   flush(): Promise<void> {

@@ -10,7 +10,7 @@
 
 import { strerror } from "../../../format/errno.ts";
 import { type Piece, writePieces } from "../../io/device.ts";
-import type { DeviceQueue, IoMethod } from "../../io/device_queue.ts";
+import { type DeviceQueue, type IoMethod, writeAndFlush } from "../../io/device_queue.ts";
 import { DeviceError } from "../../io/errors.ts";
 import type { BlockDevice } from "../device.ts";
 import { POLLIN } from "../libc.ts";
@@ -52,7 +52,7 @@ export class SystemQueue implements DeviceQueue {
   readonly #depth: Depth;
   readonly #reads: Lane;
   readonly #writes: Lane;
-  readonly #direct: Record<TransferKind, DirectCalls>;
+  readonly #direct: Record<"read" | "write" | "flush", DirectCalls>;
   /** Learnt from any read: the probe at mounting can meet a busy host. */
   #isQuick: boolean;
   /** Of an image without direct I/O; rejected for good by the first failure. */
@@ -132,6 +132,16 @@ export class SystemQueue implements DeviceQueue {
   async write(pieces: readonly Piece[]): Promise<void> {
     if (this.writeNow(pieces)) return;
     await this.#enqueue(this.#writes, "write", runsOf(pieces, this.#depth.requestBytes));
+  }
+
+  /**
+   * One request with FUA, which the kernel turns into a write and a flush for a device without it. Not
+   * for an image: its filesystem may ignore the flag.
+   */
+  writeDurably(piece: Piece): Promise<void> {
+    const { isBlockDevice, direct } = this.dev;
+    if (!isBlockDevice || !direct || this.writesDirectly) return writeAndFlush(this, piece);
+    return this.#enqueue(this.#writes, "durable write", runsOf([piece], this.#depth.requestBytes));
   }
 
   /** The page cache reports a failed write once and drops it: a second flush would lie. */

@@ -30,5 +30,7 @@ export async function transferOnThread(
     ? calls.fdatasync(file)
     : (kind === "read" ? calls.preadv : calls.pwritev)(file, bytes, bufs.length, BigInt(off));
   const result = await reactor.outside(call);
-  transfer.done(result < 0 ? -EIO : result);
+  const hasFailed = result < 0 ||
+    kind === "durable write" && await reactor.outside(calls.fdatasync(file)) < 0;
+  transfer.done(hasFailed ? -EIO : result);
 }

@@ -6,11 +6,11 @@
  */
 
 import { assert } from "../../io/errors.ts";
-import { Aio, IOCB_CMD_FDSYNC, IOCB_CMD_PREADV, IOCB_CMD_PWRITEV } from "../aio.ts";
+import { Aio, IOCB_CMD_FDSYNC, IOCB_CMD_PREADV, IOCB_CMD_PWRITEV, RWF_DSYNC } from "../aio.ts";
 import { addressOf, closeFd, Iovecs, libc, O_CLOEXEC, O_NONBLOCK, sysError } from "../libc.ts";
 import { OP_READV, Ring } from "../ring.ts";
 
-export type TransferKind = "read" | "write" | "flush";
+export type TransferKind = "read" | "write" | "durable write" | "flush";
 
 export interface Transfer {
   readonly kind: TransferKind;
@@ -125,7 +125,12 @@ function ringChannel(ring: Ring, file: number): Channel {
   };
 }
 
-const AIO_COMMANDS = { read: IOCB_CMD_PREADV, write: IOCB_CMD_PWRITEV, flush: IOCB_CMD_FDSYNC };
+const AIO_COMMANDS = {
+  read: IOCB_CMD_PREADV,
+  write: IOCB_CMD_PWRITEV,
+  "durable write": IOCB_CMD_PWRITEV,
+  flush: IOCB_CMD_FDSYNC,
+};
 
 function aioChannel(aio: Aio, eventFd: number): Channel {
   const counter = new Uint8Array(8);
@@ -133,7 +138,7 @@ function aioChannel(aio: Aio, eventFd: number): Channel {
     name: "aio",
     fd: eventFd,
     submit(kind, off, iovecs, count, id) {
-      aio.add(AIO_COMMANDS[kind], off, iovecs, count, id);
+      aio.add(AIO_COMMANDS[kind], off, iovecs, count, id, kind === "durable write" ? RWF_DSYNC : 0);
       return aio.submit() === 1;
     },
     reap(wait, done) {

@@ -10,19 +10,27 @@ import { openDevice } from "../../../../fs/sys/device.ts";
 import { answersInMicroseconds, DirectCalls } from "../../../../fs/sys/queue/direct_calls.ts";
 import { SystemQueue } from "../../../../fs/sys/queue/system_queue.ts";
 import { SystemReactor } from "../../../../fs/sys/reactor.ts";
+import { loopDevice } from "../../../helpers/loop.ts";
+import { testUnless, whyNoFlushCounts } from "../../../helpers/needs.ts";
 
 const SIZE = 16 << 20;
 
-async function withQueue(method: IoMethod, use: (queue: SystemQueue, gate: Gate) => Promise<void>) {
-  const path = Deno.makeTempFileSync(), gate = new Gate();
+type Use = (queue: SystemQueue, gate: Gate) => Promise<void>;
+
+function withQueue(method: IoMethod, use: Use) {
+  const path = Deno.makeTempFileSync();
   Deno.truncateSync(path, SIZE);
-  const dev = openDevice(path, { write: true, gate }),
+  return withQueueOf(path, method, use).finally(() => Deno.removeSync(path));
+}
+
+async function withQueueOf(path: string, method: IoMethod, use: Use) {
+  const gate = new Gate(),
+    dev = openDevice(path, { write: true, gate }),
     reactor = new SystemReactor({ maxSleepMs: 5 });
   try {
     await reactor.runUntil(use(new SystemQueue(dev, reactor, method, 1), gate));
   } finally {
     dev.close();
-    Deno.removeSync(path);
   }
 }
 
@@ -68,6 +76,26 @@ for (const method of IO_METHODS) {
       const message = `${queue.dev.name}: read of 8192 bytes at offset 0: short read of 4096 bytes`;
       await assert.rejects(queue.read([{ buf, off: 0 }]), { message });
     }));
+
+  testUnless(
+    whyNoFlushCounts(),
+    `${method}: a durable write empties the device's cache, no other does`,
+    async () => {
+      // A loop device has no FUA.
+      const loop = (await loopDevice(SIZE))!, stat = `/sys/block/${loop.path.slice(5)}/stat`;
+      const flushes = () => Number(Deno.readTextFileSync(stat).trim().split(/\s+/)[15]);
+      await withQueueOf(loop.path, method, async (queue, gate) => {
+        const piece = { buf: queue.dev.allocBuffer(4096).fill(7), off: 8192 }, before = flushes();
+        await queue.writeDurably(piece);
+        assert.equal(flushes(), before + 1);
+        assert.equal(Deno.readFileSync(loop.image)[8192], 7);
+        await queue.write([piece]);
+        assert.equal(flushes(), before + 1);
+        gate.close();
+        await assert.rejects(queue.writeDurably(piece), { errno: ENOLINK });
+      }).finally(() => loop.detach());
+    },
+  );
 
   if (method === "auto") continue;
   Deno.test(`${method}: a closed gate stops the writes that wait, and counts the others`, () =>
