@@ -95,6 +95,32 @@ Deno.test("early commit: a full search log is handed over although it was taken 
   assert.equal(stableSeq(), own.lt.getTransSeq);
 });
 
+Deno.test("early commit: it is not made stable to get room for the next step", async () => {
+  // From the first block that the server changes until its first write, there is no room for a step.
+  let writesAtChange = -1, writes = () => 0;
+  const seqs = new SeededRandom(1), random = new SeededRandom(2);
+  random.u32 = () => (writesAtChange = writes(), seqs.u32());
+  const { dev, pact, own, stableSeq, ends } = await leader({
+    random,
+    metaPolicy: (total, clients) => ({
+      ...metaPolicy(total, clients),
+      get holdBudget() {
+        return writesAtChange > 0 && writesAtChange === writes() ? Infinity : 32;
+      },
+    }),
+  });
+  const seq = stableSeq();
+  await own.work();
+  writes = () => dev.writes;
+  pact.data.promise();
+  const committed = own.commit(true);
+  assert.ok(!await ends(committed));
+  assert.equal(stableSeq(), seq);
+  pact.data.end(true);
+  await committed;
+  assert.equal(stableSeq(), own.lt.getTransSeq);
+});
+
 for (const op of ["write", "flush"] as const) {
   Deno.test(`early commit: after a failed ${op}, the next commit has nothing of it`, async () => {
     const { dev, pact, own, other, stableSeq } = await leader(), seq = stableSeq();
