@@ -9,9 +9,6 @@
  * asks for its next transaction gets a new log tree, once a round, and those in the way are asked to
  * commit. Whoever comes last finds that the condition holds. It fails when a mount wrote under a
  * lock that it was given meanwhile; then another round begins. Mounts go on working all the time.
- *
- * A commit that is taken back leaves its traces here. They can cost a round, but start no merge too
- * early: a first seq is noted again when that tree is really opened, and an unknown one counts as 0.
  */
 
 import { nrItems } from "../../format/btree_block.ts";
@@ -58,6 +55,15 @@ export class MergeStart {
   #arrivals = 0;
 
   constructor(private readonly core: StoreCore) {}
+
+  copy(): MergeStart {
+    const copy = new MergeStart(this.core), round = this.#round;
+    this.#first.forEach((first, rid) => copy.#first.set(rid, first));
+    this.#roots.forEach((root, rid) => copy.#roots.set(rid, root));
+    copy.#round = round && { passed: new Set(round.passed), asked: new Set(round.asked) };
+    copy.#arrivals = this.#arrivals;
+    return copy;
+  }
 
   /** A transaction of `lt` was opened. */
   opened({ rid, nr, getTransSeq, itemRoot }: LogTrees): void {

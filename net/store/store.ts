@@ -23,7 +23,7 @@ import type { Device } from "../../fs/io/device.ts";
 import { asCorrupt, CorruptError, errnoOf, FsError } from "../../fs/io/errors.ts";
 import { requestRule, type StoreCommand } from "../requests.ts";
 import type { MountedClient, ServerStore } from "./interface.ts";
-import { StoreCore, type StoreOptions } from "./transaction.ts";
+import { stopping, StoreCore, type StoreOptions } from "./transaction.ts";
 import { STORE_COMMANDS } from "./commands.ts";
 import { freeMerged, hasMergedTrees } from "./freeing.ts";
 import { MergeStart } from "./merge_start.ts";
@@ -113,7 +113,7 @@ class Store implements ServerStore {
   }
 
   beginStop(): void {
-    this.core.beginStop();
+    this.core.stopPostponing(stopping());
   }
 
   stop(): Promise<void> {
@@ -152,7 +152,10 @@ class Store implements ServerStore {
   }
 
   reclaim(rid: bigint): Promise<void> {
-    return this.core.run(reclaim(this.core, rid));
+    const { core } = this;
+    // Its postponed request would come behind this, and open a log tree that nobody owns.
+    if (core.options.pledges?.isOwn(rid)) core.stopPostponing(new FsError(EIO, "it was reclaimed"));
+    return core.run(reclaim(core, rid));
   }
 
   async request(cmd: number, rid: bigint, payload: Uint8Array): Promise<Uint8Array> {

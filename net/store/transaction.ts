@@ -100,7 +100,11 @@ export interface TransactionWatcher {
   /** `rid` is between two transactions; its log tree may be another one afterwards. */
   arrive(rid: bigint): void;
   opened(lt: LogTrees): void;
+  /** What it knows now, to go on from there if a commit is taken back. */
+  copy(): TransactionWatcher;
 }
+
+const NO_WATCHER: TransactionWatcher = { arrive() {}, opened() {}, copy: () => NO_WATCHER };
 
 /** Byte offset of the super block. */
 const SUPER_OFFSET = SUPER_BLKNO * SM_SIZE;
@@ -110,7 +114,7 @@ const ROOM_COMMITS = 8;
 
 const LAST_NR = 0xffff_ffff_ffff_ffffn;
 
-const stopping = (): FsError => new FsError(ENOLINK, "the server is stopping");
+export const stopping = (): FsError => new FsError(ENOLINK, "the server is stopping");
 
 export class StoreCore {
   readonly cache: BlockCache;
@@ -125,7 +129,7 @@ export class StoreCore {
   mountedCount = 0;
   /** Server commits written since opening. */
   commits = 0;
-  watcher: TransactionWatcher = { arrive: () => {}, opened: () => {} };
+  watcher: TransactionWatcher = NO_WATCHER;
   /** Why nothing is merged any more; the next server tries again. */
   mergeDamage: FsError | null = null;
   /** Merged log trees wait to be freed. */
@@ -144,6 +148,8 @@ export class StoreCore {
   readonly #queue: WorkQueue;
   /** No step has run, and no commit has failed, since `dirty` was the stable super. */
   #isEmpty = true;
+  /** The watcher as it was before the last early batch. */
+  #watcherBefore = NO_WATCHER;
   #scheduled = false;
   #meta: MetaPolicy;
   #data: DataPolicy;
@@ -371,9 +377,9 @@ export class StoreCore {
     });
   }
 
-  /** See ServerStore. */
-  beginStop(): void {
-    this.#queue.stopPostponing(stopping());
+  /** From now on, work that would have to wait for the own mount's pledges fails with `why`. */
+  stopPostponing(why: FsError): void {
+    this.#queue.stopPostponing(why);
   }
 
   /** Refuses everything from now on; resolves when no write is in flight. */
@@ -402,6 +408,7 @@ export class StoreCore {
   /** One batch: a step of every queued work, one commit, the answers. */
   async #runTurn(): Promise<void> {
     const { works, pledges } = this.#queue.take(this.#isEmpty);
+    if (pledges !== null) this.#watcherBefore = this.watcher.copy();
     const finished: Work[] = [];
     const unfinished: Work[] = [];
     for (const work of works) {
@@ -503,11 +510,12 @@ export class StoreCore {
     }
   }
 
-  /** The counter stays: numbers may be skipped. So does what the watcher has seen (merge_start.ts). */
+  /** The counter stays: numbers may be skipped. */
   #forgetTransaction(): void {
     this.writer.forgetAll();
     this.tree.alloc.forget();
     this.dirty.copyFrom(this.stable);
+    this.watcher = this.#watcherBefore;
     this.#isEmpty = true;
   }
 

@@ -86,23 +86,28 @@ export class WorkQueue {
   /** From now on, work that is postponed fails with `why`. */
   stopPostponing(why: Error): void {
     this.#impatience = why;
+    if (this.#isPostponed) this.#rejectOwn(why);
   }
 
   rejectAll(why: unknown): void {
     for (const work of this.#works.splice(0)) work.reject(why);
   }
 
+  #rejectOwn(why: unknown): void {
+    for (const work of this.#works.filter(isOwn)) work.reject(why);
+    this.#works = this.#works.filter(isOther);
+  }
+
   async #postpone(pledges: OwnPledges): Promise<void> {
+    if (this.#impatience !== null) return this.#rejectOwn(this.#impatience);
     if (this.#isPostponed) return;
     this.#isPostponed = true;
     try {
       while (!pledges.areKept && this.#works.some(isOwn)) {
-        if (this.#impatience !== null) throw this.#impatience;
         if (await pledges.blocksWritten()) await pledges.dataDurable();
       }
     } catch (e) {
-      for (const work of this.#works.filter(isOwn)) work.reject(e);
-      this.#works = this.#works.filter(isOther);
+      this.#rejectOwn(e);
     }
     this.#isPostponed = false;
     if (this.isReady) this.onReady();

@@ -5,7 +5,7 @@
 
 import assert from "node:assert/strict";
 import { SRCH_LOG_BLOCK_LIMIT } from "../../../format/constants.ts";
-import { ENOLINK } from "../../../format/errno.ts";
+import { EIO, ENOLINK } from "../../../format/errno.ts";
 import { DeviceError } from "../../../fs/io/errors.ts";
 import { FlushPact, PledgeWatch } from "../../../fs/io/flush_pact.ts";
 import { Gate } from "../../../fs/io/gate.ts";
@@ -165,6 +165,34 @@ for (const when of ["at once", "late"]) {
     await refused;
     await other.commit();
     assert.equal(stableSeq(), seq);
+  });
+}
+
+Deno.test("early commit: a busy mount does not look at rest because one was taken back", async () => {
+  const { pact, own, ends } = await leader();
+  for (let i = 0; i < 300; i++) await own.create(8);
+  await own.commit(true);
+  const { nr } = own.lt;
+  await own.create(8);
+  pact.data.promise();
+  const committed = own.commit(true);
+  assert.ok(!await ends(committed));
+  pact.data.end(true);
+  await committed;
+  assert.equal(own.lt.nr, nr, "its log tree was finalized for a merge");
+});
+
+for (const when of ["before", "after"]) {
+  Deno.test(`early commit: a mount that is reclaimed ${when} it is taken back gets no log tree`, async () => {
+    const { pact, store, own, stableSeq, ends } = await leader();
+    pact.data.promise();
+    const refused = assert.rejects(own.commit(true), { errno: EIO });
+    await (when === "after" ? ends(refused) : settle());
+    assert.ok(await ends(store.reclaim(own.rid)));
+    pact.data.end(true);
+    await refused;
+    await settle();
+    assert.equal(stableSeq(), undefined);
   });
 }
 
