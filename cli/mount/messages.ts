@@ -8,6 +8,7 @@ import type { MountOptions } from "../../fs/engine/options.ts";
 import type { ThreadStart } from "../../fs/sys/blocking_calls.ts";
 import type { Scrape } from "./state.ts";
 import type { ClusterKey } from "../../net/keys/keyring.ts";
+import type { Slots } from "../../net/quorum/blocks.ts";
 import type { Report } from "../../net/quorum/report.ts";
 import type { ServerState } from "../../net/quorum/election.ts";
 
@@ -75,6 +76,8 @@ export type ToQuorum =
   | { do: "fenced"; rid: string }
   /** server: a host asks for a slot. */
   | { do: "callRoll" }
+  /** server: it has got one. */
+  | { do: "slotGiven"; slots: Slots }
   | { do: "reported"; report: Report }
   | { do: "stop" }
   | { do: "serverState"; state: ServerState };

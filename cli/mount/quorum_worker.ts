@@ -16,7 +16,7 @@ import { QuorumService, type ServerControl } from "../../net/quorum/service.ts";
 import { writeQuorumFile } from "./control_tree.ts";
 import type { ToQuorum, ToServer } from "./messages.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { takeSlots } from "../../net/quorum/claims.ts";
+import { SystemQueue } from "../../fs/sys/queue/system_queue.ts";
 import { ownSlot } from "./guard.ts";
 import { guardedNetwork } from "./network.ts";
 import { Question } from "./question.ts";
@@ -63,6 +63,8 @@ runWorker<ToQuorum>((context) => {
     reactor: guardedNetwork(context, { slots, onStranger: (from) => service.heardStranger(from) }),
     random: new SystemRandom(),
     device,
+    // Never by a direct call, however fast the device is now; and a rare read needs no more.
+    queue: new SystemQueue(device, reactor, "threads", 0),
     fsid: init.fsid,
     slots,
     allowFrom: init.options.allowFrom,
@@ -88,17 +90,15 @@ runWorker<ToQuorum>((context) => {
   };
   let statusTimer = reactor.setTimer(0, showStatus);
   /** Members that claim their slots later must hear our heartbeats before they miss a leader. */
-  const watchSlots = () => {
+  const watchSlots = async () => {
     try {
-      const { qconf } = readSuperBlock(device);
-      if (takeSlots(slots, slotsOf(qconf))) service.slotsFilled();
-      if (qconf.openSlots().length === 0) return;
+      if (!await service.lookAtSlots()) return;
     } catch (e) {
       if (!(e instanceof FsError)) throw e; // It is being written: the next look will do.
     }
     reactor.setTimer(STATUS_MS, watchSlots);
   };
-  watchSlots();
+  void watchSlots();
   tell({ is: "ready" });
   return (message) => {
     switch (message.do) {
@@ -113,6 +113,9 @@ runWorker<ToQuorum>((context) => {
         break;
       case "callRoll":
         void service.silentMembers().then((silent) => tellServer({ do: "rollCalled", silent }));
+        break;
+      case "slotGiven":
+        service.takeSlots(message.slots);
         break;
       case "reported":
         report.answered(message.report);

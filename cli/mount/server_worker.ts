@@ -67,6 +67,7 @@ runWorker<ToServer>((context) => {
       }),
     keyring: context.keyring,
     silentMembers: () => rollCall.ask(),
+    onSlotGiven: () => tellQuorum({ do: "slotGiven", slots }),
     fenceAgents,
     knownDead,
     log,

@@ -231,13 +231,6 @@ export class SlotQuestions {
 export function takeSlots(
   target: (Ipv4Addr | null)[],
   source: readonly (Ipv4Addr | null)[],
-): boolean {
-  let changed = false;
-  for (let nr = 0; nr < QUORUM_MAX_SLOTS; nr++) {
-    const addr = source[nr] ?? null;
-    if (addr === null || target[nr]?.addr === addr.addr && target[nr]?.port === addr.port) continue;
-    target[nr] = addr;
-    changed = true;
-  }
-  return changed;
+): void {
+  for (let nr = 0; nr < QUORUM_MAX_SLOTS; nr++) target[nr] = source[nr] ?? target[nr] ?? null;
 }

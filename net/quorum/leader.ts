@@ -3,13 +3,13 @@
  * which may name a leader that is still starting or already dead.
  */
 
-import { QUORUM_BLKNO, QUORUM_EVENT_ELECT, SM_SIZE, SUPER_BLKNO } from "../../format/constants.ts";
+import { QUORUM_BLKNO, QUORUM_EVENT_ELECT, SUPER_BLKNO } from "../../format/constants.ts";
 import { EINVAL } from "../../format/errno.ts";
 import type { Ipv4Addr } from "../../fs/io/env.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { mayLead, type OwnSlot, presentSlots, slotsOf, SmallBlocks } from "./blocks.ts";
-import { allEnded, type DeviceQueue, readFrom } from "../../fs/io/device_queue.ts";
-import { WrappedDevice } from "../../fs/io/wrapped_device.ts";
+import { allEnded, type DeviceQueue } from "../../fs/io/device_queue.ts";
+import { BlockCopies } from "./queued_blocks.ts";
 
 export interface Leader {
   readonly slot: number;
@@ -63,26 +63,5 @@ export class LeaderFinder {
     const slots = presentSlots(slotsOf(this.#blocks.readSuper().qconf, own));
     await allEnded(slots.map((slot) => this.#copies.fetch(QUORUM_BLKNO + slot)));
     return findLeader(this.#blocks, fmtVers, own);
-  }
-}
-
-/** A device whose reads give small blocks as they were fetched last. */
-class BlockCopies extends WrappedDevice {
-  readonly #queue: DeviceQueue;
-  readonly #copies = new Map<number, Uint8Array>();
-
-  constructor(queue: DeviceQueue) {
-    super(queue.dev);
-    this.#queue = queue;
-  }
-
-  fetch(blkno: number): Promise<void> {
-    const copy = this.#copies.get(blkno) ?? this.allocBuffer(SM_SIZE);
-    this.#copies.set(blkno, copy);
-    return readFrom(this.#queue, copy, blkno * SM_SIZE);
-  }
-
-  override read(buf: Uint8Array, off: number): void {
-    buf.set(this.#copies.get(off / SM_SIZE)!);
   }
 }

@@ -17,7 +17,7 @@ const LIMIT_MS = 3_000;
 export interface RollCallEnv {
   readonly timers: Timers;
   /** The blocks of the other slots; throws FsError. */
-  readonly others: () => SlotRecord[];
+  readonly others: () => Promise<SlotRecord[]>;
   /** Sends the question of a canvass. */
   readonly ask: (slot: number) => void;
 }
@@ -40,7 +40,7 @@ export class RollCall {
     const present = new Set<bigint>(), end = timers.now() + LIMIT_MS;
     const ridOf = ({ events }: SlotRecord) => events[QUORUM_EVENT_BEGIN].rid;
     for (;;) {
-      const silent = others().filter((r) => mayRun(r) && !present.has(ridOf(r)));
+      const silent = (await others()).filter((r) => mayRun(r) && !present.has(ridOf(r)));
       if (silent.length === 0 || timers.now() >= end) return silent.map((r) => r.slot);
       this.#answered.clear();
       for (const { slot } of silent) ask(slot);

@@ -5,7 +5,8 @@
  *
  * Invariants: effects are carried out in order, and a failed record ends the service before what
  * follows it; STOP is recorded only when the server is down; with the gate closed nothing is sent
- * or written, STOP and END included (cluster §6.5).
+ * or written, STOP and END included (cluster §6.5). Only records wait for the device: a leader whose
+ * heartbeats ceased while its path fails over would be fenced.
  */
 
 import { FormatError } from "../../format/bytes.ts";
@@ -26,6 +27,7 @@ import {
   QuorumMessage,
 } from "../../format/quorum.ts";
 import type { Device } from "../../fs/io/device.ts";
+import { type DeviceQueue, DirectQueue } from "../../fs/io/device_queue.ts";
 import {
   type Ipv4Addr,
   type Random,
@@ -61,10 +63,12 @@ import {
   presentSlots,
   previousLeaders,
   type SlotRecord,
+  type Slots,
   slotsOf,
   SmallBlocks,
 } from "./blocks.ts";
 import { takeSlots } from "./claims.ts";
+import { QueuedBlocks } from "./queued_blocks.ts";
 
 /** The server as the quorum service sees it; a proxy when it runs in another worker. */
 export interface ServerControl {
@@ -86,6 +90,8 @@ export interface QuorumEnv extends Access {
   readonly random: Random;
   /** Metadata device. */
   readonly device: Device;
+  /** Its queue; without it, every read stops the thread. */
+  readonly queue?: DeviceQueue;
   readonly fsid: bigint;
   /** Mount option `quorum_slot_nr`. */
   readonly slot: number;
@@ -113,6 +119,9 @@ type Phase = "new" | "running" | "leaving" | "ended";
 export class QuorumService {
   readonly #env: QuorumEnv;
   readonly #blocks: SmallBlocks;
+  readonly #queued: QueuedBlocks;
+  /** Slots whose newcomers are being looked up, with the tag of the last of each. */
+  readonly #newcomers = new Map<number, number>();
   readonly #message = QuorumMessage.alloc();
   #quorum: Quorum | null = null;
   #phase: Phase = "new";
@@ -144,10 +153,11 @@ export class QuorumService {
     this.#env = env;
     this.#logRefusal = withoutRepeats(env.log);
     this.#blocks = new SmallBlocks(env.device, env.fsid);
+    this.#queued = new QueuedBlocks(env.queue ?? new DirectQueue(env.device), env.fsid);
     this.#canvass = new Canvass(env.slot);
     this.#rollCall = new RollCall({
       timers: env.reactor,
-      others: () => this.#otherSlots().map((nr) => this.#blocks.readSlot(nr)),
+      others: () => Promise.all(this.#otherSlots().map((nr) => this.#queued.readSlot(nr))),
       ask: (slot) => this.#sendCanvass(CANVASS_ASK, slot),
     });
   }
@@ -287,17 +297,25 @@ export class QuorumService {
     }
   }
 
-  /** Open slots were claimed: `slots` has their addresses now. */
-  slotsFilled(): void {
-    const count = presentSlots(this.#env.slots).length;
+  /** Open slots were claimed: `filled` has their addresses. */
+  takeSlots(filled: Slots): void {
+    const { slots } = this.#env;
+    takeSlots(slots as (Ipv4Addr | null)[], filled);
+    const count = presentSlots(slots).length;
     this.#quorum?.reconfigure(votesNeeded(count), count === 1);
+  }
+
+  /** Takes the slots of the super block; whether some are still open. Throws FsError. */
+  async lookAtSlots(): Promise<boolean> {
+    const { qconf } = await this.#queued.readSuper();
+    this.takeSlots(slotsOf(qconf));
+    return qconf.openSlots().length > 0;
   }
 
   /** The slots of members that may not learn of a new slot; all others, where that is unknown. */
   async silentMembers(): Promise<number[]> {
     try {
-      takeSlots(this.#env.slots as (Ipv4Addr | null)[], slotsOf(this.#blocks.readSuper().qconf));
-      this.slotsFilled();
+      await this.lookAtSlots();
       return await this.#rollCall.silent();
     } catch (e) {
       if (!(e instanceof FsError)) throw e;
@@ -385,7 +403,7 @@ export class QuorumService {
     const { kind, tag } = untagged(saneNumber(message, "version") ?? 0);
     switch (kind) {
       case HELLO:
-        this.#checkNewcomer(from, tag);
+        void this.#checkNewcomer(from, tag);
         return true;
       case STRANGER:
         if (tag === tagOf(this.#env.rid)) this.#leaveAsStranger(from);
@@ -419,9 +437,22 @@ export class QuorumService {
     if (gate.open) this.#socket!.send(encodeReport(answer), to);
   }
 
-  #checkNewcomer(slot: number, tag: number): void {
-    const record = this.#readableSlots().readable.find((r) => r.slot === slot);
-    if (record === undefined || tagOf(record.events[QUORUM_EVENT_BEGIN].rid) === tag) return;
+  /** One read at a time for a slot, however many greet while the device is silent. */
+  async #checkNewcomer(slot: number, tag: number): Promise<void> {
+    const isChecking = this.#newcomers.has(slot);
+    this.#newcomers.set(slot, tag);
+    if (isChecking) return;
+    const record = await this.#queued.readSlot(slot).catch((e: unknown) => {
+      if (!(e instanceof FsError || e instanceof FormatError)) throw e;
+      this.#env.log(`quorum: ${reasonOf(e)}`);
+      return null;
+    });
+    const last = this.#newcomers.get(slot)!;
+    this.#newcomers.delete(slot);
+    if (this.#phase !== "running") return;
+    // This read may be older than that one's BEGIN.
+    if (last !== tag) return await this.#checkNewcomer(slot, last);
+    if (record === null || tagOf(record.events[QUORUM_EVENT_BEGIN].rid) === tag) return;
     this.#logRefusal(`quorum: refused a member in slot ${slot}: it uses a copy of this volume`);
     this.#sendCanvass(tagged(STRANGER, tag), slot);
   }

@@ -11,7 +11,7 @@
 
 import { InetAddr, ipv4Text } from "../../format/block.ts";
 import { FormatError } from "../../format/bytes.ts";
-import { EINVAL, EIO, ENOENT } from "../../format/errno.ts";
+import { EINVAL, EIO, ENOENT, ENOLINK } from "../../format/errno.ts";
 import { Key } from "../../format/key.ts";
 import {
   CMD_FILE_LOCK,
@@ -408,7 +408,9 @@ export class ServerTerm implements ClientEvents, SocketEvents {
       (e) => {
         this.#requestDone();
         const why = `${CMD_NAMES[cmd]} of client ${ridText(client.rid)} failed: ${reasonOf(e)}`;
-        if (cmd !== CMD_GET_LOG_MERGE || errnoOf(e) !== ENOENT) this.#env.log(why); // else: no work
+        const isNoWork = cmd === CMD_GET_LOG_MERGE && errnoOf(e) === ENOENT;
+        const isLeftToNext = this.#stopping && errnoOf(e) === ENOLINK;
+        if (!isNoWork && !isLeftToNext) this.#env.log(why);
         if (connection.alive) connection.respond(cmd, id, errnoOf(e), null);
         if (!(e instanceof FsError)) this.#env.fatal(e);
       },

@@ -5,6 +5,7 @@
 
 import { adminTest } from "../helpers/admin.ts";
 import { whyNoLoops } from "../helpers/needs.ts";
+import { freePort } from "../helpers/ports.ts";
 
 const here = (path: string) => new URL(path, import.meta.url).pathname;
 const TREE = Deno.env.get("SCOUTFS_TREE") ?? here("../../fs");
@@ -13,7 +14,7 @@ const SILENCE = Number(Deno.env.get("SCOUTFS_SILENCE") ?? 0);
 /** $META and $DATA become slow; `kill -STOP $data_disk` silences one. */
 const SLOW = `
   cc -O2 -o slowdisk '${here("../helpers/slowdisk.c")}' $(pkg-config --cflags --libs fuse3)
-  mkdir slow-meta slow-data
+  mkdir slow-meta slow-data; META_IMAGE=$META
   ./slowdisk "$META" 300 slow-meta & meta_disk=$!
   ./slowdisk "$DATA" 5000 slow-data & data_disk=$!
   eventually '[ -e slow-meta/disk -a -e slow-data/disk ]'
@@ -76,6 +77,38 @@ for (const method of ["auto", "aio", "threads"]) {
     wait $reader; wait $writer; wait $asker
     head -c 200M /dev/zero | cmp - "$MNT/new"
     down; scoutfs fsck -n $META $DATA
+  `,
+  );
+}
+
+const [FIRST, SECOND] = [freePort(), freePort()];
+for (
+  const [what, slots, before, during] of [
+    ["a member mounts", `-Q 0,127.0.0.1,${FIRST} -Q 1,127.0.0.1,${SECOND}`, ":", "second"],
+    ["a slot is open", "-Q 2", "second", ":"],
+  ]
+) {
+  slowTest(
+    `a leader whose path to the metadata fails over stays leader while ${what}`,
+    `
+    scoutfs mkfs -A -f ${slots} $META $DATA
+    mkdir slow-other second
+    ./slowdisk "$META_IMAGE" 300 slow-other &
+    eventually '[ -e slow-other/disk ]'
+    attach META2 other; attach DATA2 data
+    member() {
+      scoutfs mount -o quorum_heartbeat_timeout_ms=3000,server_addr=127.0.0.1:$1,metadev_path=$2 $3 $4
+    }
+    second() { member ${SECOND} $META2 $DATA2 second; }
+    member ${FIRST} $META $DATA "$MNT"; echo kept >"$MNT/f"; ${before}
+    kill -STOP $meta_disk
+    ${during} & joining=$!
+    sleep 8
+    kill -CONT $meta_disk
+    if logged 'server of term 2'; then exit 1; fi
+    wait $joining
+    is "$(cat second/f)" kept
+    scoutfs umount second; down
   `,
   );
 }
