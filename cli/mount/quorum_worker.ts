@@ -16,7 +16,7 @@ import { QuorumService, type ServerControl } from "../../net/quorum/service.ts";
 import { writeQuorumFile } from "./control_tree.ts";
 import type { ToQuorum, ToServer } from "./messages.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { SystemQueue } from "../../fs/sys/queue/system_queue.ts";
+import { openQueue } from "./queues.ts";
 import { ownSlot } from "./guard.ts";
 import { guardedNetwork } from "./network.ts";
 import { Question } from "./question.ts";
@@ -63,8 +63,7 @@ runWorker<ToQuorum>((context) => {
     reactor: guardedNetwork(context, { slots, onStranger: (from) => service.heardStranger(from) }),
     random: new SystemRandom(),
     device,
-    // Never by a direct call, however fast the device is now; and a rare read needs no more.
-    queue: new SystemQueue(device, reactor, "threads", 0),
+    queue: openQueue(context, device, "quorum"),
     fsid: init.fsid,
     slots,
     allowFrom: init.options.allowFrom,

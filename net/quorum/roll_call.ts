@@ -37,11 +37,12 @@ export class RollCall {
   /** The slots whose members may run and do not answer. One call at a time. */
   async silent(): Promise<number[]> {
     const { timers, others, ask } = this.#env;
-    const present = new Set<bigint>(), end = timers.now() + LIMIT_MS;
+    const present = new Set<bigint>();
     const ridOf = ({ events }: SlotRecord) => events[QUORUM_EVENT_BEGIN].rid;
-    for (;;) {
+    // Time spent on reading does not count: the device may be silent for a while.
+    for (let waited = 0;; waited += ASK_MS) {
       const silent = (await others()).filter((r) => mayRun(r) && !present.has(ridOf(r)));
-      if (silent.length === 0 || timers.now() >= end) return silent.map((r) => r.slot);
+      if (silent.length === 0 || waited >= LIMIT_MS) return silent.map((r) => r.slot);
       this.#answered.clear();
       for (const { slot } of silent) ask(slot);
       await sleep(timers, ASK_MS);

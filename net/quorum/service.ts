@@ -5,8 +5,8 @@
  *
  * Invariants: effects are carried out in order, and a failed record ends the service before what
  * follows it; STOP is recorded only when the server is down; with the gate closed nothing is sent
- * or written, STOP and END included (cluster §6.5). Only records wait for the device: a leader whose
- * heartbeats ceased while its path fails over would be fenced.
+ * or written, STOP and END included (cluster §6.5). Only records, with the reads that find their
+ * place, wait for the device: a leader whose heartbeats ceased in a path failover would be fenced.
  */
 
 import { FormatError } from "../../format/bytes.ts";
@@ -114,6 +114,9 @@ export interface QuorumEnv extends Access {
   readonly report?: () => Promise<Report>;
 }
 
+/** How often a member that wants to stand asks whether it has seen the slots. */
+const LOOK_WAIT_MS = 10;
+
 type Phase = "new" | "running" | "leaving" | "ended";
 
 export class QuorumService {
@@ -122,6 +125,8 @@ export class QuorumService {
   readonly #queued: QueuedBlocks;
   /** Slots whose newcomers are being looked up, with the tag of the last of each. */
   readonly #newcomers = new Map<number, number>();
+  /** Calls of `lookAtSlots` under way. */
+  #looks = 0;
   readonly #message = QuorumMessage.alloc();
   #quorum: Quorum | null = null;
   #phase: Phase = "new";
@@ -307,9 +312,14 @@ export class QuorumService {
 
   /** Takes the slots of the super block; whether some are still open. Throws FsError. */
   async lookAtSlots(): Promise<boolean> {
-    const { qconf } = await this.#queued.readSuper();
-    this.takeSlots(slotsOf(qconf));
-    return qconf.openSlots().length > 0;
+    this.#looks++;
+    try {
+      const { qconf } = await this.#queued.readSuper();
+      this.takeSlots(slotsOf(qconf));
+      return qconf.openSlots().length > 0;
+    } finally {
+      this.#looks--;
+    }
   }
 
   /** The slots of members that may not learn of a new slot; all others, where that is unknown. */
@@ -468,6 +478,11 @@ export class QuorumService {
    * missed by others too stands: a higher term ends a healthy leader.
    */
   #mayStand(quorum: Quorum, now: number): boolean {
+    // While the device is silent, slots may be given that change the majority.
+    if (this.#looks > 0) {
+      quorum.deadline = now + LOOK_WAIT_MS;
+      return false;
+    }
     const others = this.#otherSlots();
     switch (this.#canvass.advise(now, others, votesNeeded(others.length + 1))) {
       case "stand":

@@ -11,8 +11,8 @@ import { type Ipv4Addr, sleep, type Timers } from "../../fs/io/env.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { Keyring } from "../keys/keyring.ts";
 import type { Log } from "../log.ts";
-import type { Slots } from "../quorum/blocks.ts";
-import { type Question, SlotQuestions } from "../quorum/claims.ts";
+import { type Slots, slotsOf, SmallBlocks } from "../quorum/blocks.ts";
+import { type Question, SlotQuestions, takeSlots } from "../quorum/claims.ts";
 import type { ServerStore } from "../store/interface.ts";
 
 /** How often questions are looked for. */
@@ -55,7 +55,8 @@ export async function giveSlots(
       return questions.refuse(question, distrust === undefined ? "member" : "key");
     }
     await store.fillSlot(nr, addr, port);
-    (slots as (Ipv4Addr | null)[])[nr] = { addr, port };
+    const { qconf } = new SmallBlocks(device, fsid).readSuper();
+    takeSlots(slots as (Ipv4Addr | null)[], slotsOf(qconf));
     env.onSlotGiven?.();
     log(`quorum slot ${nr} belongs to ${host} from now on`);
   };

@@ -270,6 +270,7 @@ export class SimNode {
   readonly gate = new Gate();
   readonly device: Device;
   readonly flushPact: FlushPact;
+  readonly quorumQueue: ShuffledQueue;
   readonly server: Server;
   readonly quorum: QuorumService | null;
   readonly client: ClientConnection;
@@ -370,7 +371,9 @@ export class SimNode {
       knownDead,
       log,
     });
+    this.quorumQueue = this.newQueue(this.device, this.quorumReactor);
     this.quorum = slot === null ? null : new QuorumService({
+      queue: this.quorumQueue,
       reactor: keyed(this.quorumReactor),
       random: this.random,
       device: this.device,

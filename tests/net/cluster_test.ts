@@ -159,6 +159,16 @@ Deno.test("a healthy leader that a higher term ends may stop: nobody fences it",
   assert.deepEqual(c.log.filter((line) => line.includes("fencing")), []);
 });
 
+Deno.test("a member does not stand while its silent device may hide new slots", async () => {
+  const c = new SimCluster(22, { slots: 1 }), a = c.node(0);
+  const resume = a.quorumQueue.stall(), looked = a.quorum!.lookAtSlots();
+  await c.world.run(30_000);
+  assert.equal(a.quorum!.term, 0);
+  resume();
+  await complete(c, looked, "the look");
+  await mounted(c, a, 2_000);
+});
+
 Deno.test("a member that starts cut off does not end a healthy leader's term", async () => {
   for (let seed = 1; seed <= 10; seed++) {
     const c = new SimCluster(seed, { slots: 3 });

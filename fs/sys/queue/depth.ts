@@ -4,6 +4,7 @@
  */
 
 import { SM_SIZE } from "../../../format/constants.ts";
+import { assert } from "../../io/errors.ts";
 import type { BlockDevice } from "../device.ts";
 import { PAGE } from "../memory.ts";
 
@@ -21,6 +22,7 @@ const LEAST_REQUESTS = 4;
 
 /** `share`: the part of the kernel's queue that this user of the device may fill. */
 export function depthOf(dev: BlockDevice, share: number): Depth {
+  assert(share > 0, "a queue without a share of its device");
   const setting = (name: string) => (dev.isBlockDevice ? queueSetting(dev, name) : 0) || Infinity;
   const shared = Math.min(MOST.requests, Math.floor(setting("nr_requests") * share));
   const requests = Math.max(LEAST_REQUESTS, shared);
