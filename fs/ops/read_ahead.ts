@@ -11,8 +11,8 @@ import { isOnline } from "./extents.ts";
 import { blocksOf, getFile } from "./file.ts";
 import { findInode } from "./inode.ts";
 
-/** Blocks of one read: 1 MiB, so that the first is there soon. */
-const PIECE_BLOCKS = 256;
+/** Blocks of one read: 512 KiB, so that the first is there soon. Shorter ones cost more for each byte. */
+const PIECE_BLOCKS = 128;
 /** Reads that one call begins at most. */
 const MAX_PIECES = 128;
 /** Larger files are not read before somebody asks for them. */
