@@ -15,7 +15,6 @@ import { Server } from "../../net/server/server.ts";
 import { openServerStore } from "../../net/store/store.ts";
 import { writeQuorumFile } from "./control_tree.ts";
 import type { ToQuorum, ToServer } from "./messages.ts";
-import { takeSlots } from "../../net/quorum/claims.ts";
 import { ownSlot } from "./guard.ts";
 import { guardedNetwork } from "./network.ts";
 import { Question } from "./question.ts";
@@ -43,6 +42,7 @@ runWorker<ToServer>((context) => {
   const server = new Server({
     reactor: guardedNetwork(context),
     device,
+    queue,
     fsid: init.fsid,
     slots,
     allowFrom: init.options.allowFrom,
@@ -88,7 +88,6 @@ runWorker<ToServer>((context) => {
   writeQuorumFile(init.runtimeDir, name, "is_leader", "0");
   return (message) => {
     if (message.do === "start") {
-      takeSlots(slots, slotsOf(readSuperBlock(device).qconf)); // some may have been claimed
       counters.add("quorum_elected");
       server.start(message.term, message.inherited.map((rid) => BigInt(`0x${rid}`)));
     } else if (message.do === "flushed") {

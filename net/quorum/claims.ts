@@ -27,11 +27,13 @@ import {
   TAG_BYTES,
   tagOf,
 } from "../keys/keyring.ts";
-import { slotsOf, type SmallBlocks } from "./blocks.ts";
+import { type Slots, slotsOf, type SmallBlocks } from "./blocks.ts";
 
 /** Where the first member is found, and where later ones ask: small blocks before the super block. */
 const FIRST_BLKNO = 15;
 const ASK_BLKNO = 1, ASK_BLOCKS = 14;
+/** All that `SlotQuestions` reads. */
+export const ASK_BLKNOS = Array.from({ length: ASK_BLOCKS }, (_, i) => ASK_BLKNO + i);
 const MAGIC = 0x4d4c4353; // "SCLM"
 /** Of the server's answer in the place of a question; its count is the reason's place in REFUSALS. */
 const REFUSAL_MAGIC = 0x524c4353; // "SCLR"
@@ -144,8 +146,8 @@ export async function claimSlot(env: ClaimEnv): Promise<number> {
 }
 
 function isRefused({ device, fsid, rid, onRefused }: ClaimEnv): boolean {
-  for (let i = 0; i < ASK_BLOCKS; i++) {
-    const refusal = readClaim(device, fsid, ASK_BLKNO + i, REFUSAL_MAGIC);
+  for (const blkno of ASK_BLKNOS) {
+    const refusal = readClaim(device, fsid, blkno, REFUSAL_MAGIC);
     if (refusal?.rid !== rid) continue;
     onRefused?.(Object.values(REFUSALS)[refusal.count] ?? "the server refuses");
     return true;
@@ -201,7 +203,7 @@ export class SlotQuestions {
   /** Hosts that ask now: what was asked once may be a question of long ago. */
   look(): Question[] {
     const asking = new Map<bigint, Question>();
-    for (let blkno = ASK_BLKNO; blkno < ASK_BLKNO + ASK_BLOCKS; blkno++) {
+    for (const blkno of ASK_BLKNOS) {
       const claim = readClaim(this.device, this.fsid, blkno);
       if (claim === null) continue;
       const before = this.#counts.get(claim.rid);
@@ -228,9 +230,7 @@ export class SlotQuestions {
 }
 
 /** A configuration that may still change: `target` gets the addresses of `source`, ours stay. */
-export function takeSlots(
-  target: (Ipv4Addr | null)[],
-  source: readonly (Ipv4Addr | null)[],
-): void {
-  for (let nr = 0; nr < QUORUM_MAX_SLOTS; nr++) target[nr] = source[nr] ?? target[nr] ?? null;
+export function takeSlots(target: Slots, source: Slots): void {
+  const slots = target as (Ipv4Addr | null)[];
+  for (let nr = 0; nr < QUORUM_MAX_SLOTS; nr++) slots[nr] = source[nr] ?? slots[nr] ?? null;
 }

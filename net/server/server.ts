@@ -27,7 +27,7 @@ import {
   slotsOf,
   SmallBlocks,
 } from "../quorum/blocks.ts";
-import { holdsFirstClaim } from "../quorum/claims.ts";
+import { holdsFirstClaim, takeSlots } from "../quorum/claims.ts";
 import { MAX_TROUBLED, type Report, type Trouble } from "../quorum/report.ts";
 import type { ServerControl } from "../quorum/service.ts";
 import { Lobby } from "./lobby.ts";
@@ -158,7 +158,7 @@ export class Server implements ServerControl {
     const addr = slots[slot]!;
     log(`server of term ${term} starting at ${ipv4Text(addr.addr)}:${addr.port}`);
     const blocks = new SmallBlocks(this.#env.device, fsid);
-    this.#requireOwnSlot(blocks.readSuper().qconf);
+    this.#takeSlots(blocks.readSuper().qconf);
     await this.#fencePreviousLeaders(blocks, term, inherited);
     const lobby = this.#lobby = new Lobby(reactor, log);
     this.#listener = reactor.listenTcp(addr, { keepaliveMs }, (stream) => lobby.accept(stream));
@@ -197,11 +197,17 @@ export class Server implements ServerControl {
     void giveSlots(this.#env, store, () => this.#store === store && this.#state === "up");
   }
 
-  /** Whether the slot is recorded. Who has lost it must not have its new owner fenced. */
-  #requireOwnSlot(qconf: QuorumConfig): boolean {
+  /**
+   * Learns of the slots that other servers gave; returns whether ours is recorded. Who has lost it
+   * must not have its new owner fenced.
+   */
+  #takeSlots(qconf: QuorumConfig): boolean {
     const { slots, slot, device, fsid } = this.#env;
     const own = slots[slot]!, recorded = slotsOf(qconf)[slot];
-    if (recorded?.addr === own.addr && recorded.port === own.port) return true;
+    if (recorded?.addr === own.addr && recorded.port === own.port) {
+      takeSlots(slots, slotsOf(qconf));
+      return true;
+    }
     if (qconf.presentSlots().length === 0 && holdsFirstClaim(device, fsid, own)) return false;
     throw new FsError(EBUSY, "another host has become the volume's first member: mount again");
   }
@@ -210,7 +216,7 @@ export class Server implements ServerControl {
   #fillOwnSlot(superBuf: Uint8Array): void {
     const { slots, slot } = this.#env;
     const { qconf } = SuperBlock.at(superBuf), own = slots[slot]!;
-    if (!this.#requireOwnSlot(qconf)) qconf.slots(slot).addr.setIpv4(own.addr, own.port);
+    if (!this.#takeSlots(qconf)) qconf.slots(slot).addr.setIpv4(own.addr, own.port);
   }
 
   /** cluster §8; an errored request fails the start before the super is touched (cluster H4). */

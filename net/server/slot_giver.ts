@@ -7,12 +7,14 @@
 
 import { ipv4Text } from "../../format/block.ts";
 import type { Device } from "../../fs/io/device.ts";
+import { allEnded, type DeviceQueue, DirectQueue } from "../../fs/io/device_queue.ts";
 import { type Ipv4Addr, sleep, type Timers } from "../../fs/io/env.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { Keyring } from "../keys/keyring.ts";
 import type { Log } from "../log.ts";
-import { type Slots, slotsOf, SmallBlocks } from "../quorum/blocks.ts";
-import { type Question, SlotQuestions, takeSlots } from "../quorum/claims.ts";
+import type { Slots } from "../quorum/blocks.ts";
+import { ASK_BLKNOS, type Question, SlotQuestions } from "../quorum/claims.ts";
+import { BlockCopies } from "../quorum/queued_blocks.ts";
 import type { ServerStore } from "../store/interface.ts";
 
 /** How often questions are looked for. */
@@ -21,6 +23,8 @@ const GIVE_MS = 300;
 export interface GiverEnv {
   readonly reactor: Timers;
   readonly device: Device;
+  /** Its queue; without it, every look for questions stops the thread. */
+  readonly queue?: DeviceQueue;
   readonly fsid: bigint;
   /** Gets the slots that are given. */
   readonly slots: Slots;
@@ -40,7 +44,8 @@ export async function giveSlots(
 ): Promise<void> {
   const { reactor, device, fsid, slots, log, keyring = new Keyring(), silentMembers } = env;
   if (silentMembers === undefined) return;
-  const questions = new SlotQuestions(device, fsid);
+  const copies = new BlockCopies(env.queue ?? new DirectQueue(device));
+  const questions = new SlotQuestions(copies, fsid);
 
   const answer = async (question: Question): Promise<void> => {
     const { addr, port } = question, host = `${ipv4Text(addr)}:${port}`;
@@ -55,20 +60,20 @@ export async function giveSlots(
       return questions.refuse(question, distrust === undefined ? "member" : "key");
     }
     await store.fillSlot(nr, addr, port);
-    const { qconf } = new SmallBlocks(device, fsid).readSuper();
-    takeSlots(slots as (Ipv4Addr | null)[], slotsOf(qconf));
+    (slots as (Ipv4Addr | null)[])[nr] = { addr, port };
     env.onSlotGiven?.();
     log(`quorum slot ${nr} belongs to ${host} from now on`);
   };
 
   while (store.openSlots.length > 0) {
     await sleep(reactor, GIVE_MS);
+    if (!isUp()) return;
     try {
+      await allEnded(ASK_BLKNOS.map((blkno) => copies.fetch(blkno)));
       for (const question of isUp() ? questions.look() : []) if (isUp()) await answer(question);
     } catch (e) {
       if (!(e instanceof FsError)) throw e;
       log(`quorum slots cannot be given now: ${e.message}`);
     }
-    if (!isUp()) return;
   }
 }

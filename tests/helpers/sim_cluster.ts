@@ -271,6 +271,8 @@ export class SimNode {
   readonly device: Device;
   readonly flushPact: FlushPact;
   readonly quorumQueue: ShuffledQueue;
+  /** The server's, for hosts that ask for a slot. */
+  readonly claimsQueue: ShuffledQueue;
   readonly server: Server;
   readonly quorum: QuorumService | null;
   readonly client: ClientConnection;
@@ -343,11 +345,15 @@ export class SimNode {
     };
     const wakeServer = () => this.serverReactor.setTimer(0, () => pledges.wake());
     this.flushPact = new FlushPact(this.gate, wakeServer);
+    const serverSlots = [...slots];
+    this.claimsQueue = this.newQueue(this.device, this.serverReactor);
     this.server = new Server({
       reactor: keyed(this.serverReactor),
       device: this.device,
+      queue: this.claimsQueue,
       fsid: FSID,
-      slots,
+      slots: serverSlots,
+      onSlotGiven: () => tellQuorum(() => this.quorum?.takeSlots(serverSlots)),
       slot: slot ?? 0,
       rid: this.rid,
       gate: this.gate,

@@ -72,3 +72,24 @@ Deno.test("no slot is given to a host without the cluster's key", async () => {
   assert.deepEqual(openSlots(c), [2]);
   assert.equal(await claim(c, key), 2);
 });
+
+Deno.test("a server looks for questions through its queue", async () => {
+  const c = await cluster(null), { claimsQueue } = c.leader!, resume = claimsQueue.stall();
+  c.node(1);
+  c.world.process(1).setTimer(5_000, () => {
+    assert.deepEqual(openSlots(c), [2]);
+    resume();
+  });
+  assert.equal(await claim(c, null), 2);
+  assert.ok(c.world.now > 7_000);
+});
+
+Deno.test("a new member hears heartbeats although the leader's looks at the slots hang", async () => {
+  const c = await cluster(null), leader = c.leader!;
+  assert.equal(await claim(c, null), 2);
+  leader.quorumQueue.stall();
+  const member = c.node(2);
+  await c.world.run(30_000);
+  assert.match(member.quorum!.statusText(), /^last_recv from 0 term 1 /m);
+  assert.deepEqual([c.leader, member.quorum!.term], [leader, 1]);
+});
