@@ -178,7 +178,9 @@ function warningsOf({ mount, census, report }: Facts, { members, clients }: Find
       `the ${slot === null ? "client" : "member"} at ${address} is ${words[state] ?? state}`
     );
   if (mount.phase === "leaving") warnings.push("this mount is leaving the cluster");
-  if (report?.server === "busy") warnings.push("the server was busy for over a second");
+  if (report?.server === "busy") {
+    warnings.push("the server was busy, or its metadata device silent, for over a second");
+  }
   if (census.finalizedLogTrees >= Math.max(LEAST_BACKLOG, BACKLOG_ROUNDS * census.mounts.length)) {
     warnings.push(`${census.finalizedLogTrees} log trees wait to be merged`);
   }

@@ -9,15 +9,17 @@
 
 import { ridText } from "../../format/mount_name.ts";
 import { QUORUM_MSG_VOTE, QuorumMessage } from "../../format/quorum.ts";
-import type { Reactor, TimerId } from "../../fs/io/env.ts";
+import { type Reactor, type TimerId, type Timers, waitAtMost } from "../../fs/io/env.ts";
+import { FsError } from "../../fs/io/errors.ts";
 import type { Leader } from "./leader.ts";
+import type { QueuedBlocks } from "./queued_blocks.ts";
 
 /** What `version` says in the question. */
 export const STATUS = 0x5343_0006;
 /** More are not reported: a datagram, and a message between threads, have an end. */
 export const MAX_TROUBLED = 48;
-/** A server that does not say how it is within so long is "busy". */
-export const BUSY_MS = 1_000;
+/** A server is "busy" unless it says how it is, and its metadata device answers, within so long. */
+const BUSY_MS = 1_000;
 
 const SERVER_STATES = ["down", "starting", "up", "stopping", "busy"] as const;
 const TROUBLES = ["disconnected", "recovering", "fencing", "fenced", "fencing failed"] as const;
@@ -30,6 +32,38 @@ export interface Report {
   readonly server: typeof SERVER_STATES[number];
   /** `rid` in 16 hexadecimal digits. */
   readonly troubled: readonly { rid: string; addr: number; trouble: Trouble }[];
+}
+
+/** The leader's side. An idle server does not notice a silent device, so a block is read as well. */
+export class Reporter {
+  /** Shared by all who ask meanwhile. */
+  #probe: Promise<void> | null = null;
+
+  constructor(
+    private readonly timers: Timers,
+    private readonly blocks: QueuedBlocks,
+    private readonly askServer: () => Promise<Report>,
+  ) {}
+
+  async report(): Promise<Report> {
+    let report: Report = { server: "busy", troubled: [] };
+    const ask = async () => {
+      const told = await this.askServer();
+      // Where the server is not up, that says more.
+      report = told.server === "up" ? { ...told, server: "busy" } : told;
+      await (this.#probe ??= this.#read().finally(() => this.#probe = null));
+      report = told;
+    };
+    await waitAtMost(this.timers, BUSY_MS, ask());
+    return report;
+  }
+
+  /** A failure is an answer: mostly the block was being written. */
+  async #read(): Promise<void> {
+    await this.blocks.readSuper().catch((e: unknown) => {
+      if (!(e instanceof FsError)) throw e;
+    });
+  }
 }
 
 export function encodeReport({ server, troubled }: Report): Uint8Array {

@@ -34,7 +34,6 @@ import {
   type Reactor,
   type TimerId,
   type UdpSocket,
-  waitAtMost,
 } from "../../fs/io/env.ts";
 import { assert, FsError } from "../../fs/io/errors.ts";
 import type { Gate } from "../../fs/io/gate.ts";
@@ -51,9 +50,10 @@ import {
   votesNeeded,
 } from "./election.ts";
 import { Canvass, CANVASS_ASK, CANVASS_MS, CANVASS_NO, CANVASS_YES, MISSED_MS } from "./canvass.ts";
-import { copyError, HELLO, STRANGER, tagged, tagOf, untagged } from "./introduction.ts";
-import { BUSY_MS, encodeReport, type Report, STATUS } from "./report.ts";
+import { copyError, HELLO, Newcomers, STRANGER, tagged, tagOf, untagged } from "./introduction.ts";
+import { encodeReport, type Report, Reporter, STATUS } from "./report.ts";
 import { RollCall } from "./roll_call.ts";
+import { SlotWatch } from "./slot_watch.ts";
 import { QuorumTraffic } from "./status.ts";
 import {
   checkSlots,
@@ -64,7 +64,6 @@ import {
   previousLeaders,
   type SlotRecord,
   type Slots,
-  slotsOf,
   SmallBlocks,
 } from "./blocks.ts";
 import { takeSlots } from "./claims.ts";
@@ -122,11 +121,9 @@ type Phase = "new" | "running" | "leaving" | "ended";
 export class QuorumService {
   readonly #env: QuorumEnv;
   readonly #blocks: SmallBlocks;
-  readonly #queued: QueuedBlocks;
-  /** Slots whose newcomers are being looked up, with the tag of the last of each. */
-  readonly #newcomers = new Map<number, number>();
-  /** Calls of `lookAtSlots` under way. */
-  #looks = 0;
+  readonly #newcomers: Newcomers;
+  readonly #slotWatch: SlotWatch;
+  readonly #reporter: Reporter | null;
   readonly #message = QuorumMessage.alloc();
   #quorum: Quorum | null = null;
   #phase: Phase = "new";
@@ -158,11 +155,16 @@ export class QuorumService {
     this.#env = env;
     this.#logRefusal = withoutRepeats(env.log);
     this.#blocks = new SmallBlocks(env.device, env.fsid);
-    this.#queued = new QueuedBlocks(env.queue ?? new DirectQueue(env.device), env.fsid);
+    const queued = new QueuedBlocks(env.queue ?? new DirectQueue(env.device), env.fsid);
+    this.#newcomers = new Newcomers(queued, env.log, (slot, tag) => this.#refuse(slot, tag));
+    this.#slotWatch = new SlotWatch(queued, env.reactor, (filled) => this.takeSlots(filled));
+    this.#reporter = env.report === undefined
+      ? null
+      : new Reporter(env.reactor, queued, env.report);
     this.#canvass = new Canvass(env.slot);
     this.#rollCall = new RollCall({
       timers: env.reactor,
-      others: () => Promise.all(this.#otherSlots().map((nr) => this.#queued.readSlot(nr))),
+      others: () => Promise.all(this.#otherSlots().map((nr) => queued.readSlot(nr))),
       ask: (slot) => this.#sendCanvass(CANVASS_ASK, slot),
     });
   }
@@ -305,21 +307,14 @@ export class QuorumService {
   /** Open slots were claimed: `filled` has their addresses. */
   takeSlots(filled: Slots): void {
     const { slots } = this.#env;
-    takeSlots(slots as (Ipv4Addr | null)[], filled);
+    takeSlots(slots, filled);
     const count = presentSlots(slots).length;
     this.#quorum?.reconfigure(votesNeeded(count), count === 1);
   }
 
   /** Takes the slots of the super block; whether some are still open. Throws FsError. */
-  async lookAtSlots(): Promise<boolean> {
-    this.#looks++;
-    try {
-      const { qconf } = await this.#queued.readSuper();
-      this.takeSlots(slotsOf(qconf));
-      return qconf.openSlots().length > 0;
-    } finally {
-      this.#looks--;
-    }
+  lookAtSlots(): Promise<boolean> {
+    return this.#slotWatch.look();
   }
 
   /** The slots of members that may not learn of a new slot; all others, where that is unknown. */
@@ -413,7 +408,7 @@ export class QuorumService {
     const { kind, tag } = untagged(saneNumber(message, "version") ?? 0);
     switch (kind) {
       case HELLO:
-        void this.#checkNewcomer(from, tag);
+        void this.#newcomers.check(from, tag);
         return true;
       case STRANGER:
         if (tag === tagOf(this.#env.rid)) this.#leaveAsStranger(from);
@@ -440,29 +435,13 @@ export class QuorumService {
   }
 
   async #answerStatus(to: Ipv4Addr): Promise<void> {
-    const { report, reactor, gate } = this.#env;
-    if (report === undefined) return;
-    let answer: Report = { server: "busy", troubled: [] };
-    await waitAtMost(reactor, BUSY_MS, report().then((told) => void (answer = told)));
-    if (gate.open) this.#socket!.send(encodeReport(answer), to);
+    if (this.#reporter === null) return;
+    const report = await this.#reporter.report();
+    if (this.#env.gate.open) this.#socket!.send(encodeReport(report), to);
   }
 
-  /** One read at a time for a slot, however many greet while the device is silent. */
-  async #checkNewcomer(slot: number, tag: number): Promise<void> {
-    const isChecking = this.#newcomers.has(slot);
-    this.#newcomers.set(slot, tag);
-    if (isChecking) return;
-    const record = await this.#queued.readSlot(slot).catch((e: unknown) => {
-      if (!(e instanceof FsError || e instanceof FormatError)) throw e;
-      this.#env.log(`quorum: ${reasonOf(e)}`);
-      return null;
-    });
-    const last = this.#newcomers.get(slot)!;
-    this.#newcomers.delete(slot);
+  #refuse(slot: number, tag: number): void {
     if (this.#phase !== "running") return;
-    // This read may be older than that one's BEGIN.
-    if (last !== tag) return await this.#checkNewcomer(slot, last);
-    if (record === null || tagOf(record.events[QUORUM_EVENT_BEGIN].rid) === tag) return;
     this.#logRefusal(`quorum: refused a member in slot ${slot}: it uses a copy of this volume`);
     this.#sendCanvass(tagged(STRANGER, tag), slot);
   }
@@ -479,7 +458,9 @@ export class QuorumService {
    */
   #mayStand(quorum: Quorum, now: number): boolean {
     // While the device is silent, slots may be given that change the majority.
-    if (this.#looks > 0) {
+    if (!this.#slotWatch.isCurrent) {
+      // An open question would refuse the others' for as long.
+      this.#canvass.cancel();
       quorum.deadline = now + LOOK_WAIT_MS;
       return false;
     }
@@ -523,7 +504,8 @@ export class QuorumService {
       if (server.state !== "down") this.#carryOut(this.#quorum!.heartbeatWhileLeaving(now));
     } else {
       const quorum = this.#quorum!;
-      const stands = message === null && (quorum.wouldStand(now, server.state) ||
+      const isIgnored = message === null || message.term < quorum.term;
+      const stands = isIgnored && (quorum.wouldStand(now, server.state) ||
         (this.#canvass.open && quorum.role !== "leader"));
       if (stands && this.#mayStand(quorum, now)) quorum.deadline = now;
       this.#carryOut(quorum.step({
@@ -533,8 +515,8 @@ export class QuorumService {
         heartbeatTimeoutMs: this.#env.heartbeatTimeoutMs(),
         electionTimeoutMs: this.#electionTimeout(),
       }));
-      this.#renewLease();
     }
+    this.#renewLease();
     this.#arm();
   }
 

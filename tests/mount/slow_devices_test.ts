@@ -82,6 +82,36 @@ for (const method of ["auto", "aio", "threads"]) {
 }
 
 const [FIRST, SECOND] = [freePort(), freePort()];
+/** `first` and `second` mount members, each with its own path to the metadata. */
+const TWO_PATHS = `
+  mkdir slow-other second
+  ./slowdisk "$META_IMAGE" 300 slow-other &
+  eventually '[ -e slow-other/disk ]'
+  attach META2 other; attach DATA2 data
+  member() {
+    scoutfs mount -o quorum_heartbeat_timeout_ms=3000,server_addr=127.0.0.1:$1,metadev_path=$2 $3 $4
+  }
+  first() { member ${FIRST} $META $DATA "$MNT"; }
+  second() { member ${SECOND} $META2 $DATA2 second; }
+`;
+
+slowTest(
+  "a leader with open slots and a silent metadata device grants locks, and status warns",
+  `
+  scoutfs mkfs -A -f -Q 3 $META $DATA; ${TWO_PATHS}
+  first; echo kept >"$MNT/f"; sync "$MNT/f"; second
+  scoutfs status second
+  kill -STOP $meta_disk
+  sleep 1
+  timeout -s KILL 20 cat second/f >read || :
+  scoutfs status second >status || echo "exit $?" >>status
+  kill -CONT $meta_disk
+  is "$(cat read)" kept
+  grep -q 'its metadata device silent' status; grep -qx 'exit 1' status
+  scoutfs umount second; down
+`,
+);
+
 for (
   const [what, slots, before, during] of [
     ["a member mounts", `-Q 0,127.0.0.1,${FIRST} -Q 1,127.0.0.1,${SECOND}`, ":", "second"],
@@ -92,15 +122,8 @@ for (
     `a leader whose path to the metadata fails over stays leader while ${what}`,
     `
     scoutfs mkfs -A -f ${slots} $META $DATA
-    mkdir slow-other second
-    ./slowdisk "$META_IMAGE" 300 slow-other &
-    eventually '[ -e slow-other/disk ]'
-    attach META2 other; attach DATA2 data
-    member() {
-      scoutfs mount -o quorum_heartbeat_timeout_ms=3000,server_addr=127.0.0.1:$1,metadev_path=$2 $3 $4
-    }
-    second() { member ${SECOND} $META2 $DATA2 second; }
-    member ${FIRST} $META $DATA "$MNT"; echo kept >"$MNT/f"; ${before}
+    ${TWO_PATHS}
+    first; echo kept >"$MNT/f"; ${before}
     kill -STOP $meta_disk
     ${during} & joining=$!
     sleep 8

@@ -56,3 +56,16 @@ Deno.test("without a report the device, the connection and heartbeats decide", a
     /^critical; .* has not started its server; .* is being fenced$/,
   );
 });
+
+Deno.test("a leader whose metadata device is silent is a warning, until it answers", async () => {
+  const { c, clients: [own, other] } = await cluster(), resume = c.leader!.quorumQueue.stall();
+  other.crash();
+  await c.world.run(100);
+  const gone = "warning; the client at 10.0.1.2 is disconnected";
+  assert.equal(
+    verdict(await factsOf(c, own)),
+    `${gone}; the server was busy, or its metadata device silent, for over a second`,
+  );
+  resume();
+  assert.equal(verdict(await factsOf(c, own)), gone);
+});
