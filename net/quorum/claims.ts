@@ -200,20 +200,25 @@ export class SlotQuestions {
 
   constructor(private readonly device: Device, private readonly fsid: bigint) {}
 
-  /** Hosts that ask now: what was asked once may be a question of long ago. */
+  /** Hosts that have asked again since the last look: a question alone may be one of long ago. */
   look(): Question[] {
-    const asking = new Map<bigint, Question>();
+    const asking = new Map<bigint, Question>(), counted = new Map(this.#counts);
     for (const blkno of ASK_BLKNOS) {
       const claim = readClaim(this.device, this.fsid, blkno);
       if (claim === null) continue;
-      const before = this.#counts.get(claim.rid);
-      if (before === undefined || claim.count > before) this.#counts.set(claim.rid, claim.count);
+      const before = counted.get(claim.rid);
+      this.#counts.set(claim.rid, Math.max(claim.count, this.#counts.get(claim.rid) ?? 0));
       if (before === undefined || claim.count <= before) continue;
       const question = { ...claim.addr, claim, blkno }, refused = this.#refused.get(claim.rid);
       if (refused === undefined) asking.set(claim.rid, question);
       else this.refuse(question, refused);
     }
     return [...asking.values()];
+  }
+
+  /** The last look is too old to tell who asks now. */
+  forget(): void {
+    this.#counts.clear();
   }
 
   /** What is wrong with the key of who asks; undefined: nothing. */

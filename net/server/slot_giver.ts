@@ -2,7 +2,8 @@
  * The server's side of claiming (net/quorum/claims.ts): while slots are open, hosts that ask get one.
  *
  * Invariant: none is given to a host without the cluster's key, nor while a member is mounted that
- * has not shown that it will learn of it.
+ * has not shown that it will learn of it, nor for a question whose host may have given up: a slot
+ * without a member would raise the majority.
  */
 
 import { ipv4Text } from "../../format/block.ts";
@@ -19,6 +20,8 @@ import type { ServerStore } from "../store/interface.ts";
 
 /** How often questions are looked for. */
 const GIVE_MS = 300;
+/** A host that asked longer ago may be a client by now. If it is not, it asks again. */
+const FRESH_MS = 3_000;
 
 export interface GiverEnv {
   readonly reactor: Timers;
@@ -47,7 +50,7 @@ export async function giveSlots(
   const copies = new BlockCopies(env.queue ?? new DirectQueue(device));
   const questions = new SlotQuestions(copies, fsid);
 
-  const answer = async (question: Question): Promise<void> => {
+  const answer = async (question: Question, lookedAt: number): Promise<void> => {
     const { addr, port } = question, host = `${ipv4Text(addr)}:${port}`;
     if (slots.some((s) => s?.addr === addr && s.port === port)) return;
     const distrust = questions.distrust(question, keyring);
@@ -59,18 +62,25 @@ export async function giveSlots(
       log(`no quorum slot for ${host}: ${why}`);
       return questions.refuse(question, distrust === undefined ? "member" : "key");
     }
+    if (reactor.now() - lookedAt > FRESH_MS) return;
     await store.fillSlot(nr, addr, port);
     (slots as (Ipv4Addr | null)[])[nr] = { addr, port };
     env.onSlotGiven?.();
     log(`quorum slot ${nr} belongs to ${host} from now on`);
   };
 
+  let lookedBefore = reactor.now();
   while (store.openSlots.length > 0) {
     await sleep(reactor, GIVE_MS);
     if (!isUp()) return;
     try {
+      const lookedAt = reactor.now();
       await allEnded(ASK_BLKNOS.map((blkno) => copies.fetch(blkno)));
-      for (const question of isUp() ? questions.look() : []) if (isUp()) await answer(question);
+      if (reactor.now() - lookedBefore > FRESH_MS) questions.forget();
+      lookedBefore = lookedAt;
+      for (const question of isUp() ? questions.look() : []) {
+        if (isUp()) await answer(question, lookedAt);
+      }
     } catch (e) {
       if (!(e instanceof FsError)) throw e;
       log(`quorum slots cannot be given now: ${e.message}`);

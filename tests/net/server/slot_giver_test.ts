@@ -43,7 +43,7 @@ async function claim(c: SimCluster, key: ClusterKey): Promise<number | string> {
     key,
     onRefused: (why) => outcome = why,
   }).then((slot) => outcome ??= slot);
-  await world.until(10_000, () => outcome !== undefined, "an answer");
+  await world.until(20_000, () => outcome !== undefined, "an answer");
   return outcome!;
 }
 
@@ -88,8 +88,20 @@ Deno.test("a new member hears heartbeats although the leader's looks at the slot
   const c = await cluster(null), leader = c.leader!;
   assert.equal(await claim(c, null), 2);
   leader.quorumQueue.stall();
+  void leader.quorum!.lookAtSlots();
   const member = c.node(2);
   await c.world.run(30_000);
   assert.match(member.quorum!.statusText(), /^last_recv from 0 term 1 /m);
   assert.deepEqual([c.leader, member.quorum!.term], [leader, 1]);
 });
+
+for (const [what, queue] of [["look", "claimsQueue"], ["roll call", "quorumQueue"]] as const) {
+  Deno.test(`a host that gave up while the leader's ${what} hung gets no slot later`, async () => {
+    const c = await cluster(null), resume = c.leader![queue].stall();
+    assert.equal(await claim(c, null), -1);
+    resume();
+    await c.world.run(10_000);
+    assert.deepEqual(openSlots(c), [2]);
+    assert.equal(await claim(c, null), 2);
+  });
+}
