@@ -179,7 +179,7 @@ function warningsOf({ mount, census, report }: Facts, { members, clients }: Find
     );
   if (mount.phase === "leaving") warnings.push("this mount is leaving the cluster");
   if (report?.server === "busy") {
-    warnings.push("the server was busy, or its metadata device silent, for over a second");
+    warnings.push("the server was busy for over a second, or cannot read its metadata device");
   }
   if (census.finalizedLogTrees >= Math.max(LEAST_BACKLOG, BACKLOG_ROUNDS * census.mounts.length)) {
     warnings.push(`${census.finalizedLogTrees} log trees wait to be merged`);

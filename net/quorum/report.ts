@@ -10,7 +10,7 @@
 import { ridText } from "../../format/mount_name.ts";
 import { QUORUM_MSG_VOTE, QuorumMessage } from "../../format/quorum.ts";
 import { type Reactor, type TimerId, type Timers, waitAtMost } from "../../fs/io/env.ts";
-import { FsError } from "../../fs/io/errors.ts";
+import { CorruptError, FsError } from "../../fs/io/errors.ts";
 import type { Leader } from "./leader.ts";
 import type { QueuedBlocks } from "./queued_blocks.ts";
 
@@ -37,7 +37,7 @@ export interface Report {
 /** The leader's side. An idle server does not notice a silent device, so a block is read as well. */
 export class Reporter {
   /** Shared by all who ask meanwhile. */
-  #probe: Promise<void> | null = null;
+  #probe: Promise<boolean> | null = null;
 
   constructor(
     private readonly timers: Timers,
@@ -51,17 +51,16 @@ export class Reporter {
       const told = await this.askServer();
       // Where the server is not up, that says more.
       report = told.server === "up" ? { ...told, server: "busy" } : told;
-      await (this.#probe ??= this.#read().finally(() => this.#probe = null));
-      report = told;
+      if (await (this.#probe ??= this.#canRead().finally(() => this.#probe = null))) report = told;
     };
     await waitAtMost(this.timers, BUSY_MS, ask());
     return report;
   }
 
-  /** A failure is an answer: mostly the block was being written. */
-  async #read(): Promise<void> {
-    await this.blocks.readSuper().catch((e: unknown) => {
+  #canRead(): Promise<boolean> {
+    return this.blocks.readSuper().then(() => true, (e: unknown) => {
       if (!(e instanceof FsError)) throw e;
+      return e instanceof CorruptError; // It was being written.
     });
   }
 }

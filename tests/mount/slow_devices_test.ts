@@ -107,7 +107,7 @@ slowTest(
   scoutfs status second >status || echo "exit $?" >>status
   kill -CONT $meta_disk
   is "$(cat read)" kept
-  grep -q 'its metadata device silent' status; grep -qx 'exit 1' status
+  grep -q 'cannot read its metadata device' status; grep -qx 'exit 1' status
   scoutfs umount second; down
 `,
 );

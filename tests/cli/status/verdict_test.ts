@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { type Facts, statusOf } from "../../../cli/status/verdict.ts";
 import { ridText } from "../../../format/mount_name.ts";
+import { DeviceError } from "../../../fs/io/errors.ts";
 import { takeCensus } from "../../../net/census.ts";
 import { askLeader, type Report } from "../../../net/quorum/report.ts";
 import { FSID, SimCluster, type SimNode } from "../../helpers/sim_cluster.ts";
@@ -64,8 +65,14 @@ Deno.test("a leader whose metadata device is silent is a warning, until it answe
   const gone = "warning; the client at 10.0.1.2 is disconnected";
   assert.equal(
     verdict(await factsOf(c, own)),
-    `${gone}; the server was busy, or its metadata device silent, for over a second`,
+    `${gone}; the server was busy for over a second, or cannot read its metadata device`,
   );
   resume();
   assert.equal(verdict(await factsOf(c, own)), gone);
+});
+
+Deno.test("a leader whose metadata device fails is a warning", async () => {
+  const { c, clients: [own] } = await cluster();
+  c.leader!.quorumQueue.read = () => Promise.reject(new DeviceError("meta", "no path"));
+  assert.match(verdict(await factsOf(c, own)), /^warning; .*cannot read its metadata device$/);
 });
