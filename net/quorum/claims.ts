@@ -48,9 +48,11 @@ export const LATE_MS = 1_000;
 export const WAIT_MS = 1_500;
 /** A claim that has not led to a member after this was abandoned. */
 export const ABANDONED_MS = 20_000;
-/** How often a host repeats its question, and how long it asks before it mounts as a client. */
+/** How often a host repeats its question, and for how long. */
 const ASK_MS = 200;
 const ASK_LIMIT_MS = 15_000;
+/** A server gives no slot for an older question. Its host waits so long, then mounts as a client. */
+export const FRESH_MS = 3_000;
 
 export interface ClaimEnv {
   /** Metadata device, writable. */
@@ -125,8 +127,11 @@ export function readClaim(
 
 /** The slot of this address, after claiming one if there are open ones; −1: it gets none. */
 export async function claimSlot(env: ClaimEnv): Promise<number> {
-  const begun = env.now();
+  let waited = 0, before = env.now();
   for (let count = 1;; count++) {
+    // While this host's path is silent the server sees no question: that time does not count.
+    waited += Math.min(env.now() - before, LATE_MS);
+    before = env.now();
     const { qconf } = env.blocks.readSuper();
     const slots = slotsOf(qconf), open = qconf.openSlots();
     const own = slots.findIndex((s) => s?.addr === env.addr.addr && s.port === env.addr.port);
@@ -136,13 +141,16 @@ export async function claimSlot(env: ClaimEnv): Promise<number> {
       if (await claimFirst(env)) return first;
       continue;
     }
-    if (env.now() - begun > ASK_LIMIT_MS) return -1;
-    const { device, fsid, rid, addr, key = null } = env;
-    const tag = key === null ? undefined : tagOf(sumFor(key, "slot", addrBytes(addr)));
-    writeClaim(device, fsid, ASK_BLKNO + env.below(ASK_BLOCKS), { rid, count, addr, tag });
+    if (waited > ASK_LIMIT_MS + FRESH_MS) return -1;
+    if (waited <= ASK_LIMIT_MS) ask(env, count);
     await env.sleep(ASK_MS);
     if (isRefused(env)) return -1;
   }
+}
+
+function ask({ device, fsid, rid, addr, below, key = null }: ClaimEnv, count: number): void {
+  const tag = key === null ? undefined : tagOf(sumFor(key, "slot", addrBytes(addr)));
+  writeClaim(device, fsid, ASK_BLKNO + below(ASK_BLOCKS), { rid, count, addr, tag });
 }
 
 function isRefused({ device, fsid, rid, onRefused }: ClaimEnv): boolean {

@@ -3,7 +3,7 @@
  *
  * Invariant: none is given to a host without the cluster's key, nor while a member is mounted that
  * has not shown that it will learn of it, nor for a question whose host may have given up: a slot
- * without a member would raise the majority.
+ * without a member raises the majority. Only a commit that hangs can outlast the host's patience.
  */
 
 import { ipv4Text } from "../../format/block.ts";
@@ -14,14 +14,12 @@ import { FsError } from "../../fs/io/errors.ts";
 import { Keyring } from "../keys/keyring.ts";
 import type { Log } from "../log.ts";
 import type { Slots } from "../quorum/blocks.ts";
-import { ASK_BLKNOS, type Question, SlotQuestions } from "../quorum/claims.ts";
+import { ASK_BLKNOS, FRESH_MS, type Question, SlotQuestions } from "../quorum/claims.ts";
 import { BlockCopies } from "../quorum/queued_blocks.ts";
 import type { ServerStore } from "../store/interface.ts";
 
 /** How often questions are looked for. */
 const GIVE_MS = 300;
-/** A host that asked longer ago may be a client by now. If it is not, it asks again. */
-const FRESH_MS = 3_000;
 
 export interface GiverEnv {
   readonly reactor: Timers;

@@ -28,7 +28,7 @@ async function cluster(key: ClusterKey): Promise<SimCluster> {
 }
 
 /** The slot that a third host gets, or why it gets none. */
-async function claim(c: SimCluster, key: ClusterKey): Promise<number | string> {
+async function claim(c: SimCluster, key: ClusterKey, lostMs = () => 0): Promise<number | string> {
   const { world, meta } = c, reactor = world.process(slotAddr(2));
   let outcome: number | string | undefined;
   void claimSlot({
@@ -37,7 +37,7 @@ async function claim(c: SimCluster, key: ClusterKey): Promise<number | string> {
     fsid: FSID,
     rid: world.random.u64(),
     addr: { addr: slotAddr(2), port: 42000 },
-    now: () => reactor.now(),
+    now: () => reactor.now() + lostMs(),
     sleep: (ms) => sleep(reactor, ms),
     below: (n) => world.random.below(n),
     key,
@@ -105,3 +105,21 @@ for (const [what, queue] of [["look", "claimsQueue"], ["roll call", "quorumQueue
     assert.equal(await claim(c, null), 2);
   });
 }
+
+Deno.test("a host whose own path was silent between its questions still gets its slot", async () => {
+  const c = await cluster(null), silentAt = c.world.now + 300;
+  assert.equal(await claim(c, null, () => c.world.now > silentAt ? 22_000 : 0), 2);
+});
+
+Deno.test("whenever a silent leader returns, a slot goes only to a host that takes it", async () => {
+  const outcomes = new Set();
+  for (let silentMs = 13_000; silentMs < 19_000; silentMs += 100) {
+    const c = await cluster(null);
+    c.world.process(1).setTimer(silentMs, c.leader!.claimsQueue.stall());
+    const slot = await claim(c, null);
+    await c.world.run(5_000);
+    assert.deepEqual(openSlots(c), slot === 2 ? [] : [2], `after ${silentMs} ms`);
+    outcomes.add(slot);
+  }
+  assert.deepEqual([...outcomes], [2, -1]);
+});
