@@ -6,15 +6,15 @@
  */
 
 import { type Identity, LOOK_MS, Member } from "../nodes/member.ts";
-import { Mover } from "../nodes/mover.ts";
+import { Mover } from "../copy/mover.ts";
 import { Relay } from "../nodes/relay.ts";
 import type { Archive } from "../state/home.ts";
 import { DeposedError, type Term } from "../state/term.ts";
-import { ElsewhereTarget } from "../targets/elsewhere.ts";
-import { catchUp, copyPass, copyQueued } from "./copy_pass.ts";
-import { type Agent, agentOf, tendTapes } from "./destinations.ts";
-import { releasePass } from "./release.ts";
-import { Stager } from "./stager.ts";
+import { ElsewhereTarget } from "../base/elsewhere.ts";
+import { catchUp, copyPass, copyQueued } from "../copy/copy_pass.ts";
+import { type Agent, agentOf, tendTapes } from "../data/destinations.ts";
+import { releasePass } from "../data/release.ts";
+import { Stager } from "../data/stager.ts";
 import { keep } from "./keeper.ts";
 import { attempt, CHORES_MS, mend, point, repeat, watchPoints } from "./steps.ts";
 

@@ -6,13 +6,13 @@
 import { SM_SIZE } from "../../format/constants.ts";
 import type { Archive } from "../state/home.ts";
 import { FOREVER, START } from "../state/queues.ts";
-import { Copier } from "./copier.ts";
-import { Copies } from "./copies.ts";
-import { catchUp } from "./copy_pass.ts";
-import { type Agent, agentOf } from "./destinations.ts";
-import { releaseBatch } from "./release.ts";
-import { requeue } from "./requeue.ts";
-import { Stager } from "./stager.ts";
+import { Copier } from "../copy/copier.ts";
+import { Copies } from "../data/copies.ts";
+import { catchUp } from "../copy/copy_pass.ts";
+import { type Agent, agentOf } from "../data/destinations.ts";
+import { releaseBatch } from "../data/release.ts";
+import { requeue } from "../copy/requeue.ts";
+import { Stager } from "../data/stager.ts";
 import {
   outcome,
   type Subject,
@@ -20,8 +20,8 @@ import {
   surveyTrees,
   type Tell,
   unreadableOutcome,
-} from "./survey.ts";
-import { mendIncomplete } from "./verify.ts";
+} from "../data/survey.ts";
+import { mendIncomplete } from "../reclaim/verify.ts";
 
 const FIRST_PAUSE_MS = 500;
 const MAX_PAUSE_MS = 30_000;

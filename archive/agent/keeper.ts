@@ -1,16 +1,16 @@
 /** What one agent at a time does: releasing, copying, repairs, the catalog, and upkeep of targets. */
 
-import { newestPointTime } from "../catalog/point.ts";
+import { newestPointTime } from "../points/point.ts";
 import { Member } from "../nodes/member.ts";
 import { reclaimIfDue } from "../reclaim/reclaim.ts";
 import { verifyDue } from "../reclaim/scrub.ts";
 import { clockJump } from "../state/clock.ts";
 import { type Term } from "../state/term.ts";
-import { copyPass } from "./copy_pass.ts";
-import { type Agent, tendTapes } from "./destinations.ts";
+import { copyPass } from "../copy/copy_pass.ts";
+import { type Agent, tendTapes } from "../data/destinations.ts";
 import { Gateway } from "./gateway.ts";
-import { releasePass } from "./release.ts";
-import { Stager } from "./stager.ts";
+import { releasePass } from "../data/release.ts";
+import { Stager } from "../data/stager.ts";
 import {
   attempt,
   CHORES_MS,

@@ -2,8 +2,8 @@
 
 import { FsError } from "../../fs/io/errors.ts";
 import type { Position } from "../../fs/live/volume.ts";
-import { newestPointTime } from "../catalog/point.ts";
-import { survivable } from "../errors.ts";
+import { newestPointTime } from "../points/point.ts";
+import { survivable } from "../base/errors.ts";
 import { type AgentStatus, runningAgents } from "../nodes/roster.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { type Health, healthOf } from "../reclaim/health.ts";
@@ -12,11 +12,11 @@ import { requireOwned } from "../state/ownership.ts";
 import { recordOf } from "../state/pack_records.ts";
 import { FOREVER, INCOMPLETE, TO_COPY, TO_STAGE } from "../state/queues.ts";
 import { stampForStaging } from "../state/stamp.ts";
-import { ElsewhereTarget } from "../targets/elsewhere.ts";
-import { Copies } from "./copies.ts";
-import { copyCursor } from "./cursor.ts";
-import { type Failure, failureOf, uncopiedSince } from "./retries.ts";
-import { nameOf, type Subject, survey, surveyTrees } from "./survey.ts";
+import { ElsewhereTarget } from "../base/elsewhere.ts";
+import { Copies } from "../data/copies.ts";
+import { copyCursor } from "../copy/cursor.ts";
+import { type Failure, failureOf, uncopiedSince } from "../data/retries.ts";
+import { nameOf, type Subject, survey, surveyTrees } from "../data/survey.ts";
 
 /** Entries of an index that are looked at, and files that are named. */
 const MAX_COUNTED = 100_000;

@@ -1,12 +1,12 @@
 /** The agent's steps and loops. A step that fails raises an alert, and ends no loop. */
 
-import { writePoint } from "../catalog/point.ts";
-import { SpoolError, survivable } from "../errors.ts";
+import { writePoint } from "../points/point.ts";
+import { SpoolError, survivable } from "../base/errors.ts";
 import { watchCatalog } from "../reclaim/mend_catalog.ts";
 import type { Archive } from "../state/home.ts";
-import { type Agent } from "./destinations.ts";
-import { requeueChanged } from "./requeue.ts";
-import { mendIncomplete } from "./verify.ts";
+import { type Agent } from "../data/destinations.ts";
+import { requeueChanged } from "../copy/requeue.ts";
+import { mendIncomplete } from "../reclaim/verify.ts";
 
 const TICK_MS = 250;
 export const MAX_COPY_PAUSE_MS = 300_000;

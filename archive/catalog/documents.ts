@@ -1,15 +1,8 @@
 /** Labels and the heads of points (docs/spec/archive-format.md). */
 
-import type { Target } from "../targets/target.ts";
-import {
-  isCount,
-  isId,
-  isListOf,
-  isText,
-  MAX_OBJECT_BYTES,
-  type Segment,
-  Series,
-} from "./objects.ts";
+import type { Target } from "../base/target.ts";
+import { isCount, isId, isListOf, isText } from "../base/json.ts";
+import { MAX_OBJECT_BYTES, type Segment, Series } from "./objects.ts";
 
 export interface Owner {
   readonly archive: string;

@@ -3,8 +3,8 @@
  * numbered heads, so that reading a shelf takes no further request.
  */
 
-import { isTargetFailure } from "../errors.ts";
-import type { Target } from "../targets/target.ts";
+import { isTargetFailure } from "../base/errors.ts";
+import type { Target } from "../base/target.ts";
 import { POINTS } from "./documents.ts";
 import { encodeDocument, storeVerified } from "./objects.ts";
 

@@ -1,6 +1,6 @@
 /** A set of inode numbers, at about a bit each: pages of a bitmap, of which empty ones are left out. */
 
-import { DamageError } from "../errors.ts";
+import { DamageError } from "../base/errors.ts";
 
 const PAGE_BYTES = 512, PAGE_BITS = 8 * PAGE_BYTES;
 /** A stored page follows its number. */

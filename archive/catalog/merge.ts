@@ -7,16 +7,16 @@
  */
 
 import { bytesOfText, textOfBytes } from "../../format/text.ts";
-import type { ArchiveEnv } from "../env.ts";
-import { DamageError, isTargetFailure, survivable } from "../errors.ts";
-import type { Target } from "../targets/target.ts";
+import type { ArchiveEnv } from "../base/env.ts";
+import { DamageError, isTargetFailure, survivable } from "../base/errors.ts";
+import type { Target } from "../base/target.ts";
 import { type PointHead, segmentKey } from "./documents.ts";
 import { InodeSet } from "./inode_set.ts";
+import { parseJson } from "../base/json.ts";
 import {
   encodeDocument,
   encodeSegment,
   isLost,
-  parseJson,
   readSegment,
   type Segment,
   storeVerified,

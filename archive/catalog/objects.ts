@@ -10,9 +10,10 @@ import { zstdCompressSync, zstdDecompressSync } from "node:zlib";
 import { EOPNOTSUPP } from "../../format/errno.ts";
 import { bytesOfText, textOfBytes } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { DamageError, isTargetFailure } from "../errors.ts";
+import { DamageError, isTargetFailure } from "../base/errors.ts";
+import { isCount, parseJson } from "../base/json.ts";
 import { sha256Of } from "../pack/manifest.ts";
-import { sourceOf, type Target } from "../targets/target.ts";
+import { sourceOf, type Target } from "../base/target.ts";
 
 export const CATALOG_FORMAT = 1;
 /** Of any object, stored or decompressed. */
@@ -24,12 +25,6 @@ export interface Segment {
   readonly length: number;
   readonly sha256: string;
 }
-
-export const isCount = (n: unknown): boolean => Number.isSafeInteger(n) && n as number >= 0;
-export const isText = (s: unknown): s is string => typeof s === "string";
-export const isId = (s: unknown): boolean => isText(s) && /^[0-9a-f]{16}$/.test(s);
-export const isListOf = <T>(list: readonly T[], isSound: (item: T) => boolean): boolean =>
-  Array.isArray(list) && list.every((item) => item !== null && isSound(item));
 
 /** The target answered, and the object is damaged or not there. */
 export const isLost = (e: unknown): boolean =>
@@ -43,17 +38,6 @@ export function nullIfLost(e: unknown): null {
 
 const damage = (target: Target, key: string, what: string): DamageError =>
   new DamageError(`target ${target.name}: ${key} ${what}`);
-
-/** Null unless the text is JSON of that shape. */
-export function parseJson<T>(text: string, isSound: (value: T) => boolean): T | null {
-  try {
-    const value = JSON.parse(text);
-    return value !== null && isSound(value) ? value : null;
-  } catch (e) {
-    if (e instanceof SyntaxError) return null;
-    throw e;
-  }
-}
 
 async function readObject(target: Target, key: string, most: number): Promise<Uint8Array> {
   const chunks: [Uint8Array, at: number][] = [];

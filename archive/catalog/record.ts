@@ -3,7 +3,7 @@
 import * as linux from "../../format/linux.ts";
 import { bytesOfText, textOfBytes } from "../../format/text.ts";
 import type { InodeInfo, Time } from "../../fs/live/volume.ts";
-import { isCount, isListOf, isText } from "./objects.ts";
+import { isCount, isListOf, isText } from "../base/json.ts";
 
 export type StoredTime = readonly [sec: number, nsec: number];
 

@@ -9,9 +9,9 @@
  */
 
 import type { FsError } from "../../fs/io/errors.ts";
-import { TargetError } from "../errors.ts";
-import { inFlight } from "../restore/in_flight.ts";
-import type { Target } from "../targets/target.ts";
+import { TargetError } from "../base/errors.ts";
+import { inFlight } from "../base/in_flight.ts";
+import type { Target } from "../base/target.ts";
 import { isHead, type PointHead, POINTS } from "./documents.ts";
 import { type Gap, gapsIn } from "./gaps.ts";
 import { isLost, readDocument } from "./objects.ts";

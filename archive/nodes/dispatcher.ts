@@ -7,9 +7,9 @@
  */
 
 import type { Position } from "../../fs/live/volume.ts";
-import { uncopiedSince } from "../agent/retries.ts";
-import type { Subject } from "../agent/survey.ts";
-import { newId } from "../env.ts";
+import { uncopiedSince } from "../data/retries.ts";
+import type { Subject } from "../data/survey.ts";
+import { newId } from "../base/env.ts";
 import type { Archive } from "../state/home.ts";
 import type { Folder } from "./folder.ts";
 import { type Job, jobsFolder, jobsFor, linkOf } from "./jobs.ts";

@@ -9,7 +9,7 @@
  */
 
 import { EVERYWHERE } from "../../fs/live/volume.ts";
-import { newId } from "../env.ts";
+import { newId } from "../base/env.ts";
 import type { Archive } from "../state/home.ts";
 import { latestTerm, takeTermAfter, type Term } from "../state/term.ts";
 import {

@@ -9,11 +9,11 @@
 import { EIO } from "../../format/errno.ts";
 import { S_IFREG } from "../../format/linux.ts";
 import type { Volume } from "../../fs/live/volume.ts";
-import { Copies } from "../agent/copies.ts";
-import { nameOf, type Subject } from "../agent/survey.ts";
+import { Copies } from "../data/copies.ts";
+import { nameOf, type Subject } from "../data/survey.ts";
 import type { Archive } from "../state/home.ts";
 import { stampForStaging } from "../state/stamp.ts";
-import { ElsewhereTarget } from "../targets/elsewhere.ts";
+import { ElsewhereTarget } from "../base/elsewhere.ts";
 import { Folder } from "./folder.ts";
 import type { Member } from "./member.ts";
 

@@ -5,7 +5,7 @@
 
 import { createHash, type Hash } from "node:crypto";
 import { textOfBytes } from "../../format/text.ts";
-import { DamageError } from "../errors.ts";
+import { DamageError } from "../base/errors.ts";
 import { manifestPath, MAX_MANIFEST_BYTES, parseManifest } from "./manifest.ts";
 import { MAX_MAP_BYTES } from "./sparse_map.ts";
 import {

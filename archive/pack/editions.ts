@@ -5,7 +5,7 @@
  */
 
 import type { Random } from "../../fs/io/env.ts";
-import { isCount, isId } from "../catalog/objects.ts";
+import { isCount, isId } from "../base/json.ts";
 import type { PackHead, Piece } from "./manifest.ts";
 
 type Edition = Pick<PackHead, "repacked"> & { readonly id: string };

@@ -11,8 +11,8 @@ import { EOPNOTSUPP } from "../../format/errno.ts";
 import { textOfBytes } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { Time } from "../../fs/live/volume.ts";
-import { DamageError } from "../errors.ts";
-import { readRange, type Target } from "../targets/target.ts";
+import { DamageError } from "../base/errors.ts";
+import { readRange, type Target } from "../base/target.ts";
 import { MAX_MAP_BYTES } from "./sparse_map.ts";
 
 export const PACK_FORMAT = 1;

@@ -2,7 +2,7 @@
 
 import { bytesOfText, textOfBytes } from "../../format/text.ts";
 import type { Range } from "../../fs/live/volume.ts";
-import { DamageError } from "../errors.ts";
+import { DamageError } from "../base/errors.ts";
 import { paddingOf } from "./tar.ts";
 
 /** A file with more is cut into pieces. */

@@ -3,7 +3,7 @@
 import { Buffer } from "node:buffer";
 import { bytesOfText } from "../../format/text.ts";
 import type { Time } from "../../fs/live/volume.ts";
-import { DamageError } from "../errors.ts";
+import { DamageError } from "../base/errors.ts";
 
 export const TAR_BLOCK = 512;
 /** bsdtar refuses an extended header of more. */

@@ -8,8 +8,8 @@ import { createHash } from "node:crypto";
 import { bytesOfText } from "../../format/text.ts";
 import { assert } from "../../fs/io/errors.ts";
 import type { Range } from "../../fs/live/volume.ts";
-import type { SpoolFile } from "../env.ts";
-import type { Source } from "../targets/target.ts";
+import type { SpoolFile } from "../base/env.ts";
+import type { Source } from "../base/target.ts";
 import {
   headPath,
   manifestPath,

@@ -7,21 +7,21 @@
 
 import { EINVAL, EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { Copies } from "../agent/copies.ts";
-import { type Agent, agentOf, checkCopy } from "../agent/destinations.ts";
+import { Copies } from "../data/copies.ts";
+import { type Agent, agentOf, checkCopy } from "../data/destinations.ts";
 import { POINTS } from "../catalog/documents.ts";
 import { markGap } from "../catalog/gaps.ts";
-import { copyPoints, missingPoints } from "../catalog/heads.ts";
+import { copyPoints, missingPoints } from "../points/heads.ts";
 import { baseFor, merge } from "../catalog/merge.ts";
 import { readSegment } from "../catalog/objects.ts";
 import { readShelf, type Shelf, type Shelved } from "../catalog/shelf.ts";
-import { DamageError, isTargetFailure, survivable } from "../errors.ts";
+import { DamageError, isTargetFailure, survivable } from "../base/errors.ts";
 import { packOfKey } from "../pack/manifest.ts";
 import { Condemned } from "../state/condemned.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
 import type { PackFacts } from "../state/pack_records.ts";
-import { tapesOf } from "../targets/tape/media.ts";
+import { tapesOf } from "../base/media.ts";
 import { writeFreshPoint } from "./fresh_point.ts";
 import { removeSuperseded, requireHeads, segmentsOf } from "./points.ts";
 import { Remover } from "./remover.ts";

@@ -2,10 +2,10 @@
 
 import { EAGAIN, EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { catchUp } from "../agent/copy_pass.ts";
-import { requeueChanged } from "../agent/requeue.ts";
-import { rehearsePoint, writePoint } from "../catalog/point.ts";
-import { isTargetFailure, type TargetError } from "../errors.ts";
+import { catchUp } from "../copy/copy_pass.ts";
+import { requeueChanged } from "../copy/requeue.ts";
+import { rehearsePoint, writePoint } from "../points/point.ts";
+import { isTargetFailure, type TargetError } from "../base/errors.ts";
 import { stemOf } from "../pack/editions.ts";
 import type { Archive } from "../state/home.ts";
 import { describeOne } from "../state/inodes.ts";

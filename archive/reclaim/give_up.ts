@@ -9,9 +9,9 @@
 
 import { EAGAIN, EINVAL } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { Chain } from "../catalog/chain.ts";
+import { Chain } from "../points/chain.ts";
 import { type Gap, markGap } from "../catalog/gaps.ts";
-import { markVoid } from "../catalog/heads.ts";
+import { markVoid } from "../points/heads.ts";
 import { isLost, nullIfLost, readSegment } from "../catalog/objects.ts";
 import {
   comparePoints,
@@ -21,7 +21,7 @@ import {
   type Shelved,
   type Slot,
 } from "../catalog/shelf.ts";
-import { survivable } from "../errors.ts";
+import { survivable } from "../base/errors.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
 import { mendCatalog } from "./mend_catalog.ts";

@@ -1,7 +1,7 @@
 /** For `status`: when each medium was read, and which files have too few good copies. */
 
-import { Copies } from "../agent/copies.ts";
-import { nameOf, survey } from "../agent/survey.ts";
+import { Copies } from "../data/copies.ts";
+import { nameOf, survey } from "../data/survey.ts";
 import { clockJump } from "../state/clock.ts";
 import type { Archive } from "../state/home.ts";
 import { lossOn } from "../state/losses.ts";

@@ -6,7 +6,7 @@
  */
 
 import type { FsError } from "../../fs/io/errors.ts";
-import { DamageError, isTargetFailure, survivable } from "../errors.ts";
+import { DamageError, isTargetFailure, survivable } from "../base/errors.ts";
 import { contentsOf, latestFirst } from "../pack/editions.ts";
 import { type Needs, spaceOf } from "./needs.ts";
 import { isAtHand, type Stock, type Stocked } from "./stock.ts";

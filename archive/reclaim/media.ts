@@ -1,7 +1,7 @@
 /** The recorded copies by the medium that they lie on: a cartridge, or a whole target. */
 
-import type { Copies } from "../agent/copies.ts";
-import { survivable } from "../errors.ts";
+import type { Copies } from "../data/copies.ts";
+import { survivable } from "../base/errors.ts";
 import type { Archive } from "../state/home.ts";
 import { type Copy, type PackRecord, storedAt } from "../state/pack_records.ts";
 

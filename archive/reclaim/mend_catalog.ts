@@ -4,14 +4,14 @@
  */
 
 import { FsError } from "../../fs/io/errors.ts";
-import { requeueChanged } from "../agent/requeue.ts";
-import { Chain } from "../catalog/chain.ts";
-import { lacking, mendHeads } from "../catalog/heads.ts";
+import { requeueChanged } from "../copy/requeue.ts";
+import { Chain } from "../points/chain.ts";
+import { lacking, mendHeads } from "../points/heads.ts";
 import { isLost } from "../catalog/objects.ts";
-import { verifyCatalog, writePoint } from "../catalog/point.ts";
+import { verifyCatalog, writePoint } from "../points/point.ts";
 import { readShelf } from "../catalog/shelf.ts";
-import { mendSegments } from "../catalog/spares.ts";
-import { survivable, TargetError } from "../errors.ts";
+import { mendSegments } from "../points/spares.ts";
+import { survivable, TargetError } from "../base/errors.ts";
 import { DAY_MS } from "../policy/units.ts";
 import type { Archive } from "../state/home.ts";
 import { type Loss, lossOn, lostTipsOn, noteLoss } from "../state/losses.ts";

@@ -6,14 +6,14 @@ import type { Volume } from "../../fs/live/volume.ts";
 import { linesOf, recordsAt } from "../catalog/merge.ts";
 import { readCompressed, readSegment, type Segment } from "../catalog/objects.ts";
 import type { InodeRecord } from "../catalog/record.ts";
-import type { ArchiveEnv } from "../env.ts";
+import type { ArchiveEnv } from "../base/env.ts";
 import { contentsOf, stemOf } from "../pack/editions.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { paddingOf } from "../pack/tar.ts";
 import { KnownPacks } from "../restore/known_packs.ts";
-import { Tables } from "../restore/tables.ts";
+import { Tables } from "../base/tables.ts";
 import { newestStamp, packTag, type Stamp } from "../state/stamp.ts";
-import type { Target } from "../targets/target.ts";
+import type { Target } from "../base/target.ts";
 import { type Keeping, requireHeads } from "./points.ts";
 
 /** About what a piece takes in a pack beside its data: headers, and a line of the manifest. */

@@ -22,7 +22,7 @@ import {
   type Shelved,
   voidKey,
 } from "../catalog/shelf.ts";
-import { DamageError } from "../errors.ts";
+import { DamageError } from "../base/errors.ts";
 import { sha256Of } from "../pack/manifest.ts";
 import { SKEW_MS } from "../state/clock.ts";
 import type { Remover } from "./remover.ts";
@@ -109,7 +109,7 @@ export interface Leftovers {
 
 const UNFINISHED = "u";
 
-/** Whether the sentence is for leftovers that a fence (catalog/fence.ts) keeps from getting a head. */
+/** Whether the sentence is for leftovers that a fence (points/fence.ts) keeps from getting a head. */
 export const isFenceable = (id: string): boolean => id.startsWith(UNFINISHED);
 
 const pointOfKey = (key: string): string => key.split("/").at(-1)!.split(".")[0];

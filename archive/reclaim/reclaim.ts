@@ -12,15 +12,15 @@
 
 import { EINVAL } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { Copies } from "../agent/copies.ts";
-import { type Agent, agentOf } from "../agent/destinations.ts";
-import { mendIncomplete } from "../agent/verify.ts";
-import { Chain } from "../catalog/chain.ts";
-import { lacking } from "../catalog/heads.ts";
+import { Copies } from "../data/copies.ts";
+import { type Agent, agentOf } from "../data/destinations.ts";
+import { mendIncomplete } from "./verify.ts";
+import { Chain } from "../points/chain.ts";
+import { lacking } from "../points/heads.ts";
 import { merge } from "../catalog/merge.ts";
 import { isLost } from "../catalog/objects.ts";
 import { readShelf, type Shelf } from "../catalog/shelf.ts";
-import { DamageError, isTargetFailure, survivable } from "../errors.ts";
+import { DamageError, isTargetFailure, survivable } from "../base/errors.ts";
 import { stemOf } from "../pack/editions.ts";
 import { unreadable } from "../restore/sources.ts";
 import { requireSteadyClock, SKEW_MS, trustClock } from "../state/clock.ts";

@@ -4,16 +4,16 @@
  */
 
 import { FsError } from "../../fs/io/errors.ts";
-import { Copies } from "../agent/copies.ts";
-import { type Agent, checkCopy } from "../agent/destinations.ts";
-import { markBad, proofOfDamage } from "../agent/fetch.ts";
-import { newestPointTime } from "../catalog/point.ts";
-import { DamageError, survivable } from "../errors.ts";
+import { Copies } from "../data/copies.ts";
+import { type Agent, checkCopy } from "../data/destinations.ts";
+import { markBad, proofOfDamage } from "../data/fetch.ts";
+import { newestPointTime } from "../points/point.ts";
+import { DamageError, survivable } from "../base/errors.ts";
 import { DAY_MS } from "../policy/units.ts";
 import { SKEW_MS } from "../state/clock.ts";
 import type { Copy } from "../state/pack_records.ts";
 import type { Term } from "../state/term.ts";
-import { tapesOf } from "../targets/tape/media.ts";
+import { tapesOf } from "../base/media.ts";
 import { mediaOf, type Medium } from "./media.ts";
 import { mendCatalog } from "./mend_catalog.ts";
 

@@ -2,19 +2,19 @@
 
 import { EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import type { Copies } from "../agent/copies.ts";
-import { type Agent, checkCopy, checkSize } from "../agent/destinations.ts";
-import { markBad, proofOfDamage } from "../agent/fetch.ts";
-import { spooled } from "../agent/verify.ts";
-import type { SpoolFile } from "../env.ts";
-import { DamageError, TargetError } from "../errors.ts";
+import type { Copies } from "../data/copies.ts";
+import { type Agent, checkCopy, checkSize } from "../data/destinations.ts";
+import { markBad, proofOfDamage } from "../data/fetch.ts";
+import { spooled } from "./verify.ts";
+import type { SpoolFile } from "../base/env.ts";
+import { DamageError, TargetError } from "../base/errors.ts";
 import { checkPack } from "../pack/check.ts";
 import { type Manifest, packOfKey, parseManifest, readManifest } from "../pack/manifest.ts";
 import { unreadText } from "../restore/known_packs.ts";
 import { unreadable } from "../restore/sources.ts";
 import { type PackFacts, type PackRecord, storedAt } from "../state/pack_records.ts";
-import { tapesOf } from "../targets/tape/media.ts";
-import type { Target } from "../targets/target.ts";
+import { tapesOf } from "../base/media.ts";
+import type { Target } from "../base/target.ts";
 
 export interface Place {
   readonly target: Target;

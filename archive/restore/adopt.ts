@@ -1,8 +1,8 @@
 /** Makes a volume the owner of an archive's targets. Their former owner can then only read them. */
 
 import { POINTS } from "../catalog/documents.ts";
-import type { ArchiveEnv } from "../env.ts";
-import { isTargetFailure } from "../errors.ts";
+import type { ArchiveEnv } from "../base/env.ts";
+import { isTargetFailure } from "../base/errors.ts";
 import { trustClock } from "../state/clock.ts";
 import { type Archive, Home } from "../state/home.ts";
 import { claim, requireDistinct, requireOwned } from "../state/ownership.ts";

@@ -6,7 +6,7 @@ import { type Piece, readManifest } from "../pack/manifest.ts";
 import type { KnownPack, KnownPacks } from "./known_packs.ts";
 import type { Tell } from "./results.ts";
 import { firstReadable } from "./sources.ts";
-import type { Tables } from "./tables.ts";
+import type { Tables } from "../base/tables.ts";
 
 export class Forwarding {
   /** By stem, the latest first. */

@@ -11,17 +11,18 @@ import { FsError } from "../../fs/io/errors.ts";
 import type { PointHead } from "../catalog/documents.ts";
 import { type Gap, gapKey } from "../catalog/gaps.ts";
 import { InodeSet } from "../catalog/inode_set.ts";
-import { parseJson, readSegment, type Segment } from "../catalog/objects.ts";
+import { parseJson } from "../base/json.ts";
+import { readSegment, type Segment } from "../catalog/objects.ts";
 import { type InodeRecord, isRecord } from "../catalog/record.ts";
 import { comparePoints, readShelf } from "../catalog/shelf.ts";
 import { PREFIX } from "../state/home.ts";
 import { isDirectory } from "../state/inodes.ts";
-import type { Target } from "../targets/target.ts";
+import type { Target } from "../base/target.ts";
 import type { KnownPacks } from "./known_packs.ts";
 import { namesOf } from "./paths.ts";
 import type { Tell } from "./results.ts";
 import { firstReadable, type Sources, unreadable } from "./sources.ts";
-import { escaped, type Tables, unescaped } from "./tables.ts";
+import { escaped, type Tables, unescaped } from "../base/tables.ts";
 
 /** The attribute of an inode that a restore has put in its place and not finished. */
 export const UNFINISHED = `${PREFIX}restoring`;

@@ -2,7 +2,7 @@
 
 import { type InodeRecord, isRecord } from "../catalog/record.ts";
 import { BASES, slotsIn } from "../catalog/shelf.ts";
-import type { ArchiveEnv } from "../env.ts";
+import type { ArchiveEnv } from "../base/env.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { isFile } from "../state/inodes.ts";
 import { newestStamp } from "../state/stamp.ts";
@@ -12,7 +12,7 @@ import { KnownPacks } from "./known_packs.ts";
 import { joined, PackedFiles, type PackedVersion } from "./packed_files.ts";
 import type { RestoreEvent, Tell } from "./results.ts";
 import { type Sources, unreadable } from "./sources.ts";
-import { Tables } from "./tables.ts";
+import { Tables } from "../base/tables.ts";
 
 /** An inode as it can be restored. */
 export interface Item {

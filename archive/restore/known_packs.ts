@@ -1,9 +1,9 @@
 /** What a restore knows of each pack: from its newest record in the catalog, and from the targets. */
 
 import type { FsError } from "../../fs/io/errors.ts";
-import { isCount, isId, isListOf, isText } from "../catalog/objects.ts";
+import { isCount, isId, isListOf, isText } from "../base/json.ts";
 import type { InodeRecord } from "../catalog/record.ts";
-import { DamageError } from "../errors.ts";
+import { DamageError } from "../base/errors.ts";
 import { checkPack } from "../pack/check.ts";
 import { isSoundEdition } from "../pack/editions.ts";
 import { packOfKey } from "../pack/manifest.ts";
@@ -15,8 +15,8 @@ import {
   PackRecords,
   recordOf,
 } from "../state/pack_records.ts";
-import { tapesOf } from "../targets/tape/media.ts";
-import type { Target } from "../targets/target.ts";
+import { tapesOf } from "../base/media.ts";
+import type { Target } from "../base/target.ts";
 import type { Tell } from "./results.ts";
 import { type Source, unreadable } from "./sources.ts";
 

@@ -8,12 +8,12 @@ import { FsError } from "../../fs/io/errors.ts";
 import { type InodeRecord, isRecord, storedTime } from "../catalog/record.ts";
 import { type Manifest, type ManifestEntry, type Piece, readManifest } from "../pack/manifest.ts";
 import { millisecondsOf } from "../state/inodes.ts";
-import { inFlight } from "./in_flight.ts";
+import { inFlight } from "../base/in_flight.ts";
 import type { KnownPack, KnownPacks } from "./known_packs.ts";
 import { isUsersPath } from "./paths.ts";
 import type { Tell } from "./results.ts";
 import { firstReadable } from "./sources.ts";
-import { escaped, type Tables } from "./tables.ts";
+import { escaped, type Tables } from "../base/tables.ts";
 
 /** One version of a file, with the pieces that any pack has of it. */
 export interface PackedVersion {

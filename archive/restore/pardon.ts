@@ -12,7 +12,7 @@ import type { Piece } from "../pack/manifest.ts";
 import { Condemned, shortGraceMs } from "../state/condemned.ts";
 import type { Archive } from "../state/home.ts";
 import { PackRecords } from "../state/pack_records.ts";
-import { inFlight } from "./in_flight.ts";
+import { inFlight } from "../base/in_flight.ts";
 import type { KnownPacks } from "./known_packs.ts";
 import type { Tell } from "./results.ts";
 import { unreadable } from "./sources.ts";

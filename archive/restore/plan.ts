@@ -9,7 +9,7 @@
 import { isDirectory } from "../state/inodes.ts";
 import type { Item } from "./inventory.ts";
 import { namesOf, parentOf } from "./paths.ts";
-import { escaped, type Tables, unescaped } from "./tables.ts";
+import { escaped, type Tables, unescaped } from "../base/tables.ts";
 
 export interface Place {
   readonly path: string;

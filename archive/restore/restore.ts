@@ -3,12 +3,12 @@
 import { EINVAL } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { gapText } from "../catalog/gaps.ts";
-import type { ArchiveEnv } from "../env.ts";
+import type { ArchiveEnv } from "../base/env.ts";
 import type { Archive } from "../state/home.ts";
 import { foreignSources } from "./adopt.ts";
 import { Builder } from "./builder.ts";
 import type { Point } from "./history.ts";
-import { inFlight } from "./in_flight.ts";
+import { inFlight } from "../base/in_flight.ts";
 import { Inventory } from "./inventory.ts";
 import type { KnownPack } from "./known_packs.ts";
 import { Pardon } from "./pardon.ts";

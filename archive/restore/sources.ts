@@ -4,11 +4,11 @@ import { EINVAL, ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { type Labelling, POINTS, readLabelling } from "../catalog/documents.ts";
 import { isLost } from "../catalog/objects.ts";
-import type { ArchiveEnv } from "../env.ts";
-import { TargetError } from "../errors.ts";
+import type { ArchiveEnv } from "../base/env.ts";
+import { TargetError } from "../base/errors.ts";
 import { packOfKey, readManifest } from "../pack/manifest.ts";
 import { type Archive, Home } from "../state/home.ts";
-import type { Target } from "../targets/target.ts";
+import type { Target } from "../base/target.ts";
 
 export interface Source {
   readonly target: Target;

@@ -2,7 +2,7 @@
 
 import { gapText } from "../catalog/gaps.ts";
 import { type InodeRecord, timeOf } from "../catalog/record.ts";
-import type { ArchiveEnv } from "../env.ts";
+import type { ArchiveEnv } from "../base/env.ts";
 import { isDirectory, isFile, millisecondsOf } from "../state/inodes.ts";
 import { Inventory } from "./inventory.ts";
 import { normalized } from "./paths.ts";

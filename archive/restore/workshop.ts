@@ -7,9 +7,9 @@
 
 import { S_IFLNK, S_IFMT } from "../../format/linux.ts";
 import type { InodeFields, Link, Volume } from "../../fs/live/volume.ts";
-import { punchHoles } from "../agent/stage_file.ts";
+import { punchHoles } from "../data/stage_file.ts";
 import { type InodeRecord, timeOf } from "../catalog/record.ts";
-import { newId } from "../env.ts";
+import { newId } from "../base/env.ts";
 import { type Archive, PRIVATE_DIRECTORY } from "../state/home.ts";
 import { changeOne, describeOne, ensure } from "../state/inodes.ts";
 import { currentStamp, isArchiveXattr, stamping } from "../state/stamp.ts";

@@ -10,7 +10,7 @@ import { EINVAL, EPERM } from "../../format/errno.ts";
 import { S_IFDIR, S_IFREG } from "../../format/linux.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { Link, Volume } from "../../fs/live/volume.ts";
-import type { ArchiveEnv } from "../env.ts";
+import type { ArchiveEnv } from "../base/env.ts";
 import { changeOne, describeOne, ensure, isDirectory } from "./inodes.ts";
 
 export const HOME_NAME = ".archive";

@@ -10,9 +10,9 @@
 
 import { type Label, type Labelling, LABELS, POINTS, readLabelling } from "../catalog/documents.ts";
 import { hasObject } from "../catalog/objects.ts";
-import { type ArchiveEnv, newId } from "../env.ts";
-import { isTargetFailure, TargetError } from "../errors.ts";
-import type { Target } from "../targets/target.ts";
+import { type ArchiveEnv, newId } from "../base/env.ts";
+import { isTargetFailure, TargetError } from "../base/errors.ts";
+import type { Target } from "../base/target.ts";
 import { type Archive, Home, PREFIX } from "./home.ts";
 import { changeOne, describeOne } from "./inodes.ts";
 import { PackRecords } from "./pack_records.ts";

@@ -12,12 +12,12 @@ import { dirname } from "node:path";
 import { EEXIST, EINVAL, ENOENT } from "../../format/errno.ts";
 import { addressOf, cString, O_NONBLOCK, O_RDONLY } from "../../fs/sys/libc.ts";
 import { PAGE } from "../../fs/sys/memory.ts";
-import { TargetError } from "../errors.ts";
+import { TargetError } from "../base/errors.ts";
 import { DAY_MS } from "../policy/units.ts";
 import { CREATE_NEW, DiskFile, errnoOfCall, reasonOfCall } from "./disk_file.ts";
-import { checkedKey, isKey } from "./keys.ts";
+import { checkedKey, isKey } from "../base/keys.ts";
 import { probeKey, proveTarget } from "./probe.ts";
-import type { ReadOptions, Source, Target } from "./target.ts";
+import type { ReadOptions, Source, Target } from "../base/target.ts";
 
 const CHUNK = 4 << 20;
 /** Many such reads run at once, and a pair of chunks for each costs more than the read. */

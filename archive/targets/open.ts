@@ -1,12 +1,12 @@
 /** Targets from their settings. Opening one touches nothing, so it cannot fail. */
 
-import type { ArchiveEnv } from "../env.ts";
+import type { ArchiveEnv } from "../base/env.ts";
 import type { TargetSettings } from "../policy/config.ts";
 import { isCold, type S3Settings, type TapeSettings } from "../policy/schema.ts";
 import { DirectoryTarget } from "./directory.ts";
 import { systemHost } from "./tape/host.ts";
 import { TapeTarget } from "./tape/target.ts";
-import type { Target } from "./target.ts";
+import type { Target } from "../base/target.ts";
 
 interface Surroundings extends Pick<ArchiveEnv, "clock" | "monitor" | "random" | "spool"> {
   /** This host's, for the locks of tape devices. */

@@ -1,7 +1,7 @@
 /** What `init` tries on every kind of target, with an object that it removes again. */
 
-import { isTargetFailure, TargetError } from "../errors.ts";
-import { readRange, sourceOf, type Target } from "./target.ts";
+import { isTargetFailure, TargetError } from "../base/errors.ts";
+import { readRange, sourceOf, type Target } from "../base/target.ts";
 
 export const probeKey = (): string => `probe-${crypto.randomUUID()}`;
 

@@ -5,8 +5,8 @@ import type { DatabaseSync } from "node:sqlite";
 import process from "node:process";
 import { EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import type { Spool, SpoolFile, WallClock } from "../env.ts";
-import { SpoolError } from "../errors.ts";
+import type { Spool, SpoolFile, WallClock } from "../base/env.ts";
+import { SpoolError } from "../base/errors.ts";
 import { CREATE_NEW, DiskFile, errnoOfCall, reasonOfCall } from "./disk_file.ts";
 import { openPrivate, tryLockFile } from "./lock_file.ts";
 

@@ -1,15 +1,15 @@
 /** The archive's real surroundings, made from its configuration file. */
 
 import { dirname } from "node:path";
-import type { ArchiveEnv } from "../../archive/env.ts";
-import type { Monitor } from "../../archive/monitor.ts";
+import type { ArchiveEnv } from "../../archive/base/env.ts";
+import type { Monitor } from "../../archive/base/monitor.ts";
 import { isAmongHosts } from "../../archive/nodes/member.ts";
 import { type Config, IN_THE_VOLUME, parseConfig } from "../../archive/policy/config.ts";
 import { errnoOfCall } from "../../archive/targets/disk_file.ts";
-import { ElsewhereTarget } from "../../archive/targets/elsewhere.ts";
+import { ElsewhereTarget } from "../../archive/base/elsewhere.ts";
 import { openTarget } from "../../archive/targets/open.ts";
 import { DirectorySpool } from "../../archive/targets/spool.ts";
-import type { Target } from "../../archive/targets/target.ts";
+import type { Target } from "../../archive/base/target.ts";
 import { EINVAL, ENOENT, strerror } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { type MountedVolume, openMountedVolume } from "../../fs/live/mounted_volume.ts";

@@ -1,7 +1,7 @@
 /** `scoutfs archive copy`, `release`, `stage` and `rescan`. */
 
 import { copyFiles, releaseFiles, rescan, stageFiles } from "../../archive/agent/commands.ts";
-import type { Outcome } from "../../archive/agent/survey.ts";
+import type { Outcome } from "../../archive/data/survey.ts";
 import { openArchive } from "../../archive/state/home.ts";
 import { envOf, type HostEnv } from "./env.ts";
 import { DONE, type FileOptions, Outcomes } from "./outcomes.ts";

@@ -1,7 +1,7 @@
 /** `scoutfs archive init`, and the configuration that it can write. */
 
 import { dirname, resolve } from "node:path";
-import { isTargetFailure } from "../../archive/errors.ts";
+import { isTargetFailure } from "../../archive/base/errors.ts";
 import { parseConfig } from "../../archive/policy/config.ts";
 import { DEFAULT_SPOOL } from "../../archive/policy/schema.ts";
 import { initArchive } from "../../archive/state/ownership.ts";

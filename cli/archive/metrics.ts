@@ -1,7 +1,7 @@
 /** Prometheus metrics of the agent. A scrape only reads the monitor: it asks no mount and no target. */
 
 import { Counter, Gauge, Registry } from "prom-client";
-import type { Monitor } from "../../archive/monitor.ts";
+import type { Monitor } from "../../archive/base/monitor.ts";
 import type { Config } from "../../archive/policy/config.ts";
 import { listenForScrapes } from "../daemon/metrics.ts";
 

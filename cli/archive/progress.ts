@@ -1,6 +1,6 @@
 /** Amounts and times for people, and the text of the progress line. */
 
-import type { Amount } from "../../archive/monitor.ts";
+import type { Amount } from "../../archive/base/monitor.ts";
 import { formatSize } from "../terminal/sizes.ts";
 
 export const counted = (count: number, one: string, many = `${one}s`): string =>

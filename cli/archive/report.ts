@@ -3,7 +3,7 @@
  * standard error. A problem, or an alert that stands at the end, makes the exit status 1.
  */
 
-import { Monitor } from "../../archive/monitor.ts";
+import { Monitor } from "../../archive/base/monitor.ts";
 import { printable } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { printLine, tryPrintError, tryWriteError } from "../terminal/output.ts";

@@ -5,7 +5,7 @@
  */
 
 import { runAgent, runOnce } from "../../archive/agent/agent.ts";
-import { Monitor } from "../../archive/monitor.ts";
+import { Monitor } from "../../archive/base/monitor.ts";
 import { runningAgents } from "../../archive/nodes/roster.ts";
 import type { Config } from "../../archive/policy/config.ts";
 import { type Archive, openArchive } from "../../archive/state/home.ts";

@@ -2,7 +2,7 @@
 
 import { suggestion } from "../../archive/policy/document.ts";
 import type { TapeSettings } from "../../archive/policy/schema.ts";
-import { ElsewhereTarget } from "../../archive/targets/elsewhere.ts";
+import { ElsewhereTarget } from "../../archive/base/elsewhere.ts";
 import { openTapes } from "../../archive/targets/open.ts";
 import { DirectorySpool } from "../../archive/targets/spool.ts";
 import { type Deed, type Listed, TapeAdmin } from "../../archive/targets/tape/admin.ts";

@@ -5,8 +5,8 @@
  * what they may see and stage.
  */
 
-import { Slots } from "../../archive/agent/slots.ts";
-import { survivable } from "../../archive/errors.ts";
+import { Slots } from "../../archive/base/slots.ts";
+import { survivable } from "../../archive/base/errors.ts";
 import { HOME_NAME, PREFIX } from "../../archive/state/home.ts";
 import { isDirectory, isFile } from "../../archive/state/inodes.ts";
 import { stampForStaging } from "../../archive/state/stamp.ts";

@@ -1,6 +1,6 @@
 /** `scoutfs archive verify`. */
 
-import { verify } from "../../archive/agent/verify.ts";
+import { verify } from "../../archive/reclaim/verify.ts";
 import { openArchive } from "../../archive/state/home.ts";
 import { envOf } from "./env.ts";
 import type { DryRun, Report } from "./report.ts";

@@ -1,6 +1,6 @@
 /** The real clock of the archive. */
 
-import type { WallClock } from "../../archive/env.ts";
+import type { WallClock } from "../../archive/base/env.ts";
 
 /** A longer timer would fire at once. */
 const LONGEST_TIMER_MS = 2 ** 31 - 1;

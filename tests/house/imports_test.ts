@@ -10,6 +10,11 @@ import { circles, importsOf, sourceImports } from "./imports.ts";
 const TREES = ["format/", "fs/io/", "fs/trees/"];
 const ENGINE = [...TREES, "fs/engine/"];
 const VOLUME = [...TREES, "fs/volume/"];
+/** The folders of the archive that are named, and what all of them may import. */
+const archive = (...folders: string[]) =>
+  ["format/", "fs/io/", "fs/live/"].concat(folders.map((folder) => `archive/${folder}/`));
+const FORMATS = ["policy", "base", "pack", "catalog"];
+const DATA = [...FORMATS, "state", "data"];
 const MAY_IMPORT: Record<string, string[]> = {
   "format/": [],
   "fs/io/": ["format/"],
@@ -26,8 +31,19 @@ const MAY_IMPORT: Record<string, string[]> = {
   "fs/check/": VOLUME,
   "fs/repair/": [...VOLUME, "fs/check/"],
   "net/": TREES,
-  "archive/": ["format/", "fs/io/", "fs/live/"],
-  "archive/targets/": ["format/", "fs/io/", "fs/live/", "fs/sys/", "archive/"],
+  "archive/policy/": archive(),
+  "archive/base/": archive("policy"),
+  "archive/pack/": archive("policy", "base"),
+  "archive/targets/": [...archive("policy", "base", "pack"), "fs/sys/"],
+  "archive/catalog/": archive("policy", "base", "pack"),
+  "archive/state/": archive(...FORMATS),
+  "archive/points/": archive(...FORMATS, "state"),
+  "archive/data/": archive(...FORMATS, "state"),
+  "archive/nodes/": archive(...DATA),
+  "archive/copy/": archive(...DATA, "nodes"),
+  "archive/restore/": archive(...DATA, "points"),
+  "archive/reclaim/": archive(...DATA, "points", "copy", "restore"),
+  "archive/agent/": archive(...DATA, "points", "nodes", "copy", "restore", "reclaim"),
   "cli/": ["format/", "fs/", "net/", "archive/", "mod.ts"],
   "packaging/": ["cli/"],
   "mod.ts": ["format/", "fs/"],

@@ -1,6 +1,6 @@
 /** Runs in the guest of tape.ts: the targets' common suite on the tape target of a configuration. */
 
-import { Monitor } from "../../archive/monitor.ts";
+import { Monitor } from "../../archive/base/monitor.ts";
 import { openTarget } from "../../archive/targets/open.ts";
 import { DirectorySpool } from "../../archive/targets/spool.ts";
 import { readConfig } from "../../cli/archive/env.ts";

@@ -1,11 +1,11 @@
 /** A bucket, or a prefix in one, as a target. */
 
-import type { TargetError } from "../../errors.ts";
+import type { TargetError } from "../../base/errors.ts";
 import { isCold, type S3Settings } from "../../policy/schema.ts";
 import { DAY_MS } from "../../policy/units.ts";
-import { isKey } from "../keys.ts";
+import { isKey } from "../../base/keys.ts";
 import { probeKey, proveTarget } from "../probe.ts";
-import { type ReadOptions, type Source, sourceOf, type Target } from "../target.ts";
+import { type ReadOptions, type Source, sourceOf, type Target } from "../../base/target.ts";
 import { Connection, except, isReply, type Patience } from "./connection.ts";
 import { Download } from "./download.ts";
 import { PACKS, PART_BYTES, Upload } from "./upload.ts";

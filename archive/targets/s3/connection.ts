@@ -7,10 +7,10 @@
  */
 
 import { S3, type S3ClientConfig } from "@aws-sdk/client-s3";
-import { TargetError, type TargetFailure } from "../../errors.ts";
+import { TargetError, type TargetFailure } from "../../base/errors.ts";
 import type { S3Settings } from "../../policy/schema.ts";
 import { reasonOfCall } from "../disk_file.ts";
-import { checkedKey } from "../keys.ts";
+import { checkedKey } from "../../base/keys.ts";
 import { type Keys, loadKeys } from "./credentials.ts";
 import { Transport } from "./transport.ts";
 

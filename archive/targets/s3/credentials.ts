@@ -4,7 +4,7 @@
  * Invariant: no message holds the file's text, the command or its output.
  */
 
-import { TargetError } from "../../errors.ts";
+import { TargetError } from "../../base/errors.ts";
 import { decodeText } from "../../policy/document.ts";
 import type { S3Settings } from "../../policy/schema.ts";
 import { reasonOfCall } from "../disk_file.ts";

@@ -9,7 +9,7 @@
 
 import { PutObjectCommand, type StorageClass, UploadPartCommand } from "@aws-sdk/client-s3";
 import { createHash } from "node:crypto";
-import type { Source } from "../target.ts";
+import type { Source } from "../../base/target.ts";
 import { type Connection, except } from "./connection.ts";
 
 export const PACKS = "packs/";

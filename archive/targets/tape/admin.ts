@@ -5,8 +5,8 @@
  * Invariant: a label is written only on a blank tape, or on one of this set that has no pack.
  */
 
-import { newId } from "../../env.ts";
-import { DamageError } from "../../errors.ts";
+import { newId } from "../../base/env.ts";
+import { DamageError } from "../../base/errors.ts";
 import type { Lease } from "./drives.ts";
 import { type Element, TapeError } from "./hardware.ts";
 import { type Head, isBarcode } from "./layout.ts";

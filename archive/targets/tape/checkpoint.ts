@@ -8,7 +8,7 @@
  */
 
 import { bytesOfText, textOfBytes } from "../../../format/text.ts";
-import { DamageError } from "../../errors.ts";
+import { DamageError } from "../../base/errors.ts";
 import { paddingOf, parseHeader, TAR_BLOCK, TYPE_PAX } from "../../pack/tar.ts";
 import { FOLDER, type Head, memberHeader } from "./layout.ts";
 import { type Cartridge, PAGE_ROWS, type Place, type Records } from "./records.ts";

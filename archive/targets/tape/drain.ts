@@ -5,8 +5,8 @@
  * Invariant: a pack keeps its old place until the new one was read back.
  */
 
-import type { SpoolFile } from "../../env.ts";
-import { DamageError } from "../../errors.ts";
+import type { SpoolFile } from "../../base/env.ts";
+import { DamageError } from "../../base/errors.ts";
 import { TapeError } from "./hardware.ts";
 import type { Place } from "./records.ts";
 import { command, type Shelf } from "./shelf.ts";

@@ -3,7 +3,7 @@
 import type { DatabaseSync } from "node:sqlite";
 import { EIO } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import type { ArchiveEnv, WallClock } from "../../env.ts";
+import type { ArchiveEnv, WallClock } from "../../base/env.ts";
 
 /** A failure of a drive, the changer or the records. It says nothing of any object. */
 export class TapeError extends FsError {

@@ -6,10 +6,10 @@
 import { createHash } from "node:crypto";
 import { EOPNOTSUPP } from "../../../format/errno.ts";
 import { bytesOfText, textOfBytes } from "../../../format/text.ts";
-import { isCount, isId, isText, parseJson } from "../../catalog/objects.ts";
+import { isCount, isId, isText, parseJson } from "../../base/json.ts";
 import { sha256Of } from "../../pack/manifest.ts";
 import { headerOf, TAR_BLOCK } from "../../pack/tar.ts";
-import { isKey } from "../keys.ts";
+import { isKey } from "../../base/keys.ts";
 import { TapeError } from "./hardware.ts";
 
 const TAPE_FORMAT = 1;

@@ -4,7 +4,7 @@
  * Invariant: a cartridge is handed out only with the label that the records have for its barcode.
  */
 
-import { DamageError } from "../../errors.ts";
+import { DamageError } from "../../base/errors.ts";
 import { arrivalOf, isNews, takeOver } from "./checkpoint.ts";
 import { Drives, type Lease, type Want } from "./drives.ts";
 import { ageOf, type TapeEnv, TapeError } from "./hardware.ts";

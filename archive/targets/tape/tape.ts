@@ -10,7 +10,7 @@
 
 import { EIO, ENOSPC } from "../../../format/errno.ts";
 import { assert } from "../../../fs/io/errors.ts";
-import { DamageError } from "../../errors.ts";
+import { DamageError } from "../../base/errors.ts";
 import { type OpenDrive, TapeError } from "./hardware.ts";
 import { decodeHead, FileSum, type Head, HEAD_BYTES, RECORD_BYTES, recordsOf } from "./layout.ts";
 

@@ -7,13 +7,13 @@
  * - A pack is `missing` only if no cartridge can have it.
  */
 
-import { DamageError, TargetError } from "../../errors.ts";
+import { DamageError, TargetError } from "../../base/errors.ts";
 import { manifestKey, packOfKey, packPrefix } from "../../pack/manifest.ts";
-import { checkedKey } from "../keys.ts";
-import type { ReadOptions, Source, Target } from "../target.ts";
+import { checkedKey } from "../../base/keys.ts";
+import type { ReadOptions, Source, Target } from "../../base/target.ts";
 import { drain } from "./drain.ts";
 import { ageOf, type TapeEnv, TapeError } from "./hardware.ts";
-import type { Tapes } from "./media.ts";
+import type { Tapes } from "../../base/media.ts";
 import { isPackKey, PAGE_ROWS, type Place } from "./records.ts";
 import { command, Shelf } from "./shelf.ts";
 import { UnreadableLabel } from "./tape.ts";

@@ -7,9 +7,9 @@
  * - A drive that cannot write closes one cartridge, not all.
  */
 
-import { DamageError, TargetError } from "../../errors.ts";
+import { DamageError, TargetError } from "../../base/errors.ts";
 import { DAY_MS } from "../../policy/units.ts";
-import type { Source } from "../target.ts";
+import type { Source } from "../../base/target.ts";
 import { checkpointBody } from "./checkpoint.ts";
 import { ageOf, TapeError, waitForLock } from "./hardware.ts";
 import type { Contents, Head } from "./layout.ts";

@@ -6,7 +6,7 @@ import { bytesOfText, textOfBytes } from "../../../format/text.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import type { PointHead } from "../../../archive/catalog/documents.ts";
 import { encodeDocument, encodeSegment } from "../../../archive/catalog/objects.ts";
-import { verifyCatalog } from "../../../archive/catalog/point.ts";
+import { verifyCatalog } from "../../../archive/points/point.ts";
 import { sha256Of } from "../../../archive/pack/manifest.ts";
 import { versionsOf } from "../../../archive/restore/versions.ts";
 import { Scene } from "../restore/scene.ts";

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { EIO } from "../../../format/errno.ts";
 import { errnoError } from "../../../fs/io/errors.ts";
-import { newestPointTime, verifyCatalog, writePoint } from "../../../archive/catalog/point.ts";
+import { newestPointTime, verifyCatalog, writePoint } from "../../../archive/points/point.ts";
 import { openArchive } from "../../../archive/state/home.ts";
 import { FAULTS } from "../model/target.ts";
 import { Scene } from "../restore/scene.ts";

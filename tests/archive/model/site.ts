@@ -3,9 +3,9 @@
 import { DatabaseSync } from "node:sqlite";
 import { setImmediate } from "node:timers";
 import { ENOSPC } from "../../../format/errno.ts";
-import { type ArchiveEnv, newId, type Spool, type SpoolFile } from "../../../archive/env.ts";
-import { SpoolError } from "../../../archive/errors.ts";
-import { Monitor } from "../../../archive/monitor.ts";
+import { type ArchiveEnv, newId, type Spool, type SpoolFile } from "../../../archive/base/env.ts";
+import { SpoolError } from "../../../archive/base/errors.ts";
+import { Monitor } from "../../../archive/base/monitor.ts";
 import type { Policy, Rule } from "../../../archive/policy/policy.ts";
 import { SeededRandom } from "../../helpers/sim_reactor.ts";
 import { ModelDisk } from "./disk.ts";

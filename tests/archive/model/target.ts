@@ -1,7 +1,7 @@
 /** A target in memory, with the faults of real ones. */
 
-import { TargetError } from "../../../archive/errors.ts";
-import type { Target } from "../../../archive/targets/target.ts";
+import { TargetError } from "../../../archive/base/errors.ts";
+import type { Target } from "../../../archive/base/target.ts";
 import type { Step } from "./volume.ts";
 
 export const FAULTS = [

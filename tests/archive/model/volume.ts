@@ -17,7 +17,7 @@ import type {
   VolumeFile,
 } from "../../../fs/live/volume.ts";
 import { EVERYWHERE } from "../../../fs/live/volume.ts";
-import { survivable } from "../../../archive/errors.ts";
+import { survivable } from "../../../archive/base/errors.ts";
 import { isFile } from "../../../archive/state/inodes.ts";
 import {
   BLOCK,

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { runAgent } from "../../../archive/agent/agent.ts";
-import type { ArchiveEnv } from "../../../archive/env.ts";
+import type { ArchiveEnv } from "../../../archive/base/env.ts";
 import { openArchive } from "../../../archive/state/home.ts";
 import { KILLED } from "../model/site.ts";
 import type { ModelMount, Step } from "../model/volume.ts";

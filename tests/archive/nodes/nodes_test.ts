@@ -1,16 +1,16 @@
 /** Several agents on one model volume: who keeps, who copies, and who reads the tapes. */
 
 import assert from "node:assert/strict";
-import { copyPass } from "../../../archive/agent/copy_pass.ts";
-import { agentOf } from "../../../archive/agent/destinations.ts";
-import type { ArchiveEnv } from "../../../archive/env.ts";
+import { copyPass } from "../../../archive/copy/copy_pass.ts";
+import { agentOf } from "../../../archive/data/destinations.ts";
+import type { ArchiveEnv } from "../../../archive/base/env.ts";
 import { runningAgents } from "../../../archive/nodes/roster.ts";
 import { restore } from "../../../archive/restore/restore.ts";
 import { TO_COPY, TO_STAGE } from "../../../archive/state/queues.ts";
 import { DeposedError, takeTerm, takeTermAfter } from "../../../archive/state/term.ts";
-import { ElsewhereTarget } from "../../../archive/targets/elsewhere.ts";
-import type { Media } from "../../../archive/targets/target.ts";
-import { TargetError } from "../../../archive/errors.ts";
+import { ElsewhereTarget } from "../../../archive/base/elsewhere.ts";
+import type { Media } from "../../../archive/base/target.ts";
+import { TargetError } from "../../../archive/base/errors.ts";
 import { Rig } from "../agent/rig.ts";
 import { rule } from "../model/site.ts";
 import { loadsOf } from "../tape/scenes.ts";

@@ -5,7 +5,7 @@ import { Buffer } from "node:buffer";
 import fc from "fast-check";
 import { bytesOfText } from "../../../format/text.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import { DamageError } from "../../../archive/errors.ts";
+import { DamageError } from "../../../archive/base/errors.ts";
 import { checkPack } from "../../../archive/pack/check.ts";
 import {
   packOfKey,

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { textOfBytes } from "../../../format/text.ts";
 import { stageFiles } from "../../../archive/agent/commands.ts";
-import { writePoint } from "../../../archive/catalog/point.ts";
+import { writePoint } from "../../../archive/points/point.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { drain, type DrainRequest } from "../../../archive/reclaim/drain.ts";
 import { openArchive } from "../../../archive/state/home.ts";

@@ -1,7 +1,7 @@
 /** Segments of interrupted points go soon, and no head ever names them afterwards. */
 
 import assert from "node:assert/strict";
-import { writePoint } from "../../../archive/catalog/point.ts";
+import { writePoint } from "../../../archive/points/point.ts";
 import { readShelf } from "../../../archive/catalog/shelf.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { drain } from "../../../archive/reclaim/drain.ts";

@@ -3,10 +3,10 @@
 import assert from "node:assert/strict";
 import { EIO } from "../../../format/errno.ts";
 import { errnoError } from "../../../fs/io/errors.ts";
-import { writePoint } from "../../../archive/catalog/point.ts";
+import { writePoint } from "../../../archive/points/point.ts";
 import { readShelf } from "../../../archive/catalog/shelf.ts";
 import { segmentsOf } from "../../../archive/reclaim/points.ts";
-import { survivable } from "../../../archive/errors.ts";
+import { survivable } from "../../../archive/base/errors.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { reclaim } from "../../../archive/reclaim/reclaim.ts";
 import { adopt } from "../../../archive/restore/adopt.ts";

@@ -1,7 +1,7 @@
 /** What a keeper does after it stood still keeps no pack for too long, and cuts no file off. */
 
 import assert from "node:assert/strict";
-import { writePoint } from "../../../archive/catalog/point.ts";
+import { writePoint } from "../../../archive/points/point.ts";
 import { copyFiles } from "../../../archive/agent/commands.ts";
 import { drain } from "../../../archive/reclaim/drain.ts";
 import { before, GRACE, KEEP, textOf, textsOf, Yard } from "./yard.ts";

@@ -2,11 +2,11 @@
 
 import assert from "node:assert/strict";
 import { runOnce } from "../../../archive/agent/agent.ts";
-import { agentOf } from "../../../archive/agent/destinations.ts";
+import { agentOf } from "../../../archive/data/destinations.ts";
 import { archiveStatus } from "../../../archive/agent/status.ts";
-import { writePoint } from "../../../archive/catalog/point.ts";
+import { writePoint } from "../../../archive/points/point.ts";
 import { readShelf } from "../../../archive/catalog/shelf.ts";
-import { TargetError } from "../../../archive/errors.ts";
+import { TargetError } from "../../../archive/base/errors.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { type GivenUp, giveUpPoints } from "../../../archive/reclaim/give_up.ts";
 import { mendCatalog, watchCatalog } from "../../../archive/reclaim/mend_catalog.ts";

@@ -1,8 +1,8 @@
 /** Damaged segments of the catalog. */
 
 import assert from "node:assert/strict";
-import { agentOf } from "../../../archive/agent/destinations.ts";
-import { verify } from "../../../archive/agent/verify.ts";
+import { agentOf } from "../../../archive/data/destinations.ts";
+import { verify } from "../../../archive/reclaim/verify.ts";
 import { verifyDue } from "../../../archive/reclaim/scrub.ts";
 import { KEEP, textsOf, Yard } from "./yard.ts";
 

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { releaseFiles } from "../../../archive/agent/commands.ts";
-import { verify } from "../../../archive/agent/verify.ts";
+import { verify } from "../../../archive/reclaim/verify.ts";
 import { packOfKey } from "../../../archive/pack/manifest.ts";
 import type { Policy } from "../../../archive/policy/policy.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";

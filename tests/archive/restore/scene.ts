@@ -5,7 +5,7 @@ import { S_IFCHR, S_IFIFO, S_IFLNK, S_IFSOCK } from "../../../format/linux.ts";
 import { bytesOfText, textOfBytes } from "../../../format/text.ts";
 import { runOnce } from "../../../archive/agent/agent.ts";
 import { copyFiles, stageFiles } from "../../../archive/agent/commands.ts";
-import { type PointOptions, writePoint } from "../../../archive/catalog/point.ts";
+import { type PointOptions, writePoint } from "../../../archive/points/point.ts";
 import { sha256Of } from "../../../archive/pack/manifest.ts";
 import { restore } from "../../../archive/restore/restore.ts";
 import type { RestoreRequest } from "../../../archive/restore/results.ts";

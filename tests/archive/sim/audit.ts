@@ -12,7 +12,7 @@ import { InodeSet } from "../../../archive/catalog/inode_set.ts";
 import type { Segment } from "../../../archive/catalog/objects.ts";
 import type { InodeRecord } from "../../../archive/catalog/record.ts";
 import { comparePoints } from "../../../archive/catalog/shelf.ts";
-import { DamageError } from "../../../archive/errors.ts";
+import { DamageError } from "../../../archive/base/errors.ts";
 import { contentsOf, stemOf } from "../../../archive/pack/editions.ts";
 import { packOfKey, parseManifest, type Piece, sha256Of } from "../../../archive/pack/manifest.ts";
 import { decodeMap } from "../../../archive/pack/sparse_map.ts";

@@ -18,7 +18,7 @@ import assert from "node:assert/strict";
 import { FsError } from "../../../fs/io/errors.ts";
 import { runOnce } from "../../../archive/agent/agent.ts";
 import { releaseFiles, stageFiles } from "../../../archive/agent/commands.ts";
-import { agentOf } from "../../../archive/agent/destinations.ts";
+import { agentOf } from "../../../archive/data/destinations.ts";
 import { sha256Of } from "../../../archive/pack/manifest.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { drain } from "../../../archive/reclaim/drain.ts";

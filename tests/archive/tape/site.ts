@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { runAgent } from "../../../archive/agent/agent.ts";
-import type { Monitor } from "../../../archive/monitor.ts";
+import type { Monitor } from "../../../archive/base/monitor.ts";
 import { adopt } from "../../../archive/restore/adopt.ts";
 import { restore } from "../../../archive/restore/restore.ts";
 import { openArchive } from "../../../archive/state/home.ts";

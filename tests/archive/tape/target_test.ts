@@ -3,12 +3,12 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { spawnSync } from "node:child_process";
-import { DamageError } from "../../../archive/errors.ts";
+import { DamageError } from "../../../archive/base/errors.ts";
 import { HEAD_BYTES, RECORD_BYTES } from "../../../archive/targets/tape/layout.ts";
 import { parseStatus } from "../../../archive/targets/tape/mtx.ts";
 import { PAGE_ROWS } from "../../../archive/targets/tape/records.ts";
 import { StDrive } from "../../../archive/targets/tape/st.ts";
-import { sourceOf } from "../../../archive/targets/target.ts";
+import { sourceOf } from "../../../archive/base/target.ts";
 import { KILLED } from "../model/site.ts";
 import { assertReads, keysOf, LARGE, SMALL, targetSuite } from "../targets/suite.ts";
 import { HOUR, type Layout, MIB, TapeSite } from "./site.ts";

@@ -5,7 +5,7 @@ import { execFileSync } from "node:child_process";
 import { existsSync, readdirSync } from "node:fs";
 import { DirectoryTarget } from "../../../archive/targets/directory.ts";
 import { DirectorySpool } from "../../../archive/targets/spool.ts";
-import { sourceOf } from "../../../archive/targets/target.ts";
+import { sourceOf } from "../../../archive/base/target.ts";
 import { systemWallClock } from "../../../cli/archive/wall_clock.ts";
 import { testUnless, whyNoExt4, whyNoTmpfs } from "../../helpers/needs.ts";
 import { assertReads, keysOf, LARGE, SMALL, targetSuite } from "./suite.ts";

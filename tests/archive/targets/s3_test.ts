@@ -10,7 +10,7 @@ import { S3 } from "../../../archive/policy/schema.ts";
 import { openTarget } from "../../../archive/targets/open.ts";
 import { S3Target } from "../../../archive/targets/s3/bucket.ts";
 import { parseKeys } from "../../../archive/targets/s3/credentials.ts";
-import { sourceOf } from "../../../archive/targets/target.ts";
+import { sourceOf } from "../../../archive/base/target.ts";
 import { Site } from "../model/site.ts";
 import { textsOf, Yard } from "../reclaim/yard.ts";
 import { FaultyS3, refusal } from "../../helpers/faulty_s3.ts";

@@ -3,8 +3,8 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { randomBytes } from "node:crypto";
-import { DamageError } from "../../../archive/errors.ts";
-import { type ReadOptions, sourceOf, type Target } from "../../../archive/targets/target.ts";
+import { DamageError } from "../../../archive/base/errors.ts";
+import { type ReadOptions, sourceOf, type Target } from "../../../archive/base/target.ts";
 
 const MIB = 1 << 20;
 export const LARGE = randomBytes(33 * MIB + 5);

@@ -9,7 +9,7 @@ import { SM_SIZE } from "../../format/constants.ts";
 import { ENOENT, ESTALE } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { InodeChange, Position } from "../../fs/live/volume.ts";
-import { survivable } from "../errors.ts";
+import { survivable } from "../base/errors.ts";
 import { changeAll, millisecondsOf } from "../state/inodes.ts";
 import type { PackRecord } from "../state/pack_records.ts";
 import { FOREVER, RELEASABLE, START, TO_COPY } from "../state/queues.ts";

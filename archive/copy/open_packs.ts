@@ -11,17 +11,17 @@ import { SM_SIZE } from "../../format/constants.ts";
 import { ENOENT, ENOSPC, ETIMEDOUT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { InodeChange, Position } from "../../fs/live/volume.ts";
-import { newId } from "../env.ts";
-import { SpoolError } from "../errors.ts";
+import { newId } from "../base/env.ts";
+import { SpoolError } from "../base/errors.ts";
 import { PACK_FORMAT } from "../pack/manifest.ts";
 import { MAX_PIECE_BYTES, PackWriter } from "../pack/writer.ts";
 import { PackRecords } from "../state/pack_records.ts";
 import { isBefore, RELEASABLE, START } from "../state/queues.ts";
 import { type Stamp, stamping } from "../state/stamp.ts";
-import type { Agent } from "./destinations.ts";
-import { retryNames } from "./retries.ts";
-import { Slots } from "./slots.ts";
-import type { Outcome, Tell } from "./survey.ts";
+import type { Agent } from "../data/destinations.ts";
+import { retryNames } from "../data/retries.ts";
+import { Slots } from "../base/slots.ts";
+import type { Outcome, Tell } from "../data/survey.ts";
 
 /** A cold pack is thawed as a whole. */
 const COLD_PACK_BYTES = 512 << 20;

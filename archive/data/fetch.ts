@@ -9,7 +9,7 @@ import { createHash } from "node:crypto";
 import type { FsError } from "../../fs/io/errors.ts";
 import type { Range } from "../../fs/live/volume.ts";
 import { readLabelling } from "../catalog/documents.ts";
-import { DamageError, isTargetFailure, survivable, TargetError } from "../errors.ts";
+import { DamageError, isTargetFailure, survivable, TargetError } from "../base/errors.ts";
 import { contentsOf, latestFirst, stemOf } from "../pack/editions.ts";
 import {
   packKey,
@@ -22,7 +22,7 @@ import {
 import { decodeMap } from "../pack/sparse_map.ts";
 import type { Archive } from "../state/home.ts";
 import type { PackRecord } from "../state/pack_records.ts";
-import { readRange, type Target } from "../targets/target.ts";
+import { readRange, type Target } from "../base/target.ts";
 import type { Copies } from "./copies.ts";
 
 export interface Fetched {

@@ -9,7 +9,7 @@ import { SM_SIZE } from "../../format/constants.ts";
 import { EINVAL, ENOSPC, EPERM, ETXTBSY } from "../../format/errno.ts";
 import { errnoOf, FsError } from "../../fs/io/errors.ts";
 import type { FileVersion, InodeInfo, Range, VolumeFile } from "../../fs/live/volume.ts";
-import { DamageError } from "../errors.ts";
+import { DamageError } from "../base/errors.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { endOf } from "../pack/sparse_map.ts";
 import type { Archive } from "../state/home.ts";

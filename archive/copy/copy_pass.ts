@@ -5,21 +5,21 @@
  */
 
 import type { InodeInfo, Position } from "../../fs/live/volume.ts";
-import { loadedAhead } from "../ahead.ts";
-import { isTargetFailure } from "../errors.ts";
+import { loadedAhead } from "../base/ahead.ts";
+import { isTargetFailure } from "../base/errors.ts";
 import { Dispatcher, type Due } from "../nodes/dispatcher.ts";
 import type { Member } from "../nodes/member.ts";
 import type { Archive } from "../state/home.ts";
 import { describeOne, millisecondsOf } from "../state/inodes.ts";
 import { FOREVER, isBefore, TO_COPY } from "../state/queues.ts";
 import { Copier } from "./copier.ts";
-import { Copies } from "./copies.ts";
+import { Copies } from "../data/copies.ts";
 import { copyCursor, Cursor, judgedUpTo } from "./cursor.ts";
-import type { Agent } from "./destinations.ts";
+import type { Agent } from "../data/destinations.ts";
 import { notePlaces } from "./moves.ts";
 import { requeueMoved } from "./requeue.ts";
-import { failureOf, MAX_PAUSE_MS, uncopiedSince } from "./retries.ts";
-import { nameOf, type Outcome, type Subject, survey } from "./survey.ts";
+import { failureOf, MAX_PAUSE_MS, uncopiedSince } from "../data/retries.ts";
+import { nameOf, type Outcome, type Subject, survey } from "../data/survey.ts";
 
 /** Nodes of the reference commit only by themselves, every ten seconds. */
 const CATCH_UP_TRIES = 150;

@@ -3,7 +3,7 @@
 import { ESTALE } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { FileVersion, Range, VolumeFile } from "../../fs/live/volume.ts";
-import { loadedAhead } from "../ahead.ts";
+import { loadedAhead } from "../base/ahead.ts";
 import { endOf, lengthOf, MAX_RANGES } from "../pack/sparse_map.ts";
 import type { Cut } from "../pack/writer.ts";
 

@@ -9,17 +9,17 @@ import { SM_SIZE } from "../../format/constants.ts";
 import { EIO, ENOENT, ENOSPC, ESTALE } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { Volume } from "../../fs/live/volume.ts";
-import { DamageError, isTargetFailure, survivable, TargetError } from "../errors.ts";
+import { DamageError, isTargetFailure, survivable, TargetError } from "../base/errors.ts";
 import { changeAll } from "../state/inodes.ts";
 import { TO_STAGE } from "../state/queues.ts";
 import { Copies } from "./copies.ts";
 import type { Agent } from "./destinations.ts";
 import type { Via } from "./fetch.ts";
 import { Recalls } from "./recalls.ts";
-import { Slots } from "./slots.ts";
+import { Slots } from "../base/slots.ts";
 import { IN_MEMORY_BYTES, stageFile } from "./stage_file.ts";
 import { type Outcome, outcome, type Subject, survey, type Tell } from "./survey.ts";
-import { together } from "./together.ts";
+import { together } from "../base/together.ts";
 
 const POLL_MS = 10;
 /** Files that are staged at once. Small ones have slots of their own, never behind a large one. */

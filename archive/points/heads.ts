@@ -4,12 +4,12 @@
  * Invariant: mending removes and overwrites nothing, and voids a head only when its point is back.
  */
 
-import type { ArchiveEnv } from "../env.ts";
-import { isTargetFailure, survivable } from "../errors.ts";
+import type { ArchiveEnv } from "../base/env.ts";
+import { isTargetFailure, survivable } from "../base/errors.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
-import { type PointHead, segmentKey } from "./documents.ts";
-import { baseFor, merge, segmentKeys, storeHead } from "./merge.ts";
+import { type PointHead, segmentKey } from "../catalog/documents.ts";
+import { baseFor, merge, segmentKeys, storeHead } from "../catalog/merge.ts";
 import {
   encodeDocument,
   encodeSegment,
@@ -19,7 +19,7 @@ import {
   readSegment,
   type Segment,
   storeVerified,
-} from "./objects.ts";
+} from "../catalog/objects.ts";
 import {
   BASES,
   comparePoints,
@@ -32,7 +32,7 @@ import {
   type Shelved,
   supersedes,
   voidKey,
-} from "./shelf.ts";
+} from "../catalog/shelf.ts";
 
 /** The points of `from` that `to` has no equal of. */
 export function missingPoints(from: Shelf, to: Shelf): Shelved[] {

@@ -1,6 +1,6 @@
 /** Keeps copying to `copy_rate`. It goes by the process's count of bytes, so all pacers share the rate. */
 
-import type { ArchiveEnv } from "../env.ts";
+import type { ArchiveEnv } from "../base/env.ts";
 
 /** A shorter debt is not worth a timer; a longer rest earns nothing. */
 const LEAST_SLEEP_MS = 20, MAX_CREDIT_MS = 1000;

@@ -5,18 +5,18 @@
  * so on, and go with their point.
  */
 
-import { survivable } from "../errors.ts";
+import { survivable } from "../base/errors.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
-import type { Target } from "../targets/target.ts";
+import type { Target } from "../base/target.ts";
 import {
   nullIfLost,
   readCompressed,
   type Segment,
   sparesPrefix,
   storeVerified,
-} from "./objects.ts";
-import { readShelf } from "./shelf.ts";
+} from "../catalog/objects.ts";
+import { readShelf } from "../catalog/shelf.ts";
 
 async function segmentsOn({ id }: Archive, target: Target): Promise<Segment[]> {
   const { live } = await readShelf(target, id);

@@ -1,6 +1,6 @@
 /** Stands in for a tape target on the hosts that do not have it, so that they open no device. */
 
-import { TargetError } from "../errors.ts";
+import { TargetError } from "./errors.ts";
 import type { Target } from "./target.ts";
 
 export class ElsewhereTarget implements Target {

@@ -5,13 +5,13 @@
  */
 
 import { FsError } from "../../fs/io/errors.ts";
-import { newestPointTime } from "../catalog/point.ts";
-import type { SpoolFile } from "../env.ts";
-import { DamageError, isTargetFailure, SpoolError, survivable } from "../errors.ts";
+import { newestPointTime } from "../points/point.ts";
+import type { SpoolFile } from "../base/env.ts";
+import { DamageError, isTargetFailure, SpoolError, survivable } from "../base/errors.ts";
 import { checkPack } from "../pack/check.ts";
 import { packPrefix } from "../pack/manifest.ts";
-import { inspectCatalog, mendCatalog } from "../reclaim/mend_catalog.ts";
-import { GIVE_UP } from "../reclaim/points.ts";
+import { inspectCatalog, mendCatalog } from "./mend_catalog.ts";
+import { GIVE_UP } from "./points.ts";
 import type { Archive } from "../state/home.ts";
 import { changeAll } from "../state/inodes.ts";
 import { lossOn } from "../state/losses.ts";
@@ -19,12 +19,12 @@ import { requireOwned } from "../state/ownership.ts";
 import { type PackRecord, recordOf } from "../state/pack_records.ts";
 import { FOREVER, INCOMPLETE, TO_COPY } from "../state/queues.ts";
 import { packTag, stampForStaging } from "../state/stamp.ts";
-import { tapesOf } from "../targets/tape/media.ts";
-import { Copies } from "./copies.ts";
-import { copyQueued } from "./copy_pass.ts";
-import { type Agent, agentOf, checkCopy } from "./destinations.ts";
-import { markBad, proofOfDamage } from "./fetch.ts";
-import { nameOf, type Subject, survey } from "./survey.ts";
+import { tapesOf } from "../base/media.ts";
+import { Copies } from "../data/copies.ts";
+import { copyQueued } from "../copy/copy_pass.ts";
+import { type Agent, agentOf, checkCopy } from "../data/destinations.ts";
+import { markBad, proofOfDamage } from "../data/fetch.ts";
+import { nameOf, type Subject, survey } from "../data/survey.ts";
 
 /** Of one pack, or of the catalog (`pack` is "catalog"), on one target. */
 export interface Finding {

@@ -10,7 +10,7 @@
  */
 
 import type { Position } from "../../fs/live/volume.ts";
-import { newId } from "../env.ts";
+import { newId } from "../base/env.ts";
 import { type Archive, PREFIX } from "../state/home.ts";
 import { changeOne, describeOne } from "../state/inodes.ts";
 import { isBefore, START } from "../state/queues.ts";

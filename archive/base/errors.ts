@@ -1,8 +1,8 @@
 /** The archive's own failures. All are `FsError`s: one line that says what and where. */
 
-import { EIO } from "../format/errno.ts";
-import { FsError } from "../fs/io/errors.ts";
-import { isMountLost } from "../fs/live/volume.ts";
+import { EIO } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { isMountLost } from "../../fs/live/volume.ts";
 
 /** What was read from a target is not what was stored. */
 export class DamageError extends FsError {

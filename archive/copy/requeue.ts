@@ -5,11 +5,11 @@ import type { InodeChange, InodeInfo } from "../../fs/live/volume.ts";
 import type { Archive } from "../state/home.ts";
 import { changeAll } from "../state/inodes.ts";
 import { FOREVER, isBefore, MOVED, RELEASABLE, TO_COPY } from "../state/queues.ts";
-import { Copies } from "./copies.ts";
+import { Copies } from "../data/copies.ts";
 import { judgedUpTo } from "./cursor.ts";
 import { hasPlace, notePlaces } from "./moves.ts";
-import { placeForReleasing } from "./release.ts";
-import { type Subject, subjectsOf, type Survey, surveyTrees } from "./survey.ts";
+import { placeForReleasing } from "../data/release.ts";
+import { type Subject, subjectsOf, type Survey, surveyTrees } from "../data/survey.ts";
 
 /** Queues and returns them. Also mends the queue for releasing. */
 export async function requeue(

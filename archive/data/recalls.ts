@@ -7,9 +7,9 @@
  * Invariant: within a *sweep* of a cartridge the position only grows.
  */
 
-import { DamageError, TargetError } from "../errors.ts";
+import { DamageError, TargetError } from "../base/errors.ts";
 import type { Archive } from "../state/home.ts";
-import { type Tapes, tapesOf } from "../targets/tape/media.ts";
+import { type Tapes, tapesOf } from "../base/media.ts";
 import type { Via } from "./fetch.ts";
 
 const POLL_MS = 50;

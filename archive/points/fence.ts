@@ -6,11 +6,11 @@
  * one, or that number is taken by then. No clock takes part.
  */
 
-import { newId } from "../env.ts";
+import { newId } from "../base/env.ts";
 import type { Archive } from "../state/home.ts";
-import type { Target } from "../targets/target.ts";
-import { POINTS } from "./documents.ts";
-import { readShelf } from "./shelf.ts";
+import type { Target } from "../base/target.ts";
+import { POINTS } from "../catalog/documents.ts";
+import { readShelf } from "../catalog/shelf.ts";
 
 const KEY = "catalog.fence";
 

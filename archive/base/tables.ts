@@ -2,8 +2,8 @@
 
 import type { DatabaseSync, StatementSync } from "node:sqlite";
 import { EIO } from "../../format/errno.ts";
-import type { Spool } from "../env.ts";
-import { SpoolError } from "../errors.ts";
+import type { Spool } from "./env.ts";
+import { SpoolError } from "./errors.ts";
 
 type Value = string | number | null;
 

@@ -1,6 +1,6 @@
 /** What the agent asks of a tape target beyond `Target`. */
 
-import type { Media, Target } from "../target.ts";
+import type { Media, Target } from "./target.ts";
 
 export interface Tapes extends Media {
   /** How many cartridges can be read at once. */

@@ -10,18 +10,18 @@
 import { ROOT_INO } from "../../format/constants.ts";
 import { textOfBytes } from "../../format/text.ts";
 import type { InodeInfo, Position } from "../../fs/live/volume.ts";
-import { loadedAhead } from "../ahead.ts";
-import { newId } from "../env.ts";
-import { isTargetFailure, survivable } from "../errors.ts";
+import { loadedAhead } from "../base/ahead.ts";
+import { newId } from "../base/env.ts";
+import { isTargetFailure, survivable } from "../base/errors.ts";
 import { followClock, SKEW_MS } from "../state/clock.ts";
 import type { Archive } from "../state/home.ts";
 import { FOREVER, START } from "../state/queues.ts";
 import { Chain } from "./chain.ts";
-import { segmentKey } from "./documents.ts";
+import { segmentKey } from "../catalog/documents.ts";
 import { Fence, Overtaken } from "./fence.ts";
-import { batchesOf, InodeSet } from "./inode_set.ts";
-import { encodeSegment, type Segment, storeVerified } from "./objects.ts";
-import type { InodeRecord } from "./record.ts";
+import { batchesOf, InodeSet } from "../catalog/inode_set.ts";
+import { encodeSegment, type Segment, storeVerified } from "../catalog/objects.ts";
+import type { InodeRecord } from "../catalog/record.ts";
 import { Recorder } from "./recorder.ts";
 
 export interface PointOptions {

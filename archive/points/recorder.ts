@@ -9,9 +9,9 @@ import { EIO, ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { InodeInfo } from "../../fs/live/volume.ts";
 import type { Archive } from "../state/home.ts";
-import { InodeSet } from "./inode_set.ts";
-import { MAX_OBJECT_BYTES, type Segment } from "./objects.ts";
-import { inodeRecord } from "./record.ts";
+import { InodeSet } from "../catalog/inode_set.ts";
+import { MAX_OBJECT_BYTES, type Segment } from "../catalog/objects.ts";
+import { inodeRecord } from "../catalog/record.ts";
 
 /** Their numbers must fit into one attribute. */
 const MAX_FAILURES = 1000;

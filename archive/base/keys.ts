@@ -1,6 +1,6 @@
 /** Keys can come from a damaged catalog: none may lead out of its target. */
 
-import { DamageError } from "../errors.ts";
+import { DamageError } from "./errors.ts";
 
 export const isKey = (key: string): boolean =>
   key.split("/").every((part) => /^[\w-][\w.-]*$/.test(part));

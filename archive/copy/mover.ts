@@ -4,15 +4,15 @@
  * Invariant: it judges each file itself, as any copying does. A job only says where to look.
  */
 
-import { Copier } from "../agent/copier.ts";
-import { Copies } from "../agent/copies.ts";
-import { logFailure } from "../agent/copy_pass.ts";
-import type { Agent } from "../agent/destinations.ts";
-import { survey } from "../agent/survey.ts";
-import { ElsewhereTarget } from "../targets/elsewhere.ts";
-import type { Folder } from "./folder.ts";
-import { inodesOf, type Job, jobsFolder, readJob, targetsOf } from "./jobs.ts";
-import type { Member } from "./member.ts";
+import { Copier } from "./copier.ts";
+import { Copies } from "../data/copies.ts";
+import { logFailure } from "./copy_pass.ts";
+import type { Agent } from "../data/destinations.ts";
+import { survey } from "../data/survey.ts";
+import { ElsewhereTarget } from "../base/elsewhere.ts";
+import type { Folder } from "../nodes/folder.ts";
+import { inodesOf, type Job, jobsFolder, readJob, targetsOf } from "../nodes/jobs.ts";
+import type { Member } from "../nodes/member.ts";
 
 /** The keeper refills the folder faster than this: a pack is not closed for a short gap. */
 const GAP_MS = 150;

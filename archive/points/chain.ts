@@ -5,16 +5,16 @@
  * So each target suffices alone, and one that was away catches up from the volume.
  */
 
-import { DamageError } from "../errors.ts";
+import { DamageError } from "../base/errors.ts";
 import type { Archive } from "../state/home.ts";
 import { lostTipsOn, noteLoss } from "../state/losses.ts";
 import { beginPoint, requireOwned } from "../state/ownership.ts";
-import type { Target } from "../targets/target.ts";
-import { type PointHead, POINTS } from "./documents.ts";
+import type { Target } from "../base/target.ts";
+import { type PointHead, POINTS } from "../catalog/documents.ts";
 import type { Fence } from "./fence.ts";
-import { InodeSet } from "./inode_set.ts";
-import { hasObject, isLost, readSegment } from "./objects.ts";
-import { BASES, comparePoints, readHead, slotsIn, voidKey } from "./shelf.ts";
+import { InodeSet } from "../catalog/inode_set.ts";
+import { hasObject, isLost, readSegment } from "../catalog/objects.ts";
+import { BASES, comparePoints, readHead, slotsIn, voidKey } from "../catalog/shelf.ts";
 
 /** A chain's newest point, as Home has it under `chain.ID`. */
 type Tip = Pick<PointHead, "era" | "id" | "seq" | "serial" | "partial"> & { readonly nr: number };

@@ -1,11 +1,11 @@
 /** All that the archive takes from outside, so that a simulator can stand in for it. */
 
 import type { DatabaseSync } from "node:sqlite";
-import type { Random } from "../fs/io/env.ts";
-import type { Volume } from "../fs/live/volume.ts";
+import type { Random } from "../../fs/io/env.ts";
+import type { Volume } from "../../fs/live/volume.ts";
 import type { Monitor } from "./monitor.ts";
-import type { Policy } from "./policy/policy.ts";
-import type { Source, Target } from "./targets/target.ts";
+import type { Policy } from "../policy/policy.ts";
+import type { Source, Target } from "./target.ts";
 
 export interface WallClock {
   /** Whole milliseconds since 1970. It can jump. */

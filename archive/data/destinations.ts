@@ -9,16 +9,22 @@
 
 import { FsError } from "../../fs/io/errors.ts";
 import type { InodeChange } from "../../fs/live/volume.ts";
-import { DamageError, isTargetFailure, SpoolError, survivable, TargetError } from "../errors.ts";
+import {
+  DamageError,
+  isTargetFailure,
+  SpoolError,
+  survivable,
+  TargetError,
+} from "../base/errors.ts";
 import { checkPack } from "../pack/check.ts";
 import { manifestKey, packKey, packPrefix, readManifest } from "../pack/manifest.ts";
 import type { SealedPack } from "../pack/writer.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
 import type { Copy, PackFacts } from "../state/pack_records.ts";
-import { tapesOf } from "../targets/tape/media.ts";
-import { type Source, sourceOf, type Target } from "../targets/target.ts";
-import { together } from "./together.ts";
+import { tapesOf } from "../base/media.ts";
+import { type Source, sourceOf, type Target } from "../base/target.ts";
+import { together } from "../base/together.ts";
 
 const FIRST_PAUSE_MS = 2000;
 /** A target that lies keeps a useless pack of each try; one that refuses keeps nothing. */

@@ -1,0 +1,18 @@
+/** Reads JSON that may be damaged: parsing, and checks of the fields that stored formats share. */
+
+export const isCount = (n: unknown): boolean => Number.isSafeInteger(n) && n as number >= 0;
+export const isText = (s: unknown): s is string => typeof s === "string";
+export const isId = (s: unknown): boolean => isText(s) && /^[0-9a-f]{16}$/.test(s);
+export const isListOf = <T>(list: readonly T[], isSound: (item: T) => boolean): boolean =>
+  Array.isArray(list) && list.every((item) => item !== null && isSound(item));
+
+/** Null unless the text is JSON of that shape. */
+export function parseJson<T>(text: string, isSound: (value: T) => boolean): T | null {
+  try {
+    const value = JSON.parse(text);
+    return value !== null && isSound(value) ? value : null;
+  } catch (e) {
+    if (e instanceof SyntaxError) return null;
+    throw e;
+  }
+}
