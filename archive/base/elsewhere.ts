@@ -5,6 +5,7 @@ import type { Target } from "./target.ts";
 
 export class ElsewhereTarget implements Target {
   readonly isCold = false;
+  readonly readCost = "cartridge";
 
   constructor(readonly name: string, readonly host: string) {}
 
@@ -20,6 +21,7 @@ export class ElsewhereTarget implements Target {
   prepare = () => this.#refuse();
   store = () => this.#refuse();
   sizeOf = () => this.#refuse();
+  thaw = () => this.#refuse();
   remove = () => this.#refuse();
   list = () => failing(() => this.#refuse());
 

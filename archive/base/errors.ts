@@ -15,16 +15,24 @@ export class DamageError extends FsError {
 /**
  * - `missing`: the target said that it has no such object. An unmounted directory says so too.
  * - `exists`: it has an object with that key already.
+ * - `cold`: the object must be thawed, and nobody has asked for that. It is a `ColdError`.
  * - `thawing`: the object is cold and was asked for; it can be read later.
  * - `foreign`: the target is not this volume's to write to.
  * - `unavailable`: all the rest (away, full, read-only, refused), which says nothing of the object.
  */
-export type TargetFailure = "missing" | "exists" | "thawing" | "foreign" | "unavailable";
+export type TargetFailure = "missing" | "exists" | "cold" | "thawing" | "foreign" | "unavailable";
 
 export class TargetError extends FsError {
   override readonly name = "TargetError";
   constructor(readonly target: string, readonly kind: TargetFailure, message: string) {
     super(EIO, `target ${target}: ${message}`);
+  }
+}
+
+/** A pack cannot be read until one of these copies is thawed. */
+export class ColdError extends TargetError {
+  constructor(readonly copies: readonly { readonly target: string; readonly key: string }[]) {
+    super(copies[0].target, "cold", `${copies[0].key} is cold, and nobody has asked to thaw it`);
   }
 }
 
@@ -35,6 +43,20 @@ export class SpoolError extends FsError {
 
 export const isTargetFailure = (e: unknown, kind: TargetFailure): boolean =>
   e instanceof TargetError && e.kind === kind;
+
+/** The object is there, but cannot be read before a thaw has ended. */
+export const isColdFailure = (e: unknown): boolean =>
+  isTargetFailure(e, "cold") || isTargetFailure(e, "thawing");
+
+/**
+ * The failure to report when no copy of a pack could be read: a thaw that is under way, else the
+ * copies that could be thawed, else the first.
+ */
+export function obstacleAmong(failures: readonly TargetError[]): TargetError | null {
+  const cold = failures.flatMap((e) => e instanceof ColdError ? e.copies : []);
+  return failures.find(({ kind }) => kind === "thawing") ??
+    (cold.length > 0 ? new ColdError(cold) : failures.at(0) ?? null);
+}
 
 /** Returns an error after which other work can go on; throws defects and the loss of the mount. */
 export function survivable(e: unknown): FsError {

@@ -29,22 +29,40 @@ export interface Media {
   drain(barcode: string, options: { dryRun: boolean }): Promise<{ objects: number; bytes: number }>;
 }
 
+/** What reading a pack takes, the cheapest first: a request, loading a cartridge, or a billed thaw. */
+const READ_COSTS = ["request", "cartridge", "thaw"] as const;
+export type ReadCost = typeof READ_COSTS[number];
+
 export interface Target extends Disposable {
   readonly name: string;
   /** Keys below `packs/` go to a class that must be thawed; the server checks their sums. */
   readonly isCold: boolean;
+  /** As configured. A bucket's lifecycle rule can make any pack cold all the same. */
+  readonly readCost: ReadCost;
   readonly media?: Media;
   /** For `init`: makes the place if need be, and proves that it keeps the promises above. */
   prepare(): Promise<void>;
   store(key: string, source: Source): Promise<void>;
   sizeOf(key: string): Promise<number>;
-  /** Chunks of at most 4 MiB, each good until the next is asked for. Begins to thaw what is cold. */
+  /**
+   * Chunks of at most 4 MiB, each good until the next is asked for. It never orders a thaw: a cold
+   * object fails as `cold` or `thawing`, and asking again and again costs few requests.
+   */
   read(key: string, options?: ReadOptions): AsyncIterable<Uint8Array>;
+  /** Orders the thaw of an object that `read` found cold. It is billed: see data/thaw.ts. */
+  thaw(key: string): Promise<void>;
   /** The keys that begin with `prefix`, sorted. */
   list(prefix: string): AsyncIterable<string>;
   /** Afterwards the object is gone; it is no failure if it was before. A tape only forgets it. */
   remove(key: string): Promise<void>;
 }
+
+/** Whether its packs can be read without a cartridge or a thaw. */
+export const isAtHand = ({ readCost }: Target): boolean => readCost === "request";
+
+/** For sorting: the target to read first comes first. */
+export const byReadCost = (a: Target, b: Target): number =>
+  READ_COSTS.indexOf(a.readCost) - READ_COSTS.indexOf(b.readCost);
 
 export const sourceOf = (bytes: Uint8Array): Source => ({
   size: bytes.length,

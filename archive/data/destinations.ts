@@ -11,6 +11,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import type { InodeChange } from "../../fs/live/volume.ts";
 import {
   DamageError,
+  isColdFailure,
   isTargetFailure,
   SpoolError,
   survivable,
@@ -136,6 +137,25 @@ async function storeManifest(target: Target, pack: SealedPack, key: string, mani
 export async function checkCopy(target: Target, key: string, pack: Omit<PackFacts, "targets">) {
   if (target.isCold) await checkSize(target, key, pack.size);
   else await checkPack(target.read(key, { uncached: true }), pack);
+}
+
+/**
+ * As `checkCopy`, but of a copy that has become cold it checks the size. Returns what it checked. The
+ * size keeps a verified copy verified; it does not make one so.
+ */
+export async function recheckCopy(
+  target: Target,
+  key: string,
+  pack: Omit<PackFacts, "targets">,
+): Promise<"contents" | "size"> {
+  try {
+    await checkCopy(target, key, pack);
+    return target.isCold ? "size" : "contents";
+  } catch (e) {
+    if (!isColdFailure(e)) throw e;
+    await checkSize(target, key, pack.size);
+    return "size";
+  }
 }
 
 export async function checkSize(target: Target, key: string, size: number): Promise<void> {

@@ -9,7 +9,13 @@ import { createHash } from "node:crypto";
 import type { FsError } from "../../fs/io/errors.ts";
 import type { Range } from "../../fs/live/volume.ts";
 import { readLabelling } from "../catalog/documents.ts";
-import { DamageError, isTargetFailure, survivable, TargetError } from "../base/errors.ts";
+import {
+  DamageError,
+  isTargetFailure,
+  obstacleAmong,
+  survivable,
+  TargetError,
+} from "../base/errors.ts";
 import { contentsOf, latestFirst, stemOf } from "../pack/editions.ts";
 import {
   packKey,
@@ -22,7 +28,7 @@ import {
 import { decodeMap } from "../pack/sparse_map.ts";
 import type { Archive } from "../state/home.ts";
 import type { PackRecord } from "../state/pack_records.ts";
-import { readRange, type Target } from "../base/target.ts";
+import { byReadCost, readRange, type Target } from "../base/target.ts";
 import type { Copies } from "./copies.ts";
 
 export interface Fetched {
@@ -102,8 +108,7 @@ export class Fetcher {
    */
   async fetch<T>(piece: Piece, use: (fetched: Fetched) => Promise<T>): Promise<T> {
     const record = await this.copies.records.get(piece.pack), damages: string[] = [];
-    let obstacle: TargetError | null = null;
-    const names = this.#order(record);
+    const names = this.#order(record), obstacles: TargetError[] = [];
     for (const name of names) {
       try {
         const key = this.copies.on(name, record)?.key ?? packKey(piece.pack, 0);
@@ -111,10 +116,11 @@ export class Fetcher {
         return await this.via(this.archive.targets.get(name)!, key, piece, read);
       } catch (e) {
         if (e instanceof DamageError) damages.push(`${name}: ${e.message}`);
-        else if (e instanceof TargetError) obstacle ??= e;
+        else if (e instanceof TargetError) obstacles.push(e);
         else throw e;
       }
     }
+    const obstacle = obstacleAmong(obstacles);
     // A drain may have moved the pack since its record was read.
     const now = obstacle === null ? await this.copies.records.reread(piece.pack) : null;
     if (now && this.#order(now).some((name) => !names.includes(name))) {
@@ -148,7 +154,8 @@ export class Fetcher {
   /** Bad copies come last: most of their files are good. Without a record any target may have it. */
   #order(record: PackRecord | null): string[] {
     const { targets } = this.archive;
-    const all = [...new Set([...this.preferred, ...targets.keys()])].filter((n) => targets.has(n));
+    const others = [...targets.values()].sort(byReadCost).map(({ name }) => name);
+    const all = [...new Set([...this.preferred, ...others])].filter((n) => targets.has(n));
     const known = all.filter((name) => record !== null && this.copies.belongs(name, record));
     const rank = (name: string) => this.copies.isVerified(name, record) ? 0 : 1;
     return known.length === 0 ? all : known.sort((a, b) => rank(a) - rank(b));

@@ -21,6 +21,7 @@ import type { Agent } from "./destinations.ts";
 import { type Fetched, Fetcher, type Via } from "./fetch.ts";
 import { releaseOldest } from "./release.ts";
 import type { Subject } from "./survey.ts";
+import { thawFile } from "./thaw.ts";
 
 export const IN_MEMORY_BYTES = 4 << 20;
 const ONE_CALL_BYTES = 256 << 10;
@@ -131,11 +132,13 @@ async function makeRoom(agent: Agent, bytes: number): Promise<void> {
 
 /** Gives a restored file its holes, which cannot be punched once it is under retention. */
 export async function punchHoles(archive: Archive, ino: number, stamp: Stamp): Promise<void> {
-  const fetcher = new Fetcher(archive, await Copies.of(archive));
+  const copies = await Copies.of(archive), fetcher = new Fetcher(archive, copies);
+  const info = await describeOne(archive.volume, ino);
   await using open = await archive.volume.open(ino);
   const staging = new Staging(archive, open, { ino, ...stamp }, fetcher);
   for (const piece of stamp.pieces.filter(({ map }) => map !== undefined)) {
-    await fetcher.fetch(piece, ({ ranges }) => staging.clearHoles(piece, ranges));
+    await fetcher.fetch(piece, ({ ranges }) => staging.clearHoles(piece, ranges))
+      .catch((e) => thawFile(archive, copies, info, e));
   }
 }
 

@@ -19,6 +19,7 @@ import { Recalls } from "./recalls.ts";
 import { Slots } from "../base/slots.ts";
 import { IN_MEMORY_BYTES, stageFile } from "./stage_file.ts";
 import { type Outcome, outcome, type Subject, survey, type Tell } from "./survey.ts";
+import { thawFile } from "./thaw.ts";
 import { together } from "../base/together.ts";
 
 const POLL_MS = 10;
@@ -155,7 +156,8 @@ export class Stager {
     const slots = bytes > IN_MEMORY_BYTES ? this.#large : this.#small, isWaiter = wanted !== null;
     const stage = (via: Via) => {
       agent.signal.throwIfAborted();
-      return stageFile(agent, file, copies, wanted ?? 0, via).catch(survivable);
+      return stageFile(agent, file, copies, wanted ?? 0, via)
+        .catch((e) => thawFile(agent, copies, file.info, e)).catch(survivable);
     };
     // A drive does not wait for a slot.
     const failure = await this.#recalls.run(

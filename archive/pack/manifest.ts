@@ -11,7 +11,7 @@ import { EOPNOTSUPP } from "../../format/errno.ts";
 import { textOfBytes } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { Time } from "../../fs/live/volume.ts";
-import { DamageError } from "../base/errors.ts";
+import { DamageError, isColdFailure, isTargetFailure } from "../base/errors.ts";
 import { readRange, type Target } from "../base/target.ts";
 import { MAX_MAP_BYTES } from "./sparse_map.ts";
 
@@ -157,12 +157,25 @@ export function parseManifest(bytes: Uint8Array, pack: string): Manifest {
   return { head, entries: lines.map((line) => parseLine(line, "list", isSound)), trailer };
 }
 
-/** The manifest of the pack at a key of `packKey`, without reading or thawing its files. */
+/**
+ * The manifest of the pack at a key of `packKey`, without reading or thawing its files. If it is only
+ * inside a cold pack, the failure is `cold` or `thawing`: it is unknown, not missing.
+ */
 export async function readManifest(target: Target, packAt: string): Promise<Manifest> {
   const pack = packOfKey(packAt)!, apart = manifestKey(pack);
-  const isApart = target.isCold ||
-    target.media !== undefined && (await Array.fromAsync(target.list(apart))).length > 0;
-  const key = isApart ? apart : packAt;
+  const isApart = async () => (await Array.fromAsync(target.list(apart))).length > 0;
+  if (target.media !== undefined) return manifestIn(target, await isApart() ? apart : packAt, pack);
+  try {
+    return await manifestIn(target, target.isCold ? apart : packAt, pack);
+  } catch (e) {
+    // The pack may have been stored while the target's `cold` was set otherwise.
+    if (target.isCold && isTargetFailure(e, "missing")) return manifestIn(target, packAt, pack);
+    if (isColdFailure(e) && await isApart()) return manifestIn(target, apart, pack);
+    throw e;
+  }
+}
+
+async function manifestIn(target: Target, key: string, pack: string): Promise<Manifest> {
   const size = await target.sizeOf(key), tailAt = Math.max(0, size - TAIL_BYTES);
   const tail = await readRange(target, key, { offset: tailAt, length: size - tailAt });
   const { trailer, from, to } = trailerIn(tail);

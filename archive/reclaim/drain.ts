@@ -9,6 +9,7 @@ import { EINVAL, EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { Copies } from "../data/copies.ts";
 import { type Agent, agentOf, checkCopy } from "../data/destinations.ts";
+import { orderThaw } from "../data/thaw.ts";
 import { POINTS } from "../catalog/documents.ts";
 import { markGap } from "../catalog/gaps.ts";
 import { copyPoints, missingPoints } from "../points/heads.ts";
@@ -226,7 +227,7 @@ class Drain {
       });
     }
     try {
-      if (this.#lacking(pack).length > 0) await this.#copy(pack);
+      if (this.#lacking(pack).length > 0) await this.#copy(pack).catch((e) => orderThaw(agent, e));
     } catch (e) {
       if (!(e instanceof DamageError) || pack.record !== null) throw e;
       return this.#waits(

@@ -6,10 +6,11 @@
  */
 
 import type { FsError } from "../../fs/io/errors.ts";
-import { DamageError, isTargetFailure, survivable } from "../base/errors.ts";
+import { DamageError, isColdFailure, isTargetFailure, survivable } from "../base/errors.ts";
 import { contentsOf, latestFirst } from "../pack/editions.ts";
 import { type Needs, spaceOf } from "./needs.ts";
-import { isAtHand, type Stock, type Stocked } from "./stock.ts";
+import { isAtHand } from "../base/target.ts";
+import type { Stock, Stocked } from "./stock.ts";
 
 /** Of a pack without files: its head, its manifest and the end of the tar file. */
 const PACK_OVERHEAD = 4096;
@@ -241,7 +242,12 @@ export class Judgement {
         left -= waste;
         continue;
       }
-      await this.#attempt(pack, () => this.#measure(pack, needed));
+      await this.#attempt(pack, () =>
+        this.#measure(pack, needed).catch((e) => {
+          if (!isColdFailure(e) || !this.judging.fetchesAll || this.#young.has(pack)) throw e;
+          // Its manifest is cold too. Repacking orders the thaw, and the next pass measures it.
+          this.repackings.push({ editions: [pack], bytes: needed });
+        }));
       // One whose manifest cannot be read must not take the room of the others for ever.
       if (this.repackings.length === chosen) continue;
       left -= waste;

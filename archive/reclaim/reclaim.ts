@@ -20,7 +20,7 @@ import { lacking } from "../points/heads.ts";
 import { merge } from "../catalog/merge.ts";
 import { isLost } from "../catalog/objects.ts";
 import { readShelf, type Shelf } from "../catalog/shelf.ts";
-import { DamageError, isTargetFailure, survivable } from "../base/errors.ts";
+import { DamageError, isColdFailure, isTargetFailure, survivable } from "../base/errors.ts";
 import { stemOf } from "../pack/editions.ts";
 import { unreadable } from "../restore/sources.ts";
 import { requireSteadyClock, SKEW_MS, trustClock } from "../state/clock.ts";
@@ -43,7 +43,9 @@ import {
 } from "./points.ts";
 import { Remover } from "./remover.ts";
 import { repack, restamp, retag } from "./repack.ts";
-import { isAtHand, Stock, type Stocked } from "./stock.ts";
+import { isAtHand } from "../base/target.ts";
+import { orderThaw } from "../data/thaw.ts";
+import { Stock, type Stocked } from "./stock.ts";
 
 export interface ReclaimOptions {
   readonly dryRun?: boolean | undefined;
@@ -359,7 +361,8 @@ class Pass {
     const [latest] = editions;
     if (stock.namesOf(latest).some((name) => this.#refusing.has(name))) return;
     await this.#remover.requireTerm();
-    const made = await repack(stock, editions, this.needs.contentsIn(latest.id));
+    const made = await repack(stock, editions, this.needs.contentsIn(latest.id))
+      .catch((e) => this.options.term === undefined ? orderThaw(this.agent, e) : Promise.reject(e));
     await restamp(stock, editions.map(({ id }) => id), made);
     // The pass that removes them judges them anew.
     for (const { id } of editions) await this.#condemn(id);
@@ -386,8 +389,10 @@ class Pass {
 
   alert(): void {
     const { monitor } = this.agent,
-      failures = this.#failures.filter(([, e]) => !isTargetFailure(e, "thawing"));
-    const thawing = this.#failures.length - failures.length;
+      failures = this.#failures.filter(([, e]) => !isColdFailure(e));
+    const cold = this.#failures.filter(([, e]) => isTargetFailure(e, "cold")).length;
+    const thawing = this.#failures.length - failures.length - cold;
+    if (cold > 0) monitor.log(`cold packs that only \`scoutfs archive reclaim\` repacks: ${cold}`);
     if (thawing > 0) {
       monitor.log(`packs that are being thawed, for a later pass to repack: ${thawing}`);
     }

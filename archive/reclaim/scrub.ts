@@ -5,7 +5,7 @@
 
 import { FsError } from "../../fs/io/errors.ts";
 import { Copies } from "../data/copies.ts";
-import { type Agent, checkCopy } from "../data/destinations.ts";
+import { type Agent, recheckCopy } from "../data/destinations.ts";
 import { markBad, proofOfDamage } from "../data/fetch.ts";
 import { newestPointTime } from "../points/point.ts";
 import { DamageError, survivable } from "../base/errors.ts";
@@ -88,45 +88,57 @@ async function verifyMedium(
 ) {
   const copies = await Copies.of(agent), { isCold } = agent.targets.get(target)!;
   const subject = `verifying ${barcode ?? target}`;
-  let owed = 0, failures = 0;
+  let owed = 0, failures = 0, bySize = 0;
   for (const { record: { id, size } } of due) {
     await betweenPacks();
+    let isRead = !isCold;
     try {
-      await verifyCopy(agent, copies, target, id);
+      if (await verifyCopy(agent, copies, target, id) === "size") {
+        isRead = false;
+        bySize++;
+      }
     } catch (e) {
       agent.monitor.raise(subject, `cannot verify ${barcode ?? target}: ${survivable(e).message}`);
       failures++;
       // One file that cannot be read must not hold up the others; a medium that is away does.
       if (barcode !== null || await agent.destinations.reach(target) instanceof FsError) break;
     }
-    owed += isCold ? 0 : size;
+    owed += isRead ? size : 0;
     // A drive must stream.
     if (barcode === null) owed = await rest(agent, owed);
+  }
+  if (bySize > 0 && !isCold) {
+    agent.monitor.log(
+      `target ${target}: copies that have become cold, checked by size only: ${bySize}`,
+    );
   }
   if (failures === 0) agent.monitor.clear(subject);
   await rest(agent, owed);
 }
 
-async function verifyCopy(agent: Agent, copies: Copies, name: string, id: string): Promise<void> {
+/** Returns what was checked, or the damage; null if the copy is gone. */
+async function verifyCopy(agent: Agent, copies: Copies, name: string, id: string) {
   const record = await copies.records.reread(id), copy = copies.on(name, record);
-  if (record === null || copy === undefined) return;
-  const damage = await checkCopy(agent.targets.get(name)!, copy.key, record)
-    .then(() => null, (e) => proofOfDamage(agent, name, e));
+  if (record === null || copy === undefined) return null;
+  const found = await recheckCopy(agent.targets.get(name)!, copy.key, record)
+    .catch((e) => proofOfDamage(agent, name, e));
   const { verified } = agent.monitor.done;
   verified.files++;
   verified.bytes += record.size;
   // It may have been replaced, drained or reclaimed while it was read.
   const fresh = await copies.records.reread(id);
-  if (fresh === null || copies.on(name, fresh)?.key !== copy.key) return;
-  if (damage instanceof DamageError && copy.state === "verified") {
-    return await markBad(agent, copies, { name, record: fresh }, damage);
+  if (fresh === null || copies.on(name, fresh)?.key !== copy.key) return null;
+  if (found instanceof DamageError && copy.state === "verified") {
+    await markBad(agent, copies, { name, record: fresh }, found);
+    return found;
   }
-  const state = damage === null ? "verified" : "bad";
+  const state = found === "contents" ? "verified" : found === "size" ? copy.state : "bad";
   await copies.records.setCopy(fresh, copies.ids.get(name)!, {
     ...copy,
     state,
     at: agent.clock.now(),
   });
+  return found;
 }
 
 async function rest({ clock, policy }: Agent, bytes: number): Promise<0> {

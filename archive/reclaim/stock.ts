@@ -3,18 +3,18 @@
 import { EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { Copies } from "../data/copies.ts";
-import { type Agent, checkCopy, checkSize } from "../data/destinations.ts";
+import { type Agent, checkSize, recheckCopy } from "../data/destinations.ts";
 import { markBad, proofOfDamage } from "../data/fetch.ts";
 import { spooled } from "./verify.ts";
 import type { SpoolFile } from "../base/env.ts";
-import { DamageError, TargetError } from "../base/errors.ts";
+import { DamageError, obstacleAmong, TargetError } from "../base/errors.ts";
 import { checkPack } from "../pack/check.ts";
 import { type Manifest, packOfKey, parseManifest, readManifest } from "../pack/manifest.ts";
 import { unreadText } from "../restore/known_packs.ts";
 import { unreadable } from "../restore/sources.ts";
 import { type PackFacts, type PackRecord, storedAt } from "../state/pack_records.ts";
 import { tapesOf } from "../base/media.ts";
-import type { Target } from "../base/target.ts";
+import { byReadCost, type Target } from "../base/target.ts";
 
 export interface Place {
   readonly target: Target;
@@ -30,9 +30,6 @@ export interface Stocked {
   /** Its manifests on cold targets. */
   readonly manifests: Place[];
 }
-
-/** Reading it takes no thawing and no cartridge. */
-export const isAtHand = ({ isCold, media }: Target): boolean => !isCold && media === undefined;
 
 export class Stock {
   readonly #packs = new Map<string, Stocked>();
@@ -123,10 +120,10 @@ export class Stock {
       throw new TargetError(name, "unavailable", "it has no verified copy");
     }
     const { key } = copy;
-    await this.#marking(
+    await this.#marking<unknown>(
       record,
       { target, key },
-      () => reads ? checkCopy(target, key, record) : checkSize(target, key, record.size),
+      () => reads ? recheckCopy(target, key, record) : checkSize(target, key, record.size),
     );
   }
 
@@ -150,17 +147,18 @@ export class Stock {
   async #first<T>({ places, record }: Stocked, read: (place: Place) => Promise<T>): Promise<T> {
     const rank = ({ target, key }: Place) => {
       const copy = this.copies.on(target.name, record);
-      return (copy?.key === key && copy.state === "verified" ? 0 : 2) + (isAtHand(target) ? 0 : 1);
+      return copy?.key === key && copy.state === "verified" ? 0 : 1;
     };
-    let failure: FsError | null = null;
-    for (const place of places.toSorted((a, b) => rank(a) - rank(b))) {
+    const inOrder = places.toSorted((a, b) => rank(a) - rank(b) || byReadCost(a.target, b.target));
+    const failures: FsError[] = [];
+    for (const place of inOrder) {
       try {
         return await read(place);
       } catch (e) {
-        const error = unreadable(e);
-        if (!(failure instanceof TargetError)) failure = error;
+        failures.push(unreadable(e));
       }
     }
-    throw failure ?? new DamageError("no target has it");
+    throw obstacleAmong(failures.filter((e) => e instanceof TargetError)) ?? failures.at(-1) ??
+      new DamageError("no target has it");
   }
 }

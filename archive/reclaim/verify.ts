@@ -7,7 +7,15 @@
 import { FsError } from "../../fs/io/errors.ts";
 import { newestPointTime } from "../points/point.ts";
 import type { SpoolFile } from "../base/env.ts";
-import { DamageError, isTargetFailure, SpoolError, survivable } from "../base/errors.ts";
+import {
+  ColdError,
+  DamageError,
+  isTargetFailure,
+  obstacleAmong,
+  SpoolError,
+  survivable,
+  TargetError,
+} from "../base/errors.ts";
 import { checkPack } from "../pack/check.ts";
 import { packPrefix } from "../pack/manifest.ts";
 import { inspectCatalog, mendCatalog } from "./mend_catalog.ts";
@@ -22,8 +30,10 @@ import { packTag, stampForStaging } from "../state/stamp.ts";
 import { tapesOf } from "../base/media.ts";
 import { Copies } from "../data/copies.ts";
 import { copyQueued } from "../copy/copy_pass.ts";
-import { type Agent, agentOf, checkCopy } from "../data/destinations.ts";
+import { type Agent, agentOf, recheckCopy } from "../data/destinations.ts";
 import { markBad, proofOfDamage } from "../data/fetch.ts";
+import { orderThaw } from "../data/thaw.ts";
+import { byReadCost } from "../base/target.ts";
 import { nameOf, type Subject, survey } from "../data/survey.ts";
 
 /** Of one pack, or of the catalog (`pack` is "catalog"), on one target. */
@@ -37,6 +47,8 @@ export interface Finding {
   result: "good" | "repaired" | "replaced" | "bad" | "unchecked";
   reason: string | null;
 }
+
+export const SIZE_ONLY = "it has become cold, so only its size was checked";
 
 class Mending {
   readonly findings: Finding[] = [];
@@ -86,8 +98,15 @@ class Mending {
 
   async #read(finding: Finding, key: string, dryRun: boolean): Promise<void> {
     const { agent, copies, record } = this, name = finding.target;
-    await checkCopy(agent.targets.get(name)!, key, record)
+    const target = agent.targets.get(name)!, known = copies.on(name, record);
+    const checked = await recheckCopy(target, key, record)
       .catch((e: unknown) => this.#failed(finding, e, dryRun));
+    if (checked === "size" && !target.isCold) {
+      finding.reason = SIZE_ONLY;
+      if (known?.state === "bad") {
+        Object.assign(finding, { result: "bad", reason: "it was found damaged" });
+      } else if (known === undefined) finding.result = "unchecked";
+    }
     agent.monitor.done.verified.files++;
     agent.monitor.done.verified.bytes += record.size;
     if (dryRun || finding.result !== "good") return;
@@ -114,12 +133,12 @@ class Mending {
     return this.#with("bad").length === this.findings.length;
   }
 
-  async repair(): Promise<void> {
+  async repair({ mayThaw }: { mayThaw: boolean }): Promise<void> {
     const { agent, copies, record } = this;
     const ids = await Promise.all(
       this.#with("bad").map((f) => agent.destinations.writable(f.target)),
     );
-    if (ids.some((id) => !(id instanceof FsError))) await this.#copyAnew();
+    if (ids.some((id) => !(id instanceof FsError))) await this.#copyAnew(mayThaw);
     if (this.hasNoWholeCopy) {
       await copies.records.setHadHistory(record, await this.hasHistory());
       for await (const files of this.dependents()) {
@@ -131,10 +150,10 @@ class Mending {
     await copies.records.setComplete(record, isWhole || this.hasNoWholeCopy);
   }
 
-  async #copyAnew(): Promise<void> {
+  async #copyAnew(mayThaw: boolean): Promise<void> {
     const { agent, copies, record } = this;
     using file = agent.spool.create();
-    if (!await this.#spoolGoodCopy(file)) return;
+    if (!await this.#spoolGoodCopy(file, mayThaw)) return;
     const pack = { ...record, read: (into: Uint8Array, at: number) => file.read(into, at) };
     for (const finding of this.#with("bad")) {
       const stored = await agent.destinations.store(finding.target, pack);
@@ -144,18 +163,27 @@ class Mending {
     }
   }
 
-  async #spoolGoodCopy(file: SpoolFile): Promise<boolean> {
+  async #spoolGoodCopy(file: SpoolFile, mayThaw: boolean): Promise<boolean> {
     const { agent: { targets }, copies, record } = this;
-    const cost = ({ target }: Finding) => {
-      const { isCold, media } = targets.get(target)!;
-      return isCold ? 2 : media === undefined ? 0 : 1;
-    };
-    for (const finding of this.#with("good").sort((a, b) => cost(a) - cost(b))) {
-      const chunks = targets.get(finding.target)!.read(copies.on(finding.target, record)!.key);
-      await checkPack(spooled(chunks, file), record).catch((e: unknown) =>
-        this.#failed(finding, e)
-      );
+    const targetOf = ({ target }: Finding) => targets.get(target)!, obstacles: TargetError[] = [];
+    for (const finding of this.#with("good").sort((a, b) => byReadCost(targetOf(a), targetOf(b)))) {
+      const chunks = targetOf(finding).read(copies.on(finding.target, record)!.key);
+      await checkPack(spooled(chunks, file), record).catch((e: unknown) => {
+        if (e instanceof TargetError) obstacles.push(e);
+        return this.#failed(finding, e);
+      });
       if (finding.result === "good") return true;
+    }
+    const obstacle = obstacleAmong(obstacles);
+    if (mayThaw && obstacle instanceof ColdError) {
+      await orderThaw(this.agent, obstacle).catch((e: unknown) =>
+        this.#failed(
+          this.findings.find(({ target }) =>
+            target === (e instanceof TargetError ? e : obstacle).target
+          )!,
+          e,
+        )
+      );
     }
     return false;
   }
@@ -197,7 +225,7 @@ export async function mendIncomplete(agent: Agent): Promise<void> {
       if (record === null) continue;
       const mending = new Mending(agent, copies, record);
       await mending.check({ reads: false, dryRun: false });
-      await mending.repair();
+      await mending.repair({ mayThaw: false });
       for (const { result, target, reason } of mending.findings) {
         if (result === "repaired") {
           agent.monitor.log(`copied pack ${record.id} to ${target}: ${reason}`);
@@ -244,7 +272,7 @@ export async function verify(
     // Reclaiming removes the record first, and may have done so meanwhile.
     const isSound = mending.findings.every(({ result }) => result === "good");
     if (!isSound && await copies.records.reread(record.id) === null) continue;
-    if (!dryRun) await mending.repair();
+    if (!dryRun) await mending.repair({ mayThaw: true });
     if (mending.hasNoWholeCopy) await judgeLoss(agent, mending, dryRun);
     mending.findings.forEach((finding) => tell(finding));
   }

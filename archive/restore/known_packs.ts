@@ -16,7 +16,7 @@ import {
   recordOf,
 } from "../state/pack_records.ts";
 import { tapesOf } from "../base/media.ts";
-import type { Target } from "../base/target.ts";
+import { byReadCost, type Target } from "../base/target.ts";
 import type { Tell } from "./results.ts";
 import { type Source, unreadable } from "./sources.ts";
 
@@ -114,7 +114,7 @@ export class KnownPacks {
 
   async #check({ places, facts }: KnownPack): Promise<boolean> {
     let away: FsError | undefined;
-    for (const { target, key } of places) {
+    for (const { target, key } of places.toSorted((a, b) => byReadCost(a.target, b.target))) {
       try {
         // A cold target has checked the sums when it took the pack.
         if (!target.isCold) await checkPack(target.read(key), facts!);

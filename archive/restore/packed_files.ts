@@ -6,6 +6,7 @@
 import { S_IFREG } from "../../format/linux.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { type InodeRecord, isRecord, storedTime } from "../catalog/record.ts";
+import { isColdFailure } from "../base/errors.ts";
 import { type Manifest, type ManifestEntry, type Piece, readManifest } from "../pack/manifest.ts";
 import { millisecondsOf } from "../state/inodes.ts";
 import { inFlight } from "../base/in_flight.ts";
@@ -97,7 +98,8 @@ export class PackedFiles {
         this.#insert(manifest);
       });
       if (!(failure instanceof FsError)) return;
-      const message = `pack ${pack.id}: ${failure.message}`;
+      const unknown = isColdFailure(failure) ? "its list of files is unknown: " : "";
+      const message = `pack ${pack.id}: ${unknown}${failure.message}`;
       this.tell({ kind: pack.since === Infinity ? "damage" : "note", path: null, message });
     });
   }

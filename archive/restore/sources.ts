@@ -5,7 +5,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import { type Labelling, POINTS, readLabelling } from "../catalog/documents.ts";
 import { isLost } from "../catalog/objects.ts";
 import type { ArchiveEnv } from "../base/env.ts";
-import { TargetError } from "../base/errors.ts";
+import { obstacleAmong, TargetError } from "../base/errors.ts";
 import { packOfKey, readManifest } from "../pack/manifest.ts";
 import { type Archive, Home } from "../state/home.ts";
 import type { Target } from "../base/target.ts";
@@ -96,18 +96,18 @@ export function unreadable(e: unknown): FsError {
   throw e;
 }
 
-/** What the first place gives that can be read, or the last failure. */
+/** What the first place gives that can be read, or else a failure that proves no damage, if there is one. */
 export async function firstReadable<P, T>(
   places: readonly P[],
   read: (place: P) => Promise<T>,
 ): Promise<T | FsError> {
-  let failure: FsError | undefined;
+  const failures: FsError[] = [];
   for (const place of places) {
     try {
       return await read(place);
     } catch (e) {
-      failure = unreadable(e);
+      failures.push(unreadable(e));
     }
   }
-  return failure!;
+  return obstacleAmong(failures.filter((e) => e instanceof TargetError)) ?? failures.at(-1)!;
 }

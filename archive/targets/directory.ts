@@ -82,6 +82,7 @@ function alignedChunk(): Uint8Array {
 
 export class DirectoryTarget implements Target {
   readonly isCold = false;
+  readonly readCost = "request";
   /** One buffer is transferred while the caller has the other. */
   readonly #sparePairs: Uint8Array[][] = [];
   #overdue = 0;
@@ -192,6 +193,11 @@ export class DirectoryTarget implements Target {
       if (wanted.length > 0) yield wanted;
     }
     this.#keepPair(pair);
+  }
+
+  /** Nothing here is ever cold. */
+  thaw(): Promise<void> {
+    return Promise.resolve();
   }
 
   async *list(prefix: string, folder = ""): AsyncIterable<string> {

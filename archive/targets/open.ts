@@ -1,6 +1,6 @@
 /** Targets from their settings. Opening one touches nothing, so it cannot fail. */
 
-import type { ArchiveEnv } from "../base/env.ts";
+import type { ArchiveEnv, WallClock } from "../base/env.ts";
 import type { TargetSettings } from "../policy/config.ts";
 import { isCold, type S3Settings, type TapeSettings } from "../policy/schema.ts";
 import { DirectoryTarget } from "./directory.ts";
@@ -15,7 +15,9 @@ interface Surroundings extends Pick<ArchiveEnv, "clock" | "monitor" | "random" |
 
 export function openTarget(name: string, settings: TargetSettings, env: Surroundings): Target {
   if ("drives" in settings) return openTapes(name, settings, env);
-  return "s3" in settings ? lazyS3(name, settings) : new DirectoryTarget(name, settings.directory);
+  return "s3" in settings
+    ? lazyS3(name, settings, env.clock)
+    : new DirectoryTarget(name, settings.directory);
 }
 
 export const openTapes = (name: string, settings: TapeSettings, env: Surroundings): TapeTarget =>
@@ -30,21 +32,23 @@ export const openTapes = (name: string, settings: TapeSettings, env: Surrounding
   });
 
 /** The SDK takes longer to load than many commands take to run. */
-function lazyS3(name: string, settings: S3Settings): Target {
+function lazyS3(name: string, settings: S3Settings, clock: WallClock): Target {
   let target: Target | undefined;
   const loaded = async (): Promise<Target> => {
     const { S3Target } = await import("./s3/bucket.ts");
-    return target ??= new S3Target(name, settings);
+    return target ??= new S3Target(name, settings, clock);
   };
   return {
     name,
     isCold: isCold(settings),
+    readCost: isCold(settings) ? "thaw" : "request",
     prepare: async () => (await loaded()).prepare(),
     store: async (key, source) => (await loaded()).store(key, source),
     sizeOf: async (key) => (await loaded()).sizeOf(key),
     async *read(key, options) {
       yield* (await loaded()).read(key, options);
     },
+    thaw: async (key) => (await loaded()).thaw(key),
     async *list(prefix) {
       yield* (await loaded()).list(prefix);
     },

@@ -1,25 +1,39 @@
 /** A bucket, or a prefix in one, as a target. */
 
-import type { TargetError } from "../../base/errors.ts";
+import type { WallClock } from "../../base/env.ts";
 import { isCold, type S3Settings } from "../../policy/schema.ts";
 import { DAY_MS } from "../../policy/units.ts";
 import { isKey } from "../../base/keys.ts";
 import { probeKey, proveTarget } from "../probe.ts";
-import { type ReadOptions, type Source, sourceOf, type Target } from "../../base/target.ts";
+import {
+  type ReadCost,
+  type ReadOptions,
+  type Source,
+  sourceOf,
+  type Target,
+} from "../../base/target.ts";
 import { Connection, except, isReply, type Patience } from "./connection.ts";
 import { Download } from "./download.ts";
+import { Thaws } from "./thaws.ts";
 import { PACKS, PART_BYTES, Upload } from "./upload.ts";
 
 export class S3Target implements Target {
   readonly isCold: boolean;
+  readonly readCost: ReadCost;
   readonly #connection: Connection;
-  /** What this process asked to thaw in the last day. */
-  readonly #thawed = new Map<string, { at: number; bytes: number }>();
+  readonly #thaws: Thaws;
   #sweptAt = 0;
 
-  constructor(readonly name: string, private readonly settings: S3Settings, patience?: Patience) {
+  constructor(
+    readonly name: string,
+    private readonly settings: S3Settings,
+    clock: WallClock,
+    patience?: Patience,
+  ) {
     this.isCold = isCold(settings);
-    this.#connection = new Connection(name, settings, patience);
+    this.readCost = this.isCold ? "thaw" : "request";
+    this.#connection = new Connection(name, settings, clock, patience);
+    this.#thaws = new Thaws(this.#connection);
   }
 
   async prepare(): Promise<void> {
@@ -92,47 +106,21 @@ export class S3Target implements Target {
   }
 
   async *read(key: string, { range }: ReadOptions = {}): AsyncIterable<Uint8Array> {
+    await this.#thaws.requireReadable(key);
     using download = new Download(this.#connection, key, range);
     try {
-      for (let chunk; (chunk = await download.next()) !== null;) yield chunk;
+      for (let chunk; (chunk = await download.next()) !== null;) {
+        this.#thaws.forget(key);
+        yield chunk;
+      }
     } catch (e) {
       // Whatever class was configured: the bucket's lifecycle rules move objects too.
-      throw isReply(e, "InvalidObjectState") ? await this.#thaw(key) : e;
+      throw isReply(e, "InvalidObjectState") ? await this.#thaws.refusal(key) : e;
     }
   }
 
-  async #thaw(key: string): Promise<TargetError> {
-    const connection = this.#connection, { thaw_for, thaw_tier: Tier } = this.settings;
-    const head = await connection.head(key);
-    if (!head?.Restore?.includes('ongoing-request="true"')) {
-      this.#chargeThawing(key, head?.ContentLength ?? 0);
-      // This class takes no time limit: its objects move back for good.
-      const Days = head?.StorageClass === "INTELLIGENT_TIERING"
-        ? undefined
-        : Math.ceil(thaw_for / DAY_MS);
-      const input = {
-        ...connection.object(key),
-        RestoreRequest: { Days, GlacierJobParameters: { Tier } },
-      };
-      await connection.request("thaw", key, (s3) => s3.restoreObject(input)).catch(
-        except("RestoreAlreadyInProgress"),
-      );
-    }
-    return connection.failure(`${key} is being thawed`, "thawing");
-  }
-
-  #chargeThawing(key: string, bytes: number): void {
-    const now = Date.now(), limit = this.settings.thaw_per_day;
-    if (limit === undefined) return;
-    let spent = 0;
-    for (const [other, request] of this.#thawed) {
-      if (other === key || request.at < now - DAY_MS) this.#thawed.delete(other);
-      else spent += request.bytes;
-    }
-    if (spent >= limit) {
-      throw this.#connection.failure(`${key} is cold, and thaw_per_day is used up`);
-    }
-    this.#thawed.set(key, { at: now, bytes });
+  thaw(key: string): Promise<void> {
+    return this.#thaws.order(key);
   }
 
   async *list(wanted: string): AsyncIterable<string> {

@@ -7,6 +7,7 @@
  */
 
 import { S3, type S3ClientConfig } from "@aws-sdk/client-s3";
+import type { WallClock } from "../../base/env.ts";
 import { TargetError, type TargetFailure } from "../../base/errors.ts";
 import type { S3Settings } from "../../policy/schema.ts";
 import { reasonOfCall } from "../disk_file.ts";
@@ -71,6 +72,7 @@ export class Connection implements Disposable {
   constructor(
     readonly name: string,
     readonly settings: S3Settings,
+    readonly clock: WallClock,
     private readonly patience = PATIENCE,
   ) {}
 

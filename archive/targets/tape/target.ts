@@ -27,6 +27,7 @@ const SAVE_PAUSE_MS = 300_000;
 export class TapeTarget implements Target, Tapes {
   readonly name: string;
   readonly isCold = false;
+  readonly readCost = "cartridge";
   readonly media: Tapes = this;
   readonly drives: number;
   readonly shelf: Shelf;
@@ -144,6 +145,11 @@ export class TapeTarget implements Target, Tapes {
         throw new TapeError(`cartridge ${barcode}: ${e.message}: check it and the drive`);
       }
     }
+  }
+
+  /** Nothing here is ever cold. */
+  thaw(): Promise<void> {
+    return Promise.resolve();
   }
 
   async *list(prefix: string): AsyncIterable<string> {

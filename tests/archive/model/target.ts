@@ -1,6 +1,6 @@
 /** A target in memory, with the faults of real ones. */
 
-import { TargetError } from "../../../archive/base/errors.ts";
+import { ColdError, TargetError } from "../../../archive/base/errors.ts";
 import type { Target } from "../../../archive/base/target.ts";
 import type { Step } from "./volume.ts";
 
@@ -24,6 +24,8 @@ export class ModelPlace {
   readonly objects = new Map<string, Uint8Array>();
   fault: typeof FAULTS[number] | null = null;
   isCold = false;
+  /** Packs that a lifecycle rule has made cold, whatever `isCold` says. */
+  readonly aged = new Set<string>();
   /** Cold objects that were asked for; true once they can be read. */
   readonly thawed = new Map<string, boolean>();
 
@@ -53,6 +55,7 @@ export function modelTarget(name: string, place: ModelPlace, step: Step): Target
   return {
     name,
     isCold: place.isCold,
+    readCost: place.isCold ? "thaw" : "request",
     prepare: async () => void await objects("prepare"),
     async store(key, source) {
       const bytes = new Uint8Array(source.size);
@@ -67,8 +70,10 @@ export function modelTarget(name: string, place: ModelPlace, step: Step): Target
     sizeOf: async (key) => (await get("size", key)).length,
     async *read(key, { range = { offset: 0, length: Infinity } } = {}) {
       let bytes = (await get("read", key)).subarray(range.offset, range.offset + range.length);
-      if (place.isCold && key.startsWith("packs/") && !place.thawed.get(key)) {
-        place.thawed.set(key, false);
+      if (
+        (place.isCold && key.startsWith("packs/") || place.aged.has(key)) && !place.thawed.get(key)
+      ) {
+        if (!place.thawed.has(key)) throw new ColdError([{ target: name, key }]);
         throw new TargetError(name, "thawing", `${key} is being thawed`);
       }
       if (place.fault === "misreads" && bytes.length > 0) bytes = spoilt(bytes);
@@ -77,6 +82,10 @@ export function modelTarget(name: string, place: ModelPlace, step: Step): Target
         yield chunk;
         chunk.fill(0xee);
       }
+    },
+    async thaw(key) {
+      await get("thaw", key);
+      if (!place.thawed.has(key)) place.thawed.set(key, false);
     },
     async *list(prefix) {
       yield* [...(await objects(`list ${prefix}`)).keys()].filter((k) => k.startsWith(prefix))

@@ -21,6 +21,13 @@ import { assertReads, keysOf, LARGE, SMALL, targetSuite } from "./suite.ts";
 const small = sourceOf(SMALL), large = sourceOf(LARGE);
 const unavailable = (message: RegExp) => ({ kind: "unavailable", message });
 
+/** Its time passes only in pauses. */
+const clock = {
+  ms: 0,
+  now: () => clock.ms,
+  sleep: (ms: number) => Promise.resolve(void (clock.ms += ms)),
+};
+
 function targetAt(
   { endpoint }: { endpoint: string },
   more = {},
@@ -28,7 +35,7 @@ function targetAt(
   name = "t",
 ): S3Target {
   const given = { s3: `${endpoint}/vault`, credentials_command: "echo KEYID:SECRET", ...more };
-  return new S3Target(name, v.parse(S3, given), { deadlineMs, pausesMs: [0, 0] });
+  return new S3Target(name, v.parse(S3, given), clock, { deadlineMs, pausesMs: [0, 0] });
 }
 
 function faultTest(
@@ -183,13 +190,36 @@ faultTest("cold packs are thawed once", { class: "GLACIER" }, async (server, col
   using target = targetAt(server, { thaw_per_day: "4K" });
   assert.ok(cold.isCold && !target.isCold);
   await assertReads(target, "label", SMALL);
+  await assert.rejects(assertReads(target, "packs/a", SMALL), { kind: "cold" });
+  assert.ok(!server.ops.includes("restore"));
   for (const reader of [target, target, cold]) {
+    await reader.thaw("packs/a");
     await assert.rejects(assertReads(reader, "packs/a", SMALL), { kind: "thawing" });
   }
-  await assert.rejects(assertReads(target, "packs/b", SMALL), unavailable(/thaw_per_day/));
+  await assert.rejects(target.thaw("packs/b"), unavailable(/thaw_per_day/));
   assert.equal(server.ops.filter((op) => op === "restore").length, 1);
   server.thaw();
+  await clock.sleep(1000);
   await assertReads(target, "packs/a", SMALL);
+});
+
+faultTest("polls go by pack, not by file", { class: "GLACIER" }, async (server, target) => {
+  await target.store("packs/a", small);
+  const readers = (kind: string) =>
+    Promise.all(Array.from({ length: 50 }, async () => {
+      await assert.rejects(assertReads(target, "packs/a", SMALL), { kind });
+    }));
+  await assert.rejects(assertReads(target, "packs/a", SMALL), { kind: "cold" });
+  server.ops.length = 0;
+  await readers("cold");
+  await Promise.all([1, 2, 3].map(() => target.thaw("packs/a")));
+  assert.deepEqual(server.ops.splice(0), ["restore"]);
+  await clock.sleep(3600_000);
+  for (let seconds = 0; seconds < 600; seconds += 30) {
+    await readers("thawing");
+    await clock.sleep(30_000);
+  }
+  assert.deepEqual(server.ops, ["HEAD", "HEAD"]);
 });
 
 faultTest("old uploads of packs are aborted, and no others", {}, async (server, target) => {
