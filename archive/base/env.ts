@@ -3,6 +3,7 @@
 import type { DatabaseSync } from "node:sqlite";
 import type { Random } from "../../fs/io/env.ts";
 import type { Volume } from "../../fs/live/volume.ts";
+import type { TimeZone } from "../policy/times.ts";
 import type { Monitor } from "./monitor.ts";
 import type { Policy } from "../policy/policy.ts";
 import type { Source, Target } from "./target.ts";
@@ -36,6 +37,8 @@ export interface ArchiveEnv {
   readonly targets: ReadonlyMap<string, Target>;
   readonly spool: Spool;
   readonly clock: WallClock;
+  /** For the times in messages. */
+  readonly zone: TimeZone;
   readonly random: Random;
   readonly monitor: Monitor;
   /** Ends long work between two steps, with a reason that is no `FsError`. */

@@ -5,6 +5,7 @@
 
 import { isTargetFailure } from "../base/errors.ts";
 import type { Target } from "../base/target.ts";
+import { timeText, type TimeZone } from "../policy/times.ts";
 import { POINTS } from "./documents.ts";
 import { encodeDocument, storeVerified } from "./objects.ts";
 
@@ -28,7 +29,7 @@ export async function markGap(target: Target, gap: Gap): Promise<void> {
   });
 }
 
-export function gapText({ from, to }: Gap): string {
-  const [first, last] = [from, to].map((time) => new Date(time).toJSON());
+export function gapText({ from, to }: Gap, zone: TimeZone): string {
+  const [first, last] = [from, to].map((time) => timeText(time, zone));
   return `the points ${from === 0 ? "before" : `between ${first} and`} ${last} were given up`;
 }

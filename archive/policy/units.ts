@@ -1,10 +1,9 @@
-/** Sizes, durations, shares and times as people write them. Null: the text is no such thing. */
+/** Sizes, durations and shares as people write them. Null: the text is no such thing. */
 
 const NUMBER = String.raw`\d+(?:\.\d+)?|\.\d+`;
 const SIZE = new RegExp(`^(${NUMBER})\\s*(?:([kmgtp])i?)?(?:b|bytes?)?$`);
 const SHARE = new RegExp(`^(${NUMBER})\\s*(%)?$`);
 const TERM = new RegExp(`(${NUMBER})\\s*([a-z]+)[\\s,]*`, "gi");
-const DATE = /^\d{4}-\d\d-\d\d(?:[t ]+(\d\d?:\d\d(?::\d\d(?:[.,]\d+)?)?))?\s*(z|utc|[+-][\d:]+)?$/;
 
 export const DAY_MS = 86_400_000;
 /** A capital M is none of them: to systemd it is a month, to others a minute. */
@@ -43,27 +42,4 @@ export function parseShare(text: string): number | null {
   const [, digits, percent] = SHARE.exec(text.trim()) ?? [], number = Number(digits);
   if (!(number <= 100) || (number === 1 && !percent)) return null;
   return percent || number > 1 ? number / 100 : number;
-}
-
-/** Milliseconds since 1970. A time without a zone is local. */
-export function parseTime(given: string, now: number): number | null {
-  const text = given.trim().toLowerCase();
-  if (text === "now") return now;
-  if (text === "yesterday") return now - DAY_MS;
-  if (/^(@\d{1,11}|\d{10})(\.\d+)?$/.test(text)) return Math.round(+text.replace("@", "") * 1000);
-  const ago = parseDuration(given.trim().replace(/^-|\s+ago$/i, ""));
-  if (ago !== null) return ago <= now ? now - ago : null;
-  const local = Temporal.Now.timeZoneId();
-  const today = Temporal.Instant.fromEpochMilliseconds(now).toZonedDateTimeISO(local).toPlainDate();
-  const dated = text.replace(/^(?=\d\d?:)/, "today ").replace(/^today/, `${today}`)
-    .replace(/^yesterday/, `${today.subtract({ days: 1 })}`);
-  const [all, time = "00:00", zone = local] = DATE.exec(dated) ?? [];
-  if (all === undefined) return null;
-  try {
-    return Temporal.PlainDateTime.from(`${all.slice(0, 10)}T${time.replace(/^\d:/, "0$&")}`)
-      .toZonedDateTime(zone === "z" ? "UTC" : zone).epochMilliseconds;
-  } catch (e) {
-    if (e instanceof RangeError) return null;
-    throw e;
-  }
 }

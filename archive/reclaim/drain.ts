@@ -18,6 +18,7 @@ import { readSegment } from "../catalog/objects.ts";
 import { readShelf, type Shelf, type Shelved } from "../catalog/shelf.ts";
 import { DamageError, isTargetFailure, survivable } from "../base/errors.ts";
 import { packOfKey } from "../pack/manifest.ts";
+import { timeText } from "../policy/times.ts";
 import { Condemned } from "../state/condemned.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
@@ -238,7 +239,7 @@ class Drain {
     if (this.keeps) return true;
     const until = stock.copies.on(name, pack.record) ? stock.paidUntil(pack, name, 0) : 0;
     if (until > agent.clock.now()) {
-      return this.#waits(pack, `it is copied, and paid for until ${new Date(until).toJSON()}`);
+      return this.#waits(pack, `it is copied, and paid for until ${timeText(until, agent.zone)}`);
     }
     // A drain that is repeated would put every record into the catalog again.
     if (stock.copies.belongs(name, pack.record!)) {

@@ -14,6 +14,7 @@ import { EINVAL } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { Copies } from "../data/copies.ts";
 import { type Agent, agentOf } from "../data/destinations.ts";
+import { timeText } from "../policy/times.ts";
 import { mendIncomplete } from "./verify.ts";
 import { Chain } from "../points/chain.ts";
 import { lacking } from "../points/heads.ts";
@@ -384,7 +385,8 @@ class Pass {
     const free = `if it is full, enlarge it or move other data off it, and ${again}`;
     if (wait.length === 0) return `no pack can go without that; ${free}`;
     const first = wait.reduce((time, { until }) => Math.min(time, until), Infinity);
-    return `a run after ${new Date(first).toJSON()} removes dead packs all the same; or, ${free}`;
+    const time = timeText(first, this.agent.zone);
+    return `a run after ${time} removes dead packs all the same; or, ${free}`;
   }
 
   alert(): void {

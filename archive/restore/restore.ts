@@ -4,6 +4,7 @@ import { EINVAL } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { gapText } from "../catalog/gaps.ts";
 import type { ArchiveEnv } from "../base/env.ts";
+import type { TimeZone } from "../policy/times.ts";
 import type { Archive } from "../state/home.ts";
 import { foreignSources } from "./adopt.ts";
 import { Builder } from "./builder.ts";
@@ -22,7 +23,11 @@ import { Workshop } from "./workshop.ts";
 const STEPS_PER_PAUSE = 4096;
 
 /** Returns the time of the newest point that was used. */
-async function planAll(planning: Planning, paths: readonly string[]): Promise<number | null> {
+async function planAll(
+  planning: Planning,
+  paths: readonly string[],
+  zone: TimeZone,
+): Promise<number | null> {
   const { inventory: { history }, plan, at, tell } = planning, used = new Set<Point>();
   for (const path of paths) {
     for (const point of await planPath(planning, path)) used.add(point);
@@ -37,7 +42,7 @@ async function planAll(planning: Planning, paths: readonly string[]): Promise<nu
   const gap = history.gaps.values().find(({ from, to }) =>
     at !== undefined && from < at && at < to && (time ?? 0) <= from
   );
-  if (gap !== undefined) damages.add(`${gapText(gap)}, and with them renames and deletions`);
+  if (gap !== undefined) damages.add(`${gapText(gap, zone)}, and with them renames and deletions`);
   for (const damage of damages) {
     if (damage !== null) {
       tell({ kind: "damage", path: null, message: `files may be missing or old: ${damage}` });
@@ -96,7 +101,11 @@ export async function restore(
   const sources = await findSources(env, request.from);
   using inventory = await Inventory.load(env, sources, tell);
   const plan = new Plan(inventory.tables);
-  const pointTime = await planAll({ inventory, plan, at: request.at, tell, pause }, paths);
+  const pointTime = await planAll(
+    { inventory, plan, at: request.at, tell, pause },
+    paths,
+    env.zone,
+  );
   env.monitor.expected = plan.amount;
 
   const archive = request.dryRun || plan.typeAt("") === null ? null : await attach(env, sources);

@@ -72,7 +72,9 @@ export async function versionsOf(
   const times = versions.flatMap(({ time, until }) => [time, until ?? Infinity]);
   for (const gap of inventory.history.gaps.values()) {
     if (!times.some((time) => gap.from < time && time <= gap.to)) continue;
-    const message = `${gapText(gap)}: what changed then is listed too late, or not at all`;
+    const message = `${
+      gapText(gap, env.zone)
+    }: what changed then is listed too late, or not at all`;
     tell({ kind: "note", path: null, message });
   }
   return versions;

@@ -1,7 +1,9 @@
 /** `scoutfs archive versions`, `restore` and `adopt`. */
 
 import { suggestion } from "../../archive/policy/document.ts";
-import { parseTime } from "../../archive/policy/units.ts";
+import { parseTime } from "../../archive/policy/times.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { localOffset } from "../../fs/sys/time_zone.ts";
 import { adopt } from "../../archive/restore/adopt.ts";
 import { restore } from "../../archive/restore/restore.ts";
 import type { Tell, Version } from "../../archive/restore/results.ts";
@@ -20,7 +22,7 @@ interface RestoreOptions extends DryRun {
   readonly from?: string;
 }
 
-const TIME_WIDTH = 26;
+const TIME_WIDTH = 31;
 
 /** Notes and problems. */
 const warner = (report: Report, env: HostEnv): Tell => ({ kind, path, message }) => {
@@ -41,14 +43,16 @@ export async function versions(report: Report, path: string): Promise<void> {
   if (found.length === 0) return report.problem(`${path}: not in the archive`);
   report.result(null, row(["FROM (for restore --at)", "UNTIL", "MODIFIED"], "BYTES", "TYPE"));
   for (const version of found) {
-    report.result({ at: timeText(version.time), ...version }, versionRow(version));
+    report.result({ at: new Date(version.time).toJSON(), ...version }, versionRow(version));
   }
 }
 
 function timeOf(text: string): number {
-  const time = parseTime(text, Date.now());
-  if (time !== null) return time;
-  throw new UsageError(`--at: '${text}' is not a time such as "2026-03-01 14:00" or "2h ago"`);
+  try {
+    return parseTime(text, Date.now(), localOffset);
+  } catch (e) {
+    throw e instanceof FsError ? new UsageError(`--at: ${e.message}`) : e;
+  }
 }
 
 export async function restorePaths(
@@ -67,6 +71,7 @@ export async function restorePaths(
   const to = options.to === undefined
     ? undefined
     : volumePath(env, options.to, { orFromRoot: false });
+  if (at !== undefined) report.result(null, `going back to ${timeText(at)}`);
   if (!dryRun) report.showProgress("restored");
   const result = await restore(env, { paths, all, at, to, from, dryRun }, (event) => {
     if (event.kind === "restored" && !dryRun) return;
@@ -82,7 +87,7 @@ export async function restorePaths(
   if (pointTime !== null) parts[0] += ` as of ${timeText(pointTime)}`;
   if (present > 0) parts.push(`${present} already there`);
   if (problems > 0) parts.push(counted(problems, "problem"));
-  report.result({ kind: "summary", ...result }, parts.join(", "));
+  report.result({ kind: "summary", at: at ?? null, ...result }, parts.join(", "));
   if (result.needsAdopt && !dryRun) {
     report.note(
       "the targets are only read: if this volume replaces the old one, run `scoutfs archive adopt`",

@@ -15,6 +15,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import { type MountedVolume, openMountedVolume } from "../../fs/live/mounted_volume.ts";
 import { returnLargeBuffers } from "../../fs/sys/allocator.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
+import { localOffset } from "../../fs/sys/time_zone.ts";
 import { runtimePath } from "../../fs/sys/paths.ts";
 import { runtimeDir } from "../mount/paths.ts";
 import type { Report } from "./report.ts";
@@ -104,6 +105,7 @@ export async function openEnv(
       ]),
     ),
     ...around,
+    zone: localOffset,
     signal,
     [Symbol.asyncDispose]: () => opened.disposeAsync(),
   };

@@ -1,5 +1,7 @@
 /** Amounts and times for people, and the text of the progress line. */
 
+import { timeText as timeTextIn } from "../../archive/policy/times.ts";
+import { localOffset } from "../../fs/sys/time_zone.ts";
 import type { Amount } from "../../archive/base/monitor.ts";
 import { formatSize } from "../terminal/sizes.ts";
 
@@ -9,9 +11,9 @@ export const counted = (count: number, one: string, many = `${one}s`): string =>
 export const amountText = ({ files, bytes }: Amount, noun = "file"): string =>
   `${counted(files, noun)} (${formatSize(bytes, " ")})`;
 
-/** With its milliseconds, so that `restore --at` finds the same point. */
+/** Local, with its offset and milliseconds, so that `restore --at` finds the same point. */
 export const timeText = (ms: number | null): string | null =>
-  ms === null ? null : new Date(ms).toJSON();
+  ms === null ? null : timeTextIn(ms, localOffset);
 
 export function durationText(ms: number): string {
   const seconds = Math.max(0, ms / 1000);

@@ -2,6 +2,7 @@
 
 import { DatabaseSync } from "node:sqlite";
 import { setImmediate } from "node:timers";
+import { UTC } from "../../../archive/policy/times.ts";
 import { ENOSPC } from "../../../format/errno.ts";
 import { type ArchiveEnv, newId, type Spool, type SpoolFile } from "../../../archive/base/env.ts";
 import { SpoolError } from "../../../archive/base/errors.ts";
@@ -90,6 +91,7 @@ export class Site {
         now: () => this.now,
         sleep: (ms) => this.sleep(ms).then(() => signal.throwIfAborted()),
       },
+      zone: UTC,
       random: this.random,
       monitor: new Monitor((line) => void this.log.push(line)),
       signal,

@@ -5,13 +5,7 @@ import { Buffer } from "node:buffer";
 import { parseConfig } from "../../../archive/policy/config.ts";
 import { globMatcher } from "../../../archive/policy/globs.ts";
 import { judge } from "../../../archive/policy/policy.ts";
-import {
-  DAY_MS,
-  parseBytes,
-  parseDuration,
-  parseShare,
-  parseTime,
-} from "../../../archive/policy/units.ts";
+import { DAY_MS, parseBytes, parseDuration, parseShare } from "../../../archive/policy/units.ts";
 
 const parse = (text: string, encoding: "utf8" | "utf16le" = "utf8") =>
   parseConfig("f", Buffer.from(text, encoding), (name) => name === "www" ? 33 : null);
@@ -127,7 +121,7 @@ Deno.test("globs match dot files and any bytes", () => {
   }
 });
 
-Deno.test("sizes, durations, shares and times as people write them", () => {
+Deno.test("sizes, durations and shares as people write them", () => {
   const all = (read: (text: string) => number | null, texts: string, value: number | null) =>
     texts.split("|").forEach((text) => assert.equal(read(text), value, text));
   all(parseBytes, "1.5M|1.5 MiB|1536kb|1.5Mi| 1572864 bytes", 1572864);
@@ -136,11 +130,6 @@ Deno.test("sizes, durations, shares and times as people write them", () => {
   all(parseDuration, "|5|3M|-1s|1h30|1,5h|2 moons", null);
   all(parseShare, "85%|85 %|85|0.85", 0.85);
   all(parseShare, "|101%|1|-5%", null);
-  const then = Date.UTC(2026, 2, 1, 9), time = (text: string) => parseTime(text, then + DAY_MS);
-  all(time, "2026-03-01T09:00:00.000Z|2026-03-01 9:00 UTC|2026-03-01 10:00:00 +0100", then);
-  all(time, `yesterday|1d|24 hours ago|@${then / 1000}`, then);
-  all(time, "2026-03-01|2026-03-01 00:00", new Date(2026, 2, 1).getTime());
-  all(time, "|soon|2026-02-30|25:00|03/01/2026|5", null);
 });
 
 Deno.test("rates and `never` are taken as the manual writes them", () => {
