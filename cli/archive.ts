@@ -52,6 +52,7 @@ function fileCommands(c: Command, perform: Perform): void {
   const files = () => import("./archive/files.ts"), user = () => import("./archive/user.ts");
   c.command("status").description("Show the state of the archive, or of files")
     .argument("[path...]").option(RECURSIVE[0], "the default: take all files below directories")
+    .addHelpText("after", "\nExit status without paths: 0 all is well, 1 warning, 2 critical.")
     .action((paths) =>
       perform(
         async (r) => (await import("./archive/status.ts")).status(r, paths),

@@ -120,3 +120,6 @@ export class BatchWriter extends Packed {
     return this.u32(list).u64(major).u64(minor);
   }
 }
+
+/** An index of WALK_INODES that only our mounts have: data_seq as it was last committed. */
+export const WALK_COMMITTED_DATA_SEQ = 0x81;

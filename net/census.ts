@@ -22,6 +22,7 @@ import {
   SmallBlocks,
 } from "./quorum/blocks.ts";
 import { findLeader, type Leader } from "./quorum/leader.ts";
+import { metaPolicy } from "./store/reserve.ts";
 import { exactly } from "./store/transaction.ts";
 
 /** A server rewrites these blocks while they are read. */
@@ -35,6 +36,8 @@ export interface Census {
   readonly mounts: readonly { readonly rid: bigint; readonly addr: number }[];
   readonly finalizedLogTrees: number;
   readonly isMerging: boolean;
+  /** Blocks of the metadata device without the reserve. */
+  readonly meta: { readonly total: number; readonly free: number };
 }
 
 /** Throws FsError. */
@@ -73,7 +76,14 @@ function read(blocks: SmallBlocks, cache: BlockCache, own: OwnSlot | null): Cens
     ).filter(Boolean).length,
     isMerging: items(sb.logMerge, (key) => key.zone).includes(ZONE_LOG_MERGE_STATUS),
   };
+  const { reserved } = metaPolicy(sb.totalMetaBlocks, ofSuper.mounts.length);
+  // As `reservedMetaBlocks` of fs/ops/statfs.ts counts, but for the blocks that were just freed.
+  const spare = (tree: number) => Math.max(0, sb.metaAlloc(tree).totalLen - reserved);
+  const meta = {
+    total: Math.max(0, sb.totalMetaBlocks - 2 * reserved),
+    free: Math.max(0, spare(0) + spare(1) - (reserved >> 1)),
+  };
   // These reads take the buffer of `sb`.
   const slots = presentSlots(addrs).map((nr) => ({ ...blocks.readSlot(nr), addr: addrs[nr]! }));
-  return { ...ofSuper, slots, leader: findLeader(blocks, fmtVers, own) };
+  return { ...ofSuper, meta, slots, leader: findLeader(blocks, fmtVers, own) };
 }

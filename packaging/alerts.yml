@@ -37,42 +37,43 @@ groups:
         annotations:
           summary: "{{ $labels.mountpoint }}: {{ $value }} requests wait"
   # The agent, scraped as the job "scoutfs-archive": docs/archive-config.md, Metrics.
+  # The label `reason` is the id of the reason that `scoutfs archive status --json` gives.
   - name: scoutfs-archive
     rules:
       - alert: ScoutfsArchiveAgentGone
         expr: up{job="scoutfs-archive"} == 0
         for: 2m
-        labels: { severity: critical }
+        labels: { severity: critical, reason: no_agent }
         annotations:
           summary: "The archive agent on {{ $labels.instance }} does not answer: readers of offline files wait"
       # Needs one mount point for a volume on all of its nodes.
       - alert: ScoutfsArchiveNoKeeper
         expr: max by (mountpoint) (scoutfs_archive_keeper) == 0
         for: 5m
-        labels: { severity: critical }
+        labels: { severity: critical, reason: no_keeper }
         annotations:
           summary: "{{ $labels.mountpoint }}: no agent is the keeper: nothing is copied or released"
       - alert: ScoutfsArchiveFailing
         expr: scoutfs_archive_alert > 0
         for: 5m
-        labels: { severity: warning }
+        labels: { severity: warning, reason: agent_alert }
         annotations:
           summary: "{{ $labels.mountpoint }}: {{ $labels.subject }} fails; see the agent's log"
       - alert: ScoutfsArchiveBehind
         expr: scoutfs_archive_oldest_uncopied_seconds > 2 * scoutfs_archive_settle_seconds + 3600
         for: 10m
-        labels: { severity: warning }
+        labels: { severity: warning, reason: behind }
         annotations:
-          summary: "{{ $labels.mountpoint }}: a file has had no copy for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.mountpoint }}: a change has had no copy for {{ $value | humanizeDuration }}"
       - alert: ScoutfsArchiveReaderWaits
         expr: scoutfs_archive_oldest_waiter_seconds > 600
-        labels: { severity: warning }
+        labels: { severity: warning, reason: reader_waits }
         annotations:
           summary: "{{ $labels.mountpoint }}: a program has waited for offline data for {{ $value | humanizeDuration }}"
       - alert: ScoutfsArchiveCatalogOld
         expr: scoutfs_archive_catalog_age_seconds > 2 * scoutfs_archive_catalog_every_seconds + 1800
         for: 10m
-        labels: { severity: critical }
+        labels: { severity: critical, reason: catalog_old }
         annotations:
           summary: "{{ $labels.mountpoint }}: the newest catalog point is {{ $value | humanizeDuration }} old"
       - alert: ScoutfsArchiveBadCopy
@@ -80,3 +81,72 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.mountpoint }}: a copy is damaged or a file could not be staged; run scoutfs archive verify"
+      - alert: ScoutfsArchiveOfflineWithoutCopy
+        expr: scoutfs_archive_problem{reason="offline_without_copy"} > 0
+        labels: { severity: critical, reason: offline_without_copy }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: offline files have no good copy; run scoutfs archive status"
+      - alert: ScoutfsArchiveMetadataFull
+        expr: scoutfs_archive_problem{reason="metadata_full"} > 0
+        labels: { severity: critical, reason: metadata_full }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: the metadata device is full: nothing is copied; run scoutfs archive status"
+      - alert: ScoutfsArchiveReadersIgnored
+        expr: scoutfs_archive_problem{reason="readers_ignored"} > 0
+        for: 5m
+        labels: { severity: critical, reason: readers_ignored }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: programs wait, and no agent serves them; run scoutfs archive status"
+      - alert: ScoutfsArchiveAgentUnknown
+        expr: scoutfs_archive_problem{reason="agent_unknown"} > 0
+        for: 5m
+        labels: { severity: warning, reason: agent_unknown }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: an agent cannot tell its alerts; run scoutfs archive status"
+      - alert: ScoutfsArchiveTargetFailing
+        expr: scoutfs_archive_problem{reason="target_failing"} > 0
+        for: 5m
+        labels: { severity: warning, reason: target_failing }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: a target fails; run scoutfs archive status"
+      - alert: ScoutfsArchiveCopyFailing
+        expr: scoutfs_archive_problem{reason="copy_failing"} > 0
+        for: 5m
+        labels: { severity: warning, reason: copy_failing }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: files cannot be copied; run scoutfs archive status"
+      - alert: ScoutfsArchiveTooFewCopies
+        expr: scoutfs_archive_problem{reason="too_few_copies"} > 0
+        for: 30m
+        labels: { severity: warning, reason: too_few_copies }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: copies of files are bad or missing; run scoutfs archive status"
+      - alert: ScoutfsArchiveCatalogDamaged
+        expr: scoutfs_archive_problem{reason="catalog_damaged"} > 0
+        labels: { severity: warning, reason: catalog_damaged }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: a restore point cannot be read; run scoutfs archive status"
+      - alert: ScoutfsArchiveMetadataLow
+        expr: scoutfs_archive_problem{reason="metadata_low"} > 0
+        for: 10m
+        labels: { severity: warning, reason: metadata_low }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: the metadata device is almost full; run scoutfs archive status"
+      - alert: ScoutfsArchiveDataFull
+        expr: scoutfs_archive_problem{reason="data_full"} > 0
+        for: 10m
+        labels: { severity: warning, reason: data_full }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: releasing does not keep up with the data device; run scoutfs archive status"
+      - alert: ScoutfsArchiveClock
+        expr: scoutfs_archive_problem{reason="clock"} > 0
+        for: 5m
+        labels: { severity: warning, reason: clock }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: the clock has jumped: nothing is reclaimed; run scoutfs archive status"
+      - alert: ScoutfsArchiveUnchecked
+        expr: scoutfs_archive_problem{reason="unchecked"} > 0
+        for: 60m
+        labels: { severity: warning, reason: unchecked }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: not all offline files were checked for a copy; run scoutfs archive status"

@@ -15,8 +15,10 @@ import { catchUp, copyPass, copyQueued } from "../copy/copy_pass.ts";
 import { type Agent, agentOf, tendTapes } from "../data/destinations.ts";
 import { releasePass } from "../data/release.ts";
 import { Stager } from "../data/stager.ts";
+import { keepJudging } from "./judging.ts";
+import type { ArchiveVerdict } from "./verdict.ts";
 import { keep } from "./keeper.ts";
-import { attempt, CHORES_MS, mend, point, repeat, watchPoints } from "./steps.ts";
+import { attempt, CHORES_MS, mend, point, repeat, watchOffline, watchPoints } from "./steps.ts";
 
 /** A mover whose targets or spool fail leaves the jobs to the others for so long. */
 const MOVER_REST_MS = 60_000;
@@ -44,6 +46,7 @@ export async function runOnce(archive: Archive): Promise<{ hasUnsettled: boolean
     await point(agent);
   }
   await watchPoints(agent);
+  await watchOffline(agent);
   await agent.volume.sync();
   await tendTapes(agent, { now: true });
   return { hasUnsettled };
@@ -52,6 +55,8 @@ export async function runOnce(archive: Archive): Promise<{ hasUnsettled: boolean
 export interface AgentOptions extends Partial<Identity> {
   /** Called when this agent becomes the keeper, and when its work as one has ended. */
   readonly onKeeping?: (isKeeper: boolean) => void;
+  /** Gets the verdict of `status` about once a minute; null while that is left to the keeper. */
+  readonly onVerdict?: (verdict: ArchiveVerdict | null) => void;
 }
 
 /** Runs until the archive's signal aborts or its mount is lost, and throws that. */
@@ -67,6 +72,8 @@ export async function runAgent(archive: Archive, options: AgentOptions = {}): Pr
     keepWhenDue(agent, member, stager, options),
     ...stageOnly ? [] : [takeJobs(agent, member)],
   ];
+  const { onVerdict } = options;
+  if (onVerdict) loops.push(keepJudging(agent, host, () => member.term !== null, onVerdict));
   await Promise.all(loops.map((loop) => loop.catch((e: unknown) => stop.abort(e))));
   throw agent.signal.reason;
 }

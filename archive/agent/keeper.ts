@@ -18,6 +18,7 @@ import {
   mend,
   point,
   repeat,
+  watchOffline,
   watchPoints,
 } from "./steps.ts";
 
@@ -76,6 +77,7 @@ class Keeper {
       repeat(agent, (took) => CHORES_MS + rest(took), () => mend(agent)),
       repeat(agent, () => CHORES_MS, requests),
       repeat(agent, () => CHORES_MS, () => watchPoints(agent)),
+      repeat(agent, () => CHORES_MS, () => watchOffline(agent)),
       repeat(
         agent,
         () => CHORES_MS,

@@ -1,40 +1,59 @@
-/** How the archive and single files stand, read from the volume and the targets: no agent is asked. */
+/** How the archive and single files stand, read from the volume and the targets. Nothing is written. */
 
 import { FsError } from "../../fs/io/errors.ts";
 import type { Position } from "../../fs/live/volume.ts";
 import { newestPointTime } from "../points/point.ts";
 import { survivable } from "../base/errors.ts";
-import { type AgentStatus, runningAgents } from "../nodes/roster.ts";
+import { type AgentStatus, hasMuteAgent, runningAgents } from "../nodes/roster.ts";
+import { TOLD_WAIT_MS } from "../nodes/member.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { type Health, healthOf } from "../reclaim/health.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
 import { recordOf } from "../state/pack_records.ts";
-import { FOREVER, INCOMPLETE, TO_COPY, TO_STAGE } from "../state/queues.ts";
+import { CHANGED, FOREVER, INCOMPLETE, TO_COPY, TO_STAGE } from "../state/queues.ts";
 import { stampForStaging } from "../state/stamp.ts";
 import { ElsewhereTarget } from "../base/elsewhere.ts";
 import { Copies } from "../data/copies.ts";
+import { changedSince, lastLook } from "../copy/ages.ts";
 import { copyCursor } from "../copy/cursor.ts";
-import { type Failure, failureOf, uncopiedSince } from "../data/retries.ts";
+import { type Failure, failureOf } from "../data/retries.ts";
 import { nameOf, type Subject, survey, surveyTrees } from "../data/survey.ts";
+import { type OfflineStatus, offlineStatus } from "./offline.ts";
 
 /** Entries of an index that are looked at, and files that are named. */
 const MAX_COUNTED = 100_000;
 const MAX_NAMED = 100;
+/** For so long `status` waits to see whether an agent serves this node's readers. */
+const PATIENCE_MS = 2 * TOLD_WAIT_MS, POLL_MS = 200;
 const WORST_FIRST: readonly CopyState[] = ["bad", "missing", "unread", "verified"];
 
 /** Times are milliseconds since 1970. */
 export interface ArchiveStatus extends Health {
   readonly archive: string;
+  /** When this was read. */
+  readonly time: number;
+  /** The settings that ages and `space` are judged by. */
+  readonly settings: { settleMs: number; catalogEveryMs: number; releaseAbove: number };
   readonly agents: AgentStatus[];
+  /** An agent runs that cannot write its entry, so `agents` may be wrong. */
+  readonly hasMuteAgent: boolean;
+  /** Bytes of the data device, and those of the metadata device without its reserve. */
   readonly space: { total: number; free: number };
+  readonly metaSpace: { total: number; free: number };
+  readonly offline: OfflineStatus;
   /** `host`: the one that uses it, if that is not this one. */
   readonly targets: { name: string; problem: string | null; host?: string }[];
-  /** Files that lack a copy. `isPartial`: there may be more than were counted. */
+  /**
+   * Files that lack a copy. No change without a copy was made before `oldest`. `isPartial`: there may
+   * be more than were counted.
+   */
   readonly backlog: { files: number; bytes: number; oldest: number | null; isPartial: boolean };
   readonly failures: (Failure & { path: string })[];
   /** Files that programs on this node wait for. */
   readonly waiters: string[];
+  /** No agent has taken note of them. */
+  readonly areWaitersIgnored: boolean;
   readonly stageRequests: number;
   readonly incompletePacks: number;
   /** They are on all of their targets, and were not read back since a restore. */
@@ -76,28 +95,49 @@ async function visit(
 
 async function uncopied(archive: Archive): Promise<Pick<ArchiveStatus, "backlog" | "failures">> {
   const { volume } = archive, copies = await Copies.of(archive), counted = new Set<number>();
-  const failures: ArchiveStatus["failures"] = [];
+  const failures: ArchiveStatus["failures"] = [], look = await lastLook(archive);
   let bytes = 0, oldest: number | null = null;
   const count = async (file: Subject) => {
     const { info } = file, failure = failureOf(info);
     if (counted.has(info.ino) || !await copies.needsPacking(file)) return;
     counted.add(info.ino);
     bytes += info.size;
-    oldest = Math.min(oldest ?? Infinity, uncopiedSince(info));
+    oldest = Math.min(oldest ?? Infinity, changedSince(info, look));
     if (failure && failures.length < MAX_NAMED) failures.push({ path: nameOf(file), ...failure });
   };
+  const cursor = await copyCursor(archive);
   const stops = [
     await visit(archive, TO_COPY.walk(volume, FOREVER), count),
-    await visit(archive, volume.walk("data_seq", await copyCursor(archive), FOREVER), count),
+    await visit(archive, volume.walk("committed_data_seq", cursor, FOREVER), count),
+    await visit(archive, CHANGED.walk(volume, FOREVER), count),
   ];
+  if (stops.includes(true)) oldest = Math.min(oldest ?? Infinity, look.at);
   return {
     backlog: { files: counted.size, bytes, oldest, isPartial: stops.includes(true) },
     failures,
   };
 }
 
-export async function archiveStatus(archive: Archive): Promise<ArchiveStatus> {
-  const { volume } = archive;
+/**
+ * Whether a program on this node keeps waiting while no agent tells of a waiter. That finds a node
+ * without an agent, and an agent that hangs.
+ */
+async function areWaitersIgnored(archive: Archive, host: string | undefined): Promise<boolean> {
+  const { volume, clock } = archive;
+  let waiting = new Set((await volume.waiters()).map(({ ino }) => ino));
+  for (let waited = 0; waiting.size > 0; waited += POLL_MS) {
+    const agents = (await runningAgents(archive)).filter((a) => a.host === (host ?? a.host));
+    if (agents.some(({ alerts, waitingSince }) => alerts === null || waitingSince !== null)) break;
+    if (waited >= PATIENCE_MS) return true;
+    await clock.sleep(POLL_MS);
+    waiting = waiting.intersection(new Set((await volume.waiters()).map(({ ino }) => ino)));
+  }
+  return false;
+}
+
+/** `host`: this one's name, by which its agent is known among those of other nodes. */
+export async function archiveStatus(archive: Archive, host?: string): Promise<ArchiveStatus> {
+  const { volume, policy } = archive;
   await volume.sync();
   const targets = await Promise.all(
     archive.targets.entries().map(async ([name, target]) => {
@@ -116,10 +156,21 @@ export async function archiveStatus(archive: Archive): Promise<ArchiveStatus> {
     if (record === null || !names.filter(lacks).every(isUnread)) incompletePacks++;
     else if (names.some(isUnread)) unreadPacks++;
   });
+  const records = await Array.fromAsync(copies.records.all());
   return {
     archive: archive.id,
+    time: archive.clock.now(),
+    settings: {
+      settleMs: policy.settleMs,
+      catalogEveryMs: policy.catalog.everyMs,
+      releaseAbove: policy.release.above,
+    },
+    areWaitersIgnored: await areWaitersIgnored(archive, host),
     agents: await runningAgents(archive),
+    hasMuteAgent: await hasMuteAgent(archive),
     space: await volume.dataSpace(),
+    metaSpace: await volume.metaSpace(),
+    offline: await offlineStatus(archive, copies, records),
     targets,
     ...await uncopied(archive),
     waiters: (await survey(archive, await volume.waiters())).files.map(nameOf),
@@ -127,7 +178,7 @@ export async function archiveStatus(archive: Archive): Promise<ArchiveStatus> {
     incompletePacks,
     unreadPacks,
     newestPoint: await newestPointTime(archive),
-    ...await healthOf(archive),
+    ...await healthOf(archive, copies, records),
   };
 }
 

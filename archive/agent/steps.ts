@@ -6,6 +6,7 @@ import { watchCatalog } from "../reclaim/mend_catalog.ts";
 import type { Archive } from "../state/home.ts";
 import { type Agent } from "../data/destinations.ts";
 import { requeueChanged } from "../copy/requeue.ts";
+import { queueUnstamped } from "./offline.ts";
 import { mendIncomplete } from "../reclaim/verify.ts";
 
 const TICK_MS = 250;
@@ -40,6 +41,9 @@ export const point = (agent: Agent): Promise<unknown> =>
     "writing the catalog",
     () => writePoint(agent, { onInodes: requeueChanged(agent) }),
   );
+
+export const watchOffline = (agent: Agent): Promise<unknown> =>
+  attempt(agent, "checking offline files", () => queueUnstamped(agent));
 
 export const watchPoints = (agent: Agent): Promise<unknown> =>
   attempt(agent, "repairing the catalog", () => watchCatalog(agent));

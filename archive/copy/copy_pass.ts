@@ -12,6 +12,7 @@ import type { Member } from "../nodes/member.ts";
 import type { Archive } from "../state/home.ts";
 import { describeOne, millisecondsOf } from "../state/inodes.ts";
 import { FOREVER, isBefore, TO_COPY } from "../state/queues.ts";
+import { noteChanges, oldestNote } from "./ages.ts";
 import { Copier } from "./copier.ts";
 import { Copies } from "../data/copies.ts";
 import { copyCursor, Cursor, judgedUpTo } from "./cursor.ts";
@@ -169,7 +170,7 @@ async function copyChanged(agent: Agent, settleMs: number, team?: Team): Promise
   const { volume, monitor } = agent, committedSeq = await volume.committedSeq();
   await using cursor = new Cursor(agent, await copyCursor(agent));
   await using copier = new Copier(agent, logFailure(agent), team?.hasGrown);
-  const { packs } = copier;
+  const { packs } = copier, noted = await oldestNote(agent);
   let unsettled: Subject[] = [], oldest: number | null = null, trouble: string | null = null;
   const walk = shared(agent, volume.walk("data_seq", cursor.saved, committedSeq), settleMs, team);
   const look = (entries: Position[]) =>
@@ -178,7 +179,8 @@ async function copyChanged(agent: Agent, settleMs: number, team?: Team): Promise
     await notePlaces(agent, above);
     const { files: needy, copies } = await needyOf(agent, files, committedSeq);
     if (needy.length > 0 && (oldest === null || !cursor.isHeld)) {
-      monitor.since.oldestUncopied = oldest = oldestOf(needy);
+      oldest = oldestOf(needy);
+      monitor.since.oldestUncopied = Math.min(oldest!, noted ?? Infinity);
     }
     // It cannot be queued either: the next pass comes by again.
     if (broken) trouble ??= `cannot copy inode ${broken.ino}: ${broken.error.message}`;
@@ -197,7 +199,9 @@ async function copyChanged(agent: Agent, settleMs: number, team?: Team): Promise
   if (trouble === null) monitor.clear("reading inodes");
   else monitor.raise("reading inodes", trouble);
   if (!cursor.isHeld) oldest = oldestOf(unsettled);
-  monitor.since.oldestUncopied = oldest;
+  await noteChanges(agent);
+  const times = [oldest, await oldestNote(agent)].filter((time) => time !== null);
+  monitor.since.oldestUncopied = times.length > 0 ? Math.min(...times) : null;
   return unsettled.length > 0;
 }
 

@@ -16,7 +16,7 @@ import { SpoolError } from "../base/errors.ts";
 import { PACK_FORMAT } from "../pack/manifest.ts";
 import { MAX_PIECE_BYTES, PackWriter } from "../pack/writer.ts";
 import { PackRecords } from "../state/pack_records.ts";
-import { isBefore, RELEASABLE, START } from "../state/queues.ts";
+import { CHANGED, isBefore, RELEASABLE, START } from "../state/queues.ts";
 import { type Stamp, stamping } from "../state/stamp.ts";
 import type { Agent } from "../data/destinations.ts";
 import { retryNames } from "../data/retries.ts";
@@ -270,6 +270,6 @@ function changeOf({ outcome, stamp, had, lastUse }: Packed): InodeChange {
   return {
     ino: outcome.ino,
     set: lastUse === null ? set : [...set, RELEASABLE.entry(lastUse)],
-    remove: [...remove, ...retryNames(had)],
+    remove: [...remove, ...retryNames(had), ...had.filter((name) => CHANGED.isEntry(name))],
   };
 }

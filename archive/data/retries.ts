@@ -7,7 +7,7 @@ import { TO_COPY } from "../state/queues.ts";
 import { newestStamp } from "../state/stamp.ts";
 
 const FAILURE = `${PREFIX}failure`;
-const LEAST_PAUSE_MS = 60_000;
+export const LEAST_PAUSE_MS = 60_000;
 export const MAX_PAUSE_MS = 6 * 3_600_000;
 
 export interface Failure {
@@ -20,7 +20,10 @@ export const failureOf = ({ xattrs }: InodeInfo): Failure | null =>
 
 /** Of a file that needs a copy. Not ctime where it never had one: it may be one that never rests. */
 export const uncopiedSince = (info: InodeInfo): number =>
-  failureOf(info)?.since ?? millisecondsOf(newestStamp(info.xattrs) ? info.ctime : info.crtime);
+  Math.min(
+    failureOf(info)?.since ?? Infinity,
+    millisecondsOf(newestStamp(info.xattrs) ? info.ctime : info.crtime),
+  );
 
 /** Those of a file's attributes that go when it needs no further try. */
 export const retryNames = (names: readonly string[]): string[] =>

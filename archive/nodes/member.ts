@@ -10,11 +10,13 @@
 
 import { EVERYWHERE } from "../../fs/live/volume.ts";
 import { newId } from "../base/env.ts";
+import { survivable } from "../base/errors.ts";
 import type { Archive } from "../state/home.ts";
 import { latestTerm, takeTermAfter, type Term } from "../state/term.ts";
 import {
   type Entry,
   holdLock,
+  holdMuteLock,
   lifeOf,
   owesBeats,
   readRoster,
@@ -25,6 +27,12 @@ import {
 /** Between two calls of `look`. */
 export const LOOK_MS = 500;
 const BEATS_PER_TAKEOVER = 4;
+/** An entry tells of a wait that has lasted so long. Shorter ones would have it written all the time. */
+export const TOLD_WAIT_MS = 3000;
+/** The entry follows the time of the oldest waiter, and the words of alerts, in steps of this size. */
+const STEP_MS = 10_000;
+/** All agents read all entries, so these are kept small. */
+const MAX_ALERTS = 8, MAX_ALERT_CHARS = 300;
 
 export interface Identity {
   readonly host: string;
@@ -45,6 +53,7 @@ export class Member implements AsyncDisposable {
   term: Term | null = null;
   hasJobs = false;
   #lock: AsyncDisposable | null = null;
+  #muteLock: AsyncDisposable | null = null;
   #beat = 0;
   #sinceBeatMs = 0;
   #keeperlessMs = 0;
@@ -61,6 +70,18 @@ export class Member implements AsyncDisposable {
 
   /** `isReady`: nothing of an earlier term is still at work. */
   async look(isReady: boolean): Promise<void> {
+    try {
+      await this.#look(isReady);
+    } catch (e) {
+      survivable(e);
+      this.#muteLock ??= await holdMuteLock(this.archive);
+      throw e;
+    }
+    await this.#muteLock?.[Symbol.asyncDispose]();
+    this.#muteLock = null;
+  }
+
+  async #look(isReady: boolean): Promise<void> {
     const { archive } = this;
     this.#lock ??= await holdLock(archive, this.id);
     // In this order: an agent names a term in its entry before it takes it.
@@ -109,8 +130,13 @@ export class Member implements AsyncDisposable {
 
   async #takeOver(latest: number, scope: string): Promise<void> {
     await this.#write(latest + 1, scope);
-    this.term = await takeTermAfter(this.archive, latest);
-    if (this.term === null) return await this.#write(0, scope);
+    try {
+      this.term = await takeTermAfter(this.archive, latest);
+    } finally {
+      // Also after a failure: the others would wait for this agent to be the keeper.
+      if (this.term === null) await this.#write(0, scope);
+    }
+    if (this.term === null) return;
     this.archive.monitor.log(`this agent is the keeper (term ${this.term.nr})`);
     this.#watchKeeper(true);
   }
@@ -132,9 +158,26 @@ export class Member implements AsyncDisposable {
     const isWatched = this.peers.size > 0 || locks !== EVERYWHERE;
     const isDue = isWatched && owesBeats({ isBusy, locks }) &&
       this.#sinceBeatMs * BEATS_PER_TAKEOVER >= this.archive.policy.takeoverMs;
-    if (isDue || own?.term !== term || own.isBusy !== isBusy || own.locks !== locks) {
-      await this.#write(term, locks);
-    }
+    const isCurrent = own?.term === term && own.isBusy === isBusy && own.locks === locks &&
+      this.#tellsTroubles(own);
+    if (isDue || !isCurrent) await this.#write(term, locks);
+  }
+
+  get #troubles(): Required<Pick<Entry, "alerts" | "waitingSince">> {
+    const { clock, monitor: { alerts, since: { oldestWaiter } } } = this.archive;
+    const isLong = oldestWaiter !== null && clock.now() - oldestWaiter >= TOLD_WAIT_MS;
+    return {
+      alerts: [...alerts.values().take(MAX_ALERTS)].map((line) => line.slice(0, MAX_ALERT_CHARS)),
+      waitingSince: isLong ? oldestWaiter : null,
+    };
+  }
+
+  /** The words of a standing alert may change with each try; only a new count is told at once. */
+  #tellsTroubles(own: Entry): boolean {
+    const { alerts, waitingSince } = this.#troubles;
+    const areAlertsTold = own.alerts?.length === alerts.length &&
+      (this.#sinceBeatMs < STEP_MS || own.alerts.every((line, i) => line === alerts[i]));
+    return areAlertsTold && Math.abs((own.waitingSince ?? 0) - (waitingSince ?? 0)) < STEP_MS;
   }
 
   async #write(term: number, locks: string): Promise<void> {
@@ -149,6 +192,7 @@ export class Member implements AsyncDisposable {
       beat: ++this.#beat,
       at: archive.clock.now(),
       copied: archive.monitor.done.copied.bytes,
+      ...this.#troubles,
     });
     this.#sinceBeatMs = 0;
   }
@@ -156,6 +200,7 @@ export class Member implements AsyncDisposable {
   /** The entry may stay, as after a crash: the mount can be gone. */
   async [Symbol.asyncDispose](): Promise<void> {
     await Promise.allSettled([removeEntry(this.archive, this.id)]);
+    await this.#muteLock?.[Symbol.asyncDispose]();
     await this.#lock?.[Symbol.asyncDispose]();
   }
 }

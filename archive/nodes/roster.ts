@@ -2,8 +2,10 @@
  * The agents of a volume. Each has an entry in Home, `agent.ID`, and holds a lock on a byte of Home's
  * file, which goes when its process or its node does.
  *
- * Invariant: an agent locks before it enters, so an entry without a lock, seen from where that lock
- * would show, is of an agent that has ended.
+ * Invariants:
+ * - An agent locks before it enters, so an entry without a lock, seen from where that lock would
+ *   show, is of an agent that has ended.
+ * - An agent that cannot write its entry says so by a second lock, which needs no room in the volume.
  */
 
 import { EVERYWHERE } from "../../fs/live/volume.ts";
@@ -12,6 +14,8 @@ import { changeOne, describeOne } from "../state/inodes.ts";
 import { latestTerm } from "../state/term.ts";
 
 const KEY = "agent.";
+/** The first byte that is no agent's own. */
+const MUTE_BYTE = 2 ** 48;
 
 export interface Entry {
   readonly host: string;
@@ -29,6 +33,10 @@ export interface Entry {
   readonly at: number;
   /** Bytes that it had read for copying. */
   readonly copied: number;
+  /** The lines of its first alerts. Agents of older versions leave out this and the next. */
+  readonly alerts?: readonly string[];
+  /** When the longest wait for offline data on its node began, once that has lasted a while. */
+  readonly waitingSince?: number | null;
 }
 
 /** Times are milliseconds since 1970. */
@@ -36,12 +44,22 @@ export interface AgentStatus extends Pick<Entry, "host" | "pid"> {
   readonly role: "keeper" | "mover" | "stager";
   /** Where locks cannot tell whether it still runs: when it last said so. */
   readonly lastSeen: number | null;
+  /** Null: it is of a version that tells neither these nor its waiters. */
+  readonly alerts: readonly string[] | null;
+  readonly waitingSince: number | null;
 }
 
 const byteOf = (id: string): number => parseInt(id.slice(0, 12), 16);
 
 export const holdLock = ({ volume, home }: Archive, id: string): Promise<AsyncDisposable> =>
   volume.lockByte(home.stateIno, byteOf(id));
+
+/** Held by an agent for as long as it cannot write its entry. */
+export const holdMuteLock = ({ volume, home }: Archive): Promise<AsyncDisposable> =>
+  volume.lockByte(home.stateIno, MUTE_BYTE);
+
+export const hasMuteAgent = ({ volume, home }: Archive): Promise<boolean> =>
+  volume.isByteLocked(home.stateIno, MUTE_BYTE);
 
 export const writeEntry = ({ home }: Archive, id: string, entry: Entry): Promise<void> =>
   home.set(KEY + id, entry);
@@ -76,7 +94,8 @@ export async function runningAgents(archive: Archive): Promise<AgentStatus[]> {
     const isSilent = Math.abs(archive.clock.now() - at) > archive.policy.takeoverMs;
     if (life === "ended" || (life === "unknown" && isSilent)) continue;
     const role = entry.term === term?.nr ? "keeper" : entry.takesJobs ? "mover" : "stager";
-    agents.push({ host, pid, role, lastSeen: life === "runs" ? null : at });
+    const { alerts = null, waitingSince = null } = entry;
+    agents.push({ host, pid, role, lastSeen: life === "runs" ? null : at, alerts, waitingSince });
   }
   return agents.sort((a, b) => a.role.localeCompare(b.role) || a.host.localeCompare(b.host));
 }

@@ -1,6 +1,6 @@
 /** For `status`: when each medium was read, and which files have too few good copies. */
 
-import { Copies } from "../data/copies.ts";
+import type { Copies } from "../data/copies.ts";
 import { nameOf, survey } from "../data/survey.ts";
 import { clockJump } from "../state/clock.ts";
 import type { Archive } from "../state/home.ts";
@@ -79,8 +79,11 @@ async function endangeredIn(archive: Archive, copies: Copies, records: readonly 
   return found;
 }
 
-export async function healthOf(archive: Archive): Promise<Health> {
-  const copies = await Copies.of(archive), records = await Array.fromAsync(copies.records.all());
+export async function healthOf(
+  archive: Archive,
+  copies: Copies,
+  records: readonly PackRecord[],
+): Promise<Health> {
   const losses = await Promise.all(archive.targets.keys().map((name) => lossOn(archive, name)));
   return {
     catalogProblems: losses.flatMap((loss) =>

@@ -30,6 +30,11 @@ export class Queue {
     return [...xattrs.keys()].filter((name) => this.isEntry(name));
   }
 
+  /** The time of an inode's first entry; Infinity if it has none. */
+  timeOf(info: Pick<InodeInfo, "xattrs">): number {
+    return Math.min(...this.entriesOf(info).map((name) => +name.slice(this.#prefix.length)));
+  }
+
   has({ xattrs }: Pick<InodeInfo, "xattrs">): boolean {
     for (const name of xattrs.keys()) if (this.isEntry(name)) return true;
     return false;
@@ -64,3 +69,7 @@ export const INCOMPLETE = new Queue(162);
 export const TO_STAGE = new Queue(163);
 /** Directories whose files may have come under other rules, by their meta_seq. */
 export const MOVED = new Queue(164);
+/** Files that were found offline without a stamp to stage them by. */
+export const UNSTAMPED = new Queue(165);
+/** Files that wait for a copy, by a time before their first change that has none. */
+export const CHANGED = new Queue(166);

@@ -8,7 +8,7 @@
  * - The pieces of a version go only when a later version has its stamp.
  */
 
-import type { InodeChange, InodeInfo } from "../../fs/live/volume.ts";
+import type { InodeChange, InodeInfo, Volume } from "../../fs/live/volume.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { PREFIX } from "./home.ts";
 
@@ -23,7 +23,8 @@ export interface Stamp {
 type Xattrs = InodeInfo["xattrs"];
 
 /** The first number of our totals: "ARCH". */
-const PACK_TAG = "scoutfs.hide.srch.totl.archive.1095910216.";
+const TOTALS = 1095910216n;
+const PACK_TAG = `scoutfs.hide.srch.totl.archive.${TOTALS}.`;
 const PIECE_NAME = /^scoutfs\.hide\.archive\.(\d+)(\.\d+)?$/;
 const PIECE_VALUE =
   /^1 (\d+) (\d+) (\d+) ([0-9a-f]{16}) (\d+) (\d+) ([0-9a-f]{64})(?: (\d+) ([0-9a-f]{64}))?$/;
@@ -34,6 +35,13 @@ export const isArchiveXattr = (name: string): boolean =>
 
 /** Finds the files of a pack, and sums up what is alive in it. */
 export const packTag = (pack: string): string => `${PACK_TAG}${BigInt(`0x${pack}`)}.0`;
+
+/** The ids of all packs that the tag of some file names, with or without a record. */
+export async function* packsInUse(volume: Volume): AsyncIterable<string> {
+  for await (const packs of volume.totalsUnder(TOTALS)) {
+    for (const pack of packs) yield pack.toString(16).padStart(16, "0");
+  }
+}
 
 const pieceName = (version: bigint, offset: number): string =>
   offset === 0 ? `${PREFIX}${version}` : `${PREFIX}${version}.${offset}`;

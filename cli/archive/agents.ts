@@ -10,8 +10,18 @@ function agentText({ host, pid, lastSeen }: AgentStatus): string {
   return `${host}, pid ${pid}${seen}`;
 }
 
+function rowsOf(agent: AgentStatus): string[][] {
+  const { role, alerts, waitingSince } = agent;
+  const waited = durationText(Math.max(0, Date.now() - (waitingSince ?? 0)));
+  return [
+    [role, agentText(agent)],
+    ...(alerts ?? []).map((line) => ["  alert", line]),
+    ...waitingSince === null ? [] : [["  longest wait", waited]],
+  ];
+}
+
 export function agentRows(agents: readonly AgentStatus[]): string[][] {
-  const rows = agents.map((agent) => [agent.role, agentText(agent)]);
+  const rows = agents.flatMap(rowsOf);
   if (agents.length === 0) {
     return [["keeper", "none: no agent runs, so readers of offline files wait"]];
   }

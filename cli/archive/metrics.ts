@@ -1,6 +1,7 @@
-/** Prometheus metrics of the agent. A scrape only reads the monitor: it asks no mount and no target. */
+/** Prometheus metrics of the agent. A scrape only reads what the agent knows: it asks no mount and no target. */
 
 import { Counter, Gauge, Registry } from "prom-client";
+import { type ArchiveVerdict, REASONS } from "../../archive/agent/verdict.ts";
 import type { Monitor } from "../../archive/base/monitor.ts";
 import type { Config } from "../../archive/policy/config.ts";
 import { listenForScrapes } from "../daemon/metrics.ts";
@@ -8,10 +9,16 @@ import { listenForScrapes } from "../daemon/metrics.ts";
 const age = (since: number | null): number =>
   since === null ? 0 : Math.max(0, Date.now() - since) / 1000;
 
-function metricsText(
-  { finished, failures, since, alerts }: Monitor,
-  { mount, policy }: Config,
-  isKeeper: boolean,
+export interface AgentState {
+  readonly monitor: Monitor;
+  readonly isKeeper: boolean;
+  /** Null while this agent has none. */
+  readonly verdict: ArchiveVerdict | null;
+}
+
+export function metricsText(
+  { mount, policy }: Pick<Config, "mount" | "policy">,
+  { monitor: { finished, failures, since, alerts }, isKeeper, verdict }: AgentState,
 ): Promise<string> {
   const registry = new Registry();
   registry.setDefaultLabels({ mountpoint: mount });
@@ -39,10 +46,16 @@ function metricsText(
     age(since.oldestWaiter),
   );
   gauge("keeper", "1 while this agent is the keeper", Number(isKeeper));
+  const problem = new Gauge(
+    named("problem", "1 while `scoutfs archive status` gives this reason", "reason", "level"),
+  );
+  for (const { id, level } of REASONS) {
+    problem.set({ reason: id, level }, Number(verdict?.reasons.some((r) => r.id === id) ?? false));
+  }
   if (!isKeeper) return registry.metrics();
   gauge(
     "oldest_uncopied_seconds",
-    "Age of the oldest file without a copy",
+    "Age of the oldest change without a copy",
     age(since.oldestUncopied),
   );
   // Without any point the age must still grow, or no alert would ever fire.
@@ -59,7 +72,6 @@ function metricsText(
 /** Returns what stops it. */
 export const serveMetrics = (
   address: string,
-  monitor: Monitor,
   config: Config,
-  isKeeper: () => boolean,
-): () => void => listenForScrapes(address, () => metricsText(monitor, config, isKeeper()));
+  state: AgentState,
+): () => void => listenForScrapes(address, () => metricsText(config, state));

@@ -82,6 +82,6 @@ export class Report implements Disposable {
   [Symbol.dispose](): void {
     clearInterval(this.#timer);
     this.#clearProgress();
-    if (this.monitor.alerts.size > 0) Deno.exitCode = 1;
+    if (this.monitor.alerts.size > 0) Deno.exitCode ||= 1;
   }
 }

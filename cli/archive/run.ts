@@ -5,6 +5,7 @@
  */
 
 import { runAgent, runOnce } from "../../archive/agent/agent.ts";
+import type { ArchiveVerdict } from "../../archive/agent/verdict.ts";
 import { Monitor } from "../../archive/base/monitor.ts";
 import { runningAgents } from "../../archive/nodes/roster.ts";
 import type { Config } from "../../archive/policy/config.ts";
@@ -45,6 +46,7 @@ export async function onePass(report: Report): Promise<void> {
 class Service {
   readonly monitor = new Monitor(daemonLog());
   isKeeper = false;
+  verdict: ArchiveVerdict | null = null;
   #hasRun = false;
 
   constructor(
@@ -84,7 +86,14 @@ class Service {
     monitor.alerts.clear();
     monitor.log(`serving ${config.mount}${stageOnly ? ", staging only" : ""}`);
     const onKeeping = (isKeeper: boolean) => void (this.isKeeper = isKeeper);
-    return await runAgent(archive, { host: Deno.hostname(), pid: Deno.pid, stageOnly, onKeeping });
+    const onVerdict = (verdict: ArchiveVerdict | null) => void (this.verdict = verdict);
+    return await runAgent(archive, {
+      host: Deno.hostname(),
+      pid: Deno.pid,
+      stageOnly,
+      onKeeping,
+      ...config.metrics !== null && { onVerdict },
+    });
   }
 }
 
@@ -113,7 +122,7 @@ export async function serve(configPath: string, stageOnly: boolean): Promise<voi
   }));
   if (config.metrics !== null) {
     const { serveMetrics } = await import("./metrics.ts");
-    cleanup.defer(serveMetrics(config.metrics, service.monitor, config, () => service.isKeeper));
+    cleanup.defer(serveMetrics(config.metrics, config, service));
   }
   await Promise.race([service.run(), overdue.promise]);
   service.monitor.log("stopped");

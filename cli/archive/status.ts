@@ -6,6 +6,7 @@ import {
   type FileStatus,
   fileStatuses,
 } from "../../archive/agent/status.ts";
+import { LEVELS, verdictOf } from "../../archive/agent/verdict.ts";
 import type { MediumStatus } from "../../archive/reclaim/health.ts";
 import { openArchive } from "../../archive/state/home.ts";
 import { jsonText } from "../../format/text.ts";
@@ -19,6 +20,9 @@ import type { Report } from "./report.ts";
 
 const ago = (time: number): string => `${durationText(Date.now() - time)} ago`;
 
+const spaceText = ({ total, free }: ArchiveStatus["space"]): string =>
+  `${free === 0 ? 100 : Math.round(100 * (1 - free / total))}% of ${formatSize(total, " ")} used`;
+
 function mediumRow({ barcode, packs, bytes, badPacks, ...read }: MediumStatus): string[] {
   const bad = badPacks > 0 ? `, ${badPacks} bad` : "";
   const times = `last read ${ago(read.lastRead)}, the longest unread ${ago(read.allReadSince)}`;
@@ -29,12 +33,13 @@ function mediumRow({ barcode, packs, bytes, badPacks, ...read }: MediumStatus): 
 }
 
 function rowsOf(env: HostEnv, status: ArchiveStatus): string[][] {
-  const { space: { total, free }, backlog, waiters, newestPoint, endangered } = status;
+  const { backlog, waiters, newestPoint, endangered, offline } = status;
   const oldest = backlog.oldest === null ? "" : `, the oldest changed ${ago(backlog.oldest)}`;
   return [
     ["archive", `${status.archive} of ${env.config.mount}`],
     ...agentRows(status.agents),
-    ["data device", `${Math.round(100 * (1 - free / total))}% of ${formatSize(total, " ")} used`],
+    ["data device", spaceText(status.space)],
+    ["metadata device", spaceText(status.metaSpace)],
     ...status.targets.flatMap(({ name, problem, host }) => [
       [`target ${name}`, problem ? "failing" : host ? `see on ${host}` : "ok"],
       ...status.media.filter(({ target }) => target === name).map(mediumRow),
@@ -56,6 +61,11 @@ function rowsOf(env: HostEnv, status: ArchiveStatus): string[][] {
     ...endangered.named.map((
       f,
     ) => ["", `${shownPath(env, f.path)}: ${f.good} of ${f.wanted} good`]),
+    [
+      "no good copy",
+      `${offline.isPartial ? "at least " : ""}${counted(offline.withoutCopy, "offline file")}`,
+    ],
+    ...offline.named.map((path) => ["", shownPath(env, path)]),
     ["stage requests", counted(status.stageRequests, "file")],
     ["waiters", counted(waiters.length, "file")],
     ...waiters.map((path) => ["", shownPath(env, path)]),
@@ -74,13 +84,21 @@ function printArchive(report: Report, env: HostEnv, status: ArchiveStatus): void
     ...status.endangered,
     named: status.endangered.named.map((file) => ({ ...file, ...named(file.path) })),
   };
-  report.result({ ...status, failures, endangered, waiters: status.waiters.map(named) }, ...lines);
+  const offline = { ...status.offline, named: status.offline.named.map(named) };
+  const waiters = status.waiters.map(named), { level, reasons } = verdictOf(status);
+  const problems = reasons.map(({ text }) => text);
+  report.result(
+    { ...status, failures, endangered, offline, waiters, health: level, problems, reasons },
+    ...lines,
+  );
   if (status.clockProblem !== null) report.note(`warning: ${status.clockProblem}`);
   for (const { problem } of status.targets) if (problem !== null) report.problem(problem);
   for (const problem of status.catalogProblems) report.problem(problem);
   for (const { path, reason } of status.failures) {
     report.problem(`cannot copy ${shownPath(env, path)}: ${reason}`);
   }
+  report.result(null, `${level}: ${problems.join("; ") || "all is well"}`);
+  Deno.exitCode = LEVELS.indexOf(level);
 }
 
 function printFile(report: Report, file: FileStatus): void {
@@ -95,7 +113,9 @@ function printFile(report: Report, file: FileStatus): void {
 export async function status(report: Report, paths: readonly string[]): Promise<void> {
   await using env = await envOf(report);
   const archive = await openArchive(env);
-  if (paths.length === 0) return printArchive(report, env, await archiveStatus(archive));
+  if (paths.length === 0) {
+    return printArchive(report, env, await archiveStatus(archive, Deno.hostname()));
+  }
   for await (const file of fileStatuses(archive, await namedInodes(report, env, paths, true))) {
     printFile(report, { ...file, path: shownPath(env, file.path) });
   }

@@ -18,6 +18,8 @@ import type { Report, Trouble } from "../../net/quorum/report.ts";
 const SILENT_SECS = 2;
 /** A round of merging finalizes one log tree of each mount; so many rounds behind is a backlog. */
 const BACKLOG_ROUNDS = 8, LEAST_BACKLOG = 64;
+/** Of the metadata device, as in the alert ScoutfsSpaceLow. */
+const LOW_SHARE = 0.1;
 
 export interface LocalMount {
   readonly name: string;
@@ -184,5 +186,8 @@ function warningsOf({ mount, census, report }: Facts, { members, clients }: Find
   if (census.finalizedLogTrees >= Math.max(LEAST_BACKLOG, BACKLOG_ROUNDS * census.mounts.length)) {
     warnings.push(`${census.finalizedLogTrees} log trees wait to be merged`);
   }
+  const { total, free } = census.meta;
+  if (free === 0) warnings.push("the metadata device is full");
+  else if (free < LOW_SHARE * total) warnings.push("the metadata device is almost full");
   return warnings;
 }

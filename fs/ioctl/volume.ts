@@ -41,8 +41,9 @@ import {
 } from "./request.ts";
 import { inoPath, nextBackref } from "../ops/paths.ts";
 import { allocPools, commitDeletions, reservedMetaBlocks } from "../ops/statfs.ts";
-import { stableSeq, walkInodes } from "../ops/walk.ts";
+import { stableSeq, walkCommitted, walkInodes } from "../ops/walk.ts";
 import { commitOwnChanges } from "./finding.ts";
+import { WALK_COMMITTED_DATA_SEQ } from "../../format/ioctl_batch.ts";
 import { Walks } from "./walks.ts";
 
 /** interfaces §9.1. */
@@ -55,7 +56,9 @@ export async function walkInodesIoctl(fs: Fs, rq: IoctlRequest): Promise<IoctlRe
   if (call === "begins" && !rq.syncArrives) await commitOwnChanges(fs);
   const beginning = call === "continues" ? null : { cancel: rq.cancel };
   const max = Math.min(arg.nrEntries, MAX_ENTRIES);
-  const found = await walkInodes(fs, index, first, last, max, beginning);
+  const found = index === WALK_COMMITTED_DATA_SEQ
+    ? await walkCommitted(fs, first, last, max, beginning)
+    : await walkInodes(fs, index, first, last, max, beginning);
   await fs.callerMemory.write(rq.caller.pid, arg.entriesPtr, found.bytes);
   if (found.count > 0) {
     const end = IocWalkInodesEntry.at(found.bytes, (found.count - 1) * IocWalkInodesEntry.SIZE);

@@ -2,6 +2,7 @@
 
 import { getU64, type View, type ViewClass } from "../../format/bytes.ts";
 import { ENOENT } from "../../format/errno.ts";
+import { WALK_COMMITTED_DATA_SEQ } from "../../format/ioctl_batch.ts";
 import * as ioc from "../../format/ioctl.ts";
 import { bytesOfText, textOfBytes } from "../../format/text.ts";
 import { addressOf } from "../sys/libc.ts";
@@ -24,6 +25,8 @@ export function entriesOf<T extends View>(
 
 export const INDEXES = ["meta_seq", "data_seq"] as const;
 export type InodeIndex = typeof INDEXES[number];
+/** The reference and our older mounts refuse the last with EINVAL. */
+export type WalkIndex = InodeIndex | "committed_data_seq";
 
 /** A place in an inode index, as the ioctl has it. */
 export interface WalkPosition {
@@ -42,7 +45,7 @@ export function nextPosition({ major, minor, ino }: WalkPosition): WalkPosition 
 /** Buffers of at most `room` undecoded entries, each good until the next. */
 export async function* walkBuffers(
   mount: Descriptor,
-  index: InodeIndex,
+  index: WalkIndex,
   first: WalkPosition,
   last: WalkPosition,
   room: number,
@@ -52,7 +55,7 @@ export async function* walkBuffers(
   Object.assign(arg.last, last);
   arg.entriesPtr = addressOf(entries);
   arg.nrEntries = room;
-  arg.index = INDEXES.indexOf(index);
+  arg.index = index === "committed_data_seq" ? WALK_COMMITTED_DATA_SEQ : INDEXES.indexOf(index);
   for (let from: WalkPosition | null = first; from !== null;) {
     Object.assign(arg.first, from);
     const count = await mount.ioctl(ioc.IOC_WALK_INODES, [arg.bytes, entries], "walk_inodes ioctl");
@@ -64,7 +67,7 @@ export async function* walkBuffers(
 
 export async function* walk(
   mount: Descriptor,
-  index: InodeIndex,
+  index: WalkIndex,
   first: Position,
   lastSeq: U64,
 ): AsyncGenerator<Position[]> {

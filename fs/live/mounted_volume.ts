@@ -1,16 +1,16 @@
 /** The `Volume` of a running mount: ours, or the kernel module's. It keeps the mount busy. */
 
-import { ROOT_INO, SM_SIZE } from "../../format/constants.ts";
+import { LG_SIZE, ROOT_INO, SM_SIZE } from "../../format/constants.ts";
 import { EINVAL, EOPNOTSUPP, EPERM, ESTALE, EXDEV } from "../../format/errno.ts";
 import { O_DIRECTORY, O_NOATIME, O_NOFOLLOW, O_PATH } from "../../format/linux.ts";
 import { printable } from "../../format/text.ts";
-import { FsError } from "../io/errors.ts";
+import { errnoOf, FsError } from "../io/errors.ts";
 import { batchCalls } from "./batch_calls.ts";
 import { InodeOpener } from "./by_number.ts";
 import { isByteLocked, lockByte, locksHoldEverywhere } from "./byte_locks.ts";
 import { IoctlError, nullFor, U64_MAX } from "./descriptor.ts";
 import { openFile } from "./file.ts";
-import type { InodeIndex } from "./finding.ts";
+import { walk, type WalkIndex } from "./finding.ts";
 import { type LiveMount, openMount } from "./mount.ts";
 import { VolumeNames } from "./names.ts";
 import { type InodeCalls, setFields, singleCalls } from "./single_calls.ts";
@@ -104,12 +104,23 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
     return { total, free: (await this.mount.freeBlocks()).data * SM_SIZE };
   }
 
+  async metaSpace(): Promise<{ total: number; free: number }> {
+    const { totalMetaBlocks, reservedMetaBlocks } = await this.mount.statfsMore();
+    const usable = (blocks: number) => Math.max(0, blocks - reservedMetaBlocks) * LG_SIZE;
+    return { total: usable(totalMetaBlocks), free: usable((await this.mount.freeBlocks()).meta) };
+  }
+
   sync(): Promise<void> {
     return this.mount.sync();
   }
 
-  walk(index: InodeIndex, first: Position, lastSeq: number): AsyncIterable<Position[]> {
-    return this.mount.walk(index, first, lastSeq);
+  async *walk(index: WalkIndex, first: Position, lastSeq: number): AsyncIterable<Position[]> {
+    try {
+      yield* walk(this.mount, index, first, lastSeq);
+    } catch (e) {
+      if (index !== "committed_data_seq" || errnoOf(e) !== EINVAL) throw e;
+      yield* walk(this.mount, "data_seq", first, lastSeq);
+    }
   }
 
   async *walkXattrIndex(
@@ -129,6 +140,14 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
 
   search(name: string): AsyncIterable<number[]> {
     return this.mount.search(name);
+  }
+
+  async *totalsUnder(first: bigint): AsyncIterable<bigint[]> {
+    for await (const totals of this.mount.totals([first, 0n, 0n])) {
+      const under = totals.filter(({ name }) => name[0] === first);
+      yield under.filter(({ count }) => count !== 0n).map(({ name }) => name[1]);
+      if (under.length < totals.length) return;
+    }
   }
 
   open(ino: number): Promise<VolumeFile> {

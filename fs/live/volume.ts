@@ -138,15 +138,27 @@ export interface Volume {
   committedSeq(): Promise<number>;
   /** Bytes of the data device. Freed space counts after `sync`. */
   dataSpace(): Promise<{ total: number; free: number }>;
+  /** Bytes of the metadata device that new files and attributes can use: without the reserve. */
+  metaSpace(): Promise<{ total: number; free: number }>;
   /** Commits all changes that were made on this node. */
   sync(): Promise<void>;
 
-  /** Batches of at most 1,024 entries, from `first` up to and with `lastSeq`. */
-  walk(index: "meta_seq" | "data_seq", first: Position, lastSeq: number): AsyncIterable<Position[]>;
+  /**
+   * Batches of at most 1,024 entries, from `first` up to and with `lastSeq`. Inodes that an open
+   * transaction has changed are left out. "committed_data_seq" has those too where the mount can do
+   * that, but entries may yet appear behind it: it is of no use for a cursor.
+   */
+  walk(
+    index: "meta_seq" | "data_seq" | "committed_data_seq",
+    first: Position,
+    lastSeq: number,
+  ): AsyncIterable<Position[]>;
   /** The same of the `indx` attributes with a major number, this node's latest changes included. */
   walkXattrIndex(major: number, first: Position, lastMinor: number): AsyncIterable<Position[]>;
   /** Batches of inodes that probably have a `srch` attribute. */
   search(name: string): AsyncIterable<number[]>;
+  /** Batches of the second numbers of all `totl` attributes whose first number is `first`. */
+  totalsUnder(first: bigint): AsyncIterable<bigint[]>;
 
   // One result for each element. ENOENT there: the inode does not exist. A lost mount rejects.
   describe(inos: readonly number[]): Promise<(InodeInfo | FsError)[]>;

@@ -47,6 +47,11 @@ export class IndexEntries {
     return this.count >= this.max;
   }
 
+  push(seq: bigint, ino: bigint): void {
+    const words = [0n, 0n, 0n, seq >> 32n, seq, ino >> 32n, ino];
+    this.add(Uint32Array.from(words, (word) => Number(BigInt.asUintN(32, word))), 0);
+  }
+
   get bytes(): Uint8Array {
     return new Uint8Array(this.#words.buffer, 0, this.count * IndexEntries.BYTES);
   }
@@ -141,6 +146,30 @@ export async function walkInodes(
   } catch (e) {
     if (found.count === 0) throw e;
   }
+  return found;
+}
+
+/**
+ * The data_seq index as it was last committed, without the guarantee above. It also has the files that
+ * are being written, which `walkInodes` misses for as long as each transaction changes them.
+ */
+export async function walkCommitted(
+  fs: Fs,
+  first: IndexPosition,
+  last: IndexPosition,
+  max: number,
+  beginning: WalkBeginning | null,
+): Promise<IndexEntries> {
+  const type = TYPE_INODE_INDEX_DATA_SEQ, found = new IndexEntries(max);
+  const [from, to] = [first, last].map(({ seq, ino }) =>
+    Key.of(ZONE_INODE_INDEX, 0, type, seq, ino)
+  );
+  if (beginning !== null) await currentSeq(fs, type, beginning.cancel);
+  if (found.isFull) return found;
+  await fs.committed.forEach(fs.clock, from, to, ({ key }) => {
+    found.push(key.secondBig, key.thirdBig);
+    return !found.isFull;
+  });
   return found;
 }
 

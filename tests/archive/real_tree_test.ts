@@ -148,7 +148,8 @@ testUnless(
             await archive(v, "adopt");
             assertSameLines(await besideAgent(v, () => listing(v)), wanted);
             await archive(v, "run", "--once");
-            await archive(v, "status");
+            const { out } = await v.scoutfs("archive", "status", "-c", configOf(v));
+            assert.match(out, /\nwarning: no agent runs[^;]*$/);
           }),
       );
     }

@@ -283,7 +283,8 @@ class Soak {
   async end(): Promise<void> {
     const keeper = this.#keeper, { mnt } = keeper.host;
     for (const host of this.hosts) await host.sh("sync -f .");
-    const backlog = async () => JSON.parse(await keeper.must("status", "--json")).backlog.files;
+    const backlog = async () =>
+      JSON.parse((await keeper.try("status", "--json")).out).backlog.files;
     await eventually("an empty backlog", async () => await backlog() === 0, 1000);
     const hasReclaimed = () => this.packs.look().then(() => this.packs.counts.repacked > 0);
     if (this.everyMs > 0) await eventually("a repacked pack to go", hasReclaimed, 1000);

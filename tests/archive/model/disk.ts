@@ -4,6 +4,7 @@
  */
 
 import {
+  EDQUOT,
   EEXIST,
   EINVAL,
   ENODATA,
@@ -40,6 +41,10 @@ export class ModelDisk {
   /** Counts crashes: mounts of an earlier life are lost. */
   life = 0;
   capacity = 2 ** 40;
+  /** The metadata device is full: new names, writes and changes of attributes get ENOSPC. */
+  isMetaFull = false;
+  /** No inode can be made (EDQUOT), as under a quota that does not spare the archive's own files. */
+  isOverQuota = false;
   /** Files that a program waits for, and the errors that such programs got. */
   readonly waiting = new Set<number>();
   readonly failed: number[] = [];
@@ -133,8 +138,18 @@ export class ModelDisk {
     return this.get(parent).entries.get(name) ?? null;
   }
 
+  requireMetaRoom(): void {
+    if (this.isMetaFull) throw errnoError(ENOSPC);
+  }
+
+  requireNewInode(): void {
+    if (this.isOverQuota) throw errnoError(EDQUOT);
+    this.requireMetaRoom();
+  }
+
   create(link: Link, inode: NewInode): number {
     if (this.lookup(link) !== null) throw errnoError(EEXIST);
+    this.requireNewInode();
     const ino = this.#newNode(inode);
     this.link(ino, link);
     return ino;
@@ -142,6 +157,7 @@ export class ModelDisk {
 
   link(ino: number, { parent, name }: Link): void {
     if (this.lookup({ parent, name }) !== null) throw errnoError(EEXIST);
+    this.requireMetaRoom();
     const node = this.editUnretained(ino);
     node.links = [...node.links, { parent, name }];
     Object.assign(this.edit(parent), { mtime: this.time }).entries.set(name, ino);
@@ -211,6 +227,7 @@ export class ModelDisk {
   /** ENODATA where a real call would wait. */
   write(ino: number, offset: number, data: Uint8Array): void {
     if (offlineBlocks(this.get(ino)) > 0) throw errnoError(ENODATA);
+    this.requireMetaRoom();
     this.requireRoom(data.length);
     const node = this.#editData(ino);
     store(node.blocks, offset, data);

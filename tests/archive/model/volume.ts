@@ -126,8 +126,10 @@ async function change(
     });
   }
   if (stage) await fileOf(disk, call, ino).stage(stage.dataVersion, 0, stage.data);
-  const xattrs = (name: string) =>
-    (name.startsWith("user.") ? disk.editUnretained(ino) : disk.edit(ino)).xattrs;
+  const xattrs = (name: string) => {
+    disk.requireMetaRoom();
+    return (name.startsWith("user.") ? disk.editUnretained(ino) : disk.edit(ino)).xattrs;
+  };
   for (const [name, value] of set ?? []) {
     await call(`set ${name}`, () => xattrs(name).set(name, value));
   }
@@ -188,6 +190,8 @@ export function modelVolume(
     committedSeq: () => call("committedSeq", () => disk.seq - 1),
     dataSpace: () =>
       call("dataSpace", () => ({ total: disk.capacity, free: disk.capacity - disk.usedBytes })),
+    metaSpace: () =>
+      call("metaSpace", () => ({ total: 2 ** 30, free: disk.isMetaFull ? 0 : 2 ** 29 })),
     sync: () => call("sync", () => disk.commit()),
     walk: (index, first, last) =>
       walk(
@@ -215,6 +219,13 @@ export function modelVolume(
         () => [...disk.nodes.keys()].filter((ino) => disk.get(ino).xattrs.has(name)),
       );
     },
+    async *totalsUnder(first) {
+      const total = new RegExp(`\\.totl\\..*\\.${first}\\.(\\d+)\\.\\d+$`);
+      yield await call("totals", () => {
+        const names = disk.nodes.values().flatMap((node) => node.xattrs.keys());
+        return [...new Set(names.flatMap((name) => total.exec(name)?.slice(1).map(BigInt) ?? []))];
+      });
+    },
     describe: (inos) => each(inos, (ino) => call("describe", () => infoOf(disk.get(ino)))),
     readWhole: (files) =>
       each(
@@ -225,15 +236,18 @@ export function modelVolume(
     change: (changes) => each(changes, (one) => change(disk, call, one)),
     open: (ino) => call("open", () => fileOf(disk, call, disk.get(ino).ino)),
     scratchFile: () =>
-      call("scratchFile", (): Scratch => ({
-        blocks: new Map(),
-        size: 0,
-        write(data, offset) {
-          this.size = Math.max(this.size, offset + data.length);
-          return call("write", () => store(this.blocks, offset, data));
-        },
-        [Symbol.asyncDispose]: async () => {},
-      })),
+      call("scratchFile", (): Scratch => {
+        disk.requireNewInode();
+        return {
+          blocks: new Map(),
+          size: 0,
+          write(data, offset) {
+            this.size = Math.max(this.size, offset + data.length);
+            return call("write", () => store(this.blocks, offset, data));
+          },
+          [Symbol.asyncDispose]: async () => {},
+        };
+      }),
     waiters: () =>
       call("waiters", () => {
         for (const ino of waiting) {

@@ -50,7 +50,7 @@ mountTest("reclaim frees a bucket, once a lost point is given up", {}, async (v)
       "reclaim -c long.toml --give-up-points",
       /^will give up \d points on s3.*\n[^]*removed 0 packs/,
     ],
-    ["status"],
+    ["status", /\nwarning: no agent runs[^;]*$/, 1],
     ["reclaim", /will merge[^]*repacked 1 pack/],
     ["reclaim", /removed 1 pack/],
     ["verify", /copies: 2 good/],

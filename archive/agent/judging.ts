@@ -1,0 +1,35 @@
+/** Keeps the verdict of `status` up to date in a running agent, for its metrics. */
+
+import type { Agent } from "../data/destinations.ts";
+import { runningAgents } from "../nodes/roster.ts";
+import { archiveStatus } from "./status.ts";
+import { attempt, repeat } from "./steps.ts";
+import { type ArchiveVerdict, verdictOf } from "./verdict.ts";
+
+const START_MS = 2000;
+const PAUSE_MS = 60_000;
+/** Reading the status gets a twentieth of the time at most. */
+const REST = 19;
+
+/**
+ * The keeper judges the archive, and every agent does while there is no keeper. The others tell null,
+ * so that a large cluster does not read all records of packs many times over.
+ */
+export function keepJudging(
+  agent: Agent,
+  host: string,
+  isKeeper: () => boolean,
+  tell: (verdict: ArchiveVerdict | null) => void,
+): Promise<never> {
+  const judge = async () => {
+    // An agent that has just started is given the time to become the keeper.
+    await agent.clock.sleep(START_MS);
+    const isDue = isKeeper() || (await runningAgents(agent)).every(({ role }) => role !== "keeper");
+    tell(isDue ? verdictOf(await archiveStatus(agent, host)) : null);
+  };
+  return repeat(
+    agent,
+    (took) => Math.max(PAUSE_MS, REST * took),
+    () => attempt(agent, "reading the status", judge),
+  );
+}

@@ -1,0 +1,178 @@
+/**
+ * From the archive's status to one verdict: ok, warning or critical, with the reasons.
+ *
+ * Invariant: "ok" means that, by all that the archive has recorded, every offline file can be read
+ * and no change has waited too long for its copy. What could not be learnt is a reason too.
+ *
+ * A new reason is a row of `REASONS`. Its id is the label of its metric,
+ * `scoutfs_archive_problem{reason="ID"}`, and of its alert in packaging/alerts.yml.
+ */
+
+import type { ArchiveStatus } from "./status.ts";
+
+/** By their exit status, as monitoring plugins have it. */
+export const LEVELS = ["ok", "warning", "critical"] as const;
+export type Level = typeof LEVELS[number];
+
+export interface Reason {
+  readonly id: string;
+  readonly level: Exclude<Level, "ok">;
+  /** What is wrong, in words for the last line of `status`; false if nothing is. */
+  readonly text: (status: ArchiveStatus) => string | false;
+}
+
+export interface ArchiveVerdict {
+  readonly level: Level;
+  /** The gravest first. */
+  readonly reasons: readonly (Omit<Reason, "text"> & { readonly text: string })[];
+}
+
+/** The alert rules have the same limits. */
+const MINUTE_MS = 60_000;
+const LONG_WAIT_MS = 10 * MINUTE_MS;
+const BACKLOG_SLACK_MS = 60 * MINUTE_MS;
+const CATALOG_SLACK_MS = 30 * MINUTE_MS;
+const LOW_META_SHARE = 0.1;
+
+const count = (n: number, what: string): string => `${n} ${what}${n === 1 ? "" : "s"}`;
+const minutes = (ms: number): string => count(Math.floor(ms / MINUTE_MS), "minute");
+const hasKeeper = ({ agents }: ArchiveStatus) => agents.some(({ role }) => role === "keeper");
+const joined = (lines: readonly string[]): string | false => lines.length > 0 && lines.join("; ");
+
+export const REASONS: readonly Reason[] = [
+  {
+    id: "offline_without_copy",
+    level: "critical",
+    text: ({ offline: { withoutCopy } }) =>
+      withoutCopy > 0 && `no good copy is known of ${count(withoutCopy, "offline file")}`,
+  },
+  {
+    id: "metadata_full",
+    level: "critical",
+    text: ({ metaSpace }) =>
+      metaSpace.free === 0 && "the metadata device is full, so nothing can be copied",
+  },
+  {
+    id: "readers_ignored",
+    level: "critical",
+    text: (s) => s.areWaitersIgnored && "programs wait on this node, and no agent serves them",
+  },
+  {
+    id: "no_keeper",
+    level: "critical",
+    text: (s) =>
+      s.agents.length > 0 && !hasKeeper(s) &&
+      "no agent is the keeper, so nothing is copied or released",
+  },
+  {
+    id: "catalog_old",
+    level: "critical",
+    text(s) {
+      const age = s.time - (s.newestPoint ?? s.time);
+      return hasKeeper(s) && age > 2 * s.settings.catalogEveryMs + CATALOG_SLACK_MS &&
+        `the newest restore point is ${minutes(age)} old`;
+    },
+  },
+  {
+    id: "no_agent",
+    level: "warning",
+    text: ({ agents, hasMuteAgent, offline }) =>
+      agents.length === 0 && !hasMuteAgent && offline.isUsed &&
+      "no agent runs, so offline files cannot be read",
+  },
+  {
+    id: "agent_unknown",
+    level: "warning",
+    text: ({ agents, hasMuteAgent }) =>
+      joined([
+        ...hasMuteAgent ? ["an agent cannot write to the volume: see its log"] : [],
+        ...agents.filter(({ alerts }) => alerts === null).map(({ host }) =>
+          `the agent on ${host} is too old to tell its alerts`
+        ),
+      ]),
+  },
+  {
+    id: "agent_alert",
+    level: "warning",
+    text: ({ agents }) =>
+      joined(
+        agents.filter(({ alerts }) => alerts?.length).map(({ host, alerts }) =>
+          `the agent on ${host} has ${count(alerts!.length, "alert")}`
+        ),
+      ),
+  },
+  {
+    id: "reader_waits",
+    level: "warning",
+    text: ({ agents, time }) =>
+      joined(agents.flatMap(({ host, waitingSince }) => {
+        const waited = time - (waitingSince ?? time);
+        return waited > LONG_WAIT_MS ? `a program on ${host} has waited ${minutes(waited)}` : [];
+      })),
+  },
+  {
+    id: "target_failing",
+    level: "warning",
+    text: ({ targets }) =>
+      joined(targets.flatMap(({ name, problem }) => problem ? `target ${name} fails` : [])),
+  },
+  {
+    id: "behind",
+    level: "warning",
+    text({ backlog, time, settings }) {
+      const age = time - (backlog.oldest ?? time);
+      return age > 2 * settings.settleMs + BACKLOG_SLACK_MS &&
+        `a change has had no copy for up to ${minutes(age)}`;
+    },
+  },
+  {
+    id: "copy_failing",
+    level: "warning",
+    text: ({ failures }) =>
+      failures.length > 0 && `${count(failures.length, "file")} cannot be copied`,
+  },
+  {
+    id: "too_few_copies",
+    level: "warning",
+    text: ({ endangered: { files } }) =>
+      files > 0 && `a copy of ${count(files, "file")} is bad or missing`,
+  },
+  {
+    id: "catalog_damaged",
+    level: "warning",
+    text: ({ catalogProblems }) => catalogProblems.length > 0 && "a restore point cannot be read",
+  },
+  {
+    id: "metadata_low",
+    level: "warning",
+    text: ({ metaSpace: { total, free } }) =>
+      free > 0 && free < LOW_META_SHARE * total && "the metadata device is almost full",
+  },
+  {
+    id: "data_full",
+    level: "warning",
+    // Halfway from the watermark to full, where the keeper releases even what was just staged.
+    text: ({ space: { total, free }, settings }) =>
+      free <= (1 - settings.releaseAbove) / 2 * total &&
+      `the data device is ${Math.floor(100 * (1 - free / total))}% full`,
+  },
+  {
+    id: "clock",
+    level: "warning",
+    text: ({ clockProblem }) => clockProblem !== null && "the clock has jumped",
+  },
+  {
+    id: "unchecked",
+    level: "warning",
+    text: ({ offline }) =>
+      offline.isPartial && "the keeper has yet to check that all offline files have a copy",
+  },
+];
+
+export function verdictOf(status: ArchiveStatus): ArchiveVerdict {
+  const reasons = REASONS.flatMap((reason) => {
+    const text = reason.text(status);
+    return text === false ? [] : [{ ...reason, text }];
+  }).sort((a, b) => LEVELS.indexOf(b.level) - LEVELS.indexOf(a.level));
+  return { level: reasons.at(0)?.level ?? "ok", reasons };
+}

@@ -1,0 +1,91 @@
+/**
+ * How long a change has been without a copy. An inode tells only when it was changed last, so after
+ * each copy pass the files that are left are noted in the queue `CHANGED`, with the time of the look
+ * before. Each changed file is looked at once.
+ *
+ * Invariant: the time that is given for a file is not later than its first change without a copy.
+ */
+
+import type { InodeChange, InodeInfo, Position } from "../../fs/live/volume.ts";
+import { Copies } from "../data/copies.ts";
+import { LEAST_PAUSE_MS, uncopiedSince } from "../data/retries.ts";
+import { survey } from "../data/survey.ts";
+import type { Archive } from "../state/home.ts";
+import { changeAll, millisecondsOf } from "../state/inodes.ts";
+import { CHANGED, FOREVER, isBefore, TO_COPY } from "../state/queues.ts";
+import { currentStamp, newestStamp } from "../state/stamp.ts";
+import { copyCursor } from "./cursor.ts";
+
+const KEY = "copy.look";
+/** An idle agent stores its look this often. Ages can be too high by that much. */
+const STORE_MS = 60_000;
+
+/** All that was changed before the time `at`, and up to `seq`, is copied or noted. */
+interface Look {
+  readonly at: number;
+  readonly seq: number;
+}
+
+export async function lastLook({ home }: Archive): Promise<Look> {
+  return await home.get<Look>(KEY) ?? { at: await home.get<number>("era") ?? 0, seq: 0 };
+}
+
+const isRewritten = (info: InodeInfo): boolean =>
+  currentStamp(info) === null && newestStamp(info.xattrs) !== null;
+
+/** Of a file that needs a copy. */
+export function changedSince(info: InodeInfo, look: Look): number {
+  const known = Math.min(uncopiedSince(info), CHANGED.timeOf(info));
+  if (CHANGED.has(info) || !isRewritten(info)) return known;
+  return Math.min(known, Math.max(look.at, millisecondsOf(info.crtime)));
+}
+
+async function note(archive: Archive, entries: Position[], look: Look): Promise<void> {
+  const copies = await Copies.of(archive), changes: InodeChange[] = [];
+  const settled = archive.clock.now() - archive.policy.settleMs;
+  for (const file of (await survey(archive, entries)).files) {
+    const { info } = file, since = changedSince(info, look);
+    // A new file tells its age by itself. It is noted only when it keeps changing.
+    const isDue = isRewritten(info) || (since < settled && millisecondsOf(info.ctime) > settled);
+    if (isDue && !CHANGED.has(info) && await copies.needsPacking(file)) {
+      changes.push({ ino: info.ino, set: [CHANGED.entry(since)] });
+    }
+  }
+  await changeAll(archive.volume, changes);
+}
+
+/** Call it after a copy pass, when that has stamped its files. */
+export async function noteChanges(archive: Archive): Promise<void> {
+  const { volume, clock, home } = archive, look = await lastLook(archive), at = clock.now();
+  await volume.sync();
+  const seq = await volume.committedSeq(), cursor = await copyCursor(archive);
+  const unseen = { seq: look.seq + 1, ino: 0 };
+  const walks = [
+    volume.walk("committed_data_seq", isBefore(cursor, unseen) ? unseen : cursor, FOREVER),
+    // The cursor has passed the files that failed since the last look.
+    TO_COPY.walk(volume, at + LEAST_PAUSE_MS, { seq: look.at, ino: 0 }),
+  ];
+  let hasSeenFiles = false;
+  for (const walk of walks) {
+    for await (const entries of walk) {
+      await note(archive, entries, look);
+      hasSeenFiles = true;
+    }
+  }
+  if (hasSeenFiles || Math.abs(at - look.at) >= STORE_MS) await home.set(KEY, { at, seq });
+}
+
+/** The time of the oldest note. Drops those before it, whose files need no copy any more. */
+export async function oldestNote(archive: Archive): Promise<number | null> {
+  for await (const entries of CHANGED.walk(archive.volume, FOREVER)) {
+    const copies = await Copies.of(archive), outdated: InodeChange[] = [];
+    let oldest: number | null = null;
+    for (const file of (await survey(archive, entries)).files) {
+      if (await copies.needsPacking(file)) oldest ??= CHANGED.timeOf(file.info);
+      else outdated.push({ ino: file.info.ino, remove: CHANGED.entriesOf(file.info) });
+    }
+    await changeAll(archive.volume, outdated);
+    if (oldest !== null) return oldest;
+  }
+  return null;
+}
