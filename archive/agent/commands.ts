@@ -4,6 +4,7 @@
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
+import { mendIncomplete } from "../reclaim/mend.ts";
 import type { Archive } from "../state/home.ts";
 import { FOREVER, START } from "../state/queues.ts";
 import { Copier } from "../copy/copier.ts";
@@ -21,7 +22,6 @@ import {
   type Tell,
   unreadableOutcome,
 } from "../data/survey.ts";
-import { mendIncomplete } from "../reclaim/verify.ts";
 
 const FIRST_PAUSE_MS = 500;
 const MAX_PAUSE_MS = 30_000;

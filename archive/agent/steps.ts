@@ -2,12 +2,12 @@
 
 import { writePoint } from "../points/point.ts";
 import { SpoolError, survivable } from "../base/errors.ts";
+import { mendIncomplete } from "../reclaim/mend.ts";
 import { watchCatalog } from "../reclaim/mend_catalog.ts";
 import type { Archive } from "../state/home.ts";
 import { type Agent } from "../data/destinations.ts";
 import { requeueChanged } from "../copy/requeue.ts";
 import { queueUnstamped } from "./offline.ts";
-import { mendIncomplete } from "../reclaim/verify.ts";
 
 const TICK_MS = 250;
 export const MAX_COPY_PAUSE_MS = 300_000;

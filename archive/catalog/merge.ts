@@ -12,67 +12,13 @@ import { DamageError, isTargetFailure, survivable } from "../base/errors.ts";
 import type { Target } from "../base/target.ts";
 import { type PointHead, segmentKey } from "./documents.ts";
 import { InodeSet } from "./inode_set.ts";
-import { parseJson } from "../base/json.ts";
-import {
-  encodeDocument,
-  encodeSegment,
-  isLost,
-  readSegment,
-  type Segment,
-  storeVerified,
-} from "./objects.ts";
-import { type InodeRecord, isRecord } from "./record.ts";
+import { encodeDocument, encodeSegment, type Segment, storeVerified } from "./objects.ts";
+import { recordsAt } from "./reader.ts";
 import { BASES, nextSlot, type Shelf, type Shelved, supersedes } from "./shelf.ts";
 
 const SEGMENT_CHARS = 1 << 20;
 /** A point's writer numbers its segments from 0, and stays below this. */
 const FURTHER_SEGMENTS = 1e6;
-
-export interface Line {
-  readonly text: string;
-  readonly record: InodeRecord;
-}
-
-export function linesOf(target: Target, { key }: Segment, bytes: Uint8Array): Line[] {
-  return textOfBytes(bytes).replace(/\n$/, "").split("\n").map((text) => {
-    const record = parseJson(text, isRecord);
-    if (record !== null) return { text, record };
-    throw new DamageError(`target ${target.name}: ${key} has a damaged record`);
-  });
-}
-
-/** The records that hold at one of the shelf's points, the latest first. */
-export async function* recordsAt({ target, live }: Shelf, point: Shelved): AsyncIterable<Line[]> {
-  const heads = live.slice(0, live.indexOf(point) + 1).map(({ head }) => head).reverse();
-  const ids = new Set(heads.map(({ id }) => id)), seen = new InodeSet();
-  let alive: InodeSet | null = null, wanted: string | null = point.head.id;
-  for (const head of heads.filter(({ era }) => era === point.head.era)) {
-    try {
-      for (const segment of head.records.toReversed()) {
-        const lines = linesOf(target, segment, await readSegment(target, segment)).reverse();
-        yield lines.filter(({ record: { ino } }) => {
-          const holds = !seen.has(ino) && (alive?.has(ino) ?? true);
-          if (holds) seen.add(ino);
-          return holds;
-        });
-      }
-      if (head.census) alive ??= await inodesOf(target, head);
-    } catch (e) {
-      // Before the point's own base there are only earlier records of inodes that it could not read.
-      if (wanted !== null || !isLost(e)) throw e;
-    }
-    if (head.id !== wanted) continue;
-    wanted = head.previous?.id ?? null;
-    if (wanted !== null && !ids.has(wanted)) break;
-  }
-  if (wanted !== null) throw new DamageError(`target ${target.name}: point ${wanted} is lost`);
-}
-
-async function inodesOf(target: Target, head: PointHead): Promise<InodeSet> {
-  const inodes = new InodeSet();
-  for (const segment of head.inodes) inodes.addEncoded(await readSegment(target, segment));
-  return inodes;
-}
 
 /** The base that would take the place of the point and all before it, as yet without segments. */
 export function baseFor(shelf: Shelf, { head }: Shelved, retired?: true): Shelved {

@@ -9,8 +9,9 @@ import { loadedAhead } from "../base/ahead.ts";
 import { isTargetFailure } from "../base/errors.ts";
 import { Dispatcher, type Due } from "../nodes/dispatcher.ts";
 import type { Member } from "../nodes/member.ts";
+import { awaitCommits } from "../state/barrier.ts";
 import type { Archive } from "../state/home.ts";
-import { describeOne, millisecondsOf } from "../state/inodes.ts";
+import { millisecondsOf } from "../state/inodes.ts";
 import { FOREVER, isBefore, TO_COPY } from "../state/queues.ts";
 import { noteChanges, oldestNote } from "./ages.ts";
 import { Copier } from "./copier.ts";
@@ -22,10 +23,6 @@ import { requeueMoved } from "./requeue.ts";
 import { failureOf, MAX_PAUSE_MS, uncopiedSince } from "../data/retries.ts";
 import { nameOf, type Outcome, type Subject, survey } from "../data/survey.ts";
 
-/** Nodes of the reference commit only by themselves, every ten seconds. */
-const CATCH_UP_TRIES = 150;
-const CATCH_UP_MS = 200;
-
 /** At the time `at`, all up to `seq` had been written. */
 interface Mark {
   readonly at: number;
@@ -33,22 +30,9 @@ interface Mark {
 }
 
 /** Waits until the indexes have what any node has changed up to now. */
-export async function catchUp({ home, volume, clock, monitor }: Archive): Promise<void> {
-  // A transaction that begins now is younger than all that are open.
-  for (const round of [0, 1]) {
-    await home.set("copy.tick", round);
-    await volume.sync();
-  }
-  const { metaSeq } = await describeOne(volume, home.stateIno);
-  for (let tries = 0; await volume.committedSeq() < metaSeq; tries++) {
-    if (tries === CATCH_UP_TRIES) {
-      return monitor.log("warning: another node does not commit: the latest changes are left out");
-    }
-    // A walk that begins has the other nodes commit.
-    if (tries === 0) {
-      await Array.fromAsync(volume.walk("meta_seq", { seq: metaSeq, ino: 0 }, FOREVER));
-    } else await clock.sleep(CATCH_UP_MS);
-  }
+export async function catchUp(archive: Archive): Promise<void> {
+  if (await awaitCommits(archive)) return;
+  archive.monitor.log("warning: another node does not commit: the latest changes are left out");
 }
 
 export interface PassOptions {

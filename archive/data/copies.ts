@@ -3,6 +3,7 @@
 import type { Archive } from "../state/home.ts";
 import { type Copy, type PackRecord, PackRecords } from "../state/pack_records.ts";
 import type { Stamp } from "../state/stamp.ts";
+import { Editions } from "./editions.ts";
 import type { Subject } from "./survey.ts";
 
 /** Remembers what it has read: make one for each batch of work. */
@@ -11,6 +12,7 @@ export class Copies {
     readonly records: PackRecords,
     /** Of the targets that this volume has labelled. */
     readonly ids: ReadonlyMap<string, string>,
+    readonly editions: Editions,
   ) {}
 
   static async of(archive: Archive): Promise<Copies> {
@@ -19,7 +21,7 @@ export class Copies {
       const id = await archive.home.get<string>(`target.${name}`);
       if (id !== null) ids.set(name, id);
     }
-    return new Copies(new PackRecords(archive), ids);
+    return new Copies(new PackRecords(archive), ids, new Editions(archive.id));
   }
 
   on(name: string, record: PackRecord | null): Copy | undefined {

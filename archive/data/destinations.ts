@@ -11,7 +11,6 @@ import { FsError } from "../../fs/io/errors.ts";
 import type { InodeChange } from "../../fs/live/volume.ts";
 import {
   DamageError,
-  isColdFailure,
   isTargetFailure,
   SpoolError,
   survivable,
@@ -22,10 +21,11 @@ import { manifestKey, packKey, packPrefix, readManifest } from "../pack/manifest
 import type { SealedPack } from "../pack/writer.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
-import type { Copy, PackFacts } from "../state/pack_records.ts";
+import type { Copy } from "../state/pack_records.ts";
 import { tapesOf } from "../base/media.ts";
 import { type Source, sourceOf, type Target } from "../base/target.ts";
 import { together } from "../base/together.ts";
+import { checkCopy } from "./copy_checks.ts";
 
 const FIRST_PAUSE_MS = 2000;
 /** A target that lies keeps a useless pack of each try; one that refuses keeps nothing. */
@@ -131,36 +131,6 @@ async function storeManifest(target: Target, pack: SealedPack, key: string, mani
   } catch (e) {
     if (!isTargetFailure(e, "exists")) throw e;
   }
-}
-
-/** DamageError for a copy that is not the pack. */
-export async function checkCopy(target: Target, key: string, pack: Omit<PackFacts, "targets">) {
-  if (target.isCold) await checkSize(target, key, pack.size);
-  else await checkPack(target.read(key, { uncached: true }), pack);
-}
-
-/**
- * As `checkCopy`, but of a copy that has become cold it checks the size. Returns what it checked. The
- * size keeps a verified copy verified; it does not make one so.
- */
-export async function recheckCopy(
-  target: Target,
-  key: string,
-  pack: Omit<PackFacts, "targets">,
-): Promise<"contents" | "size"> {
-  try {
-    await checkCopy(target, key, pack);
-    return target.isCold ? "size" : "contents";
-  } catch (e) {
-    if (!isColdFailure(e)) throw e;
-    await checkSize(target, key, pack.size);
-    return "size";
-  }
-}
-
-export async function checkSize(target: Target, key: string, size: number): Promise<void> {
-  const found = await target.sizeOf(key);
-  if (found !== size) throw new DamageError(`it has ${found} bytes instead of ${size}`);
 }
 
 async function* chunksOf(source: Source): AsyncIterable<Uint8Array> {

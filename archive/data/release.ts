@@ -14,8 +14,8 @@ import { changeAll, millisecondsOf } from "../state/inodes.ts";
 import type { PackRecord } from "../state/pack_records.ts";
 import { FOREVER, RELEASABLE, START, TO_COPY } from "../state/queues.ts";
 import { Copies } from "./copies.ts";
-import { type Agent, checkSize } from "./destinations.ts";
-import { markBad, proofOfDamage } from "./fetch.ts";
+import { checkSize, markBad, proofOfDamage } from "./copy_checks.ts";
+import { type Agent } from "./destinations.ts";
 import { type Outcome, outcome, type Subject, survey, type Tell } from "./survey.ts";
 
 const spaceOf = ({ info }: Subject): number => info.onlineBlocks * SM_SIZE;

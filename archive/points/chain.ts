@@ -6,6 +6,7 @@
  */
 
 import { DamageError } from "../base/errors.ts";
+import { readInodes } from "../catalog/reader.ts";
 import type { Archive } from "../state/home.ts";
 import { lostTipsOn, noteLoss } from "../state/losses.ts";
 import { beginPoint, requireOwned } from "../state/ownership.ts";
@@ -58,7 +59,7 @@ export class Chain {
     const inodes = new InodeSet();
     await this.#endIfDamaged(async () => {
       for await (const head of this.#heads()) {
-        for (const part of head.inodes) inodes.addEncoded(await readSegment(this.target, part));
+        inodes.addAll(await readInodes([{ target: this.target, head }]));
         if (head.census) return;
       }
     });

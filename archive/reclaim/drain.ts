@@ -8,7 +8,8 @@
 import { EINVAL, EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { Copies } from "../data/copies.ts";
-import { type Agent, agentOf, checkCopy } from "../data/destinations.ts";
+import { checkCopy } from "../data/copy_checks.ts";
+import { type Agent, agentOf } from "../data/destinations.ts";
 import { orderThaw } from "../data/thaw.ts";
 import { POINTS } from "../catalog/documents.ts";
 import { markGap } from "../catalog/gaps.ts";
@@ -132,8 +133,8 @@ class Drain {
     this.#remover = new Remover(agent);
   }
 
-  #keysOf({ places, manifests }: Stocked): string[] {
-    return [...places, ...manifests].filter(({ target }) => target.name === this.name).map((p) =>
+  #keysOf({ locations, manifests }: Stocked): string[] {
+    return [...locations, ...manifests].filter(({ target }) => target.name === this.name).map((p) =>
       p.key
     );
   }
@@ -204,7 +205,7 @@ class Drain {
   async #inOrderOfReading(): Promise<Stocked[]> {
     const { name, stock } = this, { media } = this.agent.targets.get(name)!, order = [];
     for (const pack of this.#packs) {
-      const key = pack.places.find(({ target }) => target.name === name)?.key;
+      const key = pack.locations.find(({ target }) => target.name === name)?.key;
       const copy = stock.copies.on(name, pack.record);
       order.push({
         pack,
@@ -272,7 +273,7 @@ class Drain {
   /** Copies that an interrupted drain stored, and whose records a crash took back. */
   async #recordFound(pack: Stocked, facts: PackFacts): Promise<void> {
     const { copies } = this.stock, { records, ids } = copies;
-    for (const { target, key } of pack.places) {
+    for (const { target, key } of pack.locations) {
       const { name } = target;
       if (!this.#lacking(pack).includes(name) || copies.on(name, pack.record)?.key === key) {
         continue;

@@ -2,13 +2,12 @@
 
 import { EAGAIN, EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { catchUp } from "../copy/copy_pass.ts";
 import { requeueChanged } from "../copy/requeue.ts";
 import { rehearsePoint, writePoint } from "../points/point.ts";
 import { isTargetFailure, type TargetError } from "../base/errors.ts";
 import { stemOf } from "../pack/editions.ts";
+import { awaitCommits } from "../state/barrier.ts";
 import type { Archive } from "../state/home.ts";
-import { describeOne } from "../state/inodes.ts";
 import { newestStamp } from "../state/stamp.ts";
 
 const NOTHING = "so nothing is removed";
@@ -21,7 +20,7 @@ export interface Unwritten {
 }
 
 export async function writeFreshPoint(archive: Archive): Promise<void> {
-  await awaitCommits(archive);
+  await requireCommits(archive);
   const missed = await offerPoint(archive);
   if (missed !== undefined) throw new FsError(EIO, `target ${missed} took no point, ${NOTHING}`);
 }
@@ -31,7 +30,7 @@ export async function writeOrRehearsePoint(
   archive: Archive,
   fences: boolean,
 ): Promise<Unwritten | null> {
-  await awaitCommits(archive);
+  await requireCommits(archive);
   const target = await offerPoint(archive, fences).catch((e) =>
     isTargetFailure(e, "unavailable") ? (e as TargetError).target : Promise.reject(e)
   );
@@ -45,16 +44,8 @@ export async function writeOrRehearsePoint(
   return { target, stems };
 }
 
-async function awaitCommits(archive: Archive): Promise<void> {
-  const { home, volume } = archive;
-  // A transaction that begins now is younger than all that are open.
-  for (const round of [0, 1]) {
-    await home.set("reclaim.tick", round);
-    await volume.sync();
-  }
-  const { metaSeq } = await describeOne(volume, home.stateIno);
-  await catchUp(archive);
-  if (await volume.committedSeq() < metaSeq) {
+async function requireCommits(archive: Archive): Promise<void> {
+  if (!await awaitCommits(archive)) {
     throw new FsError(EAGAIN, `another node does not commit, ${NOTHING}: see whether it hangs`);
   }
 }

@@ -106,14 +106,14 @@ export class Judgement {
         // A failed attempt to repack, if what it came from is still there.
         const isSpare = !named.has(pack.id) &&
           stock.all().some((other) =>
-            other.record && other.places.length > 0 && named.has(other.id)
+            other.record && other.locations.length > 0 && named.has(other.id)
           );
-        if (pack.places.length > 0 && !(e instanceof DamageError && isSpare)) throw e;
+        if (pack.locations.length > 0 && !(e instanceof DamageError && isSpare)) throw e;
       }
     }
     this.dead.push({ pack, heir: null, mayBeYoung: named.size === 0 });
     let bytes = 0;
-    for (const { target, key } of pack.places) {
+    for (const { target, key } of pack.locations) {
       // Another process may have removed it.
       bytes += await target.sizeOf(key)
         .catch((e) => isTargetFailure(e, "missing") ? 0 : Promise.reject(e));
@@ -169,7 +169,7 @@ export class Judgement {
     const lacking = needs.contentsIn(latest.id).difference(await this.#contentsOf(latest));
     let lacksAny = false;
     for (const pack of all.filter((other) => other !== latest)) {
-      const hasMore = lacking.size > 0 && pack.places.length > 0 &&
+      const hasMore = lacking.size > 0 && pack.locations.length > 0 &&
         !lacking.isDisjointFrom(await this.#contentsOf(pack));
       lacksAny ||= hasMore && editions.includes(pack);
       if (!hasMore && !inUse.includes(pack.id)) {
@@ -180,15 +180,13 @@ export class Judgement {
   }
 
   async #contentsOf(pack: Stocked): Promise<Set<string>> {
-    return new Set(
-      (await this.stock.manifestOf(pack)).entries.map(({ piece }) => contentsOf(piece)),
-    );
+    return new Set((await this.stock.copies.editions.piecesOf(pack)).keys());
   }
 
   /** Without those that an unfinished drain has yet to remove. */
   #keysOf(pack: Stocked): number {
     const names = this.stock.namesOf(pack);
-    return pack.places.filter(({ target }) => names.includes(target.name)).length;
+    return pack.locations.filter(({ target }) => names.includes(target.name)).length;
   }
 
   #spareKeysOf(pack: Stocked): number {
@@ -197,7 +195,7 @@ export class Judgement {
 
   #bytesOf(packs: ReadonlySet<Stocked>): number {
     return packs.values()
-      .map((pack) => this.#strayBytes.get(pack) ?? (pack.facts?.size ?? 0) * pack.places.length)
+      .map((pack) => this.#strayBytes.get(pack) ?? (pack.facts?.size ?? 0) * pack.locations.length)
       .reduce((sum, bytes) => sum + bytes, 0);
   }
 

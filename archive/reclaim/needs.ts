@@ -3,8 +3,7 @@
 import { ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { Volume } from "../../fs/live/volume.ts";
-import { linesOf, recordsAt } from "../catalog/merge.ts";
-import { readCompressed, readSegment, type Segment } from "../catalog/objects.ts";
+import { recordsFrom } from "../catalog/reader.ts";
 import type { InodeRecord } from "../catalog/record.ts";
 import type { ArchiveEnv } from "../base/env.ts";
 import { contentsOf, stemOf } from "../pack/editions.ts";
@@ -13,7 +12,6 @@ import { paddingOf } from "../pack/tar.ts";
 import { KnownPacks } from "../restore/known_packs.ts";
 import { Tables } from "../base/tables.ts";
 import { newestStamp, packTag, type Stamp } from "../state/stamp.ts";
-import type { Target } from "../base/target.ts";
 import { type Keeping, requireHeads } from "./points.ts";
 
 /** About what a piece takes in a pack beside its data: headers, and a line of the manifest. */
@@ -58,34 +56,13 @@ export class Needs implements Disposable {
 
   /** Reads all that is kept on a target, and throws unless it can. */
   async addPoints({ shelf, cut, base }: Keeping): Promise<void> {
-    const { target, live } = shelf;
     requireHeads(shelf, base);
     if (base?.head.merged?.retired) return;
-    for await (const lines of cut === null ? [] : recordsAt(shelf, cut)) {
+    for await (const { point, lines } of recordsFrom(shelf, cut, this.#seen)) {
       this.env.signal.throwIfAborted();
-      for (const { record } of lines) this.#addRecord(record, EXPIRED, cut!.head.era);
+      const age = point === cut ? EXPIRED : KEPT;
+      for (const { record } of lines) this.#addRecord(record, age, point.head.era);
     }
-    for (const { head } of live.slice(cut === null ? 0 : live.indexOf(cut) + 1)) {
-      for (const segment of head.inodes) {
-        await this.#readNew(target, segment);
-        this.#seen.add(segment.sha256);
-      }
-      for (const segment of head.records) {
-        this.env.signal.throwIfAborted();
-        const bytes = await this.#readNew(target, segment);
-        for (const { record } of bytes === null ? [] : linesOf(target, segment, bytes)) {
-          this.#addRecord(record, KEPT, head.era);
-        }
-        this.#seen.add(segment.sha256);
-      }
-    }
-  }
-
-  /** Null for bytes that were taken in before: their sum shows that this target has them too. */
-  async #readNew(target: Target, segment: Segment): Promise<Uint8Array | null> {
-    if (!this.#seen.has(segment.sha256)) return await readSegment(target, segment);
-    await readCompressed(target, segment);
-    return null;
   }
 
   /** Returns whether there are any. */

@@ -11,8 +11,9 @@ import { bytesOfText } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { PointHead } from "../catalog/documents.ts";
 import { gapKey } from "../catalog/gaps.ts";
-import { baseFor, isOriginal, recordsAt } from "../catalog/merge.ts";
+import { baseFor, isOriginal } from "../catalog/merge.ts";
 import { isLost, readSegment, type Segment } from "../catalog/objects.ts";
+import { recordsFrom } from "../catalog/reader.ts";
 import {
   comparePoints,
   lostHeads,
@@ -93,10 +94,7 @@ export function requireHeads(shelf: Shelf, base: Shelved | null): void {
 
 /** Throws unless all segments that the kept points need can be read. */
 export async function requireSegments({ shelf, cut }: Keeping): Promise<void> {
-  for await (const _ of cut === null ? [] : recordsAt(shelf, cut));
-  for (const { head } of shelf.live.slice(cut === null ? 0 : shelf.live.indexOf(cut) + 1)) {
-    for (const segment of segmentsOf(head)) await readSegment(shelf.target, segment);
-  }
+  for await (const _ of recordsFrom(shelf, cut));
 }
 
 /** Segments that no head names. Their point may still be being written. */

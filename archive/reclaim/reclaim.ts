@@ -12,10 +12,10 @@
 
 import { EINVAL } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { unreadable } from "../base/first_readable.ts";
 import { Copies } from "../data/copies.ts";
 import { type Agent, agentOf } from "../data/destinations.ts";
 import { timeText } from "../policy/times.ts";
-import { mendIncomplete } from "./verify.ts";
 import { Chain } from "../points/chain.ts";
 import { lacking } from "../points/heads.ts";
 import { merge } from "../catalog/merge.ts";
@@ -23,7 +23,6 @@ import { isLost } from "../catalog/objects.ts";
 import { readShelf, type Shelf } from "../catalog/shelf.ts";
 import { DamageError, isColdFailure, isTargetFailure, survivable } from "../base/errors.ts";
 import { stemOf } from "../pack/editions.ts";
-import { unreadable } from "../restore/sources.ts";
 import { requireSteadyClock, SKEW_MS, trustClock } from "../state/clock.ts";
 import { Condemned, type Sentence, shortGraceMs } from "../state/condemned.ts";
 import type { Archive } from "../state/home.ts";
@@ -32,6 +31,7 @@ import { requireOwned } from "../state/ownership.ts";
 import type { Term } from "../state/term.ts";
 import { type Unwritten, writeOrRehearsePoint } from "./fresh_point.ts";
 import { type Dead, Judgement } from "./judge.ts";
+import { mendIncomplete } from "./mend.ts";
 import { mendCatalog } from "./mend_catalog.ts";
 import { filesIn, Needs } from "./needs.ts";
 import {
@@ -78,7 +78,7 @@ export interface Reclaiming {
 const SUBJECT = "reclaiming packs", NO_ROOM = "room for reclaiming";
 const nothing = (): Reclaiming => ({ merge: [], remove: [], repack: [], postpone: [], wait: [] });
 /** Of all its copies. */
-const heldBy = ({ facts, places }: Stocked): number => (facts?.size ?? 0) * places.length;
+const heldBy = ({ facts, locations }: Stocked): number => (facts?.size ?? 0) * locations.length;
 const deedOf = (pack: Stocked): Deed => ({ pack: pack.id, bytes: heldBy(pack) });
 
 /** `announce` gets the plan before anything is removed. Null after a dry run. */
@@ -248,7 +248,7 @@ class Pass {
     const since = this.#oldest.get(pack.id)?.since ?? this.#now;
     return Math.max(
       since + graceMs + (mayBeYoung ? policy.catalog.keepMs : 0),
-      ...pack.places.map(({ target }) => stock.paidUntil(pack, target.name, since)),
+      ...pack.locations.map(({ target }) => stock.paidUntil(pack, target.name, since)),
     );
   }
 
@@ -335,7 +335,7 @@ class Pass {
     // The record goes first, or the agent would mend the copies that are gone.
     if (pack.record !== null) await stock.copies.records.remove(pack.record);
     await this.agent.volume.sync();
-    for (const { target: { name }, key } of [...pack.places, ...pack.manifests]) {
+    for (const { target: { name }, key } of [...pack.locations, ...pack.manifests]) {
       await this.#remover.remove(name, [key]).catch((e) => {
         this.#refusing.add(name);
         throw e;

@@ -110,7 +110,7 @@ export async function repack(
     }
     pack.facts = pack.record ??= await records.add({ ...sealed, targets, pieces, repacked });
     await records.setCopy(pack.record, stored.id, stored.copy);
-    pack.places.push({ target: stock.agent.targets.get(name)!, key: stored.copy.key });
+    pack.locations.push({ target: stock.agent.targets.get(name)!, key: stored.copy.key });
   }
   if (failure !== undefined) throw failure;
   await records.setComplete(pack.record!);
@@ -119,8 +119,7 @@ export async function repack(
 
 /** Stamps the files of the packs `ids` with `to`, as far as it has their contents. */
 export async function restamp(stock: Stock, ids: readonly string[], to: Stocked): Promise<void> {
-  const { volume, signal } = stock.agent, { entries } = await stock.manifestOf(to);
-  const places = new Map(entries.map(({ piece }) => [contentsOf(piece), piece]));
+  const { volume, signal } = stock.agent, places = await stock.copies.editions.piecesOf(to);
   for (const id of ids) {
     for await (const files of filesIn(volume, id)) {
       signal.throwIfAborted();

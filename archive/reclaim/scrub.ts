@@ -5,10 +5,10 @@
 
 import { FsError } from "../../fs/io/errors.ts";
 import { Copies } from "../data/copies.ts";
-import { type Agent, recheckCopy } from "../data/destinations.ts";
-import { markBad, proofOfDamage } from "../data/fetch.ts";
+import { verifyCopy } from "../data/copy_checks.ts";
+import { type Agent } from "../data/destinations.ts";
 import { newestPointTime } from "../points/point.ts";
-import { DamageError, survivable } from "../base/errors.ts";
+import { survivable } from "../base/errors.ts";
 import { DAY_MS } from "../policy/units.ts";
 import { SKEW_MS } from "../state/clock.ts";
 import type { Copy } from "../state/pack_records.ts";
@@ -93,7 +93,7 @@ async function verifyMedium(
     await betweenPacks();
     let isRead = !isCold;
     try {
-      if (await verifyCopy(agent, copies, target, id) === "size") {
+      if (await verifyRecorded(agent, copies, target, id) === "size") {
         isRead = false;
         bySize++;
       }
@@ -117,28 +117,10 @@ async function verifyMedium(
 }
 
 /** Returns what was checked, or the damage; null if the copy is gone. */
-async function verifyCopy(agent: Agent, copies: Copies, name: string, id: string) {
-  const record = await copies.records.reread(id), copy = copies.on(name, record);
-  if (record === null || copy === undefined) return null;
-  const found = await recheckCopy(agent.targets.get(name)!, copy.key, record)
-    .catch((e) => proofOfDamage(agent, name, e));
-  const { verified } = agent.monitor.done;
-  verified.files++;
-  verified.bytes += record.size;
-  // It may have been replaced, drained or reclaimed while it was read.
-  const fresh = await copies.records.reread(id);
-  if (fresh === null || copies.on(name, fresh)?.key !== copy.key) return null;
-  if (found instanceof DamageError && copy.state === "verified") {
-    await markBad(agent, copies, { name, record: fresh }, found);
-    return found;
-  }
-  const state = found === "contents" ? "verified" : found === "size" ? copy.state : "bad";
-  await copies.records.setCopy(fresh, copies.ids.get(name)!, {
-    ...copy,
-    state,
-    at: agent.clock.now(),
-  });
-  return found;
+async function verifyRecorded(agent: Agent, copies: Copies, name: string, id: string) {
+  const record = await copies.records.reread(id), key = copies.on(name, record)?.key;
+  if (record === null || key === undefined) return null;
+  return await verifyCopy(agent, copies, record, { target: agent.targets.get(name)!, key });
 }
 
 async function rest({ clock, policy }: Agent, bytes: number): Promise<0> {

@@ -1,5 +1,6 @@
 /** Makes a volume the owner of an archive's targets. Their former owner can then only read them. */
 
+import { unreadable } from "../base/first_readable.ts";
 import { POINTS } from "../catalog/documents.ts";
 import type { ArchiveEnv } from "../base/env.ts";
 import { isTargetFailure } from "../base/errors.ts";
@@ -7,7 +8,7 @@ import { trustClock } from "../state/clock.ts";
 import { type Archive, Home } from "../state/home.ts";
 import { claim, requireDistinct, requireOwned } from "../state/ownership.ts";
 import type { Adoption } from "./results.ts";
-import { attach, findSources, type Source, type Sources, unreadable } from "./sources.ts";
+import { attach, findSources, type Source, type Sources } from "./sources.ts";
 
 /** Those of the usable targets that refuse this volume. */
 export async function foreignSources(env: ArchiveEnv, sources: Sources): Promise<Source[]> {

@@ -203,7 +203,7 @@ export class Builder {
   #tellFlaws(path: string, { wanted, pieces }: Item): void {
     const { packs } = this.building;
     const lost = packs.isListComplete &&
-      pieces?.find(({ pack }) => packs.get(pack).places.length === 0);
+      pieces?.find(({ pack }) => packs.get(pack).locations.length === 0);
     if (lost) this.#tell("damage", path, `it cannot be read: no target has pack ${lost.pack}`);
     const isBad = ({ pack }: Piece) => packs.get(pack).copies.size > 0 && !packs.wasVerified(pack);
     const bad = !lost && pieces?.find(isBad);

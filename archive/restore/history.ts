@@ -6,14 +6,12 @@
  */
 
 import { ROOT_INO } from "../../format/constants.ts";
-import { textOfBytes } from "../../format/text.ts";
-import { FsError } from "../../fs/io/errors.ts";
+import { unreadable } from "../base/first_readable.ts";
 import type { PointHead } from "../catalog/documents.ts";
 import { type Gap, gapKey } from "../catalog/gaps.ts";
 import { InodeSet } from "../catalog/inode_set.ts";
-import { parseJson } from "../base/json.ts";
-import { readSegment, type Segment } from "../catalog/objects.ts";
-import { type InodeRecord, isRecord } from "../catalog/record.ts";
+import { type PointCopy, readInodes, readRecords } from "../catalog/reader.ts";
+import { type InodeRecord } from "../catalog/record.ts";
 import { comparePoints, readShelf } from "../catalog/shelf.ts";
 import { PREFIX } from "../state/home.ts";
 import { isDirectory } from "../state/inodes.ts";
@@ -21,7 +19,7 @@ import type { Target } from "../base/target.ts";
 import type { KnownPacks } from "./known_packs.ts";
 import { namesOf } from "./paths.ts";
 import type { Tell } from "./results.ts";
-import { firstReadable, type Sources, unreadable } from "./sources.ts";
+import { type Sources } from "./sources.ts";
 import { escaped, type Tables, unescaped } from "../base/tables.ts";
 
 /** The attribute of an inode that a restore has put in its place and not finished. */
@@ -34,7 +32,7 @@ export const isUnfinished = ({ xattrs }: InodeRecord): boolean =>
 export interface Point extends PointHead {
   nr: number;
   /** Their segments have the same contents, under keys of their own. */
-  readonly holders: { readonly target: Target; readonly head: PointHead }[];
+  readonly holders: PointCopy[];
   /** The ids of the points that it adds to, one for each holder. Any of them will do. */
   readonly bases: (string | null)[];
   /** Why records up to here may be missing. */
@@ -199,38 +197,17 @@ export class History {
   async #apply(point: Point, signal: AbortSignal): Promise<void> {
     const alive = this.alive.get(point.era) ?? new InodeSet();
     this.alive.set(point.era, alive);
-    for (const [i, segment] of point.records.entries()) {
+    const note = (e: unknown) => void (point.damage = unreadable(e).message);
+    for (const nr of point.records.keys()) {
       signal.throwIfAborted();
-      await this.#use(point, (head) => head.records[i], (bytes) => {
-        for (const line of textOfBytes(bytes).replace(/\n$/, "").split("\n")) {
-          const record = parseJson(line, isRecord);
-          if (record === null) point.damage = `${segment.key} has a damaged record`;
-          else this.#insert(point, record, line, alive);
-        }
-      });
+      const found = await readRecords(point.holders, nr).catch(note);
+      if (found?.damage) note(found.damage);
+      for (const { record, text } of found?.lines ?? []) this.#insert(point, record, text, alive);
     }
-    if (!point.census) return;
-    const counted = new InodeSet();
-    for (const i of point.inodes.keys()) {
-      if (!await this.#use(point, (head) => head.inodes[i], (bytes) => counted.addEncoded(bytes))) {
-        return;
-      }
-    }
+    const counted = point.census ? await readInodes(point.holders).catch(note) : undefined;
+    if (counted === undefined) return;
     for (const ino of alive.without(counted)) this.#end(point, ino);
     this.alive.set(point.era, counted);
-  }
-
-  async #use(
-    point: Point,
-    segmentOf: (head: PointHead) => Segment,
-    use: (bytes: Uint8Array) => void,
-  ): Promise<boolean> {
-    const failure = await firstReadable(
-      point.holders,
-      ({ target, head }) => readSegment(target, segmentOf(head)).then(use),
-    );
-    if (failure instanceof FsError) point.damage = failure.message;
-    return failure === undefined;
   }
 
   #insert(point: Point, record: InodeRecord, line: string, alive: InodeSet): void {

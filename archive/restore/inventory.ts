@@ -1,17 +1,19 @@
 /** All that the targets say of an archive, and which contents it has for a file. */
 
+import { FsError } from "../../fs/io/errors.ts";
+import { unreadable } from "../base/first_readable.ts";
 import { type InodeRecord, isRecord } from "../catalog/record.ts";
 import { BASES, slotsIn } from "../catalog/shelf.ts";
 import type { ArchiveEnv } from "../base/env.ts";
+import { Editions, SpooledManifests } from "../data/editions.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { isFile } from "../state/inodes.ts";
 import { newestStamp } from "../state/stamp.ts";
-import { Forwarding } from "./forwarding.ts";
 import { History } from "./history.ts";
 import { KnownPacks } from "./known_packs.ts";
 import { joined, PackedFiles, type PackedVersion } from "./packed_files.ts";
 import type { RestoreEvent, Tell } from "./results.ts";
-import { type Sources, unreadable } from "./sources.ts";
+import { type Sources } from "./sources.ts";
 import { Tables } from "../base/tables.ts";
 
 /** An inode as it can be restored. */
@@ -55,13 +57,13 @@ export class Inventory implements Disposable {
   readonly packs: KnownPacks;
   readonly history: History;
   readonly packed: PackedFiles;
-  readonly #forwarding: Forwarding;
+  readonly #editions: Editions;
 
   private constructor(readonly tables: Tables, tell: Tell, archive: string, signal: AbortSignal) {
     this.packs = new KnownPacks(tell);
     this.history = new History(tables, this.packs, tell);
     this.packed = new PackedFiles(tables, this.packs, tell, archive, signal);
-    this.#forwarding = new Forwarding(tables, this.packs, tell);
+    this.#editions = new Editions(archive, new SpooledManifests(tables));
   }
 
   /** Of the manifests only those of unrecorded packs: the others are loaded when they matter. */
@@ -80,7 +82,7 @@ export class Inventory implements Disposable {
       if (isFlawed && !(bases = before.union(await basesOf(sources))).isSubsetOf(before)) continue;
       pass = tell;
       for (const event of held) tell(event);
-      await inventory.packs.list(sources.usable, env.targets.size);
+      await inventory.packs.listAll(sources.usable, env.targets.size);
       await inventory.packed.load(Infinity);
       loading.move();
       return inventory;
@@ -113,11 +115,24 @@ export class Inventory implements Disposable {
       if (pieces !== null) best = { record: version.record, pieces };
     }
     if (best === null) return { record: wanted, pieces: null };
-    const { version, size } = best.record, pieces = await this.#forwarding.of(best.pieces!);
+    const { version, size } = best.record, pieces: Piece[] = [];
+    for (const piece of best.pieces!) pieces.push(await this.#inLatestEdition(piece));
     if (version === wanted.version && size === wanted.size) return { record: wanted, pieces };
     const earlier = [...versions.map((v) => v.record), ...this.history.recordsOf(era, record.ino)]
       .find((r) => r.version === version && r.size === size);
     return { record: reverted(wanted, earlier ?? best.record), pieces, wanted };
+  }
+
+  /** Stamps in points go on naming a pack after it was repacked. */
+  async #inLatestEdition(piece: Piece): Promise<Piece> {
+    const { packs } = this, own = packs.get(piece.pack), later = packs.laterEditions(own);
+    if (later.length === 0) return piece;
+    const listed = later.filter(({ locations }) => locations.length > 0);
+    const found = await this.#editions.find(piece, listed).catch(unreadable);
+    if (found !== null && !(found instanceof FsError)) return found;
+    const mayBeElsewhere = found !== null || listed.length < later.length && !packs.isListComplete;
+    if (mayBeElsewhere && own.locations.length === 0) own.isStranded = true;
+    return piece;
   }
 
   /** The first pieces of a large file can be in packs of any age. */

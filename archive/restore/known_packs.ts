@@ -1,36 +1,25 @@
 /** What a restore knows of each pack: from its newest record in the catalog, and from the targets. */
 
-import type { FsError } from "../../fs/io/errors.ts";
+import { firstReadable, unreadable } from "../base/first_readable.ts";
 import { isCount, isId, isListOf, isText } from "../base/json.ts";
 import type { InodeRecord } from "../catalog/record.ts";
 import { DamageError } from "../base/errors.ts";
+import { cheapestFirst, type ListedPack, listingGap, PackListing } from "../data/listing.ts";
 import { checkPack } from "../pack/check.ts";
-import { isSoundEdition } from "../pack/editions.ts";
+import { isSoundEdition, latestFirst } from "../pack/editions.ts";
 import { packOfKey } from "../pack/manifest.ts";
 import type { Archive } from "../state/home.ts";
-import {
-  type Copy,
-  type PackFacts,
-  type PackRecord,
-  PackRecords,
-  recordOf,
-} from "../state/pack_records.ts";
-import { tapesOf } from "../base/media.ts";
-import { byReadCost, type Target } from "../base/target.ts";
+import { type Copy, type PackRecord, PackRecords, recordOf } from "../state/pack_records.ts";
 import type { Tell } from "./results.ts";
-import { type Source, unreadable } from "./sources.ts";
+import { type Source } from "./sources.ts";
 
-export interface KnownPack {
-  readonly id: string;
-  facts: PackFacts | null;
+export interface KnownPack extends ListedPack {
   /** The first point with its record. */
   since: number;
   /** The inode of its newest record. */
   recordedAs?: { readonly era: number; readonly ino: number };
   /** By the id of the target. */
   readonly copies: Map<string, Copy>;
-  /** Where it is listed. */
-  readonly places: { readonly target: Target; readonly key: string }[];
   isSound?: boolean;
   /** It is not listed, and a later edition that may have its pieces cannot be read now. */
   isStranded?: boolean;
@@ -45,26 +34,12 @@ const isPackRecord = (r: PackRecord): boolean =>
     isCount(copy.stored ?? 0)
   );
 
-export const unreadText = ({ name }: Target, barcodes: readonly string[]): string =>
-  `target ${name}: cartridges that were not read may have packs (${barcodes.join(", ")}): ` +
-  "run `scoutfs archive tape rebuild` with them, or `tape forget`";
-
-export class KnownPacks {
-  readonly #packs = new Map<string, KnownPack>();
-  /** Whether every configured target was listed, so that a pack without places is on none. */
+export class KnownPacks extends PackListing<KnownPack> {
+  /** Whether every configured target was listed, so that a pack without locations is on none. */
   isListComplete = false;
 
-  constructor(private readonly tell: Tell) {}
-
-  all(): KnownPack[] {
-    return [...this.#packs.values()];
-  }
-
-  get(id: string): KnownPack {
-    if (!this.#packs.has(id)) {
-      this.#packs.set(id, { id, facts: null, since: Infinity, copies: new Map(), places: [] });
-    }
-    return this.#packs.get(id)!;
+  constructor(private readonly tell: Tell) {
+    super((pack) => ({ ...pack, since: Infinity, copies: new Map() }));
   }
 
   /** Ignores other inodes, and a record that makes no sense: the pack's manifest replaces it. */
@@ -84,17 +59,14 @@ export class KnownPacks {
     }
   }
 
-  async list(sources: readonly Source[], configured: number): Promise<void> {
+  async listAll(sources: readonly Source[], configured: number): Promise<void> {
     let listed = 0;
     for (const { target } of sources) {
       try {
-        for await (const key of target.list("packs/")) {
-          const id = packOfKey(key);
-          if (id !== null) this.get(id).places.push({ target, key });
-        }
-        const unread = await tapesOf(target)?.unread() ?? [];
-        if (unread.length === 0) listed++;
-        else this.tell({ kind: "damage", path: null, message: unreadText(target, unread) });
+        await this.list(target);
+        const gap = await listingGap(target);
+        if (gap === null) listed++;
+        else this.tell({ kind: "damage", path: null, message: gap });
       } catch (e) {
         this.tell({ kind: "damage", path: null, message: unreadable(e).message });
       }
@@ -106,42 +78,51 @@ export class KnownPacks {
     return this.get(id).copies.values().some((copy) => copy.state === "verified");
   }
 
+  /** The editions that may have taken the pack's place, the latest first. */
+  laterEditions(own: KnownPack): KnownPack[] {
+    const editionOf = ({ id, facts }: KnownPack) => ({ id, repacked: facts?.repacked });
+    const later = this.editionsOf(own.id).filter((pack) =>
+      pack !== own &&
+      (pack.facts === null
+        ? pack.locations.length > 0
+        : pack.facts.repacked && latestFirst(editionOf(pack), editionOf(own)) < 0)
+    ).sort((a, b) => latestFirst(editionOf(a), editionOf(b)));
+    // One that was never verified may be what a failed attempt left: it is only the last resort.
+    const verified = later.filter(({ id }) => this.wasVerified(id));
+    const hasBetter = [own, ...verified].some(({ locations }) => locations.length > 0);
+    return hasBetter ? verified : later;
+  }
+
   /** False if all copies are damaged. It reads a pack that the agent is not known to have read back. */
   async isSound(id: string): Promise<boolean> {
     const pack = this.get(id);
     return pack.isSound ??= this.wasVerified(id) || await this.#check(pack);
   }
 
-  async #check({ places, facts }: KnownPack): Promise<boolean> {
-    let away: FsError | undefined;
-    for (const { target, key } of places.toSorted((a, b) => byReadCost(a.target, b.target))) {
-      try {
-        // A cold target has checked the sums when it took the pack.
-        if (!target.isCold) await checkPack(target.read(key), facts!);
-        return true;
-      } catch (e) {
-        const failure = unreadable(e);
-        if (!(failure instanceof DamageError)) away = failure;
-        this.tell({
-          kind: "note",
-          path: null,
-          message: `target ${target.name}: ${key}: ${failure.message}`,
-        });
-      }
-    }
-    if (away !== undefined) throw away;
-    return false;
+  #check({ locations, facts }: KnownPack): Promise<boolean> {
+    return firstReadable(cheapestFirst(locations), async ({ target, key }) => {
+      // A cold target has checked the sums when it took the pack.
+      if (target.isCold) return true;
+      await checkPack(target.read(key), facts!).catch((e: unknown) => {
+        const message = `target ${target.name}: ${key}: ${unreadable(e).message}`;
+        this.tell({ kind: "note", path: null, message });
+        throw e;
+      });
+      return true;
+    }).catch((e: unknown) => e instanceof DamageError ? false : Promise.reject(e));
   }
 
   /** Adds to the volume's records what they lack. The agent then looks for missing copies. */
   async writeRecord(archive: Archive, id: string): Promise<void> {
-    const { facts, copies, places, isSound } = this.get(id), records = new PackRecords(archive);
+    const { facts, copies, locations, isSound } = this.get(id), records = new PackRecords(archive);
     if (facts === null) return;
     const record = await records.get(id) ?? await records.add(facts);
     for (const [target, copy] of copies) {
       if (!record.copies.has(target)) await records.setCopy(record, target, copy);
     }
-    for (const name of isSound === false ? [] : new Set(places.map(({ target }) => target.name))) {
+    for (
+      const name of isSound === false ? [] : new Set(locations.map(({ target }) => target.name))
+    ) {
       const isRecorded = record.copies.has(await archive.home.get<string>(`target.${name}`) ?? "");
       if (!isRecorded && record.targets.includes(name)) await records.setUnread(record, name, true);
     }

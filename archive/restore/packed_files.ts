@@ -4,16 +4,16 @@
  */
 
 import { S_IFREG } from "../../format/linux.ts";
-import { FsError } from "../../fs/io/errors.ts";
+import { unreadable } from "../base/first_readable.ts";
 import { type InodeRecord, isRecord, storedTime } from "../catalog/record.ts";
 import { isColdFailure } from "../base/errors.ts";
-import { type Manifest, type ManifestEntry, type Piece, readManifest } from "../pack/manifest.ts";
+import { ForeignPackError, readListedManifest } from "../data/listing.ts";
+import { type Manifest, type ManifestEntry, type Piece } from "../pack/manifest.ts";
 import { millisecondsOf } from "../state/inodes.ts";
 import { inFlight } from "../base/in_flight.ts";
 import type { KnownPack, KnownPacks } from "./known_packs.ts";
 import { isUsersPath } from "./paths.ts";
 import type { Tell } from "./results.ts";
-import { firstReadable } from "./sources.ts";
 import { escaped, type Tables } from "../base/tables.ts";
 
 /** One version of a file, with the pieces that any pack has of it. */
@@ -84,23 +84,20 @@ export class PackedFiles {
   /** Adds the manifests of the packs that no point before `since` has a record of. */
   async load(since: number): Promise<void> {
     const isDue = (pack: KnownPack) =>
-      pack.since >= since && pack.places.length > 0 && !this.#loaded.has(pack);
+      pack.since >= since && pack.locations.length > 0 && !this.#loaded.has(pack);
     await inFlight(4, this.packs.all().filter(isDue), async (pack) => {
       this.signal.throwIfAborted();
       this.#loaded.add(pack);
-      const failure = await firstReadable(pack.places, async ({ target, key }) => {
-        const manifest = await readManifest(target, key), { head, trailer: { seal } } = manifest;
-        if (head.archive !== this.archive) return;
-        // It may have been drained onto others since.
-        const targets = [...new Set([...head.targets, ...pack.places.map((p) => p.target.name)])];
-        const { repacked } = head;
-        pack.facts ??= { id: pack.id, size: await target.sizeOf(key), seal, targets, repacked };
+      try {
+        const { manifest, facts } = await readListedManifest(pack, this.archive);
+        pack.facts = facts;
         this.#insert(manifest);
-      });
-      if (!(failure instanceof FsError)) return;
-      const unknown = isColdFailure(failure) ? "its list of files is unknown: " : "";
-      const message = `pack ${pack.id}: ${unknown}${failure.message}`;
-      this.tell({ kind: pack.since === Infinity ? "damage" : "note", path: null, message });
+      } catch (e) {
+        if (e instanceof ForeignPackError) return;
+        const unknown = isColdFailure(e) ? "its list of files is unknown: " : "";
+        const message = `pack ${pack.id}: ${unknown}${unreadable(e).message}`;
+        this.tell({ kind: pack.since === Infinity ? "damage" : "note", path: null, message });
+      }
     });
   }
 

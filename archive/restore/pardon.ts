@@ -7,6 +7,7 @@
 
 import { ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { unreadable } from "../base/first_readable.ts";
 import { hasObject } from "../catalog/objects.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { Condemned, shortGraceMs } from "../state/condemned.ts";
@@ -15,7 +16,6 @@ import { PackRecords } from "../state/pack_records.ts";
 import { inFlight } from "../base/in_flight.ts";
 import type { KnownPacks } from "./known_packs.ts";
 import type { Tell } from "./results.ts";
-import { unreadable } from "./sources.ts";
 
 /** Within one grace. */
 const RENEWALS = 4;
@@ -73,10 +73,10 @@ export class Pardon {
   }
 
   async #hasVanished(id: string): Promise<boolean> {
-    const { places } = this.packs.get(id);
-    for (const { target, key } of places) {
+    const { locations } = this.packs.get(id);
+    for (const { target, key } of locations) {
       if (await hasObject(target, key).catch(unreadable) !== false) return false;
     }
-    return places.length > 0;
+    return locations.length > 0;
   }
 }

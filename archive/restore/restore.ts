@@ -66,8 +66,8 @@ async function prepare(
     if (archive.targets.has(name)) await learnTarget(archive.home, name, id);
   }
   // Packs of earlier versions are verified and repaired like the others.
-  const isReclaimed = ({ recordedAs: at, places }: KnownPack) =>
-    places.length === 0 && at !== undefined && !history.alive.get(at.era)!.has(at.ino);
+  const isReclaimed = ({ recordedAs: at, locations }: KnownPack) =>
+    locations.length === 0 && at !== undefined && !history.alive.get(at.era)!.has(at.ino);
   const kept = packs.all().filter((p) => isAll && packs.wasVerified(p.id) && !isReclaimed(p));
   await pardon.renew();
   const ids = new Set([...plan.packs, ...kept.map(({ id }) => id)]).difference(pardon.missed);

@@ -5,7 +5,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import { type Labelling, POINTS, readLabelling } from "../catalog/documents.ts";
 import { isLost } from "../catalog/objects.ts";
 import type { ArchiveEnv } from "../base/env.ts";
-import { obstacleAmong, TargetError } from "../base/errors.ts";
+import { TargetError } from "../base/errors.ts";
 import { packOfKey, readManifest } from "../pack/manifest.ts";
 import { type Archive, Home } from "../state/home.ts";
 import type { Target } from "../base/target.ts";
@@ -88,26 +88,4 @@ export async function attach(env: ArchiveEnv, sources: Sources): Promise<Archive
 
 export async function learnTarget(home: Home, name: string, id: string): Promise<void> {
   if (await home.get(`target.${name}`) === null) await home.set(`target.${name}`, id);
-}
-
-/** Returns an error after which another target may do. A newer format is none. */
-export function unreadable(e: unknown): FsError {
-  if (e instanceof TargetError || isLost(e)) return e as FsError;
-  throw e;
-}
-
-/** What the first place gives that can be read, or else a failure that proves no damage, if there is one. */
-export async function firstReadable<P, T>(
-  places: readonly P[],
-  read: (place: P) => Promise<T>,
-): Promise<T | FsError> {
-  const failures: FsError[] = [];
-  for (const place of places) {
-    try {
-      return await read(place);
-    } catch (e) {
-      failures.push(unreadable(e));
-    }
-  }
-  return obstacleAmong(failures.filter((e) => e instanceof TargetError)) ?? failures.at(-1)!;
 }

@@ -1,6 +1,7 @@
 /** `scoutfs archive verify`. */
 
-import { SIZE_ONLY, verify } from "../../archive/reclaim/verify.ts";
+import { SIZE_ONLY } from "../../archive/reclaim/mend.ts";
+import { verify } from "../../archive/reclaim/verify.ts";
 import { openArchive } from "../../archive/state/home.ts";
 import { envOf } from "./env.ts";
 import type { DryRun, Report } from "./report.ts";

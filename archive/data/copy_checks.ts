@@ -1,0 +1,105 @@
+/**
+ * Checks one copy of a pack, and records what was found.
+ *
+ * Invariant: only wrong bytes, or their absence from a target that is provably there, make a copy
+ * bad. Any other failure means "later".
+ */
+
+import type { FsError } from "../../fs/io/errors.ts";
+import { DamageError, isColdFailure, isTargetFailure, TargetError } from "../base/errors.ts";
+import type { Target } from "../base/target.ts";
+import { readLabelling } from "../catalog/documents.ts";
+import { checkPack } from "../pack/check.ts";
+import type { Archive } from "../state/home.ts";
+import type { Copy, PackFacts, PackRecord } from "../state/pack_records.ts";
+import { Copies } from "./copies.ts";
+import type { CopyLocation } from "./listing.ts";
+
+/** DamageError for a copy that is not the pack. */
+export async function checkCopy(target: Target, key: string, pack: Omit<PackFacts, "targets">) {
+  if (target.isCold) await checkSize(target, key, pack.size);
+  else await checkPack(target.read(key, { uncached: true }), pack);
+}
+
+/**
+ * As `checkCopy`, but of a copy that has become cold it checks the size. Returns what it checked. The
+ * size keeps a verified copy verified; it does not make one so.
+ */
+export async function recheckCopy(
+  target: Target,
+  key: string,
+  pack: Omit<PackFacts, "targets">,
+): Promise<"contents" | "size"> {
+  try {
+    await checkCopy(target, key, pack);
+    return target.isCold ? "size" : "contents";
+  } catch (e) {
+    if (!isColdFailure(e)) throw e;
+    await checkSize(target, key, pack.size);
+    return "size";
+  }
+}
+
+export async function checkSize(target: Target, key: string, size: number): Promise<void> {
+  const found = await target.sizeOf(key);
+  if (found !== size) throw new DamageError(`it has ${found} bytes instead of ${size}`);
+}
+
+/** Returns an error that proves a copy bad; throws all others. */
+export async function proofOfDamage(archive: Archive, name: string, e: unknown): Promise<FsError> {
+  if (e instanceof DamageError) return e;
+  if (!isTargetFailure(e, "missing")) throw e;
+  const { label } = await readLabelling(archive.targets.get(name)!);
+  if (label === null || label.target !== await archive.home.get(`target.${name}`)) {
+    throw new TargetError(name, "foreign", "it has not the label that it had: is it mounted?");
+  }
+  return new DamageError("it is missing");
+}
+
+/** Records and reports a copy that was thought good. */
+export async function markBad(
+  { clock, monitor }: Archive,
+  copies: Copies,
+  { name, record }: { name: string; record: PackRecord },
+  damage: FsError,
+): Promise<void> {
+  const copy = copies.on(name, record);
+  if (copy?.state !== "verified") return;
+  monitor.failures.badCopy++;
+  monitor.log(`error: target ${name}: bad copy ${copy.key}: ${damage.message}`);
+  const bad = { ...copy, state: "bad", at: clock.now() } as const;
+  await copies.records.setCopy(record, copies.ids.get(name)!, bad);
+}
+
+/**
+ * Reads a copy, and records it as verified or bad unless `dryRun`. Returns what was checked, or the
+ * damage. Throws what proves nothing, such as a target that is away.
+ */
+export async function verifyCopy(
+  archive: Archive,
+  copies: Copies,
+  record: PackRecord,
+  { target, key }: CopyLocation,
+  dryRun = false,
+): Promise<"contents" | "size" | FsError> {
+  const { name } = target, { monitor: { done: { verified } }, clock } = archive;
+  const found = await recheckCopy(target, key, record)
+    .catch((e) => proofOfDamage(archive, name, e));
+  verified.files++;
+  verified.bytes += record.size;
+  if (dryRun) return found;
+  // The copy may have been replaced, drained or reclaimed while it was read.
+  const fresh = await copies.records.reread(record.id), known = copies.on(name, fresh);
+  if (fresh === null || known?.key !== copies.on(name, record)?.key) return found;
+  const id = copies.ids.get(name)!;
+  const note = (state: Copy["state"]) =>
+    copies.records.setCopy(record, id, { key, state, at: clock.now() });
+  if (known !== undefined) record.copies.set(id, known);
+  if (found === "contents") await note("verified");
+  else if (known === undefined) {
+    // A cold target has checked the sums when it took the pack.
+    if (found === "size" && target.isCold) await note("verified");
+  } else if (found === "size" || known.state === "bad") await note(known.state);
+  else await markBad(archive, copies, { name, record }, found);
+  return found;
+}

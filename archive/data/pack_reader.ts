@@ -1,0 +1,130 @@
+/**
+ * Reads from a pack by trying its copies in turn, and marks those that turn out bad.
+ *
+ * Verified copies come first, the cheapest to read before the others. Bad copies are tried as well,
+ * since most of their files are good, and then any key that the record does not know.
+ */
+
+import type { SpoolFile } from "../base/env.ts";
+import { DamageError, survivable, TargetError } from "../base/errors.ts";
+import { firstReadable } from "../base/first_readable.ts";
+import { byReadCost, type Target } from "../base/target.ts";
+import { checkPack } from "../pack/check.ts";
+import { type Manifest, packPrefix, parseManifest } from "../pack/manifest.ts";
+import type { Archive } from "../state/home.ts";
+import type { PackFacts, PackRecord } from "../state/pack_records.ts";
+import type { Copies } from "./copies.ts";
+import { markBad, proofOfDamage } from "./copy_checks.ts";
+import type { CopyLocation } from "./listing.ts";
+
+export interface PackToRead {
+  readonly id: string;
+  readonly record: PackRecord | null;
+  /** The only copies to try, if the caller has listed them. */
+  readonly locations?: readonly CopyLocation[];
+}
+
+export class PackReader {
+  /** `preferred`: names of targets that are read first, whatever that costs. */
+  constructor(
+    private readonly archive: Archive,
+    private readonly copies: Copies,
+    private readonly preferred: readonly string[] = [],
+  ) {}
+
+  /** DamageError: all copies are bad. TargetError: one that may be good cannot be read now. */
+  read<T>(pack: PackToRead, read: (location: CopyLocation) => Promise<T>): Promise<T> {
+    const { record } = pack, targets = this.targetsOf(record);
+    const recorded = targets.flatMap((target) => {
+      const key = this.copies.on(target.name, record)?.key;
+      return key === undefined ? [] : [{ target, key }];
+    });
+    const obstacles = new Map<Target, TargetError>();
+    const readAt = (location: CopyLocation) =>
+      this.readCopy(record, location, read).catch((e: unknown) => {
+        if (e instanceof TargetError) obstacles.set(location.target, e);
+        throw e;
+      });
+    const readUnrecorded = async (target: Target) => {
+      if (obstacles.has(target)) throw obstacles.get(target);
+      return await firstReadable(await this.#unrecordedOn(target, pack), readAt);
+    };
+    const attempts = [
+      ...this.#ranked(record, pack.locations ?? recorded).map((at) => () => readAt(at)),
+      ...pack.locations ? [] : targets.map((target) => () => readUnrecorded(target)),
+    ];
+    return firstReadable(attempts, (attempt) => attempt());
+  }
+
+  /** Reads from one copy. A failure that proves it bad is recorded, and thrown as a DamageError. */
+  async readCopy<T>(
+    record: PackRecord | null,
+    location: CopyLocation,
+    read: (location: CopyLocation) => Promise<T>,
+  ): Promise<T> {
+    const { archive, copies } = this, { target: { name }, key } = location;
+    try {
+      return await read(location);
+    } catch (e) {
+      const damage = await proofOfDamage(archive, name, e);
+      if (record !== null && copies.on(name, record)?.key === key) {
+        // A full metadata device must not keep a reader from the next copy.
+        await markBad(archive, copies, { name, record }, damage).catch(survivable);
+      }
+      throw new DamageError(`${name}: ${damage.message}`);
+    }
+  }
+
+  /** Puts a whole, checked copy into the file. */
+  spool(pack: PackToRead, facts: PackFacts, file: SpoolFile): Promise<Manifest> {
+    return this.read(pack, async ({ target, key }) => {
+      const manifest = await checkPack(spooled(target.read(key), file), facts);
+      return parseManifest(manifest, pack.id);
+    });
+  }
+
+  /** The targets that may have the pack, in the order of reading. Without a record any may. */
+  targetsOf(record: PackRecord | null): Target[] {
+    const all = [...this.archive.targets.values()].sort((a, b) => this.#compare(a, b));
+    const known = all.filter(({ name }) => record !== null && this.copies.belongs(name, record));
+    return known.length === 0 ? all : known;
+  }
+
+  #compare(a: Target, b: Target): number {
+    const { preferred } = this;
+    const rank = ({ name }: Target) =>
+      preferred.includes(name) ? preferred.indexOf(name) : preferred.length;
+    return rank(a) - rank(b) || byReadCost(a, b);
+  }
+
+  #ranked(record: PackRecord | null, locations: readonly CopyLocation[]): CopyLocation[] {
+    const rank = ({ target, key }: CopyLocation) => {
+      const copy = this.copies.on(target.name, record);
+      return copy?.key === key && copy.state === "verified" ? 0 : 1;
+    };
+    return locations.toSorted((a, b) => rank(a) - rank(b) || this.#compare(a.target, b.target));
+  }
+
+  async #unrecordedOn(target: Target, { id, record }: PackToRead): Promise<CopyLocation[]> {
+    const { name } = target, recorded = this.copies.on(name, record)?.key;
+    const keys = await Array.fromAsync(target.list(packPrefix(id)));
+    if (keys.length === 0 && recorded === undefined) {
+      // A directory that is not mounted lists nothing, too.
+      await proofOfDamage(this.archive, name, new TargetError(name, "missing", id));
+    }
+    const others = keys.filter((key) => key !== recorded).map((key) => ({ target, key }));
+    if (others.length > 0) return others;
+    throw new DamageError(
+      `${name}: ${keys.length === 0 ? "it is missing" : "it has no other copy"}`,
+    );
+  }
+}
+
+async function* spooled(chunks: AsyncIterable<Uint8Array>, file: SpoolFile) {
+  let at = 0;
+  for await (const chunk of chunks) {
+    await file.write(chunk, at);
+    at += chunk.length;
+    yield chunk;
+  }
+}
