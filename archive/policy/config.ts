@@ -5,8 +5,10 @@ import { type Place, suggestion, TomlDocument } from "./document.ts";
 import { globMatcher } from "./globs.ts";
 import type { Policy, Rule } from "./policy.ts";
 import {
+  bucketAddress,
   DIRECTORY,
   type DirectorySettings,
+  EXPECTED_BUCKET,
   FILE,
   misplaced,
   paidMsOf,
@@ -77,6 +79,10 @@ function targetOf(file: TomlDocument, name: string, value: unknown): TargetSetti
   const isS3 = !has("directory") && ["s3", "credentials", "credentials_command"].some(has);
   if (!isS3) return checked(file, place, DIRECTORY, value);
   const settings = checked(file, place, S3, value);
+  if (bucketAddress(settings).bucket === "") {
+    const advice = "if the bucket is part of the host's name, set virtual_hosted = true";
+    refuse(file, [...place, "s3"], `${EXPECTED_BUCKET}; ${advice}`);
+  }
   if (has("credentials") === has("credentials_command")) {
     refuse(file, place, "give either credentials (a file) or credentials_command");
   }
@@ -94,7 +100,7 @@ const locationOf = (target: TargetSettings): string =>
     ? target.directory
     : "drives" in target
     ? target.records
-    : `${target.s3.endpoint}/${target.s3.bucket}/${target.s3.prefix}`.slice(0, -1);
+    : bucketAddress(target).url.slice(0, -1);
 
 function targetsOf(file: TomlDocument, table: object, mount: string): Config["targets"] {
   const targets = new Map<string, TargetSettings>();

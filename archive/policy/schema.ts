@@ -95,13 +95,13 @@ const sizeBound = scalar('a comparison such as ">= 1 GiB"', (text) => {
   return (size: number) => size === bound ? orEqual === "=" : (size < bound) === (sign === "<");
 });
 
-const bucket = unquoted('expected "https://HOST/BUCKET[/PREFIX]", without keys', (text) => {
+export const EXPECTED_BUCKET = 'expected "https://HOST/BUCKET[/PREFIX]", without keys';
+
+const bucket = unquoted(EXPECTED_BUCKET, (text) => {
   const url = URL.parse(text);
   if (url === null || !/^https?:$/.test(url.protocol)) return null;
   if (url.href !== url.origin + url.pathname || url.pathname.includes("%")) return null;
-  const [bucket, ...folders] = url.pathname.split("/").filter((part) => part !== "");
-  const prefix = folders.map((folder) => `${folder}/`).join("");
-  return bucket === undefined ? null : { endpoint: url.origin, bucket, prefix };
+  return { endpoint: url.origin, folders: url.pathname.split("/").filter((part) => part !== "") };
 });
 
 export const DIRECTORY = table({ directory: path }, ["directory", "s3", "drives"]);
@@ -127,6 +127,8 @@ export const S3 = table({
   s3: bucket,
   credentials: v.optional(path),
   credentials_command: v.optional(unquoted("expected a command in one text", (t) => t || null)),
+  virtual_hosted: v.optional(flag),
+  conditional_writes: v.optional(flag, true),
   region: v.optional(text),
   ca: v.optional(path),
   class: v.optional(text),
@@ -206,6 +208,29 @@ export type DirectorySettings = v.InferOutput<typeof DIRECTORY>;
 export type S3Settings = v.InferOutput<typeof S3>;
 export type TapeSettings = v.InferOutput<ReturnType<typeof tapeSchema>>;
 export type RuleSettings = v.InferOutput<typeof RULE>;
+
+export interface BucketAddress {
+  readonly isVirtualHosted: boolean;
+  /** Empty if the setting names none. Of a virtual-hosted one, the first label of the host's name. */
+  readonly bucket: string;
+  /** Empty, or with a slash at its end. */
+  readonly prefix: string;
+  /** With a key after it, the URL of an object. */
+  readonly url: string;
+}
+
+/** `BUCKET.s3.amazonaws.com` or `BUCKET.s3.REGION.amazonaws.com`. VPC endpoints take path style. */
+const AWS_VIRTUAL_HOST = /^.+\.s3([.-][\w.-]+)?(?<!\.vpce)\.amazonaws\.com(\.cn)?$/;
+
+export function bucketAddress(
+  { s3: { endpoint, folders }, virtual_hosted }: S3Settings,
+): BucketAddress {
+  const { hostname } = new URL(endpoint);
+  const isVirtualHosted = virtual_hosted ?? AWS_VIRTUAL_HOST.test(hostname);
+  const [bucket = "", ...rest] = isVirtualHosted ? [hostname.split(".")[0], ...folders] : folders;
+  const pathOf = (names: string[]) => names.map((name) => `${name}/`).join("");
+  return { isVirtualHosted, bucket, prefix: pathOf(rest), url: `${endpoint}/${pathOf(folders)}` };
+}
 
 export const isCold = (settings: S3Settings): boolean =>
   settings.cold ?? /^(GLACIER|DEEP_ARCHIVE)$/i.test(settings.class ?? "");

@@ -167,7 +167,10 @@ async function requireOursOrEmpty(archive: Archive, target: Target): Promise<Lab
     return found;
   }
   for (const folder of ["packs/", "catalog/"]) {
-    for await (const _ of target.list(folder)) throw damagedLabel(target);
+    // Keys that may not delete leave the probes of `prepare` behind.
+    for await (const key of target.list(folder)) {
+      if (!key.includes("/probe-")) throw damagedLabel(target);
+    }
   }
   return found;
 }

@@ -9,7 +9,20 @@
  */
 
 import { dirname } from "node:path";
-import { EEXIST, EINVAL, ENOENT } from "../../format/errno.ts";
+import {
+  EACCES,
+  EDQUOT,
+  EEXIST,
+  EINVAL,
+  ENOENT,
+  ENOSPC,
+  ENOSYS,
+  ENOTDIR,
+  EOPNOTSUPP,
+  EPERM,
+  EROFS,
+} from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
 import { addressOf, cString, O_NONBLOCK, O_RDONLY } from "../../fs/sys/libc.ts";
 import { PAGE } from "../../fs/sys/memory.ts";
 import { TargetError } from "../base/errors.ts";
@@ -25,6 +38,29 @@ const SMALL_READ = 1 << 20;
 const SPARE_PAIRS = 3;
 const INCOMING = ".incoming";
 const AT_FDCWD = -100, RENAME_NOREPLACE = 1;
+
+const OTHER_FILESYSTEM = "set directory to a place on another filesystem, or serve this one by S3";
+const FULL = "make room there, or run `scoutfs archive reclaim`";
+const FORBIDDEN = "root must be allowed to use directory (NFS: root_squash)";
+/** By errno. */
+const ADVICE: Readonly<Record<number, string>> = {
+  [ENOENT]: "is it mounted? Check directory; `scoutfs archive init` creates a new one",
+  [ENOTDIR]: "directory must name a directory",
+  [EACCES]: FORBIDDEN,
+  [EPERM]: FORBIDDEN,
+  [EROFS]: "mount it for writing, or change directory",
+  [ENOSPC]: FULL,
+  [EDQUOT]: FULL,
+};
+
+/** A refusal whose message says more than its errno. */
+class Unsuitable extends Error {}
+
+function explained(e: unknown): string {
+  if (e instanceof Unsuitable) return e.message;
+  const advice = ADVICE[errnoOfCall(e)];
+  return advice === undefined ? reasonOfCall(e) : `${reasonOfCall(e)}; ${advice}`;
+}
 
 const { symbols: { renameat2 } } = Deno.dlopen("libc.so.6", {
   renameat2: {
@@ -44,7 +80,14 @@ async function giveName(from: string, to: string): Promise<void> {
     cString(to),
     RENAME_NOREPLACE,
   );
-  if (result !== 0) await Deno.link(from, to);
+  if (result === 0) return;
+  await Deno.link(from, to).catch(async (e) => {
+    if (![EPERM, EOPNOTSUPP, ENOSYS].includes(errnoOfCall(e))) throw e;
+    // Where the rename failed only because the name is taken, that is the answer.
+    if (await Deno.lstat(to).catch(except(ENOENT)) !== null) throw new FsError(EEXIST);
+    const why = "the filesystem allows neither a hard link nor a rename that does not replace";
+    throw new Unsuitable(`${reasonOfCall(e)}: ${why}; ${OTHER_FILESYSTEM}`);
+  });
 }
 
 /** For `catch`: one errno is an answer. */
@@ -96,8 +139,7 @@ export class DirectoryTarget implements Target {
 
   async prepare(): Promise<void> {
     await this.#call("create", this.root, makeRoot);
-    const key = probeKey();
-    await proveTarget(this, key, () => this.remove(key));
+    await proveTarget(this, probeKey(), `it overwrites files; ${OTHER_FILESYSTEM}`);
   }
 
   async store(key: string, source: Source): Promise<void> {
@@ -256,7 +298,7 @@ export class DirectoryTarget implements Target {
       const done = (result: T) =>
         isLate && result instanceof DiskFile ? result.close() : resolve(result);
       call(path).finally(() => isLate ? this.#overdue-- : clearTimeout(timer))
-        .then(done, (e) => fail(reasonOfCall(e)));
+        .then(done, (e) => fail(explained(e)));
     });
   }
 

@@ -1,6 +1,6 @@
 /** Targets from their settings. Opening one touches nothing, so it cannot fail. */
 
-import type { ArchiveEnv, WallClock } from "../base/env.ts";
+import type { ArchiveEnv } from "../base/env.ts";
 import type { TargetSettings } from "../policy/config.ts";
 import { isCold, type S3Settings, type TapeSettings } from "../policy/schema.ts";
 import { DirectoryTarget } from "./directory.ts";
@@ -16,7 +16,7 @@ interface Surroundings extends Pick<ArchiveEnv, "clock" | "monitor" | "random" |
 export function openTarget(name: string, settings: TargetSettings, env: Surroundings): Target {
   if ("drives" in settings) return openTapes(name, settings, env);
   return "s3" in settings
-    ? lazyS3(name, settings, env.clock)
+    ? lazyS3(name, settings, env)
     : new DirectoryTarget(name, settings.directory);
 }
 
@@ -32,11 +32,11 @@ export const openTapes = (name: string, settings: TapeSettings, env: Surrounding
   });
 
 /** The SDK takes longer to load than many commands take to run. */
-function lazyS3(name: string, settings: S3Settings, clock: WallClock): Target {
+function lazyS3(name: string, settings: S3Settings, env: Surroundings): Target {
   let target: Target | undefined;
   const loaded = async (): Promise<Target> => {
     const { S3Target } = await import("./s3/bucket.ts");
-    return target ??= new S3Target(name, settings, clock);
+    return target ??= new S3Target(name, settings, env);
   };
   return {
     name,

@@ -1,20 +1,15 @@
 /** A bucket, or a prefix in one, as a target. */
 
-import type { WallClock } from "../../base/env.ts";
 import { isCold, type S3Settings } from "../../policy/schema.ts";
 import { DAY_MS } from "../../policy/units.ts";
 import { isKey } from "../../base/keys.ts";
 import { probeKey, proveTarget } from "../probe.ts";
-import {
-  type ReadCost,
-  type ReadOptions,
-  type Source,
-  sourceOf,
-  type Target,
-} from "../../base/target.ts";
-import { Connection, except, isReply, type Patience } from "./connection.ts";
+import { type ReadCost, type ReadOptions, type Source, type Target } from "../../base/target.ts";
+import { UNCONDITIONAL } from "./advice.ts";
+import { Connection, except, isReply, type Patience, type S3Env } from "./connection.ts";
 import { Download } from "./download.ts";
 import { Thaws } from "./thaws.ts";
+import { Trial } from "./trial.ts";
 import { PACKS, PART_BYTES, Upload } from "./upload.ts";
 
 export class S3Target implements Target {
@@ -22,49 +17,28 @@ export class S3Target implements Target {
   readonly readCost: ReadCost;
   readonly #connection: Connection;
   readonly #thaws: Thaws;
+  readonly #storing = new Map<string, Promise<void>>();
   #sweptAt = 0;
 
   constructor(
     readonly name: string,
-    private readonly settings: S3Settings,
-    clock: WallClock,
+    settings: S3Settings,
+    env: S3Env,
     patience?: Patience,
   ) {
     this.isCold = isCold(settings);
     this.readCost = this.isCold ? "thaw" : "request";
-    this.#connection = new Connection(name, settings, clock, patience);
+    this.#connection = new Connection(name, settings, env, patience);
     this.#thaws = new Thaws(this.#connection);
   }
 
   async prepare(): Promise<void> {
-    const key = probeKey(), { bucket: Bucket } = this.settings.s3;
+    const connection = this.#connection, key = probeKey(), { bucket: Bucket } = connection.address;
     if (await Array.fromAsync(this.list(key)).catch(except("NoSuchBucket")) === null) {
-      await this.#connection.request("create", "", (s3) => s3.createBucket({ Bucket }));
+      await connection.request("create", "", (s3) => s3.createBucket({ Bucket }));
     }
-    await proveTarget(this, key, () => this.#remove(key));
-    await this.#tryPack(true);
-    if (!this.isCold) return;
-    // A cold copy is never read back: the server's check is all that verifies it.
-    for (const inParts of [false, true]) {
-      if (await this.#tryPack(inParts, (body) => body.subarray(1)).catch(except(400)) === null) {
-        continue;
-      }
-      const hint = this.settings.checksum === "md5" ? "" : '; try checksum = "md5"';
-      throw this.#connection.failure(
-        `the server accepts a wrong checksum, so cold copies cannot be verified${hint}`,
-      );
-    }
-  }
-
-  async #tryPack(inParts: boolean, summed?: (body: Uint8Array) => Uint8Array): Promise<void> {
-    const key = PACKS + probeKey();
-    await new Upload(this.#connection, key, sourceOf(new Uint8Array(100)), summed).run(inParts);
-    await this.#remove(key);
-  }
-
-  /** Keys that may not delete are good keys for an archive. */
-  #remove(key: string): Promise<unknown> {
-    return this.remove(key).catch(except(403));
+    await proveTarget(this, key, `it overwrites objects; ${UNCONDITIONAL}`);
+    await new Trial(this, connection, this.#thaws).run();
   }
 
   async remove(key: string): Promise<void> {
@@ -74,14 +48,19 @@ export class S3Target implements Target {
   }
 
   async store(key: string, source: Source): Promise<void> {
-    await new Upload(this.#connection, key, source).run();
+    // Without If-None-Match, this is all that keeps two stores of this process apart.
+    while (this.#storing.has(key)) await Promise.allSettled([this.#storing.get(key)]);
+    const upload = new Upload(this.#connection, key, source).run()
+      .finally(() => this.#storing.delete(key));
+    this.#storing.set(key, upload);
+    await upload;
     // The object is stored, whether or not these keys may tidy up.
     if (source.size > PART_BYTES) await this.#sweep().catch(() => {});
   }
 
   /** Aborts the uploads that crashes left: their parts are paid for. */
   async #sweep(): Promise<void> {
-    const before = Date.now() - DAY_MS, { bucket: Bucket, prefix } = this.settings.s3;
+    const before = Date.now() - DAY_MS, { bucket: Bucket, prefix } = this.#connection.address;
     if (this.#sweptAt > before) return;
     this.#sweptAt = Date.now();
     await this.#connection.request("abort uploads in", PACKS, async (s3) => {
@@ -105,9 +84,11 @@ export class S3Target implements Target {
     throw this.#connection.failure(`${key} is listed, but the server gives no size for it`);
   }
 
-  async *read(key: string, { range }: ReadOptions = {}): AsyncIterable<Uint8Array> {
+  async *read(key: string, { range, uncached }: ReadOptions = {}): AsyncIterable<Uint8Array> {
     await this.#thaws.requireReadable(key);
-    using download = new Download(this.#connection, key, range);
+    // A pack that cannot be read back is stored again. Other readers have further copies to try.
+    const outlastsThrottling = uncached === true && key.startsWith(PACKS);
+    using download = new Download(this.#connection, key, range, { outlastsThrottling });
     try {
       for (let chunk; (chunk = await download.next()) !== null;) {
         this.#thaws.forget(key);
@@ -123,8 +104,10 @@ export class S3Target implements Target {
     return this.#thaws.order(key);
   }
 
+  /** Gathers all pages first: rclone sorts by time, and may give a key twice. */
   async *list(wanted: string): AsyncIterable<string> {
-    const { bucket: Bucket, prefix } = this.settings.s3;
+    const { bucket: Bucket, prefix } = this.#connection.address;
+    const keys = new Set<string>();
     let ContinuationToken: string | undefined;
     for (;;) {
       const input = { Bucket, Prefix: prefix + wanted, ContinuationToken };
@@ -133,8 +116,8 @@ export class S3Target implements Target {
         if (page.IsTruncated === false || (next && next !== ContinuationToken)) return page;
         throw new Error("the reply is not a whole list");
       });
-      yield* (page.Contents ?? []).map(({ Key = "" }) => Key.slice(prefix.length)).filter(isKey);
-      if (page.IsTruncated === false) return;
+      for (const { Key = "" } of page.Contents ?? []) keys.add(Key.slice(prefix.length));
+      if (page.IsTruncated === false) return yield* [...keys].filter(isKey).sort();
       ContinuationToken = page.NextContinuationToken;
     }
   }

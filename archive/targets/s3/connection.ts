@@ -7,11 +7,12 @@
  */
 
 import { S3, type S3ClientConfig } from "@aws-sdk/client-s3";
-import type { WallClock } from "../../base/env.ts";
+import type { ArchiveEnv, WallClock } from "../../base/env.ts";
 import { TargetError, type TargetFailure } from "../../base/errors.ts";
-import type { S3Settings } from "../../policy/schema.ts";
+import { type BucketAddress, bucketAddress, type S3Settings } from "../../policy/schema.ts";
 import { reasonOfCall } from "../disk_file.ts";
 import { checkedKey } from "../../base/keys.ts";
+import { adviceFor, type Verb } from "./advice.ts";
 import { type Keys, loadKeys } from "./credentials.ts";
 import { Transport } from "./transport.ts";
 
@@ -21,10 +22,23 @@ export interface Patience {
   readonly pausesMs: readonly number[];
 }
 
+export type S3Env = Pick<ArchiveEnv, "clock" | "monitor">;
+
+export interface RequestOptions {
+  /** Giving up would throw an upload away, so throttling is waited out for minutes. */
+  readonly outlastsThrottling?: boolean;
+}
+
+const THROTTLING = {
+  firstPauseMs: 250,
+  longestPauseMs: 20_000,
+  totalMs: 600_000,
+  silentMs: 10_000,
+};
 const PATIENCE: Patience = { deadlineMs: 20_000, pausesMs: [100, 400, 1600] };
 /** The SDK asks five minutes before keys expire: so they are loaded anew once a minute. */
 const KEYS_LIFE_MS = 6 * 60_000;
-const PASSING_CODES = /^(RequestTime|ConditionalRequestConflict|OperationAborted)/;
+const PASSING_CODES = /^(RequestTime|OperationAborted)/;
 const LONGEST_REASON = 300;
 
 /** A request that has failed for good. `code` is the server's; `status` 0 without a reply. */
@@ -46,10 +60,14 @@ export const except = (...replies: (string | number)[]) => (e: unknown): null =>
 const statusOf = (e: Error): number =>
   (e as { $metadata?: { httpStatusCode?: number } }).$metadata?.httpStatusCode ?? 0;
 
+/** A reply to HEAD has no body that could say SlowDown, so the status has to do. */
+const isThrottling = (e: Error): boolean =>
+  [429, 503].includes(statusOf(e)) || /^(SlowDown|Throttl|RequestLimitExceeded)/.test(e.name);
+
 function mayPass(e: Error): boolean {
   const status = statusOf(e);
   return status < 300 || status >= 500 || status === 408 || status === 429 ||
-    PASSING_CODES.test(e.name);
+    PASSING_CODES.test(e.name) || isThrottling(e);
 }
 
 function reasonOf(e: Error): string {
@@ -57,14 +75,16 @@ function reasonOf(e: Error): string {
   const status = statusOf(e), line = e.message.split("\n")[0];
   if (status === 0) return line.replace(/^.* for (url|https?:\S+) \(.*?\): /, "");
   const words = [e.name, line].filter((word) => !/^(Unknown|Error$|\d*$)/.test(word));
-  if (status === 403) words.push("check the keys, their permissions and the region");
   return [`HTTP ${status}`, ...words].join(": ");
 }
 
+/** The last name of that form counts: a bucket's name before it may look like a region. */
 const regionOf = ({ region, s3 }: S3Settings): string =>
-  region ?? /[.-]([a-z]{2}(?:-[a-z]+)+-\d+)\./.exec(s3.endpoint)?.[1] ?? "us-east-1";
+  region ?? /.*[.-]([a-z]{2}(?:-[a-z]+)+-\d+)\./.exec(s3.endpoint)?.[1] ?? "us-east-1";
 
 export class Connection implements Disposable {
+  readonly clock: WallClock;
+  readonly address: BucketAddress;
   #client: S3 | null = null;
   /** The present keys, and those that a request under way may have. */
   #keys: Keys[] = [];
@@ -72,12 +92,15 @@ export class Connection implements Disposable {
   constructor(
     readonly name: string,
     readonly settings: S3Settings,
-    readonly clock: WallClock,
+    private readonly env: S3Env,
     private readonly patience = PATIENCE,
-  ) {}
+  ) {
+    this.clock = env.clock;
+    this.address = bucketAddress(settings);
+  }
 
   object(key: string): { Bucket: string; Key: string } {
-    const { bucket, prefix } = this.settings.s3;
+    const { bucket, prefix } = this.address;
     return { Bucket: bucket, Key: prefix + checkedKey(this.name, key) };
   }
 
@@ -85,34 +108,61 @@ export class Connection implements Disposable {
     return new TargetError(this.name, kind, message);
   }
 
+  /** Tells the administrator something that is no failure. */
+  note(line: string): void {
+    this.env.monitor.log(`target ${this.name}: ${line}`);
+  }
+
   /** `attempt` is repeated after failures that may pass; a `TargetError` is final. */
-  async request<T>(verb: string, key: string, attempt: (s3: S3) => Promise<T>): Promise<T> {
-    for (const pauses = [...this.patience.pausesMs];;) {
+  async request<T>(
+    verb: Verb,
+    key: string,
+    attempt: (s3: S3) => Promise<T>,
+    { outlastsThrottling = false }: RequestOptions = {},
+  ): Promise<T> {
+    for (let pauses = [...this.patience.pausesMs], throttledMs = 0;;) {
       try {
         return await attempt(this.#client ??= this.#connect());
       } catch (e) {
         if (e instanceof TargetError || !(e instanceof Error)) throw e;
+        if (outlastsThrottling && isThrottling(e) && throttledMs < THROTTLING.totalMs) {
+          throttledMs += await this.#backOff(key, throttledMs);
+          pauses = [...this.patience.pausesMs];
+          continue;
+        }
         const pause = pauses.shift();
         if (pause === undefined || !mayPass(e)) throw this.#failed(verb, key, e);
-        await new Promise((resolve) => setTimeout(resolve, pause));
+        await this.clock.sleep(pause);
       }
     }
   }
 
-  /** Null: the reply was 404, which a missing bucket gives too. */
-  head(key: string) {
-    const object = this.object(key);
-    return this.request("look up", key, (s3) => s3.headObject(object)).catch(except(404));
+  /** Returns how long it paused. Pauses grow, and vary so that nodes do not return all at once. */
+  async #backOff(key: string, waitedMs: number): Promise<number> {
+    const { firstPauseMs, longestPauseMs, silentMs } = THROTTLING;
+    const most = Math.min(firstPauseMs + waitedMs, longestPauseMs);
+    const pause = Math.ceil(most * (1 + Math.random()) / 2);
+    if (waitedMs < silentMs && waitedMs + pause >= silentMs) {
+      this.note(`the server is throttling requests: ${key} waits`);
+    }
+    await this.clock.sleep(pause);
+    return pause;
   }
 
-  #failed(verb: string, key: string, e: Error): RequestError {
-    const { endpoint, bucket, prefix } = this.settings.s3;
+  /** Null: the reply was 404, which a missing bucket gives too. */
+  head(key: string, options?: RequestOptions) {
+    const object = this.object(key);
+    return this.request("look up", key, (s3) => s3.headObject(object), options).catch(except(404));
+  }
+
+  #failed(verb: Verb, key: string, e: Error): RequestError {
     const secrets: string[] = this.#keys.flatMap(Object.values).sort((a, b) => b.length - a.length);
-    const why = secrets.reduce((text, secret) => text.replaceAll(secret, "[key]"), reasonOf(e));
-    const line = `cannot ${verb} ${endpoint}/${bucket}/${prefix}${key}: ${
-      why.slice(0, LONGEST_REASON)
-    }`;
-    return new RequestError(this.name, line, e.name, statusOf(e));
+    const reason = reasonOf(e), advice = adviceFor(verb, statusOf(e), reason);
+    const why = secrets.reduce((text, secret) => text.replaceAll(secret, "[key]"), reason);
+    // To a listing this says that the URL is wrong, and nothing of any object.
+    const code = verb === "list" && e.name === "NoSuchKey" ? "NotFound" : e.name;
+    const line = `cannot ${verb} ${this.address.url}${key}: ${why.slice(0, LONGEST_REASON)}`;
+    return new RequestError(this.name, advice ? `${line}; ${advice}` : line, code, statusOf(e));
   }
 
   #certificates(): string[] {
@@ -141,6 +191,8 @@ export class Connection implements Disposable {
       defaultsMode: "standard",
       requestHandler: transport as NonNullable<S3ClientConfig["requestHandler"]>,
       forcePathStyle: true,
+      // The SDK's own rules would add the bucket's name to the path, or once more to the host's name.
+      ...this.address.isVirtualHosted && { endpointProvider: () => ({ url: new URL(endpoint) }) },
       useFipsEndpoint: false,
       useDualstackEndpoint: false,
       expectContinueHeader: false,

@@ -2,7 +2,7 @@
 
 import type { S3 } from "@aws-sdk/client-s3";
 import type { Range } from "../../../fs/live/volume.ts";
-import { type Connection, except } from "./connection.ts";
+import { type Connection, except, type RequestOptions } from "./connection.ts";
 
 const CHUNK = 1 << 20;
 const NOTHING: Uint8Array = new Uint8Array(0);
@@ -20,6 +20,7 @@ export class Download implements Disposable {
     private readonly connection: Connection,
     private readonly key: string,
     range?: Range,
+    private readonly options?: RequestOptions,
   ) {
     this.#object = connection.object(key);
     this.#at = range?.offset ?? 0;
@@ -38,25 +39,27 @@ export class Download implements Disposable {
         this[Symbol.dispose]();
         throw e;
       }
-    }).catch(except(416));
+    }, this.options).catch(except(416));
     return this.#at === start ? null : this.#buffer.subarray(0, this.#at - start);
   }
 
   async #open(s3: S3): Promise<ReadableStreamDefaultReader<Uint8Array>> {
     const last = this.#end === Infinity ? "" : this.#end - 1;
     const Range = this.#at === 0 && last === "" ? undefined : `bytes=${this.#at}-${last}`;
-    const { Body, ContentLength, ContentRange, $metadata } = await s3.getObject({
+    const { Body, ContentLength, ContentRange } = await s3.getObject({
       ...this.#object,
       Range,
     });
     this.#reader = Body!.transformToWebStream().getReader();
     const [, first, size] = /^bytes (\d+)-\d+\/(\d+)$/.exec(ContentRange ?? "") ?? [];
     if (Range === undefined) this.#end = ContentLength ?? Infinity;
-    else if ($metadata.httpStatusCode === 206 && +first === this.#at) {
+    else if (+first === this.#at) {
+      // Not by the status: rclone answers a range with 200.
       this.#end = Math.min(this.#end, +size);
-    } else {throw this.connection.failure(
-        `the server ignored the range that was asked of ${this.key}`,
-      );}
+    } else {
+      const why = `the server ignored the range that was asked of ${this.key}`;
+      throw this.connection.failure(`${why}; if s3 names a proxy, let it pass the Range header on`);
+    }
     return this.#reader;
   }
 

@@ -61,10 +61,15 @@ export class Thaws {
   async order(key: string): Promise<void> {
     const poll = this.#poll(key), status = await poll.status;
     if (status.state === "thawing" || status.state === "thawed") return;
-    await (poll.order ??= this.#send(key, status).then(() => {
+    await (poll.order ??= this.#sendCharged(key, status).then(() => {
       status.state = "thawing";
       poll.since = this.connection.clock.now();
     }));
+  }
+
+  /** For `init`, whose tiny object does not count towards `thaw_per_day`. */
+  async tryOrder(key: string): Promise<void> {
+    await this.#send(key, await this.#poll(key).status);
   }
 
   #failure(key: string, state: Status["state"]): TargetError {
@@ -99,7 +104,17 @@ export class Thaws {
     };
   }
 
-  async #send(key: string, { bytes, storageClass }: Status): Promise<void> {
+  async #sendCharged(key: string, status: Status): Promise<void> {
+    this.#charge(key, status.bytes);
+    try {
+      await this.#send(key, status);
+    } catch (e) {
+      this.#charges.delete(key);
+      throw e;
+    }
+  }
+
+  async #send(key: string, { storageClass }: Status): Promise<void> {
     const { connection } = this, { thaw_for, thaw_tier: Tier } = connection.settings;
     // This class takes no time limit: its objects move back for good.
     const Days = storageClass === "INTELLIGENT_TIERING" ? undefined : Math.ceil(thaw_for / DAY_MS);
@@ -107,14 +122,8 @@ export class Thaws {
       ...connection.object(key),
       RestoreRequest: { Days, GlacierJobParameters: { Tier } },
     };
-    this.#charge(key, bytes);
-    try {
-      await connection.request("thaw", key, (s3) => s3.restoreObject(input))
-        .catch(except("RestoreAlreadyInProgress", "ObjectAlreadyInActiveTierError"));
-    } catch (e) {
-      this.#charges.delete(key);
-      throw e;
-    }
+    await connection.request("thaw", key, (s3) => s3.restoreObject(input))
+      .catch(except("RestoreAlreadyInProgress", "ObjectAlreadyInActiveTierError"));
   }
 
   #charge(key: string, bytes: number): void {

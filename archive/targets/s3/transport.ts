@@ -2,8 +2,11 @@
  * The SDK's requests over the runtime's `fetch`, which can take a site's CA.
  *
  * Invariants: requests go to the endpoint alone, since no redirect is followed; every wait for the
- * server has a deadline.
+ * server has a deadline; the server's certificate is always checked.
  */
+
+import type { IncomingMessage } from "node:http";
+import { Agent, request } from "node:https";
 
 interface SignedRequest {
   readonly method: string;
@@ -13,15 +16,31 @@ interface SignedRequest {
   readonly body?: string | Uint8Array<ArrayBuffer>;
 }
 
+interface Outgoing extends Pick<SignedRequest, "method" | "headers"> {
+  readonly body: NonNullable<SignedRequest["body"]> | null;
+  readonly signal: AbortSignal;
+}
+
+interface Reply {
+  readonly statusCode: number;
+  readonly headers: Record<string, string>;
+  readonly body: ReadableStream<Uint8Array> | null;
+}
+
 /** An upload gets more time, as over a line of this speed. */
 const SLOWEST_BYTES_PER_MS = 100;
 
+const mentions = (e: unknown, word: string): boolean =>
+  e instanceof Error && (e.message.includes(word) || mentions(e.cause, word));
+
 export class Transport {
   readonly #client: Deno.HttpClient;
+  /** Set once the server has shown a certificate that `fetch` cannot judge. */
+  #agent: Agent | null = null;
 
   constructor(
     private readonly endpoint: string,
-    caCerts: string[],
+    private readonly caCerts: string[],
     private readonly deadlineMs: number,
   ) {
     this.#client = Deno.createHttpClient({ caCerts, http2: false });
@@ -32,17 +51,16 @@ export class Transport {
     const inTime = <T>(wait: Promise<T>, ms: number): Promise<T> => {
       const end = () => ending.abort(new Error(`no reply for ${Math.round(ms / 1000)} s`));
       const timer = setTimeout(end, ms);
-      return wait.finally(() => clearTimeout(timer));
+      return wait.catch((e) => Promise.reject(ending.signal.reason ?? e))
+        .finally(() => clearTimeout(timer));
     };
     const search = Object.entries(query).map((pair) => pair.map(encodeURIComponent).join("="));
-    const sent = fetch(
+    const sent = this.#send(
       `${this.endpoint}${path}${search.length > 0 ? "?" : ""}${search.join("&")}`,
       {
         method,
         headers: { ...headers, "accept-encoding": "identity" },
         body: body ?? null,
-        redirect: "manual",
-        client: this.#client,
         signal: ending.signal,
       },
     );
@@ -56,16 +74,42 @@ export class Transport {
       },
       cancel: () => reader?.cancel(),
     }, { highWaterMark: 0 });
-    return {
-      response: {
-        statusCode: reply.status,
-        headers: Object.fromEntries(reply.headers),
-        body: stream,
-      },
-    };
+    return { response: { ...reply, body: stream } };
+  }
+
+  async #send(url: string, outgoing: Outgoing): Promise<Reply> {
+    if (this.#agent !== null) return sendBy(this.#agent, url, outgoing);
+    try {
+      const reply = await fetch(url, { ...outgoing, redirect: "manual", client: this.#client });
+      const { status: statusCode, headers, body } = reply;
+      return { statusCode, headers: Object.fromEntries(headers), body };
+    } catch (e) {
+      // `fetch` refuses a server's certificate that is marked CA:TRUE, as `openssl req -x509` marks
+      // them, even if it is trusted. node:https takes one that is in `ca`, and checks name and dates.
+      if (this.caCerts.length === 0 || !mentions(e, "CaUsedAsEndEntity")) throw e;
+      this.#agent ??= new Agent({ ca: this.caCerts, keepAlive: true, rejectUnauthorized: true });
+      return sendBy(this.#agent, url, outgoing);
+    }
   }
 
   destroy(): void {
     this.#client.close();
+    this.#agent?.destroy();
   }
+}
+
+async function sendBy(agent: Agent, url: string, { body, ...options }: Outgoing): Promise<Reply> {
+  const reply = await new Promise<IncomingMessage>((resolve, reject) => {
+    request(url, { ...options, agent }, resolve).on("error", reject).end(body ?? undefined);
+  });
+  // The SDK does not read a body that is empty, and the connection is free only once it was read.
+  const isEmpty = options.method === "HEAD" || reply.statusCode === 204 ||
+    reply.headers["content-length"] === "0";
+  if (isEmpty) reply.resume();
+  const headers = Object.entries(reply.headers).map(([name, value]) => [name, `${value}`]);
+  return {
+    statusCode: reply.statusCode!,
+    headers: Object.fromEntries(headers),
+    body: isEmpty ? null : ReadableStream.from<Uint8Array>(reply),
+  };
 }

@@ -2,20 +2,31 @@
  * Storing one object in a bucket, whole or in parts.
  *
  * Invariants:
- * - Every body goes with its sum, and what makes the object appear with `If-None-Match`.
+ * - Every body goes with its sum, and what makes the object appear with `If-None-Match`. With
+ *   `conditional_writes = false` a HEAD just before it stands in, which leaves a short gap.
  * - Success is a whole result and then a HEAD with the right size.
  * - The object carries a token, by which a retry tells its own first attempt from another's object.
  */
 
-import { PutObjectCommand, type StorageClass, UploadPartCommand } from "@aws-sdk/client-s3";
+import {
+  type HeadObjectOutput,
+  NotFound,
+  PutObjectCommand,
+  type S3,
+  type StorageClass,
+  UploadPartCommand,
+} from "@aws-sdk/client-s3";
 import { createHash } from "node:crypto";
 import type { Source } from "../../base/target.ts";
-import { type Connection, except } from "./connection.ts";
+import { type Connection, isReply } from "./connection.ts";
 
 export const PACKS = "packs/";
 /** `fetch` copies each body, and streams only without a length: larger parts cost much memory. */
 export const PART_BYTES = 8 << 20;
 const PARTS_AT_ONCE = 2;
+/** One before each new beginning. */
+const CONFLICT_PAUSES_MS = [200, 1000, 5000];
+const PATIENT = { outlastsThrottling: true };
 
 export class Upload {
   readonly #token = crypto.randomUUID();
@@ -29,22 +40,55 @@ export class Upload {
   ) {}
 
   async run(inParts = this.source.size > PART_BYTES): Promise<void> {
-    const { connection, key, source } = this;
-    const sent = await (inParts ? this.#sendParts() : this.#sendWhole()).catch(
-      except(412, "NoSuchUpload"),
-    );
-    const head = await connection.head(key);
-    if (head === null) throw connection.failure(`${key} is not there after its upload`);
-    if (sent === null && head.Metadata?.upload !== this.#token) {
-      throw connection.failure(`${key} exists already`, "exists");
-    }
+    const { connection, key, source } = this, head = await this.#send(inParts);
     if (head.ContentLength !== source.size) {
       throw connection.failure(`${key} has ${head.ContentLength} bytes, not ${source.size}`);
     }
     const { encryption } = connection.settings;
     if (encryption !== undefined && head.ServerSideEncryption !== encryption) {
-      throw connection.failure(`the server did not encrypt ${key} with ${encryption}`);
+      throw connection.failure(
+        `the server did not encrypt ${key} with ${encryption}; check encryption and kms_key`,
+      );
     }
+  }
+
+  /** Returns what the server says of the object afterwards. */
+  async #send(inParts: boolean): Promise<HeadObjectOutput> {
+    const { connection, key } = this;
+    for (const pauses = [...CONFLICT_PAUSES_MS];;) {
+      const refusal: unknown = await (inParts ? this.#sendParts() : this.#sendWhole())
+        .then(() => null, (e) => isReply(e, 409, 412, "NoSuchUpload") ? e : Promise.reject(e));
+      const head = await connection.head(key, PATIENT);
+      if (head !== null) {
+        // Some servers keep no metadata. Another's token means that ours was overwritten.
+        if (refusal !== null || head.Metadata?.upload !== undefined) this.#requireOwn(head);
+        return head;
+      }
+      if (refusal === null) throw connection.failure(`${key} is not there after its upload`);
+      // After a conflict the server has dropped the upload, so its parts are of no use.
+      const pause = pauses.shift();
+      if (pause === undefined) throw refusal;
+      await connection.clock.sleep(pause);
+    }
+  }
+
+  #requireOwn({ Metadata }: HeadObjectOutput): void {
+    if (Metadata?.upload === this.#token) return;
+    throw this.connection.failure(`${this.key} exists already`, "exists");
+  }
+
+  /** To be called just before each request that makes the object appear, and added to it. */
+  async #condition(s3: S3): Promise<{ IfNoneMatch?: string }> {
+    const { connection, key } = this;
+    if (connection.settings.conditional_writes) return { IfNoneMatch: "*" };
+    const head = await s3.headObject(connection.object(key))
+      .catch((e) => e instanceof NotFound ? null : Promise.reject(e));
+    if (head !== null) this.#requireOwn(head);
+    return {};
+  }
+
+  #write<T>(attempt: (s3: S3) => Promise<T>): Promise<T> {
+    return this.connection.request("write", this.key, attempt, PATIENT);
   }
 
   #properties() {
@@ -75,9 +119,9 @@ export class Upload {
   async #sendWhole(): Promise<void> {
     const Body = new Uint8Array(this.source.size);
     await this.source.read(Body, 0);
-    const input = { ...this.#properties(), Body, IfNoneMatch: "*" }, sums = this.#addingSums(Body);
-    await this.connection.request("write", this.key, (s3) => {
-      const command = new PutObjectCommand(input);
+    const input = { ...this.#properties(), Body }, sums = this.#addingSums(Body);
+    await this.#write(async (s3) => {
+      const command = new PutObjectCommand({ ...input, ...await this.#condition(s3) });
       command.middlewareStack.add(sums, { step: "build" });
       return s3.send(command);
     });
@@ -86,18 +130,18 @@ export class Upload {
   async #sendParts(): Promise<void> {
     const { connection, key } = this;
     // This saves the transfer; and some servers ignore If-None-Match on an upload in parts.
-    if (await connection.head(key)) throw connection.failure(`${key} exists already`, "exists");
-    const { UploadId } = await connection.request(
-      "write",
-      key,
-      (s3) => s3.createMultipartUpload(this.#properties()),
-    );
+    const head = await connection.head(key, PATIENT);
+    if (head !== null) return this.#requireOwn(head);
+    const { UploadId } = await this.#write((s3) => s3.createMultipartUpload(this.#properties()));
     const upload = { ...connection.object(key), UploadId };
     try {
       const Parts = (await this.#eachPart(upload)).map((ETag, i) => ({ ETag, PartNumber: i + 1 }));
-      const input = { ...upload, MultipartUpload: { Parts }, IfNoneMatch: "*" };
-      await connection.request("write", key, async (s3) => {
-        const { ETag, Key } = await s3.completeMultipartUpload(input);
+      const input = { ...upload, MultipartUpload: { Parts } };
+      await this.#write(async (s3) => {
+        const { ETag, Key } = await s3.completeMultipartUpload({
+          ...input,
+          ...await this.#condition(s3),
+        });
         if (!ETag && !Key) throw new Error("the reply holds no result");
       });
     } catch (e) {
@@ -129,7 +173,7 @@ export class Upload {
 
   #sendPart(upload: MultipartUpload, PartNumber: number, Body: Uint8Array) {
     const sums = this.#addingSums(Body);
-    return this.connection.request("write", this.key, async (s3) => {
+    return this.#write(async (s3) => {
       const command = new UploadPartCommand({ ...upload, PartNumber, Body });
       command.middlewareStack.add(sums, { step: "build" });
       return (await s3.send(command)).ETag;

@@ -1,0 +1,80 @@
+/** What an administrator can do about a server's refusal: the key to set, or the right to grant. */
+
+/** What each kind of request is called in messages, and the permission that it needs at AWS. */
+const PERMISSIONS = {
+  "create": "s3:CreateBucket, or create the bucket yourself",
+  "list": "s3:ListBucket",
+  "look up": "s3:GetObject and s3:ListBucket",
+  "read": "s3:GetObject",
+  "write": "s3:PutObject",
+  "remove": "s3:DeleteObject",
+  "thaw": "s3:RestoreObject",
+  "abort": "s3:AbortMultipartUpload",
+  "abort uploads in": "s3:ListBucketMultipartUploads and s3:AbortMultipartUpload",
+};
+export type Verb = keyof typeof PERMISSIONS;
+
+export const UNCONDITIONAL =
+  "conditional_writes = false accepts a server without If-None-Match: see scoutfs-archive.toml(5)";
+
+const NO_BUCKET =
+  "check the bucket in s3; if it is part of the host's name, set virtual_hosted = true";
+
+/** By the server's code and message, or the runtime's. The first that matches counts. */
+const BY_REASON: readonly (readonly [RegExp, string])[] = [
+  [
+    /not valid for name|NotValidForName|altnames/,
+    "s3 must name a host that the certificate lists in its subjectAltName",
+  ],
+  [
+    /certificate.*(expired|not (yet )?valid)/i,
+    "renew the certificate, or correct this host's clock",
+  ],
+  [
+    /UnsupportedCertVersion/,
+    "make a certificate with `openssl req -x509 -addext subjectAltName=DNS:HOST`",
+  ],
+  [/certificate/, "set ca to a PEM file with the server's certificate, or its authority's"],
+  [/corrupt message|InvalidContentType/, "if the server has no TLS, begin s3 with http://"],
+  [/HTTP request .* HTTPS/, "begin s3 with https://"],
+  [/dns error|lookup address|Connection refused|ECONNREFUSED/, "check the host and port in s3"],
+  [
+    /InvalidAccessKeyId|No such key:|ExpiredToken|InvalidToken/,
+    "check the keys that credentials or credentials_command gives",
+  ],
+  [/SignatureDoesNotMatch/, "check the secret key in credentials, and region"],
+  [/RequestTimeTooSkewed/, "correct this host's clock"],
+  [/AuthorizationHeaderMalformed|LocationConstraint|InvalidRegion/, "set region to the bucket's"],
+  [
+    /DomainForbidden|virtual.host/i,
+    "put the bucket into the host's name in s3, and set virtual_hosted = true",
+  ],
+  [
+    /NoSuchBucket|InvalidBucketName/,
+    NO_BUCKET,
+  ],
+  [/not a whole list/, NO_BUCKET],
+  [/StorageClass/, "set class to one that the server has"],
+  [/KMS|server.side.encryption/i, "check encryption and kms_key"],
+  [/Content-MD5/i, 'set checksum = "md5"'],
+  [/Quota|StorageFull/, "the bucket is full: give it more room, or run `scoutfs archive reclaim`"],
+];
+
+/** `status` is 0 if there was no reply. */
+export function adviceFor(verb: Verb, status: number, reason: string): string | null {
+  const advice = BY_REASON.find(([pattern]) => pattern.test(reason))?.[1];
+  if (advice !== undefined) return advice;
+  if (status >= 300 && status < 400) {
+    return "no redirect is followed: put the bucket's own endpoint into s3, and check region";
+  }
+  if (verb === "thaw" && (status === 400 || /Expedited/.test(reason))) {
+    return "set thaw_tier to one that the class has";
+  }
+  if (verb === "list" && status === 404) return NO_BUCKET;
+  if (status === 403) return `check credentials and region; the keys need ${PERMISSIONS[verb]}`;
+  if (status === 501 && verb === "write") return UNCONDITIONAL;
+  if (status === 501 && verb === "thaw") {
+    return "the server cannot thaw: set class to one that can be read at once";
+  }
+  return null;
+}
