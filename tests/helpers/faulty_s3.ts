@@ -15,7 +15,6 @@ export interface Call {
   body: Bytes;
 }
 
-const PAGE = 2;
 const ON_UPLOAD: Headers = { PUT: "part", POST: "complete", DELETE: "abort" };
 
 const tags = (fields: object): string =>
@@ -35,6 +34,10 @@ export class FaultyS3 implements AsyncDisposable {
   readonly uploads = new Map<string, { key: string; at: Date; headers: Headers; parts: Bytes[] }>();
   readonly ops: string[] = [];
   readonly endpoint: string;
+  /** The whole path is the key. */
+  isVirtualHosted = false;
+  /** Keys in one page of a listing. */
+  pageKeys = 2;
   /** May change the call, or reply in place of `serve`. */
   fault: (call: Call, serve: () => Response) => Response | Promise<Response> | void = () => {};
   readonly #server: Deno.HttpServer<Deno.NetAddr>;
@@ -44,7 +47,8 @@ export class FaultyS3 implements AsyncDisposable {
       { hostname: "127.0.0.1", port: 0, onListen() {}, ...tls },
       async (request) => {
         const { pathname, searchParams: query } = new URL(request.url);
-        const op = opOf(request.method, query), key = pathname.split("/").slice(2).join("/");
+        const op = opOf(request.method, query),
+          key = pathname.split("/").slice(this.isVirtualHosted ? 1 : 2).join("/");
         const call = {
           op,
           key,
@@ -82,7 +86,7 @@ export class FaultyS3 implements AsyncDisposable {
       return refusal(412, "PreconditionFailed");
     }
     if (query.has("uploads") || query.has("uploadId")) return this.#multipart(call);
-    if (op === "list") return this.#list(query);
+    if (op === "list" && key === "") return this.#list(query);
     if (op === "PUT") this.#put(key, body, headers);
     else if (op === "DELETE") this.objects.delete(key);
     else return this.#read(call);
@@ -115,9 +119,15 @@ export class FaultyS3 implements AsyncDisposable {
   #list(query: URLSearchParams): Response {
     const prefix = query.get("prefix") ?? "", after = query.get("continuation-token") ?? "";
     const keys = [...this.objects.keys()].filter((k) => k.startsWith(prefix) && k > after).sort();
-    const page = keys.slice(0, PAGE).map((Key) => tags({ Contents: tags({ Key }) })).join("");
+    const page = keys.slice(0, this.pageKeys).map((Key) => tags({ Contents: tags({ Key }) })).join(
+      "",
+    );
     return result(
-      page + tags({ IsTruncated: keys.length > PAGE, NextContinuationToken: keys[PAGE - 1] ?? "" }),
+      page +
+        tags({
+          IsTruncated: keys.length > this.pageKeys,
+          NextContinuationToken: keys[this.pageKeys - 1] ?? "",
+        }),
     );
   }
 

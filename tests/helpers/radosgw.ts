@@ -18,10 +18,16 @@ export interface S3Server extends AsyncDisposable {
 export const whyNoRadosgw = (): string | null =>
   existsSync("/usr/bin/apt-get") ? null : "needs Debian's packages";
 
-/** The server also ends with this process. */
-export async function startRadosgw(): Promise<S3Server> {
-  const dir = await Deno.makeTempDir({ prefix: "scoutfs-radosgw-" }), port = freePort();
-  const args = [SCRIPT, `${port}`, `${freePort()}`];
+export const startRadosgw = (): Promise<S3Server> =>
+  startServer("radosgw", (port) => [SCRIPT, `${port}`, `${freePort()}`]);
+
+/** Runs a script that behaves as radosgw.sh does. The server also ends with this process. */
+export async function startServer(
+  name: string,
+  argsFor: (port: number) => string[],
+): Promise<S3Server> {
+  const dir = await Deno.makeTempDir({ prefix: `scoutfs-${name}-` }), port = freePort();
+  const args = argsFor(port);
   const child = new Deno.Command("bash", { args, cwd: dir, stdin: "piped", stdout: "piped" })
     .spawn();
   const stop = async (): Promise<void> => {
@@ -38,5 +44,5 @@ export async function startRadosgw(): Promise<S3Server> {
   }
   const said = await Deno.readTextFile(`${dir}/said`);
   await stop();
-  throw new Error(`radosgw did not start:\n${said.slice(-2000)}`);
+  throw new Error(`${name} did not start:\n${said.slice(-2000)}`);
 }

@@ -44,6 +44,17 @@ testUnless(whyNoTmpfs(), "a directory without direct I/O", async (t) => {
   await targetSuite(t, target);
 });
 
+testUnless(whyNoTmpfs(), "a directory's refusal says what helps", async () => {
+  using at = place("mount -t tmpfs -o size=8K none"), target = new DirectoryTarget("t", at.root);
+  await assert.rejects(keysOf(target), /No such file.*; is it mounted\? Check directory/);
+  at.sh("touch m/root");
+  await assert.rejects(target.prepare(), /Not a directory; directory must name/);
+  at.sh("rm m/root");
+  await assert.rejects(target.prepare(), /No space left.*; make room/);
+  at.sh("mount -o remount,ro m");
+  await assert.rejects(target.prepare(), /Read-only.*; mount it for writing/);
+});
+
 testUnless(whyNoExt4(), "an uncached read sees the medium", async () => {
   using at = place(EXT4), target = new DirectoryTarget("t", at.root);
   const bytes = (text: string) => new TextEncoder().encode(text);

@@ -3,19 +3,21 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import * as v from "valibot";
+import { Monitor } from "../../../archive/base/monitor.ts";
 import { packOfKey } from "../../../archive/pack/manifest.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
-import { S3 } from "../../../archive/policy/schema.ts";
+import { bucketAddress, S3 } from "../../../archive/policy/schema.ts";
 import { openTarget } from "../../../archive/targets/open.ts";
 import { S3Target } from "../../../archive/targets/s3/bucket.ts";
 import { parseKeys } from "../../../archive/targets/s3/credentials.ts";
 import { sourceOf } from "../../../archive/base/target.ts";
 import { Site } from "../model/site.ts";
 import { textsOf, Yard } from "../reclaim/yard.ts";
-import { FaultyS3, refusal } from "../../helpers/faulty_s3.ts";
+import { type Call, FaultyS3, refusal } from "../../helpers/faulty_s3.ts";
 import { testUnless } from "../../helpers/needs.ts";
 import { startRadosgw, whyNoRadosgw } from "../../helpers/radosgw.ts";
+import { type ServerName, startS3, whyNoServer } from "../../helpers/s3_servers.ts";
 import { assertReads, keysOf, LARGE, SMALL, targetSuite } from "./suite.ts";
 
 const small = sourceOf(SMALL), large = sourceOf(LARGE);
@@ -28,6 +30,8 @@ const clock = {
   sleep: (ms: number) => Promise.resolve(void (clock.ms += ms)),
 };
 
+const notes: string[] = [], monitor = new Monitor((line) => void notes.push(line));
+
 function targetAt(
   { endpoint }: { endpoint: string },
   more = {},
@@ -35,7 +39,10 @@ function targetAt(
   name = "t",
 ): S3Target {
   const given = { s3: `${endpoint}/vault`, credentials_command: "echo KEYID:SECRET", ...more };
-  return new S3Target(name, v.parse(S3, given), clock, { deadlineMs, pausesMs: [0, 0] });
+  return new S3Target(name, v.parse(S3, given), { clock, monitor }, {
+    deadlineMs,
+    pausesMs: [0, 0],
+  });
 }
 
 function faultTest(
@@ -90,6 +97,32 @@ testUnless(whyNoRadosgw(), "radosgw", async (t) => {
   await assert.rejects(stranger.prepare(), unavailable(/HTTP 403: InvalidAccessKeyId/));
 });
 
+/** Whether each honours If-None-Match. */
+const FURTHER_SERVERS = { rclone: false, "rclone-sftp": false, minio: true, garage: false };
+const chosen = Deno.env.get("SCOUTFS_S3_SERVERS") === "all"
+  ? Object.keys(FURTHER_SERVERS)
+  : ["rclone"];
+
+for (const name of chosen as ServerName[]) {
+  testUnless(whyNoServer(name), `the server ${name}`, async (t) => {
+    await using server = await startS3(name);
+    const at = (prefix: string, conditional_writes = FURTHER_SERVERS[name]) => {
+      const s3 = `${server.endpoint}/vault/${prefix}`;
+      return targetAt(
+        server,
+        { s3, credentials: server.credentials, conditional_writes },
+        60_000,
+        "a",
+      );
+    };
+    using target = at("a/b"), vault = at("reclaimed"), strict = at("strict", true);
+    await targetSuite(t, target);
+    await t.step("reclaiming", () => reclaimOn(vault));
+    if (FURTHER_SERVERS[name]) return;
+    await assert.rejects(strict.prepare(), unavailable(/conditional_writes = false/));
+  });
+}
+
 faultTest("the small server", {}, async (server, target, t) => {
   await targetSuite(t, target);
   assert.equal(server.uploads.size, 0);
@@ -130,6 +163,21 @@ faultTest("a read goes on where it broke off", {}, async (server, target) => {
     return new Response((await reply.bytes()).subarray(0, 5_000_001), reply);
   };
   await assertReads(target, "a", LARGE.subarray(3), { range: { offset: 3, length: LARGE.length } });
+});
+
+faultTest("a range may come as 200, and a listing in any order", {}, async (server, target) => {
+  await target.store("a", small);
+  const pages = [["c", "a"], ["c", "b"]];
+  server.fault = ({ op }, serve) => {
+    if (op === "GET") return new Response(serve().body, { headers: serve().headers });
+    const keys = pages.shift()!.map((key) => `<Contents><Key>${key}</Key></Contents>`).join("");
+    const more = `<IsTruncated>${
+      pages.length > 0
+    }</IsTruncated><NextContinuationToken>t</NextContinuationToken>`;
+    return new Response(`<Result>${keys}${more}</Result>`);
+  };
+  await assertReads(target, "a", SMALL.subarray(7, 16), { range: { offset: 7, length: 9 } });
+  assert.deepEqual(await keysOf(target), ["a", "b", "c"]);
 });
 
 faultTest("a silent server is given up", {}, async (server) => {
@@ -222,6 +270,162 @@ faultTest("polls go by pack, not by file", { class: "GLACIER" }, async (server, 
   assert.deepEqual(server.ops, ["HEAD", "HEAD"]);
 });
 
+/** Answers SlowDown to the first request that matches and to its repetitions, for so long. */
+function throttle(server: FaultyS3, matches: (call: Call) => boolean, ms: number): void {
+  let until: number | undefined;
+  server.fault = (call) =>
+    matches(call) && clock.ms < (until ??= clock.ms + ms) ? refusal(503, "SlowDown") : undefined;
+}
+
+const TWO_PARTS = LARGE.subarray(0, (8 << 20) + 9), twoParts = sourceOf(TWO_PARTS);
+const count = ({ ops }: FaultyS3, wanted: string) => ops.filter((op) => op === wanted).length;
+const isLastPart = ({ query }: Call) => query.get("partNumber") === "2";
+
+faultTest("an upload outlasts minutes of throttling at each step", {}, async (server, target) => {
+  for (const step of ["HEAD", "begin", "part", "complete", "GET"]) {
+    throttle(server, (call) => call.op === step && (step !== "part" || isLastPart(call)), 300_000);
+    notes.length = 0;
+    await target.store(`packs/${step}`, twoParts);
+    await assertReads(target, `packs/${step}`, TWO_PARTS, { uncached: true });
+    assert.match(notes.join(), /^target t: the server is throttling[^,]*$/);
+    assert.ok(count(server, step) < 40, "the pauses grow");
+    if (step !== "part") assert.equal(count(server, "part"), 2);
+    if (step !== "begin") assert.equal(count(server, "begin"), 1);
+    server.ops.length = 0;
+  }
+  throttle(server, () => true, 300_000);
+  await assert.rejects(assertReads(target, "packs/GET", SMALL), unavailable(/SlowDown/));
+  throttle(server, isLastPart, Infinity);
+  await assert.rejects(target.store("a", twoParts), unavailable(/SlowDown/));
+  assert.equal(server.uploads.size, 0);
+});
+
+faultTest("after a conflict an upload begins anew", {}, async (server, target) => {
+  let conflicts = 0, rival = () => {};
+  server.fault = ({ op }) => {
+    if (op !== "complete" && op !== "PUT" || conflicts-- <= 0) return;
+    server.uploads.clear();
+    rival();
+    return refusal(409, "ConditionalRequestConflict");
+  };
+  for (const bytes of [SMALL, TWO_PARTS]) {
+    conflicts = 2;
+    await target.store(`${bytes.length}`, sourceOf(bytes));
+    await assertReads(target, `${bytes.length}`, bytes);
+  }
+  assert.deepEqual([count(server, "begin"), count(server, "complete")], [3, 3]);
+  conflicts = Infinity;
+  await assert.rejects(target.store("a", small), unavailable(/409/));
+  rival = () => server.objects.set("a", { bytes: Uint8Array.from(SMALL), headers: {} });
+  await assert.rejects(target.store("a", twoParts), { kind: "exists" });
+});
+
+faultTest("preparing tries a thaw, or says that it did not", {}, async (server, warm) => {
+  const said = async (target: S3Target) => {
+    notes.length = 0;
+    await target.prepare();
+    return notes.join("\n");
+  };
+  using cold = targetAt(server, { class: "GLACIER", thaw_tier: "Bulk", thaw_per_day: "1" });
+  using lukewarm = targetAt(server, { cold: true });
+  using mistaken = targetAt(server, { class: "GLACIER", cold: false });
+  assert.match(await said(warm), /thawing was not tried/);
+  assert.match(await said(lukewarm), /thawing could not be tried/);
+  await assert.rejects(mistaken.prepare(), unavailable(/set cold = true/));
+  assert.equal(count(server, "restore"), 0);
+  const orders: string[] = [];
+  server.fault = ({ op, body }) =>
+    void (op === "restore" && orders.push(new TextDecoder().decode(body)));
+  assert.match(await said(cold), /took an order to thaw/);
+  assert.match(orders.join(), /<Tier>Bulk</);
+  const refusals = [[403, "AccessDenied", /s3:RestoreObject/], [
+    400,
+    "InvalidArgument",
+    /set thaw_tier/,
+  ]] as const;
+  for (const [status, code, advice] of refusals) {
+    server.fault = ({ op }) => op === "restore" ? refusal(status, code) : undefined;
+    await assert.rejects(cold.prepare(), unavailable(advice));
+  }
+  assert.equal(server.objects.size, 0);
+});
+
+faultTest("an archive begins with keys that may not delete", {}, async (server, target) => {
+  server.fault = ({ op }) => op === "DELETE" ? refusal(403, "AccessDenied") : undefined;
+  await initArchive({ ...new Site(["t"]).env(), targets: new Map([["t", target]]) });
+  assert.match(notes.at(-1)!, /may not delete/);
+});
+
+const UNCONDITIONAL = { conditional_writes: false };
+faultTest("a server without If-None-Match", UNCONDITIONAL, async (server, target) => {
+  using strict = targetAt(server);
+  server.fault = ({ headers }) => void delete headers["if-none-match"];
+  await assert.rejects(strict.prepare(), unavailable(/overwrites.*conditional_writes = false/));
+  server.fault = ({ headers }) =>
+    headers["if-none-match"] ? refusal(501, "NotImplemented") : undefined;
+  await assert.rejects(strict.prepare(), unavailable(/501.*conditional_writes = false/));
+  await target.prepare();
+  // Another host stores the key while this one is throttled, sends its parts, or has just ended.
+  const theirs = { bytes: Uint8Array.from(SMALL), headers: { "x-amz-meta-upload": "theirs" } };
+  for (
+    const [step, source] of [["throttled", small], ["part", twoParts], ["PUT", small]] as const
+  ) {
+    server.fault = ({ op, key }, serve) => {
+      if (op !== (step === "part" ? "part" : "PUT")) return;
+      const reply = step === "throttled" && !server.objects.has(key)
+        ? refusal(503, "SlowDown")
+        : serve();
+      if (step !== "throttled" || !reply.ok) server.objects.set(key, theirs);
+      return reply;
+    };
+    await assert.rejects(target.store(step, source), { kind: "exists" });
+    assert.equal(server.objects.get(step), theirs);
+  }
+});
+
+Deno.test("the bucket is found in the path, or in the host's name", async () => {
+  const found = (s3: string, more = {}) => {
+    const { isVirtualHosted, bucket, prefix } = bucketAddress(v.parse(S3, { s3, ...more }));
+    return `${isVirtualHosted ? "host" : "path"} ${bucket} ${prefix}`;
+  };
+  assert.equal(found("https://b.s3.amazonaws.com"), "host b ");
+  assert.equal(found("https://b.s3.eu-west-1.amazonaws.com/p/q"), "host b p/q/");
+  assert.equal(found("https://s3.eu-west-1.amazonaws.com/b/p"), "path b p/");
+  assert.equal(found("https://bucket.vpce-1.s3.eu-west-1.vpce.amazonaws.com/b"), "path b ");
+  assert.equal(found("https://eu.s3.example.org/b"), "path b ");
+  assert.equal(found("https://b.example.org/p", { virtual_hosted: true }), "host b p/");
+  await using server = new FaultyS3();
+  server.isVirtualHosted = true;
+  using target = targetAt(server, { s3: `${server.endpoint}/p`, virtual_hosted: true });
+  await target.prepare();
+  await target.store("a/b", small);
+  assert.deepEqual([[...server.objects.keys()], await keysOf(target)], [["p/a/b"], ["a/b"]]);
+  using mistaken = targetAt(server, { s3: `${server.endpoint}/p` });
+  await assert.rejects(mistaken.prepare(), unavailable(/virtual_hosted/));
+});
+
+faultTest("a refusal names the key that helps", {}, async (server, target) => {
+  const refusals = [
+    [403, "InvalidAccessKeyId", /credentials or credentials_command/],
+    [403, "AccessDenied", /s3:PutObject/],
+    [403, "RequestTimeTooSkewed", /clock/],
+    [400, "AuthorizationHeaderMalformed", /set region/],
+    [301, "PermanentRedirect", /endpoint into s3/],
+    [400, "InvalidStorageClass", /set class/],
+    [400, "KMS.NotFoundException", /kms_key/],
+    [403, "SecondLevelDomainForbidden", /virtual_hosted/],
+  ] as const;
+  for (const [status, code, advice] of refusals) {
+    server.fault = () => refusal(status, code);
+    await assert.rejects(
+      target.store("a", small),
+      unavailable(RegExp(`${code}.*; .*${advice.source}`)),
+    );
+  }
+  using secure = targetAt({ endpoint: server.endpoint.replace("http", "https") });
+  await assert.rejects(keysOf(secure), unavailable(/begin s3 with http:/));
+});
+
 faultTest("old uploads of packs are aborted, and no others", {}, async (server, target) => {
   for (const [key, at] of Object.entries({ "packs/old": 0, "packs/new": Date.now(), other: 0 })) {
     server.uploads.set(key, { key, at: new Date(at), headers: {}, parts: [] });
@@ -246,6 +450,58 @@ Deno.test("TLS with a site's own CA", async () => {
   using trusting = targetAt(server, { ca: `${cwd}/ca` }), wary = targetAt(server);
   await trusting.prepare();
   await assert.rejects(wary.prepare(), unavailable(/certificate/));
+});
+
+Deno.test("TLS with a self-signed certificate that is marked as an authority", async () => {
+  using stack = new DisposableStack();
+  const cwd = stack.adopt(
+    Deno.makeTempDirSync(),
+    (dir) => Deno.removeSync(dir, { recursive: true }),
+  );
+  const script = `issue() {
+      openssl req -new -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=s3 -keyout $1.key >request
+      printf 'basicConstraints=critical,CA:TRUE\\nsubjectAltName=%s' $2 >extensions
+      openssl x509 -req -in request -signkey $1.key -days $3 -extfile extensions -out $1
+    }
+    issue good IP:127.0.0.1 2; issue other IP:127.0.0.1 2; issue misnamed DNS:s3.example 2
+    printf '[ca]\\ndefault_ca=c\\n[c]\\ndatabase=db\\nserial=serial\\npolicy=p\\n[p]\\nCN=supplied' >conf
+    issue expired IP:127.0.0.1 2; touch db
+    openssl ca -batch -config conf -selfsign -keyfile expired.key -in request -extfile extensions \\
+      -md sha256 -create_serial -outdir . -notext -out expired -startdate 200101000000Z -enddate 200102000000Z`;
+  execFileSync("sh", ["-ec", script], { cwd, stdio: "pipe" });
+  const serverWith = (name: string) => {
+    const [cert, key] = [name, `${name}.key`].map((file) =>
+      Deno.readTextFileSync(`${cwd}/${file}`)
+    );
+    return new FaultyS3({ cert, key });
+  };
+  const refused = [["good", null, /set ca/], ["other", "good", /set ca/], [
+    "misnamed",
+    "misnamed",
+    /subjectAltName/,
+  ], ["expired", "expired", /renew/]] as const;
+  for (const [shown, trusted, advice] of refused) {
+    await using server = serverWith(shown);
+    using target = targetAt(server, trusted ? { ca: `${cwd}/${trusted}` } : {});
+    await assert.rejects(target.store("a", small), unavailable(advice));
+    assert.deepEqual(server.ops, []);
+  }
+  await using server = serverWith("good");
+  using target = targetAt(server, { ca: `${cwd}/good` });
+  await target.prepare();
+  await target.store("a", twoParts);
+  await assertReads(target, "a", TWO_PARTS);
+  using hasty = targetAt(server, { ca: `${cwd}/good` }, 200);
+  const end = Promise.withResolvers<void>();
+  const stalled = () =>
+    new ReadableStream({ start: (to) => to.enqueue(SMALL), pull: () => end.promise });
+  for (
+    const reply of [() => end.promise.then(() => new Response()), () => new Response(stalled())]
+  ) {
+    server.fault = reply;
+    await assert.rejects(keysOf(hasty), unavailable(/no reply/));
+  }
+  end.resolve();
 });
 
 Deno.test("keys in the forms that other programs keep them in", () => {
