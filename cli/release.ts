@@ -1,9 +1,24 @@
 /** `scoutfs release FILE -V VERSION`: frees the blocks of archived data (interfaces §12.4). */
 
+import { HOME_NAME } from "../format/archive_names.ts";
+import { printable } from "../format/text.ts";
+import type { LiveFile } from "../fs/live/file.ts";
+import { mountTable } from "../fs/sys/mount_table.ts";
+import { exists, realPath } from "../fs/sys/paths.ts";
+import { stampOfOpen } from "./archive/open_stamp.ts";
+import { tryPrintError } from "./terminal/output.ts";
 import { O_RDWR } from "../fs/sys/libc.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { liveFile } from "./terminal/live.ts";
 import { parseSize, parseU64 } from "./terminal/parse.ts";
+
+/** False on a volume without our archive, whose copies are another agent's business. */
+async function lacksCopy(file: LiveFile, path: string): Promise<boolean> {
+  const real = `${realPath(path)}/`;
+  const mount = mountTable().findLast(({ target }) => real.startsWith(target.replace(/\/?$/, "/")));
+  if (mount?.root !== "/" || !exists(`${mount.target}/${HOME_NAME}`)) return false;
+  return (await stampOfOpen(file)) === null;
+}
 
 export const command: CommandSpec = {
   setup(c) {
@@ -18,6 +33,12 @@ export const command: CommandSpec = {
         const offset = parseSize(options.offset ?? "0"), length = parseSize(options.length ?? "0");
         await using path = await liveFile(file, O_RDWR);
         await path.release({ dataVersion: version, offset, ...length > 0n && { length } });
+        if (await lacksCopy(path, file)) {
+          tryPrintError(
+            `warning: the archive has no copy of ${printable(file)}, and cannot bring it back: ` +
+              "`scoutfs archive release` frees only files that it has copied",
+          );
+        }
       });
   },
 };

@@ -5,30 +5,45 @@
  */
 
 const encoder = new TextEncoder();
-const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
+const ESCAPE = 0xdc00;
 
-function decoded(bytes: Uint8Array): string | null {
-  try {
-    return decoder.decode(bytes);
-  } catch (e) {
-    if (!(e instanceof TypeError)) throw e;
-    return null;
-  }
+/** Of the UTF-8 character that begins at `at`; 0 if none does (Unicode, table 3-7). */
+function lengthAt(bytes: Uint8Array, at: number): number {
+  const lead = bytes[at];
+  if (lead < 0x80) return 1;
+  const length = lead < 0xc2 || lead > 0xf4 ? 0 : lead < 0xe0 ? 2 : lead < 0xf0 ? 3 : 4;
+  if (at + length > bytes.length) return 0;
+  for (let i = 1; i < length; i++) if ((bytes[at + i] & 0xc0) !== 0x80) return 0;
+  const least = lead === 0xe0 ? 0xa0 : lead === 0xf0 ? 0x90 : 0x80;
+  const most = lead === 0xed ? 0x9f : lead === 0xf4 ? 0x8f : 0xbf;
+  return bytes[at + 1] >= least && bytes[at + 1] <= most ? length : 0;
 }
 
-const sequenceLength = (lead: number): number =>
-  lead < 0xc2 ? 1 : lead < 0xe0 ? 2 : lead < 0xf0 ? 3 : 4;
-
-/** Any bytes as a string that `bytesOfText` turns back into them. */
+/**
+ * Any bytes as a string that `bytesOfText` turns back into them. Users choose these bytes, so binary
+ * ones must not cost much more than text.
+ */
 export function textOfBytes(bytes: Uint8Array): string {
-  const whole = decoded(bytes);
-  if (whole !== null) return whole;
+  const whole = decoder.decode(bytes);
+  if (!whole.includes("\ufffd")) return whole;
+  const units = new Uint16Array(bytes.length);
+  let count = 0;
+  for (let at = 0; at < bytes.length;) {
+    const length = lengthAt(bytes, at), lead = bytes[at++];
+    let code = length === 0 ? ESCAPE + lead : length === 1 ? lead : lead & 0x7f >> length;
+    for (let i = 1; i < length; i++) code = code << 6 | bytes[at++] & 0x3f;
+    if (code > 0xffff) units[count++] = 0xd7c0 + (code >> 10);
+    units[count++] = code > 0xffff ? 0xdc00 | code & 0x3ff : code;
+  }
   let text = "";
-  for (let i = 0; i < bytes.length;) {
-    const lead = bytes[i]!, length = sequenceLength(lead);
-    const character = i + length <= bytes.length ? decoded(bytes.subarray(i, i + length)) : null;
-    text += character ?? String.fromCharCode(0xdc00 + lead);
-    i += character === null ? 1 : length;
+  // A call takes only so many arguments.
+  for (let at = 0; at < count; at += 8192) {
+    text += Reflect.apply(
+      String.fromCharCode,
+      null,
+      units.subarray(at, Math.min(count, at + 8192)),
+    );
   }
   return text;
 }
@@ -36,11 +51,18 @@ export function textOfBytes(bytes: Uint8Array): string {
 /** The bytes that a string of `textOfBytes` stands for; of any other string its UTF-8. */
 export function bytesOfText(text: string): Uint8Array<ArrayBuffer> {
   if (text.isWellFormed()) return encoder.encode(text);
-  const pieces = text.split(/([\udc80-\udcff])/u);
-  return new Uint8Array(pieces.flatMap((piece) => {
-    const code = piece.length === 1 ? piece.charCodeAt(0) : 0;
-    return code >= 0xdc80 && code <= 0xdcff ? [code - 0xdc00] : [...encoder.encode(piece)];
-  }));
+  // The encoder gives each lone surrogate the three bytes of U+FFFD. Those of escapes are replaced.
+  const bytes = encoder.encode(text);
+  let from = 0, to = 0;
+  for (let i = 0; i < text.length; i++) {
+    const code = text.codePointAt(i)!;
+    const end = from + (code < 0x80 ? 1 : code < 0x800 ? 2 : code <= 0xffff ? 3 : 4);
+    if (code > 0xffff) i++;
+    if (code >= ESCAPE + 0x80 && code <= ESCAPE + 0xff) bytes[to++] = code - ESCAPE;
+    else while (from < end) bytes[to++] = bytes[from++];
+    from = end;
+  }
+  return bytes.slice(0, to);
 }
 
 const NAMED: Readonly<Record<string, string>> = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };

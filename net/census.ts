@@ -14,6 +14,7 @@ import type { Ipv4Addr, Random } from "../fs/io/env.ts";
 import { FsError } from "../fs/io/errors.ts";
 import { BlockCache } from "../fs/trees/block_cache.ts";
 import { forEachItem } from "../fs/trees/btree.ts";
+import { readPools, unusableMetaBlocks } from "../fs/trees/pools.ts";
 import {
   type OwnSlot,
   presentSlots,
@@ -77,11 +78,11 @@ function read(blocks: SmallBlocks, cache: BlockCache, own: OwnSlot | null): Cens
     isMerging: items(sb.logMerge, (key) => key.zone).includes(ZONE_LOG_MERGE_STATUS),
   };
   const { reserved } = metaPolicy(sb.totalMetaBlocks, ofSuper.mounts.length);
-  // As `reservedMetaBlocks` of fs/ops/statfs.ts counts, but for the blocks that were just freed.
-  const spare = (tree: number) => Math.max(0, sb.metaAlloc(tree).totalLen - reserved);
+  const pools = readPools(cache, sb), unusable = unusableMetaBlocks(pools, sb, reserved);
+  const free = pools.reduce((sum, pool) => pool.meta ? sum + pool.blocks : sum, 0);
   const meta = {
-    total: Math.max(0, sb.totalMetaBlocks - 2 * reserved),
-    free: Math.max(0, spare(0) + spare(1) - (reserved >> 1)),
+    total: Math.max(0, sb.totalMetaBlocks - unusable),
+    free: Math.max(0, free - unusable),
   };
   // These reads take the buffer of `sb`.
   const slots = presentSlots(addrs).map((nr) => ({ ...blocks.readSlot(nr), addr: addrs[nr]! }));

@@ -83,6 +83,11 @@ class Keeper {
         () => CHORES_MS,
         () => attempt(agent, "reading the clock", () => this.#watchClock()),
       ),
+      repeat(
+        agent,
+        () => CHORES_MS,
+        () => attempt(agent, "checking its directory", () => this.#watchHome()),
+      ),
       repeat(agent, () => CHORES_MS, () => tendTapes(agent)),
       repeat(
         agent,
@@ -124,6 +129,12 @@ class Keeper {
     const { agent } = this, jump = await clockJump(agent, agent.clock.now());
     if (jump === null) agent.monitor.clear("clock");
     else agent.monitor.raise("clock", jump);
+  }
+
+  async #watchHome(): Promise<void> {
+    const { home, monitor } = this.agent, misplacement = await home.misplacement();
+    if (misplacement === null) monitor.clear("directory");
+    else monitor.raise("directory", misplacement);
   }
 
   async #point(): Promise<void> {

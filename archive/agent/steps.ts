@@ -39,7 +39,10 @@ export const point = (agent: Agent): Promise<unknown> =>
   attempt(
     agent,
     "writing the catalog",
-    () => writePoint(agent, { onInodes: requeueChanged(agent) }),
+    async () => {
+      await agent.home.requireWritable();
+      return await writePoint(agent, { onInodes: requeueChanged(agent) });
+    },
   );
 
 export const watchOffline = (agent: Agent): Promise<unknown> =>

@@ -8,11 +8,11 @@
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
-import { ENOENT, ENOSPC, ETIMEDOUT } from "../../format/errno.ts";
+import { ENOENT, ENOSPC, errnoText, ETIMEDOUT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { InodeChange, Position } from "../../fs/live/volume.ts";
 import { newId } from "../base/env.ts";
-import { SpoolError } from "../base/errors.ts";
+import { SpoolError, survivable } from "../base/errors.ts";
 import { PACK_FORMAT } from "../pack/manifest.ts";
 import { MAX_PIECE_BYTES, PackWriter } from "../pack/writer.ts";
 import { PackRecords } from "../state/pack_records.ts";
@@ -141,6 +141,7 @@ export class OpenPacks implements AsyncDisposable {
     const { destinations, spool, random, clock, id, volume } = this.agent;
     this.#blockIfNone(key, await Promise.all(names.map((name) => destinations.writable(name))));
     if (this.#blocked.has(key)) throw this.#blocked.get(key);
+    await this.#requireRecordable(key);
     const era = (await this.agent.home.get<number>("era"))!;
     const writer = new PackWriter(spool.create(), {
       format: PACK_FORMAT,
@@ -154,6 +155,20 @@ export class OpenPacks implements AsyncDisposable {
     const pack = { writer, files: [], since: this.position };
     this.#open.set(key, pack);
     return pack;
+  }
+
+  /** A pack that can get no record would be stored again by every pass, as under a quota. */
+  async #requireRecordable(key: string): Promise<void> {
+    const { volume, home, monitor } = this.agent;
+    const trial = await volume.scratchFile(home.ino).catch(survivable);
+    if (!(trial instanceof FsError)) {
+      monitor.clear("recording packs");
+      return await trial[Symbol.asyncDispose]();
+    }
+    const line = `nothing is copied, since the volume takes no new file: ${errnoText(trial.errno)}`;
+    monitor.raise("recording packs", line);
+    this.#blockIfNone(key, [new FsError(trial.errno, line)]);
+    throw this.#blocked.get(key);
   }
 
   #blockIfNone(key: string, results: readonly unknown[]): void {

@@ -24,6 +24,7 @@ import { requireOwned } from "../state/ownership.ts";
 import type { Copy } from "../state/pack_records.ts";
 import { tapesOf } from "../base/media.ts";
 import { type Source, sourceOf, type Target } from "../base/target.ts";
+import { SpaceClaims } from "./space_claims.ts";
 import { together } from "../base/together.ts";
 import { checkCopy } from "./copy_checks.ts";
 
@@ -35,8 +36,7 @@ const CHUNK_BYTES = 1 << 20;
 /** The archive, with what only one process knows of it. */
 export interface Agent extends Archive {
   readonly destinations: Destinations;
-  /** Inodes that are being staged: releasing them would make no room. */
-  readonly staging: Set<number>;
+  readonly staging: SpaceClaims;
   /** `Volume.change` for work that runs file by file. */
   readonly change: (change: InodeChange) => Promise<FsError | null>;
 }
@@ -44,7 +44,7 @@ export interface Agent extends Archive {
 export const agentOf = (archive: Archive): Agent => ({
   ...archive,
   destinations: new Destinations(archive),
-  staging: new Set(),
+  staging: new SpaceClaims(),
   change: together((changes) => archive.volume.change(changes)),
 });
 
@@ -62,15 +62,22 @@ interface Trouble {
 export class Destinations {
   /** Of targets whose last store failed. */
   readonly #troubles = new Map<string, Trouble>();
+  readonly #unreached = new Set<string>();
 
   constructor(private readonly archive: Archive) {}
 
   /** The id of a target that is there and ours; otherwise why not, which is an alert too. */
   async reach(name: string): Promise<string | FsError> {
     const { monitor } = this.archive, id = await requireOwned(this.archive, name).catch(survivable);
+    this.#unreached[id instanceof FsError ? "add" : "delete"](name);
     if (id instanceof FsError) monitor.raise(`target ${name}`, id.message);
     else if (!this.#troubles.has(name)) monitor.clear(`target ${name}`);
     return id;
+  }
+
+  /** False if the target was away or foreign when it was asked last. */
+  wasReached(name: string): boolean {
+    return !this.#unreached.has(name);
   }
 
   /** As `reach`, but not during the pause after a store that failed. */
@@ -84,6 +91,7 @@ export class Destinations {
   async store(name: string, pack: SealedPack): Promise<{ id: string; copy: Copy } | FsError> {
     const { targets, clock, monitor } = this.archive, id = await this.writable(name);
     if (id instanceof FsError) return id;
+    await this.archive.home.requireWritable();
     try {
       const key = await storeVerified(targets.get(name)!, pack);
       this.#troubles.delete(name);

@@ -6,8 +6,9 @@
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
-import { ENOENT, ESTALE } from "../../format/errno.ts";
+import { ENOENT, ENOSPC, ESTALE } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { nullFor } from "../../fs/live/descriptor.ts";
 import type { InodeChange, Position } from "../../fs/live/volume.ts";
 import { survivable } from "../base/errors.ts";
 import { changeAll, millisecondsOf } from "../state/inodes.ts";
@@ -103,7 +104,12 @@ async function release({ volume }: Agent, files: readonly Subject[]): Promise<(F
     { ino: info.ino, release: info.dataVersion, remove: RELEASABLE.entriesOf(info) }
   )));
   await volume.sync();
-  return failures;
+  if (!failures.some((e) => e?.errno === ENOSPC)) return failures;
+  // On a full metadata device the release works, and only the entry in the queue stays.
+  const infos = await volume.describe(files.map(({ info }) => info.ino));
+  return infos.map((info, i) =>
+    info instanceof FsError || info.onlineBlocks > 0 ? failures[i] : null
+  );
 }
 
 /**
@@ -127,7 +133,8 @@ async function tidy(agent: Agent, entries: readonly Position[], began: number) {
     } else if (!await copies.needsPacking(file)) files.add(file);
     else if (!TO_COPY.has(file.info)) changes.push({ ino, set: [TO_COPY.entry(0)] });
   }
-  await changeAll(agent.volume, changes);
+  // A full metadata device must not keep readers from getting room.
+  await changeAll(agent.volume, changes).catch(nullFor(ENOSPC));
   return { files: [...files], next };
 }
 
@@ -148,14 +155,40 @@ export async function releaseOldest(agent: Agent, bytes: number, until: number):
   return freed;
 }
 
+/** What `releaseOldest` could free, counted until it is `enough`. No target is asked. */
+export async function releasableBytes(agent: Agent, enough: number): Promise<number> {
+  let bytes = 0;
+  for await (const entries of RELEASABLE.walk(agent.volume, FOREVER)) {
+    const copies = await Copies.of(agent);
+    const isSafeOn = (name: string, record: PackRecord | null) =>
+      copies.isVerified(name, record) && agent.destinations.wasReached(name);
+    for (const file of (await survey(agent, entries)).files) {
+      const { info, verdict, stamp } = file;
+      if (!isForReleasing(file) || !verdict || !stamp || agent.staging.has(info.ino)) continue;
+      const packs = await copies.packsOf(stamp);
+      if (!packs.every((record) => verdict.copies.every((name) => isSafeOn(name, record)))) {
+        continue;
+      }
+      if ((bytes += spaceOf(file)) >= enough) return bytes;
+    }
+  }
+  return bytes;
+}
+
+/** The bytes that staging leaves free: half of what lies above the watermark, at most a tenth. */
+export const writersRoom = ({ policy }: Agent, total: number): number =>
+  Math.min((1 - policy.release.above) / 2, 0.1) * total;
+
 /** Keeps to the watermarks. Returns whether the data device is still above the upper one. */
 export async function releasePass(agent: Agent): Promise<boolean> {
   const { above, downTo } = agent.policy.release, { total, free } = await agent.volume.dataSpace();
   let used = total - free;
   if (used <= above * total) return false;
   used -= await releaseOldest(agent, used - downTo * total, agent.clock.now());
-  // What was just staged stands in the future, and goes only before writers would fail.
-  if (used > (above + 1) / 2 * total) {
+  // What was just staged stands in the future. It goes only once writers have less than staging left
+  // them (room.ts), or it would be fetched again at once.
+  const left = total - used;
+  if (left < writersRoom(agent, total) && await releasableBytes(agent, left + 1) > left) {
     used -= await releaseOldest(agent, used - above * total, FOREVER);
   }
   return used > above * total;

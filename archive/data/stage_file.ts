@@ -3,23 +3,31 @@
  *
  * Invariant: no byte is staged before its piece's sum was checked, since readers get it at once. A
  * small piece waits for that in memory, a large one in a scratch file whose blocks are then moved.
+ * Where a quota or a full metadata device allows no scratch file, it waits in the spool.
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
-import { EINVAL, ENOSPC, EPERM, ETXTBSY } from "../../format/errno.ts";
+import { EDQUOT, EINVAL, ENOSPC, EPERM, ETXTBSY } from "../../format/errno.ts";
 import { errnoOf, FsError } from "../../fs/io/errors.ts";
-import type { FileVersion, InodeInfo, Range, VolumeFile } from "../../fs/live/volume.ts";
-import { DamageError } from "../base/errors.ts";
+import { nullFor } from "../../fs/live/descriptor.ts";
+import type {
+  FileVersion,
+  InodeInfo,
+  Range,
+  ScratchFile,
+  VolumeFile,
+} from "../../fs/live/volume.ts";
+import { DamageError, SpoolError } from "../base/errors.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { endOf } from "../pack/sparse_map.ts";
 import type { Archive } from "../state/home.ts";
 import { describeOne } from "../state/inodes.ts";
-import { FOREVER, RELEASABLE } from "../state/queues.ts";
+import { RELEASABLE } from "../state/queues.ts";
 import { type Stamp, stampForStaging } from "../state/stamp.ts";
 import { Copies } from "./copies.ts";
 import type { Agent } from "./destinations.ts";
 import { type Fetched, Fetcher, type Via } from "./fetch.ts";
-import { releaseOldest } from "./release.ts";
+import { idleRoomFor, makeRoomAgain, type Room, roomFor } from "./room.ts";
 import type { Subject } from "./survey.ts";
 import { thawFile } from "./thaw.ts";
 
@@ -27,15 +35,31 @@ export const IN_MEMORY_BYTES = 4 << 20;
 const ONE_CALL_BYTES = 256 << 10;
 /** For so long watermarks spare a staged file, so that its reader gets to read it. */
 const GRACE_MS = 60_000;
-/** Beyond a piece's own bytes, so that not each small file has to make room. */
-const SPARE_BYTES = 8 << 20;
 const TRIES = 4;
 const ZEROS = new Uint8Array(1 << 20);
 
 const roundUp = (bytes: number): number => Math.ceil(bytes / SM_SIZE) * SM_SIZE;
 const blocksOf = (piece: Piece): Range => ({ offset: piece.offset, length: roundUp(piece.bytes) });
 
-/** `wanted`: the byte that somebody waits for; its piece comes first. DamageError: no good copy. */
+/** What staging takes of the data device. A restored file's holes are offline too, and take nothing. */
+function bytesLacking({ offlineBlocks, onlineBlocks }: InodeInfo, { pieces }: Stamp): number {
+  const data = pieces.reduce((sum, { length }) => sum + roundUp(length), 0);
+  return Math.max(0, Math.min(offlineBlocks * SM_SIZE, data - onlineBlocks * SM_SIZE));
+}
+
+function requireStamp(info: InodeInfo): Stamp {
+  const stamp = stampForStaging(info);
+  if (stamp === null) throw new DamageError("it is offline, and the archive has no copy of it");
+  return stamp;
+}
+
+const indexAt = ({ pieces }: Stamp, byte: number): number =>
+  Math.max(0, pieces.findLastIndex((piece) => piece.offset <= byte));
+
+/**
+ * `wanted`: the byte that somebody waits for; its piece comes first. DamageError: no good copy.
+ * NoRoomError: it does not fit, and nothing was fetched.
+ */
 export async function stageFile(
   agent: Agent,
   file: Subject,
@@ -43,18 +67,38 @@ export async function stageFile(
   wanted = 0,
   via?: Via,
 ) {
-  const { info, verdict } = file, { ino } = info, stamp = stampForStaging(info);
-  if (stamp === null) throw new DamageError("it is offline, and the archive has no copy of it");
+  const { info, verdict } = file, { ino } = info, stamp = requireStamp(info);
   const fetcher = new Fetcher(agent, copies, verdict?.copies, via);
-  agent.staging.add(ino);
-  try {
-    if (!await stageInOneCall(agent, info, stamp, fetcher)) {
-      await stagePieces(agent, info, stamp, fetcher, wanted);
-    }
-  } finally {
-    agent.staging.delete(ino);
+  const bytesNow = async () => bytesLacking(await describeOne(agent.volume, ino), stamp);
+  // From tape each piece is a call of its own, and `info` is older than the earlier ones.
+  const current = stamp.pieces.length > 1 ? await describeOne(agent.volume, ino) : info;
+  using room = await roomFor(agent, ino, bytesLacking(current, stamp), bytesNow);
+  if (await stageInOneCall(agent, info, stamp, fetcher)) room.bytes = 0;
+  else {
+    const first = indexAt(stamp, wanted), { pieces } = stamp;
+    const inOrder = [...pieces.slice(first), ...pieces.slice(0, first)];
+    await stagePieces(agent, { info, stamp, fetcher, room }, inOrder, current);
   }
   agent.monitor.done.staged.files++;
+}
+
+/**
+ * For a file that does not fit: stages only the piece with the byte `wanted`, provided that this pushes
+ * nothing out.
+ */
+export async function stageOnePiece(
+  agent: Agent,
+  { info, verdict }: Subject,
+  copies: Copies,
+  wanted: number,
+  via: Via,
+): Promise<"staged" | "no room" | "online"> {
+  const stamp = requireStamp(info), piece = stamp.pieces[indexAt(stamp, wanted)];
+  using room = await idleRoomFor(agent, info.ino, roundUp(piece.length));
+  if (room === null) return "no room";
+  const fetcher = new Fetcher(agent, copies, verdict?.copies, via);
+  await stagePieces(agent, { info, stamp, fetcher, room }, [piece], info);
+  return room.bytes === 0 ? "staged" : "online";
 }
 
 /** Puts a staged file into the queue for releasing. Should that fail, requeue.ts does it. */
@@ -73,23 +117,21 @@ async function stageInOneCall(agent: Agent, info: InodeInfo, stamp: Stamp, fetch
   return await agent.change({ ...change, stage: { dataVersion, data } }) === null;
 }
 
+/** `current`: the file with the entries that it has in the queue now. */
 async function stagePieces(
   agent: Agent,
-  info: InodeInfo,
-  stamp: Stamp,
-  fetcher: Fetcher,
-  wanted: number,
+  { info, stamp, fetcher, room }: { info: InodeInfo; stamp: Stamp; fetcher: Fetcher; room: Room },
+  pieces: readonly Piece[],
+  current: InodeInfo,
 ) {
-  const first = Math.max(0, stamp.pieces.findLastIndex((piece) => piece.offset <= wanted));
   await using open = await agent.volume.open(info.ino);
   const staging = new Staging(agent, open, info, fetcher), end = roundUp(stamp.size);
-  // From tape each piece is a call of its own, and earlier ones have moved the entry.
-  const current = stamp.pieces.length > 1 ? await describeOne(agent.volume, info.ino) : info;
   let entries = RELEASABLE.entriesOf(current);
-  for (const piece of [...stamp.pieces.slice(first), ...stamp.pieces.slice(0, first)]) {
+  for (const piece of pieces) {
     const offline = piece.bytes === 0 ? [] : await open.offlineRanges(blocksOf(piece));
     if (offline.length === 0) continue;
     await withRoom(agent, piece, () => staging.stage(piece));
+    room.bytes = Math.max(0, room.bytes - roundUp(piece.length));
     // After each piece: a file that gets stuck must give way, or two that fit only alone both wait.
     const change = enqueuing(agent, info.ino, entries);
     await agent.change(change);
@@ -114,20 +156,15 @@ async function receive(
 
 /** Also tries again after EINVAL: another process has staged some of the blocks. */
 async function withRoom(agent: Agent, { length }: Piece, stage: () => Promise<void>) {
-  if (length > IN_MEMORY_BYTES) await makeRoom(agent, length);
   for (let tries = 1;; tries++) {
     try {
       return await stage();
     } catch (e) {
-      if (tries === TRIES || ![ENOSPC, EINVAL].includes(errnoOf(e))) throw e;
-      if (errnoOf(e) === ENOSPC) await makeRoom(agent, length);
+      const mayPass = [ENOSPC, EINVAL].includes(errnoOf(e)) && !(e instanceof SpoolError);
+      if (tries === TRIES || !mayPass) throw e;
+      if (errnoOf(e) === ENOSPC) await makeRoomAgain(agent, length);
     }
   }
-}
-
-async function makeRoom(agent: Agent, bytes: number): Promise<void> {
-  const { total, free } = await agent.volume.dataSpace();
-  await releaseOldest(agent, bytes + Math.min(SPARE_BYTES, total / 8) - free, FOREVER);
 }
 
 /** Gives a restored file its holes, which cannot be punched once it is under retention. */
@@ -161,7 +198,38 @@ class Staging {
     } catch (e) {
       if (errnoOf(e) !== ETXTBSY) throw e;
     }
-    await this.fetcher.fetch(piece, (fetched) => this.#throughScratch(piece, fetched));
+    await this.fetcher.fetch(piece, async (fetched) => {
+      await using scratch = await this.#scratchFile().catch(nullFor(EDQUOT, ENOSPC));
+      if (scratch === null) await this.#throughSpool(piece, fetched);
+      else await this.#throughScratch(piece, fetched, scratch);
+    });
+  }
+
+  /** One that takes data, which a quota can forbid too. */
+  async #scratchFile(): Promise<ScratchFile> {
+    await using stack = new AsyncDisposableStack();
+    const scratch = stack.use(await this.archive.volume.scratchFile(this.archive.home.ino));
+    await scratch.write(ZEROS.subarray(0, 1), 0);
+    stack.move();
+    return scratch;
+  }
+
+  async #throughSpool(piece: Piece, { ranges, data }: Fetched): Promise<void> {
+    const { spool } = this.archive, { dataVersion } = this.file;
+    if (spool.freeBytes() < piece.length) {
+      throw new SpoolError(ENOSPC, "neither the volume nor the spool has room to check its data");
+    }
+    using held = spool.create();
+    await receive(this.archive, data, (chunk, at) => held.write(chunk, at));
+    const buffer = new Uint8Array(ZEROS.length);
+    await this.#place(piece, ranges, async ({ offset, length }, from) => {
+      for (let done = 0; done < length; done += buffer.length) {
+        // A file that has grown needs its old last block filled.
+        const chunk = buffer.subarray(0, length - done).fill(0);
+        await held.read(chunk.subarray(0, piece.length - from - done), from + done);
+        await this.open.stage(dataVersion, offset + done, chunk);
+      }
+    });
   }
 
   async #throughMemory(piece: Piece, { ranges, data }: Fetched): Promise<void> {
@@ -172,9 +240,12 @@ class Staging {
     await this.#place(piece, ranges, put);
   }
 
-  async #throughScratch(piece: Piece, { ranges, data }: Fetched): Promise<void> {
-    const { volume, home } = this.archive, { dataVersion, size } = this.file;
-    await using scratch = await volume.scratchFile(home.ino);
+  async #throughScratch(
+    piece: Piece,
+    { ranges, data }: Fetched,
+    scratch: ScratchFile,
+  ): Promise<void> {
+    const { dataVersion, size } = this.file;
     await receive(this.archive, data, (chunk, at) => scratch.write(chunk, at));
     // A file that has grown needs its old last block filled.
     const filler = Math.min(

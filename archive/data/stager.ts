@@ -2,7 +2,7 @@
  * Serves the programs of this node that wait for offline data, and then the queue of requests.
  *
  * Invariant: a waiter gets an error only when no copy can ever serve it. For a target that is away, a
- * pack that thaws or a full device it goes on waiting.
+ * pack that thaws or a full device it goes on waiting. A request for a file that does not fit fails.
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
@@ -11,13 +11,15 @@ import { FsError } from "../../fs/io/errors.ts";
 import type { Volume } from "../../fs/live/volume.ts";
 import { DamageError, isTargetFailure, survivable, TargetError } from "../base/errors.ts";
 import { changeAll } from "../state/inodes.ts";
-import { TO_STAGE } from "../state/queues.ts";
+import { TO_STAGE, UNSTAMPED } from "../state/queues.ts";
+import { stampForStaging } from "../state/stamp.ts";
 import { Copies } from "./copies.ts";
 import type { Agent } from "./destinations.ts";
 import type { Via } from "./fetch.ts";
 import { Recalls } from "./recalls.ts";
+import { NoRoomError } from "./room.ts";
 import { Slots } from "../base/slots.ts";
-import { IN_MEMORY_BYTES, stageFile } from "./stage_file.ts";
+import { IN_MEMORY_BYTES, stageFile, stageOnePiece } from "./stage_file.ts";
 import { type Outcome, outcome, type Subject, survey, type Tell } from "./survey.ts";
 import { thawFile } from "./thaw.ts";
 import { together } from "../base/together.ts";
@@ -26,6 +28,8 @@ const POLL_MS = 10;
 /** Files that are staged at once. Small ones have slots of their own, never behind a large one. */
 const SMALL_AT_ONCE = 16;
 const LARGE_AT_ONCE = 3;
+/** Staging needs no path. Tracing that of a very deep file would hold up the other waiters. */
+const MAX_DEPTH = 64;
 const RECORDS_MS = 1000;
 const LEAST_PAUSE_MS = 250;
 const MAX_PAUSE_MS = 30_000;
@@ -43,6 +47,11 @@ interface Wait {
   readonly since: number;
   /** Not before this is it tried again; null while it is being staged. */
   nextTry: number | null;
+  /**
+   * Neither the file nor its next piece had room. It now waits until all of it fits: a writer needs
+   * every piece, and would have them fetched in circles.
+   */
+  isRefused?: true;
 }
 
 export class Stager {
@@ -125,7 +134,7 @@ export class Stager {
   }
 
   readonly #look = together(async (inos: number[]) => {
-    const { files, unreadable } = await survey(this.agent, inos.map((ino) => ({ ino })));
+    const { files, unreadable } = await survey(this.agent, inos.map((ino) => ({ ino })), MAX_DEPTH);
     const found = new Map(files.map((file) => [file.info.ino, file]));
     const copies = await this.#recentCopies();
     return inos.map((ino) => ({
@@ -157,6 +166,7 @@ export class Stager {
     const stage = (via: Via) => {
       agent.signal.throwIfAborted();
       return stageFile(agent, file, copies, wanted ?? 0, via)
+        .catch((e) => this.#stageInPart(e, file, copies, wanted, via))
         .catch((e) => thawFile(agent, copies, file.info, e)).catch(survivable);
     };
     // A drive does not wait for a slot.
@@ -167,7 +177,9 @@ export class Stager {
     if (!(failure instanceof FsError)) return outcome(file, "done");
     // A writer went on as soon as it had what it needed.
     if (failure.errno === ESTALE || failure.errno === ENOENT) return outcome(file, "already");
-    const passes = failure instanceof TargetError || failure.errno === ENOSPC;
+    if (failure instanceof DamageError) await queueIfUnstamped(agent, file);
+    const passes = failure instanceof TargetError ||
+      (failure.errno === ENOSPC && !(failure instanceof NoRoomError));
     const isFinal = failure instanceof DamageError || (wanted === null && !passes);
     const result = outcome(file, isFinal ? "failed" : "later", failure.message);
     if (isTargetFailure(failure, "thawing")) return { ...result, isThawing: true };
@@ -176,6 +188,23 @@ export class Stager {
       agent.monitor.raise("staging", `${result.path} waits: ${failure.message}`);
     }
     return result;
+  }
+
+  /** A reader of a file that does not fit still gets the pieces for which there is room to spare. */
+  async #stageInPart(
+    failure: unknown,
+    file: Subject,
+    copies: Copies,
+    wanted: number | null,
+    via: Via,
+  ): Promise<void> {
+    const wait = this.#waits.get(file.info.ino);
+    if (!(failure instanceof NoRoomError) || wanted === null || !wait || wait.isRefused) {
+      throw failure;
+    }
+    const piece = await stageOnePiece(this.agent, file, copies, wanted, via);
+    if (piece === "no room") wait.isRefused = true;
+    if (piece !== "staged") throw failure;
   }
 
   /**
@@ -253,6 +282,15 @@ export class Stager {
       if (this.#requested.size >= MAX_GATHERED) return;
       await this.#gather(files, this.#logFailure);
     }
+  }
+}
+
+/** For `status`, which misses a stamp that went without a change of its inode. */
+async function queueIfUnstamped(agent: Agent, { info }: Subject): Promise<void> {
+  if (stampForStaging(info) !== null || UNSTAMPED.has(info)) return;
+  const failure = await agent.change({ ino: info.ino, set: [UNSTAMPED.entry(0)] });
+  if (failure) {
+    agent.monitor.log(`warning: cannot note that a file has no copy: ${failure.message}`);
   }
 }
 

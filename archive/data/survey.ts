@@ -54,11 +54,11 @@ export const unreadableOutcome = ({ ino, error }: Survey["unreadable"][number]):
 );
 
 /** The names of all directories above the files, one call for each level. */
-async function ancestorsOf(volume: Volume, files: readonly InodeInfo[]) {
+async function ancestorsOf(volume: Volume, files: readonly InodeInfo[], maxDepth: number) {
   const names = new Map<number, Link | undefined>([[ROOT_INO, undefined]]), above: InodeInfo[] = [];
-  for (let links = files.flatMap((file) => file.links);;) {
+  for (let links = files.flatMap((file) => file.links), depth = 0;; depth++) {
     const dirs = [...new Set(links.map((link) => link.parent))].filter((ino) => !names.has(ino));
-    if (dirs.length === 0) return { names, above };
+    if (dirs.length === 0 || depth === maxDepth) return { names, above };
     links = (await volume.describe(dirs)).flatMap((dir, i) => {
       const own = dir instanceof FsError ? [] : dir.links;
       if (!(dir instanceof FsError)) above.push(dir);
@@ -83,8 +83,10 @@ function pathOf(first: Link, names: ReadonlyMap<number, Link | undefined>): stri
 export async function subjectsOf(
   archive: Archive,
   infos: readonly InodeInfo[],
+  maxDepth = Infinity,
 ): Promise<Pick<Survey, "files" | "above">> {
-  const files = infos.filter(isFile), { names, above } = await ancestorsOf(archive.volume, files);
+  const files = infos.filter(isFile),
+    { names, above } = await ancestorsOf(archive.volume, files, maxDepth);
   const subjects = files.map((info) => {
     const all = info.links.map((link) => pathOf(link, names));
     const paths = all.filter((path): path is string => path !== null && !isInHome(path));
@@ -95,19 +97,29 @@ export async function subjectsOf(
   return { files: subjects, above };
 }
 
-async function sorted(archive: Archive, inos: readonly number[]) {
+async function sorted(archive: Archive, inos: readonly number[], maxDepth?: number) {
   const infos: InodeInfo[] = [], unreadable: Survey["unreadable"] = [];
   archive.signal.throwIfAborted();
   (await archive.volume.describe(inos)).forEach((found, i) => {
     if (!(found instanceof FsError)) infos.push(found);
     else if (found.errno !== ENOENT) unreadable.push({ ino: inos[i], error: found });
   });
-  return { ...await subjectsOf(archive, infos), unreadable, dirs: infos.filter(isDirectory) };
+  return {
+    ...await subjectsOf(archive, infos, maxDepth),
+    unreadable,
+    dirs: infos.filter(isDirectory),
+  };
 }
 
-/** In the order given, each once; what is gone or no regular file is left out. */
-export const survey = (archive: Archive, entries: readonly { ino: number }[]): Promise<Survey> =>
-  sorted(archive, [...new Set(entries.map((entry) => entry.ino))]);
+/**
+ * In the order given, each once; what is gone or no regular file is left out. A file below more than
+ * `maxDepth` directories gets neither path nor verdict.
+ */
+export const survey = (
+  archive: Archive,
+  entries: readonly { ino: number }[],
+  maxDepth?: number,
+): Promise<Survey> => sorted(archive, [...new Set(entries.map((entry) => entry.ino))], maxDepth);
 
 /** The given inodes and all below them. */
 export async function* surveyTrees(archive: Archive, roots: readonly number[]) {

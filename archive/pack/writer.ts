@@ -24,6 +24,11 @@ import { headerOf, paddingOf, TAR_BLOCK } from "./tar.ts";
 
 /** Of data in one member: tar's fixed field holds less than 8 GiB. */
 export const MAX_PIECE_BYTES = 4 * 2 ** 30;
+/**
+ * Users can nest directories without end, and a header of over `MAX_PAX_BYTES` would spoil the whole
+ * pack. A file with a longer path gets another in the pack; the catalog has the true one.
+ */
+const MAX_PATH_CHARS = 64 << 10;
 const BUFFER_BYTES = 1 << 20;
 const ZEROS = new Uint8Array(3 * TAR_BLOCK);
 
@@ -75,10 +80,13 @@ export class PackWriter implements Disposable {
 
   /** `data`: all bytes of the cut's ranges. */
   async add(
-    file: PackedFile,
+    given: PackedFile,
     cut: Cut,
     data: Uint8Array | AsyncIterable<Uint8Array>,
   ): Promise<Piece> {
+    const file = given.path.length <= MAX_PATH_CHARS
+      ? given
+      : { ...given, path: `.scoutfs-long-path/${given.ino}` };
     const { offset, bytes } = cut, length = lengthOf(cut.ranges), start = this.size;
     const map = length === bytes ? null : encodeMap(cut.ranges, bytes);
     const isWhole = bytes === file.size, header = memberHeader(file, cut, length, map);

@@ -77,14 +77,21 @@ export class Recorder {
         else this.#fail(inos[i], info.message);
       } else if (info.links.length > 0 || info.ino === ROOT_INO) {
         found.push(info);
-        this.#keep(info);
+        this.#keep(info.isAbridged ? await this.#describeAlone(info) : info);
         if (this.#used >= SEGMENT_BYTES) await this.#flush();
       } else this.nameless.add(info.ino);
     }
     return found;
   }
 
+  /** It then shares the room for attributes with no other inode. */
+  async #describeAlone(info: InodeInfo): Promise<InodeInfo> {
+    const [alone] = await this.archive.volume.describe([info.ino]);
+    return alone instanceof FsError ? info : alone;
+  }
+
   #keep(info: InodeInfo): void {
+    if (info.isAbridged) return this.#fail(info.ino, "its attributes are too large");
     const line = `${JSON.stringify(inodeRecord(info))}\n`;
     const room = this.#used + MAX_BYTES_PER_CHAR * line.length;
     if (room > MAX_OBJECT_BYTES) return this.#fail(info.ino, "its attributes are too large");

@@ -178,6 +178,7 @@ export function parseConfig(name: string, bytes: Uint8Array, uidOf: UserLookup):
     takeoverMs: given.takeover,
     copyRate: given.copy_rate ?? Infinity,
     samFlags: given.sam_flags,
+    rootOnly: given.root_only,
     release: { above, downTo },
     catalog: {
       targets: targetNames(context, ["catalog", "targets"], catalog.targets),

@@ -48,6 +48,8 @@ export interface Policy {
   readonly copyRate: number;
   /** Whether the flags of Versity's S3 gateway are served. */
   readonly samFlags: boolean;
+  /** Whether only root may release and stage by the raw calls. Absent: true for a new archive. */
+  readonly rootOnly?: boolean | undefined;
   /** The first that matches counts. A file that matches none gets no copies. */
   readonly rules: readonly Rule[];
 }

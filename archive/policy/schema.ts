@@ -55,6 +55,7 @@ const TOP_KEYS = [
   "takeover",
   "copy_rate",
   "sam_flags",
+  "root_only",
 ];
 export const misplaced = (key: string): string | null =>
   TOP_KEYS.includes(key) ? "move it above the first [table]" : null;
@@ -172,6 +173,7 @@ export const FILE = table({
     within(2 ** 16, Infinity, parseRate),
   )),
   sam_flags: v.optional(flag, false),
+  root_only: v.optional(flag),
   release: v.optional(table({ above: v.optional(share, "85%"), down_to: v.optional(share) }), {}),
   catalog: v.optional(
     table({

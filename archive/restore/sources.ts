@@ -7,7 +7,7 @@ import { isLost } from "../catalog/objects.ts";
 import type { ArchiveEnv } from "../base/env.ts";
 import { TargetError } from "../base/errors.ts";
 import { packOfKey, readManifest } from "../pack/manifest.ts";
-import { type Archive, Home } from "../state/home.ts";
+import { type Archive, Home, setRootOnly } from "../state/home.ts";
 import type { Target } from "../base/target.ts";
 
 export interface Source {
@@ -76,6 +76,7 @@ export async function findSources(env: ArchiveEnv, only?: string): Promise<Sourc
 export async function attach(env: ArchiveEnv, sources: Sources): Promise<Archive> {
   const home = await Home.make(env.volume);
   if (await home.get("id") === null) {
+    await setRootOnly(env, true);
     await home.set("partial", true);
     await home.set("era", env.clock.now());
     await home.set("id", sources.archive);

@@ -5,6 +5,7 @@
  * Invariant: these files are under retention, so that `rm -r` and `rsync --delete` leave them.
  */
 
+import { HOME_NAME, ROOT_ONLY_XATTR } from "../../format/archive_names.ts";
 import { ROOT_INO } from "../../format/constants.ts";
 import { EINVAL, EPERM } from "../../format/errno.ts";
 import { S_IFDIR, S_IFREG } from "../../format/linux.ts";
@@ -13,7 +14,6 @@ import type { Link, Volume } from "../../fs/live/volume.ts";
 import type { ArchiveEnv } from "../base/env.ts";
 import { changeOne, describeOne, ensure, isDirectory } from "./inodes.ts";
 
-export const HOME_NAME = ".archive";
 /** Of the names of all attributes of ours that have no other tag. */
 export const PREFIX = "scoutfs.hide.archive.";
 export const PRIVATE_DIRECTORY = S_IFDIR | 0o700;
@@ -58,6 +58,19 @@ export class Home {
     return new Home(volume, ino, await ensureRecordFile(volume, { parent: ino, name: "state" }));
   }
 
+  /** Null unless the directory was renamed, which mounts of other versions allow to users too. */
+  async misplacement(): Promise<string | null> {
+    const [link] = (await describeOne(this.volume, this.ino)).links;
+    if (link?.parent === HOME.parent && link.name === HOME.name) return null;
+    return `the archive's directory was renamed to ${link?.name}: move it back to ${HOME_NAME} in ` +
+      "the volume's root, or no agent can start";
+  }
+
+  /** Fails if the volume takes no change now. Ask before storing what only a record would find. */
+  requireWritable(): Promise<void> {
+    return this.set("probe", 0);
+  }
+
   /** Read anew each time: other processes change it. */
   async get<T>(key: string): Promise<T | null> {
     const text = (await describeOne(this.volume, this.stateIno)).xattrs.get(PREFIX + key);
@@ -69,6 +82,18 @@ export class Home {
     const set = [[PREFIX + key, JSON.stringify(value)]] as const;
     return changeOne(this.volume, { ino: this.stateIno, set });
   }
+}
+
+/**
+ * Keeps the raw calls that release and stage to root, or opens them to whoever may write a file.
+ * `isNew`: the volume is just getting its archive. Otherwise only the configuration changes anything.
+ */
+export async function setRootOnly({ volume, policy }: ArchiveEnv, isNew: boolean): Promise<void> {
+  if (policy.rootOnly === undefined && !isNew) return;
+  const change = policy.rootOnly ?? true
+    ? { set: [[ROOT_ONLY_XATTR, ""]] as const }
+    : { remove: [ROOT_ONLY_XATTR] };
+  await changeOne(volume, { ino: ROOT_INO, ...change });
 }
 
 /** Where users may write to the root, one of them could have made the directory. */
@@ -86,5 +111,9 @@ async function requirePrivate(volume: Volume, ino: number): Promise<void> {
 export async function openArchive(env: ArchiveEnv): Promise<Archive> {
   const home = await Home.find(env.volume), id = await home?.get<string>("id") ?? null;
   if (home !== null && id !== null) return { ...env, id, home };
-  throw new FsError(EINVAL, "this volume has no archive: run `scoutfs archive init`, or `adopt`");
+  throw new FsError(
+    EINVAL,
+    "this volume has no archive: run `scoutfs archive init`, or `adopt`. " +
+      `If ${HOME_NAME} was renamed, rename it back`,
+  );
 }

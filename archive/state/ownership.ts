@@ -13,7 +13,7 @@ import { hasObject } from "../catalog/objects.ts";
 import { type ArchiveEnv, newId } from "../base/env.ts";
 import { isTargetFailure, TargetError } from "../base/errors.ts";
 import type { Target } from "../base/target.ts";
-import { type Archive, Home, PREFIX } from "./home.ts";
+import { type Archive, Home, PREFIX, setRootOnly } from "./home.ts";
 import { changeOne, describeOne } from "./inodes.ts";
 import { PackRecords } from "./pack_records.ts";
 
@@ -210,6 +210,7 @@ export async function initArchive(env: ArchiveEnv, replace?: string): Promise<Ar
     await target.prepare();
     await requireOursOrEmpty(archive, target);
   }
+  await setRootOnly(env, known === null);
   if (known === null) {
     await home.set("era", env.clock.now());
     await home.set("id", archive.id);

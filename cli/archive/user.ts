@@ -7,9 +7,8 @@
 
 import { Slots } from "../../archive/base/slots.ts";
 import { survivable } from "../../archive/base/errors.ts";
-import { HOME_NAME, PREFIX } from "../../archive/state/home.ts";
+import { HOME_NAME } from "../../format/archive_names.ts";
 import { isDirectory, isFile } from "../../archive/state/inodes.ts";
-import { stampForStaging } from "../../archive/state/stamp.ts";
 import { ROOT_INO, SM_SIZE } from "../../format/constants.ts";
 import { EINVAL, ENOSYS, ENOTTY, EOPNOTSUPP, strerror } from "../../format/errno.ts";
 import { O_NOFOLLOW, O_PATH } from "../../format/linux.ts";
@@ -22,6 +21,7 @@ import type { Stat } from "../../fs/live/stat.ts";
 import { O_RDONLY } from "../../fs/sys/libc.ts";
 import { fileLines, type OwnStatus } from "./file_lines.ts";
 import { type FileOptions, Outcomes } from "./outcomes.ts";
+import { stampOfOpen } from "./open_stamp.ts";
 import { needsRecursive } from "./paths.ts";
 import type { Report } from "./report.ts";
 
@@ -79,11 +79,8 @@ async function descend(walk: Walk, path: string): Promise<void> {
 }
 
 async function statusOf(file: LiveFile, info: Info): Promise<OwnStatus> {
-  const xattrs = new Map<string, string>(), { ino, size, onlineBlocks, offlineBlocks } = info;
-  for (const name of (await Array.fromAsync(file.hiddenXattrNames())).flat()) {
-    if (name.startsWith(PREFIX)) xattrs.set(name, await file.getXattr(name) ?? "");
-  }
-  const pieces = stampForStaging({ ...info, xattrs })?.pieces ?? [];
+  const { ino, size, onlineBlocks, offlineBlocks } = info;
+  const pieces = (await stampOfOpen(file))?.pieces ?? [];
   const data = offlineBlocks === 0 ? "online" : onlineBlocks === 0 ? "offline" : "partly offline";
   const sha256 = pieces[0]?.length === size ? pieces[0].sha256 : null;
   return { ino, path: file.path, size, data, sha256, pieces };

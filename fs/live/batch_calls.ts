@@ -92,15 +92,32 @@ async function call(
 const failure = (verb: string, ino: number, errno: number): FsError | null =>
   errno === 0 ? null : new FsError(errno, `cannot ${verb} inode ${ino}: ${errnoText(errno)}`);
 
-type Description = InodeInfo & { links: Link[]; xattrs: Map<string, string> };
+type Description = InodeInfo & { links: Link[]; xattrs: Map<string, string>; isAbridged?: boolean };
+
+/**
+ * Users can give a file any number of attributes. One call holds so many characters of them, beyond
+ * an allowance for each inode, and all hidden attributes and ACLs.
+ */
+const CALL_XATTR_CHARS = 64 << 20, INODE_XATTR_CHARS = 64 << 10;
+/** What an entry of a map costs beside its text. */
+const ENTRY_CHARS = 64;
 
 async function describe(root: Descriptor, inos: number[]): Promise<(InodeInfo | FsError)[]> {
   const all = inos.map((ino) => ({
     ino,
     from: START,
+    chars: 0,
     info: null as Description | null,
     error: null as FsError | null,
   }));
+  let spare = CALL_XATTR_CHARS;
+  const keep = (one: typeof all[number], name: string, value: string) => {
+    const isOwed = HIDDEN.test(name) || name.startsWith("system.");
+    const chars = name.length + value.length + ENTRY_CHARS;
+    if (!isOwed && (one.chars += chars) > INODE_XATTR_CHARS && (spare -= chars) < 0) {
+      one.info!.isAbridged = true;
+    } else one.info!.xattrs.set(name, value);
+  };
   for (let open = all; open.length > 0;) {
     const input = writer(open.length * REQUEST_BYTES);
     for (const { ino, from } of open) input.u64(ino).cursor(from);
@@ -111,10 +128,10 @@ async function describe(root: Descriptor, inos: number[]): Promise<(InodeInfo | 
       one.error = failure("describe", one.ino, out.u32());
       if (one.error !== null) continue;
       // Of several records the first counts: meta_seq must not stand for a change that is missing.
-      const fields = decodeFields(one.ino, out), { links, xattrs } = one.info ??= fields;
+      const fields = decodeFields(one.ino, out), { links } = one.info ??= fields;
       for (let list; (list = out.u32()) !== END;) {
         if (list === LINKS) links.push({ parent: out.u64(), name: out.text() });
-        else xattrs.set(out.text(), out.text());
+        else keep(one, out.text(), out.text());
       }
       one.from = out.cursor();
     }

@@ -55,6 +55,11 @@ export interface InodeInfo {
   readonly links: readonly Link[];
   /** All of them, hidden ones and ACLs too. */
   readonly xattrs: ReadonlyMap<string, string>;
+  /**
+   * `xattrs` lacks some that users set: they are too many to hold, alone or with those of the other
+   * inodes of the call.
+   */
+  readonly isAbridged?: boolean;
   /** Of a symbolic link. */
   readonly target: string | null;
 }

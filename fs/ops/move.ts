@@ -86,7 +86,7 @@ function check(op: Op, fs: Fs, rq: MoveRequest, from: InodeHandle, to: InodeHand
   for (const h of [from, to]) requirePermission(op, fs, h, rq.caller, MAY_WRITE);
   // The reference lacks these three (items-and-operations §11.5).
   requirePermission(op, fs, from, rq.caller, MAY_READ);
-  if (rq.stage) requireArchiver(fs, rq.caller, to.inode);
+  if (rq.stage) requireArchiver(op, fs, rq.caller, to.inode);
   if (from.inode.hasRetention) throw errnoError(EPERM);
   if (from.inode.offlineBlocks > 0 || (!rq.stage && to.inode.offlineBlocks > 0)) {
     throw errnoError(ENODATA);

@@ -37,6 +37,7 @@ import { Key } from "../../format/key.ts";
 import { LOCK_READ, LOCK_WRITE, LOCK_WRITE_ONLY } from "../../format/wire.ts";
 import { ROOT_CALLER } from "../engine/caller.ts";
 import { CorruptError, errnoError } from "../io/errors.ts";
+import { isForArchive } from "./archive_home.ts";
 import type { Fs } from "../engine/fs.ts";
 import {
   direntType,
@@ -180,7 +181,7 @@ function prepareInode(
   const from = parent.inode;
   const setgid = (from.mode & S_ISGID) !== 0;
   const gid = setgid ? from.gid : caller.gid;
-  if (fs.quota.applies(op)) {
+  if (fs.quota.applies(op) && !isForArchive(op, fs, parent.ino)) {
     fs.quota.check(op, { op: QUOTA_OP_INODE, proj: from.proj, uid: caller.uid, gid });
   }
   if (setgid && directory) mode |= S_ISGID;

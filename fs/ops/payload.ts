@@ -79,6 +79,15 @@ export class Placement {
     return firstOffline(this.#extents, this.#first, this.#end) >= 0;
   }
 
+  get meetsHole(): boolean {
+    for (let b = this.#first; b < this.#end;) {
+      const e = this.#extents.next(b);
+      if (e === null || e.start > b) return true;
+      b = e.start + e.len;
+    }
+    return false;
+  }
+
   /** How many of its blocks from `from` on hold no data yet. */
   newBlocks(from: number): number {
     let b = Math.max(from, this.#first), count = Math.max(this.#end - b, 0);

@@ -78,7 +78,7 @@ function getVersion(op: Op, fs: Fs, range: BlockRange): InodeHandle {
   const h = getInode(op, fs, range.ino, LOCK_WRITE);
   if (!h.isReg) throw errnoError(EINVAL);
   if (h.inode.dataVersionBig !== range.dataVersion) throw errnoError(ESTALE);
-  requireArchiver(fs, range.caller, h.inode);
+  requireArchiver(op, fs, range.caller, h.inode);
   return h;
 }
 
@@ -134,7 +134,7 @@ function punchStep(op: Op, fs: Fs, range: BlockRange, from: number): Step {
   requirePermission(op, fs, h, range.caller, MAY_WRITE);
   if (h.inode.dataVersionBig !== range.dataVersion) throw errnoError(ESTALE);
   if (h.inode.hasRetention) throw errnoError(EPERM);
-  requireArchiver(fs, range.caller, h.inode);
+  requireArchiver(op, fs, range.caller, h.inode);
   const extents = new FileExtents(op, fs, h, from, range.last + 1, PUNCH_EXTENTS + 3);
   const end = Math.min(range.last + 1, extents.horizon);
   const mapped = firstWithSpace(extents, from, end);

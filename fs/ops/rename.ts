@@ -31,6 +31,7 @@ import {
   newLink,
   refuseFull,
 } from "./names.ts";
+import { refuseMovingHome } from "./archive_home.ts";
 import { LoopCheck } from "./paths.ts";
 
 /** renameat2's flags. */
@@ -42,7 +43,7 @@ const RENAME_ITEMS = 30;
 /**
  * Moves `name` of `oldDir` to `newName` of `newDir`. Errors: EINVAL (other flags than NOREPLACE, a
  * directory below itself or over one that holds it), ENOENT, ENOTEMPTY, EEXIST (NOREPLACE), EISDIR,
- * ENOTDIR, EPERM (retention), ENAMETOOLONG, ENOSPC.
+ * ENOTDIR, EPERM (retention, the archive's directory), ENAMETOOLONG, ENOSPC.
  */
 export function rename(
   op: Op,
@@ -79,6 +80,7 @@ export function rename(
     if (ni.isDir) refuseFull(ni);
     if (noReplace) throw errnoError(EEXIST);
   }
+  refuseMovingHome(op, oldDir, name, oi);
   refuseRetained(oi);
   if (ni !== null) refuseRetained(ni);
 

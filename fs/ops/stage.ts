@@ -1,14 +1,14 @@
 /**
  * Staging: putting archived contents back into offline blocks (items-and-operations §17.2). As a
- * write, but size, times, data_seq and data_version stay, nobody's quota is asked, and retention
- * stops no admin. Whoever waits for the blocks goes on. The caller is trusted to bring the right
- * bytes: blocks that are online are overwritten, holes filled.
+ * write, but size, times, data_seq and data_version stay, a quota is asked only for holes, and
+ * retention stops no admin. Whoever waits for the blocks goes on. The caller is trusted to bring the
+ * right bytes: blocks that are online are overwritten, holes filled.
  */
 
-import { SM_SIZE } from "../../format/constants.ts";
+import { QUOTA_OP_DATA, SM_SIZE } from "../../format/constants.ts";
 import { EFBIG, EINVAL, ESTALE } from "../../format/errno.ts";
 import { LOCK_WRITE } from "../../format/wire.ts";
-import type { Caller } from "../engine/caller.ts";
+import { type Caller, CAP_SYS_ADMIN } from "../engine/caller.ts";
 import type { Fs } from "../engine/fs.ts";
 import type { Cancel, Op } from "../engine/op.ts";
 import { errnoError } from "../io/errors.ts";
@@ -44,11 +44,11 @@ export function checkStage(
   if (!h.isReg || end > size || (end % SM_SIZE !== 0 && end !== size)) throw errnoError(EINVAL);
   if (h.inode.dataVersionBig !== range.dataVersion) throw errnoError(ESTALE);
   if (end > MAX_FILE_SIZE) throw errnoError(EFBIG);
-  requireArchiver(fs, range.caller, h.inode);
+  requireArchiver(op, fs, range.caller, h.inode);
   return h;
 }
 
-/** Stages all of the payload. Errors of `checkStage`, ENOSPC, EIO: a part may be staged then. */
+/** Stages all of the payload. Errors of `checkStage`, ENOSPC, EDQUOT, EIO, also after a part. */
 export function stage(fs: Fs, rq: StageRequest): void | Promise<void> {
   return fs.claims.withExclusive(rq.ino, () => {
     const progress = { done: 0 };
@@ -79,8 +79,13 @@ function stagePiece(op: Op, fs: Fs, rq: StageRequest, progress: { done: number }
   const pos = rq.offset + progress.done;
   const wanted = rq.data.length - progress.done;
   const placement = new Placement(op, fs, h, pos, wanted);
+  const { meetsHole } = placement, { proj, uid, gid } = h.inode;
+  if (meetsHole && fs.quota.applies(op)) fs.quota.check(op, { op: QUOTA_OP_DATA, proj, uid, gid });
+  // An agent may use the metadata reserve, so that readers are served while that device is full. It
+  // needs little: the extents exist already, and are at most split.
+  const allocating = meetsHole || !fs.credentials.capable(rq.caller, CAP_SYS_ADMIN);
   const loss = lossByRestore(op, fs, h, rq.caller);
-  const seq = gatherUpdate(op, fs, [{ h, dataSeq: false }], placement.hold(true, loss.items));
+  const seq = gatherUpdate(op, fs, [{ h, dataSeq: false }], placement.hold(allocating, loss.items));
 
   op.apply();
   const bytes = placement.store(rq, progress.done, true);

@@ -3,24 +3,15 @@
  * of free blocks (interfaces §9.12).
  */
 
-import {
-  LG_SIZE,
-  SM_SIZE,
-  TYPE_SRCH_BUSY,
-  TYPE_SRCH_PENDING,
-  ZONE_LOG_MERGE_COMPLETE,
-  ZONE_LOG_MERGE_REQUEST,
-  ZONE_SRCH,
-} from "../../format/constants.ts";
+import { LG_SIZE, SM_SIZE } from "../../format/constants.ts";
 import { Key } from "../../format/key.ts";
-import { LogMergeComplete, LogMergeRequest } from "../../format/merge.ts";
-import { SrchCompact } from "../../format/srch.ts";
 import type { SuperBlock } from "../../format/super.ts";
 import { CMD_STATFS, NetStatfs } from "../../format/wire.ts";
 import { forEachItem } from "../trees/btree.ts";
 import { sleep, waitAtMost } from "../io/env.ts";
 import { asCorrupt, FsError } from "../io/errors.ts";
 import { forEachLogTree } from "../trees/forest.ts";
+import { type AllocPool, readPools, unusableMetaBlocks } from "../trees/pools.ts";
 import type { Fs } from "../engine/fs.ts";
 
 /** Values of statfs(2). */
@@ -103,7 +94,7 @@ function countFree(fs: Fs, sb: SuperBlock): NetStatfs {
   st.uuid.set(sb.uuid);
   st.totalMetaBlocks = sb.totalMetaBlocks;
   st.totalDataBlocks = sb.totalDataBlocks;
-  for (const { meta, blocks } of readPools(fs, sb)) {
+  for (const { meta, blocks } of readPools(fs.cache, sb)) {
     st[meta ? "freeMetaBlocks" : "freeDataBlocks"] += blocks;
   }
   let inodes = sb.inodeCount;
@@ -121,77 +112,24 @@ export async function commitDeletions({ clock, trans, orphans }: Fs): Promise<vo
   if (trans.dataFreed > 0) await waitAtMost(clock, FREED_WAIT_MS, trans.sync());
 }
 
-/** A pool of blocks; metadata pools count 64 KiB, data pools 4 KiB blocks. */
-export interface AllocPool {
-  id: bigint;
-  blocks: number;
-  meta: boolean;
-  avail: boolean;
-}
-
 /** Every pool of free or freed blocks, as committed. */
 export const allocPools = (fs: Fs): Promise<AllocPool[]> =>
-  fromSuper(fs, (sb) => readPools(fs, sb));
+  fromSuper(fs, (sb) => readPools(fs.cache, sb));
 
-/**
- * Free metadata blocks that new items cannot have. ENOSPC comes when both trees of free extents are
- * down to the server's reserve, whatever is left in the lists of server, mounts and merges, which are
- * always refilled. Freed blocks go back to the trees. Half a reserve more stands for what the next
- * merge borrows: writers can get ENOSPC before it is returned.
- */
+/** Free metadata blocks that new items cannot have. */
 export const reservedMetaBlocks = (fs: Fs): Promise<number> =>
   fromSuper(fs, (sb) => {
     let mounts = 0;
     forEachItem({ cache: fs.cache }, sb.mountedClients, Key.of(0, 0, 0), () => void mounts++);
-    const reserve = fs.reservedMetaBlocks(sb.totalMetaBlocks, mounts);
-    const spare = (tree: number) => Math.max(0, sb.metaAlloc(tree).totalLen - reserve);
-    const pools = readPools(fs, sb).filter((pool) => pool.meta && pool.avail);
-    return pools.reduce((sum, pool) => sum + pool.blocks, 0) - spare(0) - spare(1) + (reserve >> 1);
+    return unusableMetaBlocks(
+      readPools(fs.cache, sb),
+      sb,
+      fs.reservedMetaBlocks(sb.totalMetaBlocks, mounts),
+    );
   });
 
 function fromSuper<T>(fs: Fs, read: (sb: SuperBlock) => T): Promise<T> {
   return fs.committed.read(read).catch((e: unknown) => {
     throw asCorrupt(e, "the pools of free blocks");
   });
-}
-
-function readPools(fs: Fs, sb: SuperBlock): AllocPool[] {
-  const pools: AllocPool[] = [];
-  const add = (id: bigint, blocks: number, meta: boolean, avail: boolean) => {
-    pools.push({ id, blocks, meta, avail });
-  };
-  const lists = (
-    id: bigint,
-    v: { metaAvail: { totalNr: number }; metaFreed: { totalNr: number } },
-  ) => {
-    add(id, v.metaAvail.totalNr, true, true);
-    add(id, v.metaFreed.totalNr, true, false);
-  };
-  const tree = { cache: fs.cache };
-
-  add(0n, sb.metaAlloc(0).totalLen, true, true);
-  add(0n, sb.metaAlloc(1).totalLen, true, true);
-  add(0n, sb.dataAlloc.totalLen, false, true);
-  for (const i of [0, 1]) add(1n, sb.serverMetaAvail(i).totalNr, true, true);
-  for (const i of [0, 1]) add(1n, sb.serverMetaFreed(i).totalNr, true, false);
-  forEachLogTree(tree, sb.logsRoot, (lt) => {
-    lists(lt.rid, lt);
-    add(lt.rid, lt.dataAvail.totalLen, false, true);
-    add(lt.rid, lt.dataFreed.totalLen, false, false);
-  });
-  forEachItem(tree, sb.srchRoot, Key.of(ZONE_SRCH, 0, TYPE_SRCH_PENDING), (item) => {
-    if (item.key.type !== TYPE_SRCH_PENDING && item.key.type !== TYPE_SRCH_BUSY) return;
-    const compact = SrchCompact.at(item.val);
-    lists(BigInt(compact.id), compact);
-  });
-  forEachItem(tree, sb.logMerge, Key.of(ZONE_LOG_MERGE_REQUEST, 0, 0), (item) => {
-    if (item.key.zone === ZONE_LOG_MERGE_REQUEST) {
-      const request = LogMergeRequest.at(item.val);
-      lists(request.rid, request);
-    } else if (item.key.zone === ZONE_LOG_MERGE_COMPLETE) {
-      const complete = LogMergeComplete.at(item.val);
-      lists(complete.rid, complete);
-    }
-  });
-  return pools;
 }

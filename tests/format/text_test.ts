@@ -12,6 +12,39 @@ Deno.test("any bytes survive being text", () => {
   }));
 });
 
+Deno.test("a byte is escaped exactly where the platform's decoder finds no character", () => {
+  const lenient = new TextDecoder("utf-8", { ignoreBOM: true });
+  const edges = [0x41, 0x7f, 0x80, 0x8f, 0x90, 0x9f, 0xa0, 0xbf, 0xc0];
+  for (let lead = 0x80; lead < 0x100; lead++) {
+    for (const second of edges) {
+      for (const rest of [[], [0x80], [0x41], [0xbf, 0xbf], [0x80, 0x41]]) {
+        const bytes = Uint8Array.of(0xff, lead, second, ...rest), text = textOfBytes(bytes);
+        const characters = (s: string) => s.toWellFormed().replaceAll("\ufffd", "");
+        assert.equal(characters(text), characters(lenient.decode(bytes)));
+        assert.deepEqual(bytesOfText(text), bytes);
+      }
+    }
+  }
+  assert.equal(textOfBytes(Uint8Array.of(0xef, 0xbf, 0xbd, 0xff)), "\ufffd\udcff");
+  assert.deepEqual(bytesOfText("\ud800a\udc41"), new TextEncoder().encode("\ufffda\ufffd"));
+});
+
+Deno.test("binary bytes cost no call of the decoder each", () => {
+  const bytes = crypto.getRandomValues(new Uint8Array(60_000)), { prototype } = TextDecoder;
+  const { decode } = prototype;
+  let calls = 0;
+  prototype.decode = function (...args) {
+    calls++;
+    return decode.apply(this, args);
+  };
+  try {
+    assert.deepEqual(bytesOfText(textOfBytes(bytes)), bytes);
+  } finally {
+    prototype.decode = decode;
+  }
+  assert.equal(calls, 1);
+});
+
 Deno.test("UTF-8 is ordinary text, also a byte order mark and characters beyond 16 bits", () => {
   for (const text of ["", "é", "\ufeffx", "a😀b"]) {
     assert.equal(textOfBytes(new TextEncoder().encode(text)), text);

@@ -125,6 +125,7 @@ OURS = {
     "open by inode number": lambda: reading(f"{top}/.scoutfs/ino/{os.stat('f').st_ino}"),
     "RELEASE": release,
     "STAGE": lambda: change(0x4020E804, version(), BUFFER, 0, BLOCK),
+    "STAGE into a hole": lambda: change(0x4020E804, version(), BUFFER, 0, BLOCK),
     "PUNCH_OFFLINE": lambda: change(0x4020E818, 0, BLOCK, version()),
     "MOVE_BLOCKS from it": lambda: ioctl(
         0x4030E80D, os.open("f", os.O_PATH), 0, BLOCK, BLOCK, fd=reading("own")),
@@ -178,7 +179,9 @@ def prepare(situation, way):
     os.chdir(tempfile.mkdtemp(dir=top))
     for name in "f", "own":
         with open(name, "w") as file:
-            file.write("" if way == "SETATTR_MORE" else name[0] * BLOCK)
+            file.write("" if way in ("SETATTR_MORE", "STAGE into a hole") else name[0] * BLOCK)
+    if way == "STAGE into a hole":
+        os.truncate("f", BLOCK)
     for name, uid, bits in ("f", owner, mode), ("own", caller, 0o644), (".", owner, 0o755):
         os.chown(name, uid, uid)
         os.chmod(name, bits)

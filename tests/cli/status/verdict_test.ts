@@ -49,6 +49,13 @@ Deno.test("without a report the device, the connection and heartbeats decide", a
   assert.match(verdict({ ...facts, leaderSilentSecs: 3 }), /^critical; the leader .* not answer$/);
   const behind = { ...facts, census: { ...facts.census, finalizedLogTrees: 64 } };
   assert.equal(verdict(behind), "warning; 64 log trees wait to be merged");
+  const withFree = (free: number) =>
+    verdict({ ...facts, census: { ...facts.census, meta: { total: 100, free } } });
+  assert.deepEqual([10, 9, 0].map(withFree), [
+    "ok",
+    "warning; the metadata device is almost full",
+    "warning; the metadata device is full",
+  ]);
   c.leader!.crash();
   await c.world.run(10);
   assert.match(verdict(await factsOf(c, own)), /does not answer; this mount is not connected/);

@@ -15,6 +15,10 @@ import { statfs } from "../../../fs/ops/statfs.ts";
 import { setXattr } from "../../../fs/ops/xattr.ts";
 import { CMD_RESIZE_DEVICES, NetResizeDevices } from "../../../format/wire.ts";
 import { LocalCluster } from "../../helpers/local_cluster.ts";
+import { setAttrX } from "../../../fs/ops/attr_x.ts";
+import { stage } from "../../../fs/ops/stage.ts";
+import { takeCensus } from "../../../net/census.ts";
+import { SeededRandom } from "../../helpers/sim_reactor.ts";
 import { assertSound, LocalFs } from "../../helpers/local_fs.ts";
 
 const b = (s: string): Uint8Array => new TextEncoder().encode(s);
@@ -58,6 +62,33 @@ Deno.test("space: a volume full of metadata lets files be removed, grows and goe
   await resize(m, cluster.superBlock().totalMetaBlocks + roomBytes / LG_SIZE, 0);
   for (let i = 0; i < 800; i++) await addFile(m, `g${i}`);
   assert.deepEqual(m.log, []);
+  await m.unmount();
+  assertSound(cluster);
+});
+
+Deno.test("space: full metadata shows in the census, and root can still stage", async () => {
+  const cluster = await LocalCluster.make({ metaBytes: 160 << 20, dataBytes: 64 << 20 });
+  const m = await LocalFs.mount(cluster), blocks = 200, dataVersion = 1n;
+  const ino = await m.run((op, fs) => create(op, fs, 1, b("offline"), 0o100666));
+  const offline = { dataVersion, size: BigInt(blocks * 4096), sizeOffline: true };
+  await m.run((op, fs) => setAttrX(op, fs, ino, offline));
+  const space = () =>
+    takeCensus(cluster.meta, cluster.superBlock().hdr.fsid, new SeededRandom(1)).meta;
+  assert.ok(space().free > 0.5 * space().total, JSON.stringify(space()));
+  await assert.rejects(async () => {
+    for (let files = 0; files < LIMIT; files++) await addFile(m, `f${files}`);
+  }, { errno: ENOSPC });
+  assert.equal(space().free, 0);
+  const request = { ino, dataVersion, data: new Uint8Array(4096), direct: false };
+  const user = { uid: 7, gid: 7, pid: 0, umask: 0 };
+  await assert.rejects(async () => await stage(m.fs, { ...request, offset: 0, caller: user }), {
+    errno: ENOSPC,
+  });
+  // Every other block, which splits the extent as often as can be.
+  for (let block = 0; block < blocks; block += 2) {
+    await stage(m.fs, { ...request, offset: block * 4096, caller: ROOT_CALLER });
+  }
+  await m.run((op, fs) => unlink(op, fs, 1, b("f0")));
   await m.unmount();
   assertSound(cluster);
 });

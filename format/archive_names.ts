@@ -1,0 +1,7 @@
+/** The names of the archive that the filesystem knows too (docs/spec/archive-format.md). */
+
+/** The directory in the volume's root where the archive keeps its state. */
+export const HOME_NAME = ".archive";
+
+/** An attribute of the volume's root, with the effect of the mount option `archive_root_only`. */
+export const ROOT_ONLY_XATTR = "scoutfs.hide.archive.root_only";

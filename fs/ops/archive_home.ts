@@ -1,0 +1,39 @@
+/**
+ * What the filesystem does for the archive's directory, so that neither a user nor a quota can stop
+ * the agent (docs/access.md). The reference treats it as any other directory.
+ */
+
+import { HOME_NAME } from "../../format/archive_names.ts";
+import { ROOT_INO } from "../../format/constants.ts";
+import { EPERM } from "../../format/errno.ts";
+import { textOfBytes } from "../../format/text.ts";
+import { ROOT_CALLER } from "../engine/caller.ts";
+import type { Fs } from "../engine/fs.ts";
+import type { Op } from "../engine/op.ts";
+import { errnoError } from "../io/errors.ts";
+import type { InodeHandle } from "./inode.ts";
+import { nextBackref } from "./paths.ts";
+
+/** The archive's own files lie in directories such as `.archive/packs/XX`. */
+const MAX_DEPTH = 3;
+
+const isHome = (dir: number, name: Uint8Array): boolean =>
+  dir === ROOT_INO && textOfBytes(name) === HOME_NAME;
+
+/** Gather: whether root is making a file in the archive's directory. That asks no quota. */
+export function isForArchive(op: Op, fs: Fs, dir: number): boolean {
+  if ((op.caller ?? ROOT_CALLER).uid !== 0) return false;
+  for (let depth = 0; depth < MAX_DEPTH && dir !== ROOT_INO; depth++) {
+    const link = nextBackref(op, fs, dir, 0, 0);
+    if (link === null) return false;
+    if (isHome(link.dir, link.entry.name)) return true;
+    dir = link.dir;
+  }
+  return false;
+}
+
+/** Only root renames the archive's directory, as if the volume's root were sticky for it. */
+export function refuseMovingHome(op: Op, dir: number, name: Uint8Array, h: InodeHandle): void {
+  const isUser = (op.caller ?? ROOT_CALLER).uid !== 0;
+  if (isUser && h.isDir && h.inode.uid === 0 && isHome(dir, name)) throw errnoError(EPERM);
+}
