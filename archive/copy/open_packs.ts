@@ -8,7 +8,7 @@
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
-import { ENOENT, ENOSPC, errnoText, ETIMEDOUT } from "../../format/errno.ts";
+import { EDQUOT, ENOENT, ENOSPC, errnoText, ETIMEDOUT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { InodeChange, Position } from "../../fs/live/volume.ts";
 import { newId } from "../base/env.ts";
@@ -36,6 +36,7 @@ const LEAST_SPOOL_BYTES = 2 << 20;
 /** However short `keep` is, a pack may take so long to be stored. */
 const LEAST_PATIENCE_MS = 86_400_000;
 const STAMP_BATCH = 2048;
+const OVER_QUOTA = "copy.over_quota";
 
 /** A file whose last piece is in an open pack. */
 export interface Packed {
@@ -157,13 +158,18 @@ export class OpenPacks implements AsyncDisposable {
     return pack;
   }
 
-  /** A pack that can get no record would be stored again by every pass, as under a quota. */
+  /**
+   * Once a quota has refused a pack its record, no pack is begun until a trial file can be made. Every
+   * pass would otherwise store the same files again.
+   */
   async #requireRecordable(key: string): Promise<void> {
     const { volume, home, monitor } = this.agent;
+    if (!await home.get<boolean>(OVER_QUOTA)) return monitor.clear("recording packs");
     const trial = await volume.scratchFile(home.ino).catch(survivable);
     if (!(trial instanceof FsError)) {
-      monitor.clear("recording packs");
-      return await trial[Symbol.asyncDispose]();
+      await trial[Symbol.asyncDispose]();
+      await home.set(OVER_QUOTA, false);
+      return monitor.clear("recording packs");
     }
     const line = `nothing is copied, since the volume takes no new file: ${errnoText(trial.errno)}`;
     monitor.raise("recording packs", line);
@@ -209,6 +215,9 @@ export class OpenPacks implements AsyncDisposable {
       if (reason === undefined) await this.#beginStamping(files, since);
       else for (const { outcome } of files) this.tell({ ...outcome, result: "later", reason });
     } catch (e) {
+      if (e instanceof FsError && e.errno === EDQUOT) {
+        await this.agent.home.set(OVER_QUOTA, true).catch(survivable);
+      }
       // Its files are not stamped, whatever the caller makes of the error.
       if (e instanceof FsError) this.#blockIfNone(key, [e]);
       // Whichever file is being added when this comes out is not to blame.
