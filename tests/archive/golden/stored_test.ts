@@ -37,12 +37,15 @@ async function restorePoints(site: GoldenSite, points: readonly RestorePoint[]):
 }
 
 /** The root must be the last point, and `then` must have those that `restorePoints` was given. */
-function assertContents(site: GoldenSite, facts: Facts, points: readonly RestorePoint[]) {
+async function assertContents(site: GoldenSite, facts: Facts, points: readonly RestorePoint[]) {
   const trees = [
     { root: site.mnt, tree: facts.points.at(-1)!.tree },
     ...points.map(({ at, tree }) => ({ root: `${site.mnt}/then/${at}`, tree })),
   ];
-  return site.withAgent(() =>
+  // Thaws are ordered ahead, so that the readers need not wait for the agent's next poll.
+  const cold = trees.filter(({ tree }) => "cold" in tree).map(({ root }) => `${root}/cold`);
+  if (cold.length > 0) await site.archive("stage", "-r", ...cold);
+  await site.withAgent(() =>
     Promise.all(trees.map(async ({ root, tree }) => {
       assert.deepEqual(await listTree(root, { skip: [".archive", "then"] }), tree, root);
       const report = Object.keys(tree).find((path) => path.endsWith("/report"))!;
