@@ -47,6 +47,7 @@ for (const cause of ["isMetaFull", "isOverQuota"] as const) {
     await rig.whileRunning(() => rig.sleep(2000));
     wanted.reads();
     assert.equal(others.filter((file) => file.isOffline()).length, 2);
+    assert.doesNotMatch(rig.log.join("\n"), /cannot release/);
   });
 
   Deno.test(`${cause}: nothing is stored that cannot be recorded, until that ends`, async () => {
@@ -58,6 +59,7 @@ for (const cause of ["isMetaFull", "isOverQuota"] as const) {
     rig.set({ settleMs: 5000 });
     await rig.whileRunning(async ({ alerts }) => {
       await rig.sleep(1000);
+      rig.file("in no point yet");
       rig.disk[cause] = true;
       b.fault = null;
       await rig.sleep(15_000);
