@@ -71,8 +71,17 @@ function fileCommands(c: Command, perform: Perform): void {
   }
   c.command("rescan").description("Apply changed rules to all files").option(...DRY_RUN)
     .action((o) => perform(async (r) => (await files()).rescanAll(r, o)));
-  c.command("verify").description("Read all copies and repair the bad ones").option(...DRY_RUN)
-    .action((o) => perform(async (r) => (await import("./archive/verify.ts")).verifyAll(r, o)));
+  c.command("verify").description("Read the copies of all or some files, and repair the bad ones")
+    .argument("[path...]").option(RECURSIVE[0], "the default: take all files below directories")
+    .option("--online", "compare the files' online data with their checksums instead")
+    .option("--repair", "with --online: bring good data back, and keep the damaged bytes aside")
+    .option(...DRY_RUN)
+    .action((paths, o) => {
+      if (o.repair && !o.online) {
+        throw new UsageError("--repair needs --online; bad copies are repaired without it");
+      }
+      return perform(async (r) => (await import("./archive/verify.ts")).verifyPaths(r, paths, o));
+    });
 }
 
 function catalogCommands(c: Command, perform: Perform): void {

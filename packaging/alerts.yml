@@ -126,6 +126,21 @@ groups:
         labels: { severity: warning, reason: catalog_damaged }
         annotations:
           summary: "{{ $labels.mountpoint }}: a restore point cannot be read; run scoutfs archive status"
+      - alert: ScoutfsArchiveFileDamaged
+        expr: scoutfs_archive_problem{reason="file_damaged"} > 0
+        labels: { severity: critical, reason: file_damaged }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: online files do not have their checksums; run scoutfs archive status"
+      - alert: ScoutfsArchiveTargetWentBack
+        expr: scoutfs_archive_problem{reason="target_went_back"} > 0
+        labels: { severity: critical, reason: target_went_back }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: a target has lost packs; run scoutfs archive verify"
+      - alert: ScoutfsArchiveRestoreDue
+        expr: scoutfs_archive_problem{reason="restore_due"} > 0
+        labels: { severity: warning, reason: restore_due }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: the archive may have files that the volume lacks; run scoutfs archive restore --all"
       - alert: ScoutfsArchiveMetadataLow
         expr: scoutfs_archive_problem{reason="metadata_low"} > 0
         for: 10m

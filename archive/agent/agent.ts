@@ -18,7 +18,7 @@ import { Stager } from "../data/stager.ts";
 import { keepJudging } from "./judging.ts";
 import type { ArchiveVerdict } from "./verdict.ts";
 import { keep } from "./keeper.ts";
-import { attempt, CHORES_MS, mend, point, repeat, watchOffline, watchPoints } from "./steps.ts";
+import { attempt, CHORES_MS, mend, point, repeat, watchFiles, watchPoints } from "./steps.ts";
 
 /** A mover whose targets or spool fail leaves the jobs to the others for so long. */
 const MOVER_REST_MS = 60_000;
@@ -46,7 +46,7 @@ export async function runOnce(archive: Archive): Promise<{ hasUnsettled: boolean
     await point(agent);
   }
   await watchPoints(agent);
-  await watchOffline(agent);
+  await watchFiles(agent);
   await agent.volume.sync();
   await tendTapes(agent, { now: true });
   return { hasUnsettled };

@@ -18,7 +18,7 @@ import {
   mend,
   point,
   repeat,
-  watchOffline,
+  watchFiles,
   watchPoints,
 } from "./steps.ts";
 
@@ -77,7 +77,7 @@ class Keeper {
       repeat(agent, (took) => CHORES_MS + rest(took), () => mend(agent)),
       repeat(agent, () => CHORES_MS, requests),
       repeat(agent, () => CHORES_MS, () => watchPoints(agent)),
-      repeat(agent, () => CHORES_MS, () => watchOffline(agent)),
+      repeat(agent, () => CHORES_MS, () => watchFiles(agent)),
       repeat(
         agent,
         () => CHORES_MS,

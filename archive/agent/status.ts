@@ -9,6 +9,7 @@ import { TOLD_WAIT_MS } from "../nodes/member.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { type Health, healthOf } from "../reclaim/health.ts";
 import type { Archive } from "../state/home.ts";
+import { LastStored, type TargetState } from "../state/last_stored.ts";
 import { requireOwned } from "../state/ownership.ts";
 import { recordOf } from "../state/pack_records.ts";
 import { CHANGED, FOREVER, INCOMPLETE, TO_COPY, TO_STAGE } from "../state/queues.ts";
@@ -43,7 +44,7 @@ export interface ArchiveStatus extends Health {
   readonly metaSpace: { total: number; free: number };
   readonly offline: OfflineStatus;
   /** `host`: the one that uses it, if that is not this one. */
-  readonly targets: { name: string; problem: string | null; host?: string }[];
+  readonly targets: { name: string; problem: string | null; host?: string; state?: TargetState }[];
   /**
    * Files that lack a copy. No change without a copy was made before `oldest`. `isPartial`: there may
    * be more than were counted.
@@ -142,8 +143,11 @@ export async function archiveStatus(archive: Archive, host?: string): Promise<Ar
   const targets = await Promise.all(
     archive.targets.entries().map(async ([name, target]) => {
       if (target instanceof ElsewhereTarget) return { name, problem: null, host: target.host };
-      const id = await requireOwned(archive, name).catch(survivable);
-      return { name, problem: id instanceof FsError ? id.message : null };
+      const state = await requireOwned(archive, name)
+        .then((id) => new LastStored(archive, target, id).state()).catch(survivable);
+      return state instanceof FsError
+        ? { name, problem: state.message }
+        : { name, problem: null, state };
     }),
   );
   let stageRequests = 0, incompletePacks = 0, unreadPacks = 0;

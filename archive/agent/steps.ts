@@ -2,8 +2,10 @@
 
 import { writePoint } from "../points/point.ts";
 import { SpoolError, survivable } from "../base/errors.ts";
+import { watchDamagedFiles } from "../reclaim/damaged_files.ts";
 import { mendIncomplete } from "../reclaim/mend.ts";
 import { watchCatalog } from "../reclaim/mend_catalog.ts";
+import { reconcileIfDue } from "../reclaim/reconcile.ts";
 import type { Archive } from "../state/home.ts";
 import { type Agent } from "../data/destinations.ts";
 import { requeueChanged } from "../copy/requeue.ts";
@@ -31,7 +33,14 @@ export async function attempt<T>({ monitor }: Archive, subject: string, step: ()
 }
 
 export async function mend(agent: Agent): Promise<void> {
-  await Promise.all(agent.targets.keys().map((name) => agent.destinations.reach(name)));
+  const ids = new Map<string, string>();
+  await Promise.all(
+    agent.targets.keys().map(async (name) => {
+      const id = await agent.destinations.reach(name);
+      if (typeof id === "string") ids.set(name, id);
+    }),
+  );
+  await attempt(agent, "comparing the records with the targets", () => reconcileIfDue(agent, ids));
   await attempt(agent, "repairing", () => mendIncomplete(agent));
 }
 
@@ -45,8 +54,10 @@ export const point = (agent: Agent): Promise<unknown> =>
     },
   );
 
-export const watchOffline = (agent: Agent): Promise<unknown> =>
-  attempt(agent, "checking offline files", () => queueUnstamped(agent));
+export async function watchFiles(agent: Agent): Promise<void> {
+  await attempt(agent, "checking offline files", () => queueUnstamped(agent));
+  await attempt(agent, "listing damaged files", () => watchDamagedFiles(agent));
+}
 
 export const watchPoints = (agent: Agent): Promise<unknown> =>
   attempt(agent, "repairing the catalog", () => watchCatalog(agent));

@@ -47,6 +47,24 @@ export const REASONS: readonly Reason[] = [
       withoutCopy > 0 && `no good copy is known of ${count(withoutCopy, "offline file")}`,
   },
   {
+    id: "file_damaged",
+    level: "critical",
+    text: ({ damaged: { files } }) =>
+      files > 0 && `the data device has damaged ${count(files, "file")}`,
+  },
+  {
+    id: "target_went_back",
+    level: "critical",
+    text: ({ targets }) =>
+      joined(
+        targets.flatMap(({ name, state }) =>
+          state === "went back"
+            ? `target ${name} has lost packs, and is yet to be compared with the records`
+            : []
+        ),
+      ),
+  },
+  {
     id: "metadata_full",
     level: "critical",
     text: ({ metaSpace }) =>
@@ -143,6 +161,13 @@ export const REASONS: readonly Reason[] = [
     text: ({ catalogProblems }) => catalogProblems.length > 0 && "a restore point cannot be read",
   },
   {
+    id: "restore_due",
+    level: "warning",
+    text: ({ isRestoreDue }) =>
+      isRestoreDue &&
+      "the archive may have files that this volume lacks: run `scoutfs archive restore --all`",
+  },
+  {
     id: "metadata_low",
     level: "warning",
     text: ({ metaSpace: { total, free } }) =>
@@ -164,8 +189,9 @@ export const REASONS: readonly Reason[] = [
   {
     id: "unchecked",
     level: "warning",
-    text: ({ offline }) =>
-      offline.isPartial && "the keeper has yet to check that all offline files have a copy",
+    text: ({ offline, targets }) =>
+      (offline.isPartial || targets.some(({ state }) => state === "unknown")) &&
+      "the keeper has yet to check that all offline files have a copy",
   },
 ];
 

@@ -1,6 +1,6 @@
 /** The archive's own failures. All are `FsError`s: one line that says what and where. */
 
-import { EIO } from "../../format/errno.ts";
+import { EIO, EOPNOTSUPP } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { isMountLost } from "../../fs/live/volume.ts";
 
@@ -33,6 +33,14 @@ export class TargetError extends FsError {
 export class ColdError extends TargetError {
   constructor(readonly copies: readonly { readonly target: string; readonly key: string }[]) {
     super(copies[0].target, "cold", `${copies[0].key} is cold, and nobody has asked to thaw it`);
+  }
+}
+
+/** Something was stored by a newer version, or cannot be made sense of. It stops all removal. */
+export class NotUnderstoodError extends FsError {
+  override readonly name = "NotUnderstoodError";
+  constructor(message: string) {
+    super(EOPNOTSUPP, message);
   }
 }
 

@@ -14,6 +14,7 @@ export class Monitor {
     released: nothing(),
     staged: nothing(),
     verified: nothing(),
+    compared: nothing(),
     restored: nothing(),
   };
   /** Of `done.copied.bytes`, those of files that have their stamp: the others may yet fail. */

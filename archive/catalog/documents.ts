@@ -44,6 +44,10 @@ export interface PointHead extends Owner {
 export const segmentKey = (point: string, nr: number): string =>
   `catalog/segments/${point.slice(0, 2)}/${point}.${nr}.zst`;
 
+/** Of a segment or its spare. */
+export const isSegmentKey = (key: string): boolean =>
+  /^catalog\/segments\/[0-9a-f]{2}\/[0-9a-f]{16}\.\d+(\.\d+)?\.zst$/.test(key);
+
 const isSegment = ({ key, length, sha256 }: Segment): boolean =>
   isText(key) && /^catalog\/segments\/[0-9a-f]{2}\/[0-9a-f]{16}\.\d+\.zst$/.test(key) &&
   isCount(length) && length <= MAX_OBJECT_BYTES && isText(sha256);

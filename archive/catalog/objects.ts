@@ -7,10 +7,8 @@
  */
 
 import { zstdCompressSync, zstdDecompressSync } from "node:zlib";
-import { EOPNOTSUPP } from "../../format/errno.ts";
 import { bytesOfText, textOfBytes } from "../../format/text.ts";
-import { FsError } from "../../fs/io/errors.ts";
-import { DamageError, isTargetFailure } from "../base/errors.ts";
+import { DamageError, isTargetFailure, NotUnderstoodError } from "../base/errors.ts";
 import { isCount, parseJson } from "../base/json.ts";
 import { sha256Of } from "../pack/manifest.ts";
 import { sourceOf, type Target } from "../base/target.ts";
@@ -86,7 +84,7 @@ export async function readDocument<T>(
   const value = parseJson<T & { format: number }>(textOfBytes(line), (v) => isCount(v.format));
   if (value !== null && value.format > CATALOG_FORMAT) {
     const what = `${key} has format ${value.format}: it needs a newer scoutfs`;
-    throw new FsError(EOPNOTSUPP, `target ${target.name}: ${what}`);
+    throw new NotUnderstoodError(`target ${target.name}: ${what}`);
   }
   if (value === null || !isSound(value)) throw damage(target, key, "is damaged");
   return value;

@@ -2,30 +2,36 @@
  * Puts files into packs. Each ends stamped, in the queue of retries, changed (so that the index has it
  * again), or blocked, which `OpenPacks.stampedUpTo` tells.
  *
- * Invariant: only committed contents are copied, and the version is the same after the read. A crash
- * takes an uncommitted version back, and its number comes again with other bytes.
+ * Invariants:
+ * - Only committed contents are copied, and the version is the same after the read. A crash takes an
+ *   uncommitted version back, and its number comes again with other bytes.
+ * - A version that has a checksum never gets another. It is copied again in the same pieces, and data
+ *   that differs is damage.
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
-import { ENODATA, ENOENT, ESTALE } from "../../format/errno.ts";
+import { EFBIG, EIO, ENODATA, ENOENT, ESTALE } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { InodeChange } from "../../fs/live/volume.ts";
 import { loadedAhead } from "../base/ahead.ts";
-import { SpoolError, survivable, TargetError } from "../base/errors.ts";
+import { DamageError, SpoolError, survivable, TargetError } from "../base/errors.ts";
+import { MismatchError, OnlinePieces } from "../data/compare.ts";
 import type { PackedFile, Piece } from "../pack/manifest.ts";
 import { lengthOf } from "../pack/sparse_map.ts";
+import { DAMAGE_ALERT, markingDamaged } from "../state/damage.ts";
 import { changeAll } from "../state/inodes.ts";
 import { TO_COPY } from "../state/queues.ts";
 import { Copies } from "../data/copies.ts";
-import { CutReader, cutsOf, wholeCut } from "./cuts.ts";
+import { CutReader, cutsOf, wholeCut } from "../data/cuts.ts";
 import type { Agent } from "../data/destinations.ts";
-import { Fetcher } from "../data/fetch.ts";
+import { type Fetched, Fetcher } from "../data/fetch.ts";
+import { currentStamp, replaceableNames, type Stamp } from "../state/stamp.ts";
 import { Blocked, type OpenPack, OpenPacks } from "./open_packs.ts";
 import { Pacer } from "./pacer.ts";
 import { placeForReleasing } from "../data/release.ts";
 import { retryNames, tryingAgain } from "../data/retries.ts";
 import { stageFile } from "../data/stage_file.ts";
-import { outcome, type Subject, survey, type Tell } from "../data/survey.ts";
+import { nameOf, outcome, type Subject, survey, type Tell } from "../data/survey.ts";
 
 /** Files up to this size are read many at a time, and so many bytes of them. */
 const SMALL_BYTES = 256 << 10;
@@ -34,6 +40,8 @@ const GROUP_BYTES = 8 << 20;
 const MAX_EXTRA_CHARS = 128 << 10;
 /** After so long another process may have copied what a survey found without a copy. */
 const SURVEY_MS = 300_000;
+
+type AddPiece = (fetched: Fetched) => Promise<void>;
 
 const byPath = (a: Subject, b: Subject): number => a.paths[0] < b.paths[0] ? -1 : 1;
 
@@ -107,7 +115,7 @@ export class Copier implements AsyncDisposable {
 
   #isSmall({ info, verdict }: Subject): boolean {
     const { size, offlineBlocks, onlineBlocks } = info;
-    return offlineBlocks === 0 && onlineBlocks * SM_SIZE >= size &&
+    return offlineBlocks === 0 && onlineBlocks * SM_SIZE >= size && currentStamp(info) === null &&
       size <= Math.min(SMALL_BYTES, this.packs.pieceLimit(verdict!.copies));
   }
 
@@ -122,9 +130,10 @@ export class Copier implements AsyncDisposable {
     this.agent.signal.throwIfAborted();
     try {
       if (contents instanceof FsError) throw contents;
-      if (contents !== null) await this.#copySmall(file, contents);
-      else if (file.info.offlineBlocks > 0 && file.stamp !== null) await this.#repack(file, copies);
-      else await this.#copyLarge(file, copies);
+      if (contents !== null) return await this.#copySmall(file, contents);
+      const stamp = await copies.recordedStamp(file.info);
+      if (stamp === null) await this.#copyLarge(file, copies);
+      else await this.#copyAgain(file, stamp, copies);
     } catch (e) {
       if (e instanceof SpoolError) throw e;
       this.#failed(file, survivable(e));
@@ -153,22 +162,56 @@ export class Copier implements AsyncDisposable {
     }
   }
 
-  /** From its old packs, without staging it. */
-  async #repack(file: Subject, copies: Copies): Promise<void> {
-    const names = file.verdict!.copies, pieces: Piece[] = [], old = file.stamp!.pieces;
+  /** Takes each piece from the volume if it is online and has its checksum, else from its old pack. */
+  async #copyAgain(file: Subject, { pieces: old }: Stamp, copies: Copies): Promise<void> {
+    const { info } = file, names = file.verdict!.copies, pieces: Piece[] = [];
+    if (old.some(({ length }) => length > this.agent.spool.freeBytes() / 2)) {
+      throw new FsError(EFBIG, "the spool is too small for the pieces of its earlier copy");
+    }
     const fetcher = new Fetcher(this.agent, copies, names);
+    const isOffline = info.onlineBlocks === 0 && info.offlineBlocks > 0;
+    await using open = isOffline ? null : await this.agent.volume.open(info.ino);
+    const online = open && new OnlinePieces(open, info, (p) => fetcher.rangesOf(p), this.#reader);
     let first: OpenPack | null = null;
     for (const piece of old) {
-      const pack = await this.packs.roomFor(names, piece.length);
+      const pack = await this.packs.roomFor(names, piece.length), { offset, bytes } = piece;
       first ??= pack;
-      const cut = { offset: piece.offset, bytes: piece.bytes, nr: pieces.length + 1 };
-      await fetcher.fetch(piece, async ({ ranges, data }) => {
-        pieces.push(
-          await pack.writer.add(packedFile(file), { ...cut, ranges }, this.#counted(data)),
+      const add: AddPiece = async ({ ranges, data }) => {
+        const cut = { offset, bytes, ranges, nr: pieces.length + 1 };
+        pieces.push(await pack.writer.add(packedFile(file), cut, this.#counted(data)));
+      };
+      if (online === null || await online.stateOf(piece) !== "online") {
+        await fetcher.fetch(piece, add);
+      } else {
+        await this.#addOnline(file, online, piece, add).catch((e) =>
+          this.#addInsteadOfDamaged(file, e, () => fetcher.fetch(piece, add))
         );
-      });
+      }
       if (pieces.length === old.length) this.#packed(file, pack, pieces, first);
     }
+  }
+
+  async #addOnline(file: Subject, online: OnlinePieces, piece: Piece, add: AddPiece) {
+    const recorded = await online.recordedRanges(piece);
+    if (recorded !== null) {
+      return await add({ ranges: recorded, data: online.readChecked(piece, recorded) });
+    }
+    // The checksum cannot be computed any more, and a copy that may be good is better than none.
+    const why = "its holes were filled, and their map is lost";
+    this.agent.monitor.log(`warning: ${nameOf(file)} is copied without a comparison: ${why}`);
+    const ranges = await online.presentRanges(piece);
+    await add({ ranges, data: online.read(piece, ranges) });
+  }
+
+  /** For `catch`: marks the file as damaged if `e` says so, and takes the piece from its old pack. */
+  async #addInsteadOfDamaged(file: Subject, e: unknown, addFromPack: () => Promise<void>) {
+    if (!(e instanceof MismatchError)) throw e;
+    this.#changes.push(markingDamaged(file.info));
+    this.agent.monitor.raise(DAMAGE_ALERT, `${nameOf(file)} is damaged: ${e.message}`);
+    await addFromPack().catch((failure: unknown) => {
+      if (!(failure instanceof DamageError)) throw failure;
+      throw new FsError(EIO, `it is damaged: ${e.message}, and there is ${failure.message}`);
+    });
   }
 
   async *#counted(data: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
@@ -181,11 +224,11 @@ export class Copier implements AsyncDisposable {
 
   /** `pack` has the last piece. */
   #packed(file: Subject, pack: OpenPack, pieces: readonly Piece[], first: OpenPack): void {
-    const { dataVersion, dataSeq, size, xattrs } = file.info;
+    const { dataVersion, dataSeq, size } = file.info;
     pack.files.push({
       outcome: outcome(file, "done"),
       stamp: { dataVersion, dataSeq, size, pieces },
-      had: [...xattrs.keys()],
+      had: replaceableNames(file.info),
       lastUse: placeForReleasing(file, this.agent.clock.now()),
       begun: first.writer.head.created,
     });

@@ -1,8 +1,10 @@
 /** What the records of packs say of a file's copies, in the configuration's names of targets. */
 
+import type { InodeInfo } from "../../fs/live/volume.ts";
 import type { Archive } from "../state/home.ts";
-import { type Copy, type PackRecord, PackRecords } from "../state/pack_records.ts";
-import type { Stamp } from "../state/stamp.ts";
+import { millisecondsOf } from "../state/inodes.ts";
+import { type Copy, type PackRecord, PackRecords, storedAt } from "../state/pack_records.ts";
+import { currentStamp, type Stamp, trustedStamp } from "../state/stamp.ts";
 import { Editions } from "./editions.ts";
 import type { Subject } from "./survey.ts";
 
@@ -44,6 +46,15 @@ export class Copies {
 
   packsOf({ pieces }: Stamp): Promise<(PackRecord | null)[]> {
     return Promise.all(pieces.map((piece) => this.records.get(piece.pack)));
+  }
+
+  /** The stamp whose checksums the file's present data must have, trusted or not. */
+  async recordedStamp(info: InodeInfo): Promise<Stamp | null> {
+    const stamp = currentStamp(info);
+    if (stamp === null || trustedStamp(info) !== null) return stamp;
+    // If the copy is older than the inode, fsck has made the inode anew and the version is another one.
+    const copies = (await this.records.get(stamp.pieces[0].pack))?.copies.values() ?? [];
+    return [...copies].some((copy) => storedAt(copy) < millisecondsOf(info.crtime)) ? null : stamp;
   }
 
   /**

@@ -20,6 +20,7 @@ import { checkPack } from "../pack/check.ts";
 import { manifestKey, packKey, packPrefix, readManifest } from "../pack/manifest.ts";
 import type { SealedPack } from "../pack/writer.ts";
 import type { Archive } from "../state/home.ts";
+import { LastStored } from "../state/last_stored.ts";
 import { requireOwned } from "../state/ownership.ts";
 import type { Copy } from "../state/pack_records.ts";
 import { tapesOf } from "../base/media.ts";
@@ -93,7 +94,8 @@ export class Destinations {
     if (id instanceof FsError) return id;
     await this.archive.home.requireWritable();
     try {
-      const key = await storeVerified(targets.get(name)!, pack);
+      const target = targets.get(name)!, key = await storeVerified(target, pack);
+      await new LastStored(this.archive, target, id).advance(key);
       this.#troubles.delete(name);
       monitor.clear(`target ${name}`);
       return { id, copy: { key, state: "verified", at: clock.now() } };

@@ -18,7 +18,8 @@ export interface Fetched {
   readonly data: AsyncIterable<Uint8Array>;
 }
 
-async function rangesOf(target: Target, key: string, piece: Piece): Promise<Range[]> {
+/** Where the piece has data, from the map in one copy of its pack. */
+export async function readRanges(target: Target, key: string, piece: Piece): Promise<Range[]> {
   const { map, at, bytes, length } = piece;
   if (map === undefined) return [{ offset: 0, length }];
   const found = await readRange(target, key, { offset: at - map.length, length: map.length });
@@ -79,6 +80,11 @@ export class Fetcher {
     throw new DamageError(`no good copy in pack ${piece.pack} (${damage!.message})`);
   }
 
+  /** Where the piece has data. It reads only the map. */
+  rangesOf(piece: Piece): Promise<readonly Range[]> {
+    return this.fetch(piece, ({ ranges }) => Promise.resolve(ranges));
+  }
+
   async #fromPack<T>(piece: Piece, use: (fetched: Fetched) => Promise<T>): Promise<T> {
     const { pack: id } = piece, { records } = this.copies, record = await records.get(id);
     const reader = this.#reader, targets = reader.targetsOf(record);
@@ -87,7 +93,7 @@ export class Fetcher {
         { id, record },
         ({ target, key }) =>
           this.via(target, key, piece, async () => {
-            const ranges = await rangesOf(target, key, piece);
+            const ranges = await readRanges(target, key, piece);
             return await use({ ranges, data: dataOf(target, key, piece) });
           }),
       );

@@ -11,6 +11,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import { nullFor } from "../../fs/live/descriptor.ts";
 import type { InodeChange, Position } from "../../fs/live/volume.ts";
 import { survivable } from "../base/errors.ts";
+import { isDamaged, REPAIR_ADVICE } from "../state/damage.ts";
 import { changeAll, millisecondsOf } from "../state/inodes.ts";
 import type { PackRecord } from "../state/pack_records.ts";
 import { FOREVER, RELEASABLE, START, TO_COPY } from "../state/queues.ts";
@@ -43,6 +44,7 @@ class Proofs {
     if (verdict === null) return outcome(file, "later", "its directory is being moved");
     if (verdict.copies.length === 0) return outcome(file, "excluded", "no rule asks for a copy");
     if (stamp === null) return outcome(file, "later", "it has no copy yet");
+    if (isDamaged(info)) return outcome(file, "excluded", `it is damaged: ${REPAIR_ADVICE}`);
     for (const record of await this.copies.packsOf(stamp)) {
       for (const name of verdict.copies) {
         const key = `${record?.id} ${name}`;

@@ -24,6 +24,7 @@ import type { Archive } from "../state/home.ts";
 import { describeOne } from "../state/inodes.ts";
 import { RELEASABLE } from "../state/queues.ts";
 import { type Stamp, stampForStaging } from "../state/stamp.ts";
+import { blocksOf } from "./compare.ts";
 import { Copies } from "./copies.ts";
 import type { Agent } from "./destinations.ts";
 import { type Fetched, Fetcher, type Via } from "./fetch.ts";
@@ -39,7 +40,6 @@ const TRIES = 4;
 const ZEROS = new Uint8Array(1 << 20);
 
 const roundUp = (bytes: number): number => Math.ceil(bytes / SM_SIZE) * SM_SIZE;
-const blocksOf = (piece: Piece): Range => ({ offset: piece.offset, length: roundUp(piece.bytes) });
 
 /** What staging takes of the data device. A restored file's holes are offline too, and take nothing. */
 function bytesLacking({ offlineBlocks, onlineBlocks }: InodeInfo, { pieces }: Stamp): number {

@@ -8,7 +8,7 @@ import { judge, type Verdict } from "../policy/policy.ts";
 import { type Archive, isInHome } from "../state/home.ts";
 import { isDirectory, isFile } from "../state/inodes.ts";
 import { NO_COPIES, samFlagsOf } from "../state/sam_flags.ts";
-import { currentStamp, type Stamp } from "../state/stamp.ts";
+import { type Stamp, trustedStamp } from "../state/stamp.ts";
 
 const BATCH = 1024;
 
@@ -92,7 +92,7 @@ export async function subjectsOf(
     const paths = all.filter((path): path is string => path !== null && !isInHome(path));
     const isExempt = archive.policy.samFlags && (samFlagsOf(info) & NO_COPIES) !== 0n;
     const verdict = all.includes(null) ? null : judge(archive.policy, info, isExempt ? [] : paths);
-    return { info, paths, verdict, stamp: currentStamp(info) };
+    return { info, paths, verdict, stamp: trustedStamp(info) };
   });
   return { files: subjects, above };
 }

@@ -7,11 +7,9 @@
  */
 
 import { createHash } from "node:crypto";
-import { EOPNOTSUPP } from "../../format/errno.ts";
 import { textOfBytes } from "../../format/text.ts";
-import { FsError } from "../../fs/io/errors.ts";
 import type { Time } from "../../fs/live/volume.ts";
-import { DamageError, isColdFailure, isTargetFailure } from "../base/errors.ts";
+import { DamageError, isColdFailure, isTargetFailure, NotUnderstoodError } from "../base/errors.ts";
 import { readRange, type Target } from "../base/target.ts";
 import { MAX_MAP_BYTES } from "./sparse_map.ts";
 
@@ -149,7 +147,7 @@ export function parseManifest(bytes: Uint8Array, pack: string): Manifest {
   const [first, ...lines] = textOfBytes(body).slice(0, -1).split("\n");
   const { format } = parseLine(first, "head", (h: PackHead) => isCount(h.format));
   if (format !== PACK_FORMAT) {
-    throw new FsError(EOPNOTSUPP, `pack ${pack} has format ${format}: it needs a newer scoutfs`);
+    throw new NotUnderstoodError(`pack ${pack} has format ${format}: it needs a newer scoutfs`);
   }
   const head = parseLine(first, "head", isHead);
   if (head.pack !== pack) throw new DamageError("it holds another pack");

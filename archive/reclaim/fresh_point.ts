@@ -8,7 +8,7 @@ import { isTargetFailure, type TargetError } from "../base/errors.ts";
 import { stemOf } from "../pack/editions.ts";
 import { awaitCommits } from "../state/barrier.ts";
 import type { Archive } from "../state/home.ts";
-import { newestStamp } from "../state/stamp.ts";
+import { knownPieces } from "./needs.ts";
 
 const NOTHING = "so nothing is removed";
 
@@ -37,8 +37,8 @@ export async function writeOrRehearsePoint(
   if (target === undefined) return null;
   const stems = new Set<string>();
   requireNone(
-    await rehearsePoint(archive, ({ xattrs }) => {
-      for (const { pack } of newestStamp(new Map(xattrs))?.pieces ?? []) stems.add(stemOf(pack));
+    await rehearsePoint(archive, ({ ino, xattrs }) => {
+      for (const { piece } of knownPieces(ino, new Map(xattrs))) stems.add(stemOf(piece.pack));
     }),
   );
   return { target, stems };

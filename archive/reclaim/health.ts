@@ -7,6 +7,7 @@ import type { Archive } from "../state/home.ts";
 import { lossOn } from "../state/losses.ts";
 import type { PackRecord } from "../state/pack_records.ts";
 import { packTag, stampForStaging } from "../state/stamp.ts";
+import { type DamagedFiles, damagedFiles } from "./damaged_files.ts";
 import { mediaOf, type Medium } from "./media.ts";
 import { lossText } from "./points.ts";
 
@@ -35,6 +36,10 @@ export interface Health {
     /** Those with the fewest good copies. */
     named: { path: string; good: number; wanted: number }[];
   };
+  /** Files whose online data does not have its checksum. */
+  readonly damaged: DamagedFiles;
+  /** The volume has adopted the archive, and `restore --all` is outstanding. */
+  readonly isRestoreDue: boolean;
   /** Why reclaiming does not believe the clock. */
   readonly clockProblem: string | null;
   /** A line for each target on which a kept point was found unreadable. */
@@ -91,6 +96,8 @@ export async function healthOf(
     ),
     media: (await mediaOf(archive, copies, records)).map(statusOf),
     endangered: await endangeredIn(archive, copies, records),
+    damaged: await damagedFiles(archive),
+    isRestoreDue: await archive.home.get("partial") === true,
     clockProblem: await clockJump(archive, archive.clock.now()),
   };
 }

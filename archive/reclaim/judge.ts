@@ -6,7 +6,15 @@
  */
 
 import type { FsError } from "../../fs/io/errors.ts";
-import { DamageError, isColdFailure, isTargetFailure, survivable } from "../base/errors.ts";
+import {
+  DamageError,
+  isColdFailure,
+  isTargetFailure,
+  NotUnderstoodError,
+  survivable,
+} from "../base/errors.ts";
+import { isLost } from "../catalog/objects.ts";
+import { ForeignPackError } from "../data/listing.ts";
 import { contentsOf, latestFirst } from "../pack/editions.ts";
 import { type Needs, spaceOf } from "./needs.ts";
 import { isAtHand } from "../base/target.ts";
@@ -91,7 +99,10 @@ export class Judgement {
 
   async #attempt({ id }: Stocked, judge: () => Promise<void>): Promise<void> {
     this.stock.agent.signal.throwIfAborted();
-    await judge().catch((e) => this.failures.push([id, survivable(e)]));
+    await judge().catch((e) => {
+      if (e instanceof NotUnderstoodError) throw e;
+      this.failures.push([id, survivable(e)]);
+    });
   }
 
   /** What an interrupted store left, or a pack of which only its manifest tells. */
@@ -110,7 +121,7 @@ export class Judgement {
           );
         if (pack.locations.length > 0 && !(e instanceof DamageError && isSpare)) throw e;
       }
-    }
+    } else if (!this.judging.removing.has(pack.id)) await this.#requireOwn(pack);
     this.dead.push({ pack, heir: null, mayBeYoung: named.size === 0 });
     let bytes = 0;
     for (const { target, key } of pack.locations) {
@@ -119,6 +130,14 @@ export class Judgement {
         .catch((e) => isTargetFailure(e, "missing") ? 0 : Promise.reject(e));
     }
     this.#strayBytes.set(pack, bytes);
+  }
+
+  /** Throws for a pack of another archive or a newer format, and while that cannot be told. */
+  async #requireOwn(pack: Stocked): Promise<void> {
+    await this.stock.manifestOf(pack).catch((e: unknown) => {
+      if (e instanceof ForeignPackError) throw new NotUnderstoodError(`${e.message}: move it away`);
+      if (!isLost(e)) throw e;
+    });
   }
 
   async #editions(all: readonly Stocked[]): Promise<void> {

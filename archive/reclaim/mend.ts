@@ -42,7 +42,7 @@ export class Mending {
   constructor(
     private readonly agent: Agent,
     private readonly copies: Copies,
-    private readonly record: PackRecord,
+    readonly record: PackRecord,
   ) {}
 
   /** `reads`: also the copies that are thought good. */
@@ -114,10 +114,7 @@ export class Mending {
     if (ids.some((id) => !(id instanceof FsError))) await this.#copyAnew(mayThaw);
     if (this.hasNoWholeCopy) {
       await copies.records.setHadHistory(record, await this.hasHistory());
-      for await (const files of this.dependents()) {
-        const changes = files.map(({ info }) => ({ ino: info.ino, set: [TO_COPY.entry(0)] }));
-        await changeAll(agent.volume, changes);
-      }
+      await queueFilesOf(agent, record.id);
     }
     const isWhole = this.findings.every(({ target }) => copies.isVerified(target, record));
     await copies.records.setComplete(record, isWhole || this.hasNoWholeCopy);
@@ -160,18 +157,27 @@ export class Mending {
   async hasHistory(): Promise<boolean> {
     const { id, pieces, hadHistory } = this.record;
     if (hadHistory !== undefined) return hadHistory;
-    const files = (await Array.fromAsync(this.dependents())).flat();
+    const files = (await Array.fromAsync(dependentsOf(this.agent, id))).flat();
     const all = files.flatMap(({ info }) => stampForStaging(info)!.pieces);
     return all.filter(({ pack }) => pack === id).length !== pieces;
   }
+}
 
-  /** The files whose present contents are in the pack. */
-  async *dependents(): AsyncIterable<Subject[]> {
-    const { agent, record: { id } } = this;
-    for await (const inos of agent.volume.search(packTag(id))) {
-      const { files } = await survey(agent, inos.map((ino) => ({ ino })));
-      yield files.filter(({ info }) => stampForStaging(info)?.pieces.some((p) => p.pack === id));
-    }
+/** The files whose present contents are in the pack. */
+export async function* dependentsOf(agent: Agent, id: string): AsyncIterable<Subject[]> {
+  for await (const inos of agent.volume.search(packTag(id))) {
+    const { files } = await survey(agent, inos.map((ino) => ({ ino })));
+    yield files.filter(({ info }) => stampForStaging(info)?.pieces.some((p) => p.pack === id));
+  }
+}
+
+/** Has the files of a pack without a whole copy put into new packs. */
+export async function queueFilesOf(agent: Agent, id: string): Promise<void> {
+  for await (const files of dependentsOf(agent, id)) {
+    await changeAll(
+      agent.volume,
+      files.map(({ info }) => ({ ino: info.ino, set: [TO_COPY.entry(0)] })),
+    );
   }
 }
 

@@ -2,7 +2,9 @@
 
 import { ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import type { Volume } from "../../fs/live/volume.ts";
+import type { InodeInfo, Volume } from "../../fs/live/volume.ts";
+import { NotUnderstoodError } from "../base/errors.ts";
+import { InodeSet } from "../catalog/inode_set.ts";
 import { recordsFrom } from "../catalog/reader.ts";
 import type { InodeRecord } from "../catalog/record.ts";
 import type { ArchiveEnv } from "../base/env.ts";
@@ -11,7 +13,15 @@ import type { Piece } from "../pack/manifest.ts";
 import { paddingOf } from "../pack/tar.ts";
 import { KnownPacks } from "../restore/known_packs.ts";
 import { Tables } from "../base/tables.ts";
-import { newestStamp, packTag, type Stamp } from "../state/stamp.ts";
+import { isFile } from "../state/inodes.ts";
+import {
+  newestStamp,
+  packTag,
+  type Stamp,
+  stampedPieces,
+  type StampPiece,
+  unknownPiece,
+} from "../state/stamp.ts";
 import { type Keeping, requireHeads } from "./points.ts";
 
 /** About what a piece takes in a pack beside its data: headers, and a line of the manifest. */
@@ -21,20 +31,31 @@ const EXPIRED = 0, KEPT = 1;
 
 export interface Stamped {
   readonly ino: number;
-  readonly stamp: Stamp;
+  /** Of all its stamps, in any pack. */
+  readonly pieces: readonly StampPiece[];
 }
 
-/** The files whose last copied contents are in the pack. Throws if one cannot be looked at. */
+/** The files that have a piece of some stamp in the pack. Throws if one cannot be looked at. */
 export async function* filesIn(volume: Volume, pack: string): AsyncIterable<Stamped[]> {
   for await (const inos of volume.search(packTag(pack))) {
     const files = (await volume.describe(inos)).flatMap((info) => {
-      if (info instanceof FsError && info.errno !== ENOENT) throw info;
-      const stamp = info instanceof FsError ? null : newestStamp(info.xattrs);
-      if (info instanceof FsError || !stamp?.pieces.some((piece) => piece.pack === pack)) return [];
-      return [{ ino: info.ino, stamp }];
+      if (info instanceof FsError) {
+        if (info.errno === ENOENT) return [];
+        throw info;
+      }
+      const { ino, xattrs } = info, pieces = knownPieces(ino, xattrs);
+      return pieces.some(({ piece }) => piece.pack === pack) ? [{ ino, pieces }] : [];
     });
     if (files.length > 0) yield files;
   }
+}
+
+/** The pieces of all stamps of an inode. Throws if one cannot be understood: it may name any pack. */
+export function knownPieces(ino: number, xattrs: InodeInfo["xattrs"], where = ""): StampPiece[] {
+  const name = unknownPiece(xattrs);
+  if (name === undefined) return stampedPieces(xattrs);
+  const what = `inode ${ino} has a stamp${where} that cannot be understood (${name})`;
+  throw new NotUnderstoodError(`${what}: it needs a newer scoutfs, or is damaged`);
 }
 
 export class Needs implements Disposable {
@@ -42,6 +63,8 @@ export class Needs implements Disposable {
   readonly catalog = new KnownPacks(() => {});
   /** Inodes that some point has with a piece whose pack they have no tag of. */
   readonly untagged = new Set<number>();
+  /** Files that some point has without a stamp of their version. */
+  readonly unstamped = new InodeSet();
   readonly #tables: Tables;
   /** By stem: the packs that stamps name. */
   readonly #named = new Map<string, Set<string>>();
@@ -65,11 +88,15 @@ export class Needs implements Disposable {
     }
   }
 
+  addStamp({ pieces, ...stamp }: Stamp): void {
+    this.#add(pieces.map((piece) => ({ ...stamp, piece })));
+  }
+
   /** Returns whether there are any. */
   async addFilesIn(pack: string): Promise<boolean> {
     let hasFiles = false;
     for await (const files of filesIn(this.env.volume, pack)) {
-      for (const { stamp } of files) this.#add(stamp);
+      for (const { pieces } of files) this.#add(pieces);
       hasFiles = true;
     }
     return hasFiles;
@@ -104,16 +131,18 @@ export class Needs implements Disposable {
   }
 
   #addRecord(record: InodeRecord, age: number, era: number): void {
-    if (record.xattrs.length === 0) return;
-    this.catalog.learnRecord(record, age, era);
     const xattrs = new Map(record.xattrs), stamp = newestStamp(xattrs);
-    if (stamp === null) return;
-    this.#add(stamp);
-    if (stamp.pieces.some(({ pack }) => !xattrs.has(packTag(pack)))) this.untagged.add(record.ino);
+    const isStamped = `${stamp?.dataVersion}` === record.version;
+    if (isFile(record) && record.size > 0 && !isStamped) this.unstamped.add(record.ino);
+    if (xattrs.size === 0) return;
+    this.catalog.learnRecord(record, age, era);
+    this.#add(knownPieces(record.ino, xattrs, " in the catalog"));
+    const isUntagged = ({ pack }: Piece) => !xattrs.has(packTag(pack));
+    if (stamp?.pieces.some(isUntagged)) this.untagged.add(record.ino);
   }
 
-  #add({ pieces }: Stamp): void {
-    for (const piece of pieces) {
+  #add(pieces: readonly StampPiece[]): void {
+    for (const { piece } of pieces) {
       const stem = stemOf(piece.pack), sql = "INSERT OR IGNORE INTO needs VALUES (?, ?, ?)";
       this.#named.set(stem, (this.#named.get(stem) ?? new Set<string>()).add(piece.pack));
       this.#tables.run(sql, stem, contentsOf(piece), spaceOf(piece));

@@ -9,7 +9,7 @@
 
 import { bytesOfText } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import type { PointHead } from "../catalog/documents.ts";
+import { isSegmentKey, type PointHead } from "../catalog/documents.ts";
 import { gapKey } from "../catalog/gaps.ts";
 import { baseFor, isOriginal } from "../catalog/merge.ts";
 import { isLost, readSegment, type Segment } from "../catalog/objects.ts";
@@ -115,7 +115,7 @@ const pointOfKey = (key: string): string => key.split("/").at(-1)!.split(".")[0]
 /** Removes what the target's base supersedes. */
 export async function removeSuperseded(remover: Remover, name: string): Promise<Leftovers[]> {
   const { archive } = remover, target = archive.targets.get(name)!;
-  const listed = await Array.fromAsync(target.list("catalog/segments/"));
+  const listed = (await Array.fromAsync(target.list("catalog/segments/"))).filter(isSegmentKey);
   const shelf = await readShelf(target, archive.id), { base, superseded } = shelf;
   requireHeads(shelf, null);
   const live = shelf.live.map(({ head }) => head);

@@ -5,7 +5,7 @@
  * - A pack is removed when two passes, a grace apart, found it dead and nobody pardoned it between.
  *   The second has read the sentence before it wrote its point, and that before it read the catalog.
  * - Nothing is removed unless the clock is steady, every target is this volume's and answers, and all
- *   kept points on all of them can be read.
+ *   kept points on all of them can be read, and every stamp and stray pack is understood.
  * - A target that is full holds up no pack of which nothing is needed. Without the point, what it
  *   would have referred to stays, and so does every pack that has an heir.
  */
@@ -13,6 +13,7 @@
 import { EINVAL } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { unreadable } from "../base/first_readable.ts";
+import { InodeSet } from "../catalog/inode_set.ts";
 import { Copies } from "../data/copies.ts";
 import { type Agent, agentOf } from "../data/destinations.ts";
 import { timeText } from "../policy/times.ts";
@@ -21,7 +22,13 @@ import { lacking } from "../points/heads.ts";
 import { merge } from "../catalog/merge.ts";
 import { isLost } from "../catalog/objects.ts";
 import { readShelf, type Shelf } from "../catalog/shelf.ts";
-import { DamageError, isColdFailure, isTargetFailure, survivable } from "../base/errors.ts";
+import {
+  DamageError,
+  isColdFailure,
+  isTargetFailure,
+  NotUnderstoodError,
+  survivable,
+} from "../base/errors.ts";
 import { stemOf } from "../pack/editions.ts";
 import { requireSteadyClock, SKEW_MS, trustClock } from "../state/clock.ts";
 import { Condemned, type Sentence, shortGraceMs } from "../state/condemned.ts";
@@ -31,6 +38,7 @@ import { requireOwned } from "../state/ownership.ts";
 import type { Term } from "../state/term.ts";
 import { type Unwritten, writeOrRehearsePoint } from "./fresh_point.ts";
 import { type Dead, Judgement } from "./judge.ts";
+import { restoreLostStamps } from "./lost_stamps.ts";
 import { mendIncomplete } from "./mend.ts";
 import { mendCatalog } from "./mend_catalog.ts";
 import { filesIn, Needs } from "./needs.ts";
@@ -42,6 +50,7 @@ import {
   removeSuperseded,
   unreadableCatalog,
 } from "./points.ts";
+import { markMissing, renewLastStored } from "./reconcile.ts";
 import { Remover } from "./remover.ts";
 import { repack, restamp, retag } from "./repack.ts";
 import { isAtHand } from "../base/target.ts";
@@ -89,7 +98,12 @@ export async function reclaim(
 ): Promise<Reclaiming | null> {
   using _lock = await archive.spool.lock("reclaim");
   using needs = new Needs(archive);
-  const pass = new Pass(agentOf(archive), needs, options), plan = await pass.plan();
+  const pass = new Pass(agentOf(archive), needs, options);
+  const plan = await pass.plan().catch((e: unknown) => {
+    throw e instanceof NotUnderstoodError
+      ? new NotUnderstoodError(`nothing is removed: ${e.message}`)
+      : e;
+  });
   announce(plan.told);
   const done = options.dryRun ? null : await pass.perform(plan);
   pass.alert();
@@ -136,6 +150,8 @@ class Pass {
   /** A new edition on a target that lets nothing go would only add to it. */
   readonly #refusing = new Set<string>();
   #unwritten: Unwritten | null = null;
+  /** Copies that are needed, and that their target has lost. */
+  #missing = 0;
   /** What a target did not store. */
   #refusal: string | null = null;
 
@@ -177,6 +193,12 @@ class Pass {
       throw unreadableCatalog(unreadable(e), !dryRun);
     });
     if (!dryRun) await retag(agent.volume, this.needs.untagged);
+    const unstamped = this.needs.unstamped.without(new InodeSet());
+    for (
+      const { stamp } of await restoreLostStamps(agent, unstamped, { dryRun: dryRun ?? false })
+    ) {
+      if (stamp !== null) this.needs.addStamp(stamp);
+    }
     const stock = await Stock.take(agent, await Copies.of(agent), agent.targets.keys());
     // One that was unmounted meanwhile has listed nothing.
     await this.#requireTargets();
@@ -253,6 +275,7 @@ class Pass {
   }
 
   async perform(plan: Plan): Promise<Reclaiming> {
+    await this.#findMissing(plan);
     const leftovers = this.#unwritten ? [] : await this.#mergePoints(plan);
     const dead = new Set([
       ...plan.dead.map(({ pack }) => pack.id),
@@ -271,9 +294,19 @@ class Pass {
     return this.#done;
   }
 
+  /** The targets were listed anyway. A copy that is needed and not among them is made again. */
+  async #findMissing({ stock, judgement, told }: Plan): Promise<void> {
+    const dead = new Set(judgement.dead.map(({ pack }) => pack));
+    for (const pack of stock.all().filter((pack) => !dead.has(pack))) {
+      await this.#attempt(pack, async () => void (this.#missing += await markMissing(stock, pack)));
+    }
+    if (this.#failures.length > 0) return;
+    await renewLastStored(stock, new Set(told.remove.map(({ pack }) => pack)));
+  }
+
   async #tendLiving({ stock, judgement }: Plan): Promise<void> {
     for (const pack of judgement.unrecorded) await stock.copies.records.add(pack.facts!);
-    if (judgement.unrecorded.length > 0) await mendIncomplete(this.agent);
+    if (judgement.unrecorded.length + this.#missing > 0) await mendIncomplete(this.agent);
     for (const [pack, bytes] of judgement.lean) {
       await stock.copies.records.setLean(pack.record!, bytes);
     }
@@ -397,6 +430,11 @@ class Pass {
     if (cold > 0) monitor.log(`cold packs that only \`scoutfs archive reclaim\` repacks: ${cold}`);
     if (thawing > 0) {
       monitor.log(`packs that are being thawed, for a later pass to repack: ${thawing}`);
+    }
+    // This fails the command. For the keeper it would stand long after the copies were made again.
+    if (this.#missing > 0 && this.options.term === undefined) {
+      const what = `copies of packs that were missing: ${this.#missing}`;
+      monitor.raise("missing copies", `${what}; see \`scoutfs archive status\``);
     }
     if (this.#refusal === null) monitor.clear(NO_ROOM);
     else monitor.raise(NO_ROOM, `${this.#refusal}: ${this.#adviceForRoom()}`);

@@ -5,7 +5,9 @@
  * right after the check, so callers remove only what no later owner or keeper can come to need.
  */
 
+import { packOfKey } from "../pack/manifest.ts";
 import type { Archive } from "../state/home.ts";
+import { LastStored } from "../state/last_stored.ts";
 import { requireOwned } from "../state/ownership.ts";
 import type { Term } from "../state/term.ts";
 
@@ -21,10 +23,14 @@ export class Remover {
 
   /** In their order. */
   async remove(name: string, keys: readonly string[]): Promise<void> {
+    const { archive } = this, target = archive.targets.get(name)!;
+    let id = "";
     for (const [i, key] of keys.entries()) {
-      if (i % KEYS_PER_OWNER_CHECK === 0) await requireOwned(this.archive, name);
+      if (i % KEYS_PER_OWNER_CHECK === 0) id = await requireOwned(archive, name);
+      const last = new LastStored(archive, target, id);
+      if (packOfKey(key) !== null && await last.get() === key) await last.set(null);
       await this.requireTerm();
-      await this.archive.targets.get(name)!.remove(key);
+      await target.remove(key);
     }
   }
 }

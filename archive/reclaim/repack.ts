@@ -123,13 +123,10 @@ export async function restamp(stock: Stock, ids: readonly string[], to: Stocked)
   for (const id of ids) {
     for await (const files of filesIn(volume, id)) {
       signal.throwIfAborted();
+      const movedTo = (piece: Piece) => places.get(contentsOf(piece));
       await changeAll(
         volume,
-        files.map(({ ino, stamp }) => {
-          const pieces = stamp.pieces.map((p) => p.pack === id && places.get(contentsOf(p)) || p);
-          const moved = pieces.filter((piece, i) => piece !== stamp.pieces[i]);
-          return { ino, ...restamping({ ...stamp, pieces }, moved, id) };
-        }),
+        files.map(({ ino, pieces }) => ({ ino, ...restamping(pieces, id, movedTo) })),
       );
     }
   }

@@ -16,6 +16,7 @@ import type { Term } from "../state/term.ts";
 import { tapesOf } from "../base/media.ts";
 import { mediaOf, type Medium } from "./media.ts";
 import { mendCatalog } from "./mend_catalog.ts";
+import { reconcileAll } from "./reconcile.ts";
 
 /** A copy may have been marked bad for a fault of the way to it. */
 const BAD_AGAIN_MS = 7 * DAY_MS;
@@ -74,6 +75,7 @@ async function lookAround(agent: Agent): Promise<void> {
   ) return;
   try {
     for (const name of at === null ? [] : policy.catalog.targets) await mendCatalog(agent, name);
+    if (at !== null) await reconcileAll(agent);
     await home.set("verify.catalog", now);
     monitor.clear(CATALOG);
   } catch (e) {

@@ -15,6 +15,7 @@ import {
   readListedManifest,
 } from "../data/listing.ts";
 import { PackReader } from "../data/pack_reader.ts";
+import { stemOf } from "../pack/editions.ts";
 import { type Manifest } from "../pack/manifest.ts";
 import { type PackFacts, type PackRecord, storedAt } from "../state/pack_records.ts";
 
@@ -27,18 +28,19 @@ export interface Stocked extends ListedPack {
 export class Stock extends PackListing<Stocked> {
   readonly #reader: PackReader;
 
-  private constructor(readonly agent: Agent, readonly copies: Copies) {
+  /** `listed`: the names of the targets whose packs it knows. */
+  private constructor(readonly agent: Agent, readonly copies: Copies, readonly listed: string[]) {
     super((pack) => ({ ...pack, record: null, manifests: [] }));
     this.#reader = new PackReader(agent, copies);
   }
 
   /** Records first: a pack that has one was stored before, and so is in the lists. */
   static async take(agent: Agent, copies: Copies, names: Iterable<string>): Promise<Stock> {
-    const stock = new Stock(agent, copies);
+    const stock = new Stock(agent, copies, [...names]);
     for await (const record of copies.records.all()) {
       Object.assign(stock.get(record.id), { record, facts: record });
     }
-    for (const name of names) {
+    for (const name of stock.listed) {
       const target = agent.targets.get(name)!, gap = await listingGap(target);
       if (gap !== null) throw new FsError(EIO, `nothing is removed: ${gap}`);
       await stock.list(target);
@@ -46,6 +48,19 @@ export class Stock extends PackListing<Stocked> {
         const id = /\/([0-9a-f]{16})\.jsonl$/.exec(key)?.[1];
         if (id !== undefined) stock.get(id).manifests.push({ target, key });
       }
+    }
+    return stock;
+  }
+
+  /** As `take`, but only of some packs and their editions. */
+  static async takeSome(agent: Agent, copies: Copies, names: string[], ids: Iterable<string>) {
+    const stock = new Stock(agent, copies, names), stems = new Set<string>();
+    for (const id of ids) {
+      const record = await copies.records.reread(id);
+      Object.assign(stock.get(id), { record, facts: record });
+      if (stems.has(stemOf(id))) continue;
+      stems.add(stemOf(id));
+      for (const name of names) await stock.list(agent.targets.get(name)!, id);
     }
     return stock;
   }

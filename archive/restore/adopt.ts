@@ -7,6 +7,7 @@ import { isTargetFailure } from "../base/errors.ts";
 import { trustClock } from "../state/clock.ts";
 import { type Archive, Home } from "../state/home.ts";
 import { claim, requireDistinct, requireOwned } from "../state/ownership.ts";
+import { isCovered } from "./coverage.ts";
 import type { Adoption } from "./results.ts";
 import { attach, findSources, type Source, type Sources } from "./sources.ts";
 
@@ -23,8 +24,9 @@ export async function foreignSources(env: ArchiveEnv, sources: Sources): Promise
 }
 
 /** The new era follows all earlier ones, whatever the clock says. Its first point is a base. */
-async function beginEra(env: ArchiveEnv, sources: Sources): Promise<Archive> {
+async function beginEra(env: ArchiveEnv, sources: Sources, isPartial: boolean): Promise<Archive> {
   const archive = await attach(env, sources);
+  if (isPartial) await archive.home.set("partial", true);
   let newest = (await archive.home.get<number>("era"))!, lastActive = 0;
   for (const { target, labelling } of sources.usable) {
     const head = await POINTS.find(target, (await POINTS.numbers(target)).at(-1) ?? 0);
@@ -35,6 +37,18 @@ async function beginEra(env: ArchiveEnv, sources: Sources): Promise<Archive> {
   if (lastActive > 0) await trustClock(archive, lastActive);
   await archive.home.set("era", Math.max(newest + 1, env.clock.now()));
   return archive;
+}
+
+/** Whether the volume may lack what the targets have: it is new, or has gone back in time. */
+async function lacksFiles(
+  env: ArchiveEnv,
+  id: string,
+  foreign: readonly Source[],
+): Promise<boolean> {
+  const home = await Home.find(env.volume);
+  if (home === null || await home.get("partial") === true) return true;
+  for (const source of foreign) if (!await isCovered({ ...env, home, id }, source)) return true;
+  return false;
 }
 
 /** Can be repeated for a target that was away. */
@@ -48,7 +62,10 @@ export async function adopt(
     if (label !== null) requireDistinct(names, target, label.target);
   }
   const foreign = await foreignSources(env, sources), targets: Adoption["targets"][number][] = [];
-  const archive = dryRun || foreign.length === 0 ? null : await beginEra(env, sources);
+  const needsRestore = await lacksFiles(env, sources.archive, foreign);
+  const archive = dryRun || foreign.length === 0
+    ? null
+    : await beginEra(env, sources, needsRestore);
   for (const source of sources.usable) {
     const { name } = source.target, { label } = source.labelling;
     if (!foreign.includes(source)) {
@@ -68,5 +85,5 @@ export async function adopt(
   for (const { target: name, message } of sources.unusable) {
     targets.push({ name, outcome: "failed", message });
   }
-  return { archive: sources.archive, targets };
+  return { archive: sources.archive, needsRestore, targets };
 }

@@ -9,15 +9,14 @@
 
 import { ROOT_INO } from "../../format/constants.ts";
 import { EIO, ENOSPC, ENOTDIR, EROFS } from "../../format/errno.ts";
-import { S_IFMT } from "../../format/linux.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { InodeInfo, Link } from "../../fs/live/volume.ts";
 import type { InodeRecord } from "../catalog/record.ts";
 import type { ArchiveEnv } from "../base/env.ts";
 import { SpoolError, survivable } from "../base/errors.ts";
 import type { Piece } from "../pack/manifest.ts";
-import { describeOne, isDirectory, isFile } from "../state/inodes.ts";
-import { currentStamp } from "../state/stamp.ts";
+import { describeOne, isDirectory } from "../state/inodes.ts";
+import { compareExisting, differenceOf } from "./existing.ts";
 import { UNFINISHED } from "./history.ts";
 import { inFlight } from "../base/in_flight.ts";
 import type { Item } from "./inventory.ts";
@@ -47,37 +46,12 @@ const IN_FLIGHT = 16;
 const IMAGINED = 0;
 
 const linkOf = ({ parent, path }: Place): Link => ({ parent: parent!, name: nameOf(path) });
-const sumsOf = (pieces: readonly Piece[]): string =>
-  pieces.map((piece) => `${piece.bytes} ${piece.sha256} ${piece.map?.sha256}`).join();
-
-function hasContents(info: InodeInfo, { record, pieces }: Item): boolean {
-  if (!isFile(info)) {
-    return info.target === (record.target ?? null) && info.rdev === (record.rdev ?? 0);
-  }
-  if (info.size !== record.size) return false;
-  const stamp = currentStamp(info), [sec, nsec] = record.mtime;
-  if (info.size === 0) return true;
-  if (stamp !== null && stamp.pieces.length === pieces?.length) {
-    return sumsOf(stamp.pieces) === sumsOf(pieces);
-  }
-  return `${info.dataVersion}` === record.version && info.mtime.sec === sec &&
-    info.mtime.nsec === nsec;
-}
-
-function differenceOf(info: InodeInfo, item: Item): string | null {
-  const { mode, uid, gid } = item.record;
-  if ((info.mode ^ mode) & S_IFMT) return "another type";
-  if (!hasContents(info, item)) return "other contents";
-  if (info.uid !== uid || info.gid !== gid) return "another owner";
-  return info.mode === mode ? null : "other permissions";
-}
-
 /** Whoever took the name of a private directory must not be handed its files. */
 const wouldExpose = (info: InodeInfo, record: InodeRecord): boolean =>
   info.uid !== record.uid && info.uid !== 0 && (record.mode & 0o001) === 0;
 
 export class Builder {
-  readonly counts = { restored: 0, bytes: 0, present: 0 };
+  readonly counts = { restored: 0, bytes: 0, present: 0, uncompared: 0 };
 
   constructor(private readonly env: ArchiveEnv, private readonly building: Building) {}
 
@@ -144,7 +118,7 @@ export class Builder {
       return this.#tell("differs", path, `exists with ${what}: nothing below it was restored`);
     }
     const isUnfinished = item !== null && info.xattrs.has(UNFINISHED);
-    const difference = item === null || isUnfinished ? null : differenceOf(info, item);
+    const difference = item === null || isUnfinished ? null : differenceOf(info, item.record);
     if (difference !== null) this.#tell("note", path, `exists with ${difference}`);
     plan.setDirectory(path, info.ino, isUnfinished);
     if (this.building.paths.some((asked) => isWithin(path, asked))) this.counts.present++;
@@ -161,7 +135,7 @@ export class Builder {
       }
       this.#forgo(item);
       if (info === null) this.#tell("no-copy", place.path, "not restored: it has no copy");
-      else if (info !== undefined && this.#compare(place.path, info, item)) same ??= info;
+      else if (info !== undefined && await this.#compare(place.path, info, item)) same ??= info;
     }
     let ino = same?.ino;
     if (ino === undefined && missing.length > 0) await this.#requirePacks(item.pieces!);
@@ -188,16 +162,17 @@ export class Builder {
   }
 
   /** Whether the inode is the item, so that its other names can be links to it. */
-  #compare(path: string, info: InodeInfo, item: Item): boolean {
-    const isWanted = item.wanted &&
-      differenceOf(info, { record: item.wanted, pieces: null }) === null;
-    const difference = isWanted ? null : differenceOf(info, item);
-    if (difference === null) this.counts.present++;
-    else this.#tell("differs", path, `exists with ${difference}, and was left as it is`);
-    if (difference === null && !isWanted && (item.wanted || info.offlineBlocks > 0)) {
-      this.#tellFlaws(path, item);
+  async #compare(path: string, info: InodeInfo, item: Item): Promise<boolean> {
+    const likeness = await compareExisting(this.env.volume, this.building.packs, info, item);
+    if (likeness.is === "different") this.#tell("differs", path, likeness.why);
+    else if (likeness.is === "uncompared") {
+      this.counts.uncompared++;
+      this.#tell("note", path, `exists, and was not compared: ${likeness.why}`);
+    } else {
+      this.counts.present++;
+      if (item.wanted || info.offlineBlocks > 0) this.#tellFlaws(path, item);
     }
-    return difference === null;
+    return likeness.is !== "different";
   }
 
   #tellFlaws(path: string, { wanted, pieces }: Item): void {

@@ -16,6 +16,7 @@ import { comparePoints, readShelf } from "../catalog/shelf.ts";
 import { PREFIX } from "../state/home.ts";
 import { isDirectory } from "../state/inodes.ts";
 import type { Target } from "../base/target.ts";
+import { stampedPieces } from "../state/stamp.ts";
 import type { KnownPacks } from "./known_packs.ts";
 import { namesOf } from "./paths.ts";
 import type { Tell } from "./results.ts";
@@ -124,6 +125,18 @@ export class History {
   knows(era: number, ino: number, nr = STILL): boolean {
     const sql = "SELECT 1 FROM records WHERE era = ? AND ino = ? AND since <= ? LIMIT 1";
     return this.tables.one(sql, era, ino, nr) !== undefined;
+  }
+
+  /** The ids of the packs that the stamps of any record name. It reads all records. */
+  namedPacks(): Set<string> {
+    const packs = new Set<string>();
+    for (
+      const { line } of this.tables.paged<Row>("SELECT id, line FROM records WHERE TRUE", "id")
+    ) {
+      const { xattrs }: InodeRecord = JSON.parse(line);
+      for (const { piece } of stampedPieces(new Map(xattrs))) packs.add(piece.pack);
+    }
+    return packs;
   }
 
   highestIno(era: number): number {

@@ -2,13 +2,13 @@
 
 import { FsError } from "../../fs/io/errors.ts";
 import { unreadable } from "../base/first_readable.ts";
-import { type InodeRecord, isRecord } from "../catalog/record.ts";
+import { type InodeRecord, isRecord, timeOf } from "../catalog/record.ts";
 import { BASES, slotsIn } from "../catalog/shelf.ts";
 import type { ArchiveEnv } from "../base/env.ts";
 import { Editions, SpooledManifests } from "../data/editions.ts";
 import type { Piece } from "../pack/manifest.ts";
-import { isFile } from "../state/inodes.ts";
-import { newestStamp } from "../state/stamp.ts";
+import { isFile, millisecondsOf } from "../state/inodes.ts";
+import { newestStamp, type Stamp } from "../state/stamp.ts";
 import { History } from "./history.ts";
 import { KnownPacks } from "./known_packs.ts";
 import { joined, PackedFiles, type PackedVersion } from "./packed_files.ts";
@@ -41,6 +41,38 @@ function reverted(record: InodeRecord, earlier: InodeRecord): InodeRecord {
   const hadSetId = earlier.uid === record.uid && earlier.gid === record.gid ? earlier.mode : 0;
   const xattrs = record.xattrs.filter(([name]) => name !== "security.capability");
   return { ...record, size, version, mtime, xattrs, mode: record.mode & (~0o6000 | hadSetId) };
+}
+
+/**
+ * Whether a manifest's entry can be of the same file as the record. Inode numbers and versions come a
+ * second time after a snapshot was put back or fsck has made an inode anew; only the times tell then.
+ */
+function canBelongTo(record: InodeRecord, { time, record: packed }: PackedVersion): boolean {
+  if (packed.version === record.version && `${packed.mtime}` === `${record.mtime}`) return true;
+  const isEarlier = versionOf(packed) < versionOf(record);
+  // A record that was itself made from a manifest has no links, and no time of creation.
+  if (isEarlier && record.links.length === 0) return true;
+  return time >= millisecondsOf(timeOf(isEarlier ? record.crtime : record.ctime));
+}
+
+/** The stamp of the record's contents or of the last before them, among all records of its inode. */
+function lastStampFor(record: InodeRecord, all: readonly InodeRecord[]): Stamp | null {
+  const stampOf = ({ xattrs }: InodeRecord) => newestStamp(new Map(xattrs));
+  const isState = (other: InodeRecord, time: "ctime" | "mtime") =>
+    other.version === record.version && `${other[time]}` === `${record[time]}`;
+  let at = all.findLastIndex((other) =>
+    isState(other, record.links.length > 0 ? "ctime" : "mtime")
+  );
+  // It is newer than all points if it is of the volume, and of another file if it is of a manifest.
+  if (at < 0 && record.links.length === 0) return null;
+  if (at < 0) at = all.length - 1;
+  let last = all.slice(0, at + 1).map(stampOf).findLast((stamp) => stamp !== null) ?? null;
+  for (let next = at + 1; next < all.length; next++) {
+    const [before, after] = [all[next - 1], all[next]], stamp = stampOf(after);
+    if (versionOf(after) < versionOf(before) || `${after.crtime}` !== `${before.crtime}`) break;
+    if (stamp !== null && stamp.dataVersion <= versionOf(record)) last = stamp;
+  }
+  return last;
 }
 
 /** Of all targets that answer. */
@@ -106,13 +138,19 @@ export class Inventory implements Disposable {
   ): Promise<Item> {
     if (!isFile(record)) return { record, pieces: [] };
     let best = this.#stamped(era, record);
-    const versions = await this.#packedVersions(era, record.ino, best), own = versionOf(record);
+    const versions = (await this.#packedVersions(era, record.ino, best))
+      .filter((version) => canBelongTo(record, version));
+    const own = versionOf(record);
     const later = versions.filter((v) => versionOf(v.record) > own && accepts(v));
     const wanted = later.length === 0 ? record : updated(record, later[0].record);
     for (const version of [...later, ...versions.filter((v) => versionOf(v.record) <= own)]) {
-      if (best !== null && versionOf(version.record) <= versionOf(best.record)) break;
+      // A stamp above the record's version is from before that version went back.
+      const stamped = best === null ? null : versionOf(best.record);
+      if (stamped !== null && stamped <= own && versionOf(version.record) <= stamped) break;
       const pieces = await this.#soundPieces(version, versions);
-      if (pieces !== null) best = { record: version.record, pieces };
+      if (pieces === null) continue;
+      best = { record: version.record, pieces };
+      break;
     }
     if (best === null) return { record: wanted, pieces: null };
     const { version, size } = best.record, pieces: Piece[] = [];
@@ -125,12 +163,12 @@ export class Inventory implements Disposable {
 
   /** Stamps in points go on naming a pack after it was repacked. */
   async #inLatestEdition(piece: Piece): Promise<Piece> {
-    const { packs } = this, own = packs.get(piece.pack), later = packs.laterEditions(own);
-    if (later.length === 0) return piece;
-    const listed = later.filter(({ locations }) => locations.length > 0);
+    const { packs } = this, own = packs.get(piece.pack), others = packs.otherEditions(own);
+    if (others.length === 0) return piece;
+    const listed = others.filter(({ locations }) => locations.length > 0);
     const found = await this.#editions.find(piece, listed).catch(unreadable);
     if (found !== null && !(found instanceof FsError)) return found;
-    const mayBeElsewhere = found !== null || listed.length < later.length && !packs.isListComplete;
+    const mayBeElsewhere = found !== null || listed.length < others.length && !packs.isListComplete;
     if (mayBeElsewhere && own.locations.length === 0) own.isStranded = true;
     return piece;
   }
@@ -151,10 +189,7 @@ export class Inventory implements Disposable {
     const own = versionOf(record);
     let stamp = newestStamp(new Map(record.xattrs));
     if (stamp?.dataVersion !== own || stamp.pieces.some((p) => !this.packs.wasVerified(p.pack))) {
-      const stamps = this.history.recordsOf(era, record.ino).map((r) =>
-        newestStamp(new Map(r.xattrs))
-      );
-      stamp = stamps.findLast((other) => other !== null && other.dataVersion <= own) ?? null;
+      stamp = lastStampFor(record, this.history.recordsOf(era, record.ino)) ?? stamp;
     }
     if (stamp === null) return null;
     const mode = record.mode & ~0o6000;

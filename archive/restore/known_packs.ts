@@ -3,7 +3,7 @@
 import { firstReadable, unreadable } from "../base/first_readable.ts";
 import { isCount, isId, isListOf, isText } from "../base/json.ts";
 import type { InodeRecord } from "../catalog/record.ts";
-import { DamageError } from "../base/errors.ts";
+import { DamageError, NotUnderstoodError } from "../base/errors.ts";
 import { cheapestFirst, type ListedPack, listingGap, PackListing } from "../data/listing.ts";
 import { checkPack } from "../pack/check.ts";
 import { isSoundEdition, latestFirst } from "../pack/editions.ts";
@@ -55,7 +55,7 @@ export class KnownPacks extends PackListing<KnownPack> {
       if (record.copies.size > 0) pack.copies.clear();
       for (const [target, copy] of record.copies) pack.copies.set(target, copy);
     } catch (e) {
-      if (!(e instanceof SyntaxError)) throw e;
+      if (!(e instanceof NotUnderstoodError)) throw e;
     }
   }
 
@@ -78,19 +78,23 @@ export class KnownPacks extends PackListing<KnownPack> {
     return this.get(id).copies.values().some((copy) => copy.state === "verified");
   }
 
-  /** The editions that may have taken the pack's place, the latest first. */
-  laterEditions(own: KnownPack): KnownPack[] {
-    const editionOf = ({ id, facts }: KnownPack) => ({ id, repacked: facts?.repacked });
-    const later = this.editionsOf(own.id).filter((pack) =>
-      pack !== own &&
-      (pack.facts === null
-        ? pack.locations.length > 0
-        : pack.facts.repacked && latestFirst(editionOf(pack), editionOf(own)) < 0)
-    ).sort((a, b) => latestFirst(editionOf(a), editionOf(b)));
-    // One that was never verified may be what a failed attempt left: it is only the last resort.
-    const verified = later.filter(({ id }) => this.wasVerified(id));
-    const hasBetter = [own, ...verified].some(({ locations }) => locations.length > 0);
-    return hasBetter ? verified : later;
+  isLater(edition: KnownPack, than: KnownPack): boolean {
+    return edition.facts?.repacked !== undefined &&
+      latestFirst(edition.facts, than.facts ?? than) < 0;
+  }
+
+  /**
+   * The editions to take the pack's pieces from, the best first. Later ones that were verified come
+   * before the pack itself. The others count only if it is on no target: they may be what a failed
+   * attempt left, or what a target had before it went back in time.
+   */
+  otherEditions(own: KnownPack): KnownPack[] {
+    const others = this.editionsOf(own.id).filter((pack) => pack !== own)
+      .sort((a, b) => latestFirst(a.facts ?? a, b.facts ?? b));
+    const later = others.filter((pack) => this.isLater(pack, own) && this.wasVerified(pack.id));
+    if (own.locations.length > 0) return later;
+    const mayServe = (pack: KnownPack) => pack.locations.length > 0 || this.isLater(pack, own);
+    return [...new Set([...later, ...others.filter(mayServe)])];
   }
 
   /** False if all copies are damaged. It reads a pack that the agent is not known to have read back. */

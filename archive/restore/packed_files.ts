@@ -107,13 +107,17 @@ export class PackedFiles {
     const sql = "SELECT time, line FROM entries WHERE era = ? AND ino = ? ORDER BY time";
     for (const { time, line } of this.tables.all<{ time: number; line: string }>(sql, era, ino)) {
       const entry: ManifestEntry = JSON.parse(line), paths = [entry.path, ...entry.links];
-      const version = versions.get(entry.version) ??
+      // After a snapshot was put back, one inode number and version can mean two files.
+      const key = [entry.version, entry.size, entry.mtime.sec, entry.mtime.nsec].join();
+      const version = versions.get(key) ??
         { time, record: recordOf(entry), paths, pieces: [] };
       version.pieces.push(entry.piece);
-      versions.set(entry.version, version);
+      versions.set(key, version);
     }
     return [...versions.values()]
-      .sort((a, b) => Number(BigInt(b.record.version) - BigInt(a.record.version)));
+      .sort((a, b) =>
+        Number(BigInt(b.record.version) - BigInt(a.record.version)) || b.time - a.time
+      );
   }
 
   inodesAt(era: number, path: string): number[] {

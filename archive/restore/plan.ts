@@ -63,6 +63,10 @@ export class Plan {
     return row === undefined ? null : row.isDir ? "directory" : "other";
   }
 
+  isProvisional(path: string): boolean {
+    return this.#find(path)?.provisional === 1;
+  }
+
   /** False if a directory and something else want this path or one above it. */
   add(path: string, era: number, item: Item | null, isProvisional: boolean): boolean {
     const isDir = item === null || isDirectory(item.record), had = this.#find(path);

@@ -5,9 +5,9 @@
 
 import { ROOT_INO } from "../../format/constants.ts";
 import { InodeSet } from "../catalog/inode_set.ts";
-import type { InodeRecord } from "../catalog/record.ts";
+import { type InodeRecord, timeOf } from "../catalog/record.ts";
 import { isInHome } from "../state/home.ts";
-import { isDirectory } from "../state/inodes.ts";
+import { isDirectory, isFile, millisecondsOf } from "../state/inodes.ts";
 import { type History, isUnfinished, type Point } from "./history.ts";
 import type { Inventory, Item } from "./inventory.ts";
 import type { PackedVersion } from "./packed_files.ts";
@@ -39,7 +39,10 @@ export async function planPath(planning: Planning, path: string): Promise<Point[
     if (point === undefined) continue;
     used.push(point);
     const type = plan.typeAt(path);
-    if (type === "other" || !point.partial && (type !== null || at !== undefined)) break;
+    if (
+      type === "other" && !plan.isProvisional(path) ||
+      !point.partial && (type !== null || at !== undefined)
+    ) break;
   }
   return used;
 }
@@ -160,8 +163,17 @@ class EraPlanner {
     this.#seen.add(record.ino);
     if (isInHome(path)) return isDir ? path : null;
     const item = await this.planning.inventory.itemOf(this.era, record, this.#accepts);
-    const placed = this.#place(path, item, isUnfinished(record));
+    const placed = this.#place(path, item, isUnfinished(record) || this.#isFromSnapshot(record));
     return isDir ? placed : null;
+  }
+
+  /** Whether the file is as a snapshot had it, so that the era before may have a later state of it. */
+  #isFromSnapshot(record: InodeRecord): boolean {
+    const { era, point } = this;
+    if (!point?.partial || !isFile(record) || millisecondsOf(timeOf(record.ctime)) >= era) {
+      return false;
+    }
+    return this.#history.points.findLast((other) => other.era < era)?.volume === point.volume;
   }
 
   #place(path: string, item: Item, isProvisional: boolean): string | null {

@@ -4,14 +4,18 @@ import { EINVAL } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { gapText } from "../catalog/gaps.ts";
 import type { ArchiveEnv } from "../base/env.ts";
+import { PackListing } from "../data/listing.ts";
 import type { TimeZone } from "../policy/times.ts";
 import type { Archive } from "../state/home.ts";
+import { type PackRecord, PackRecords } from "../state/pack_records.ts";
+import { packsInUse } from "../state/stamp.ts";
 import { foreignSources } from "./adopt.ts";
 import { Builder } from "./builder.ts";
-import type { Point } from "./history.ts";
+import { listingDigests, noteRestored } from "./coverage.ts";
+import { History, type Point } from "./history.ts";
 import { inFlight } from "../base/in_flight.ts";
 import { Inventory } from "./inventory.ts";
-import type { KnownPack } from "./known_packs.ts";
+import { type KnownPack, KnownPacks } from "./known_packs.ts";
 import { Pardon } from "./pardon.ts";
 import { normalized } from "./paths.ts";
 import { Plan } from "./plan.ts";
@@ -54,6 +58,36 @@ async function planAll(
   return time;
 }
 
+/** Tells a pack that was reclaimed from one that is lost. The last point may still have its record. */
+function reclaimedTest(history: History, packs: KnownPacks): (pack: KnownPack) => boolean {
+  let named: Set<string> | undefined;
+  return (pack) => {
+    const { id, recordedAs: at, locations } = pack;
+    if (locations.length > 0) return false;
+    if (at !== undefined && !history.alive.get(at.era)!.has(at.ino)) return true;
+    if (!packs.isListComplete) return false;
+    return !(named ??= history.namedPacks()).has(id) ||
+      packs.otherEditions(pack).some((other) =>
+        other.locations.length > 0 && packs.isLater(other, pack)
+      );
+  };
+}
+
+/** A volume that has gone back in time still has records of the packs that were reclaimed since. */
+async function dropStaleRecords(archive: Archive, isReclaimed: (id: string) => boolean) {
+  const records = new PackRecords(archive), stale: PackRecord[] = [];
+  for await (const record of records.all()) if (isReclaimed(record.id)) stale.push(record);
+  const inUse = new Set(
+    stale.length === 0 ? [] : await Array.fromAsync(packsInUse(archive.volume)),
+  );
+  for (const record of stale.filter(({ id }) => !inUse.has(id))) {
+    // A running agent may have stored it since the targets were listed.
+    const listing = new PackListing((pack) => pack);
+    for (const target of archive.targets.values()) await listing.list(target, record.id);
+    if (listing.get(record.id).locations.length === 0) await records.remove(record);
+  }
+}
+
 /** The records come before the files, which can then be staged and released at once. */
 async function prepare(
   archive: Archive,
@@ -66,9 +100,11 @@ async function prepare(
     if (archive.targets.has(name)) await learnTarget(archive.home, name, id);
   }
   // Packs of earlier versions are verified and repaired like the others.
-  const isReclaimed = ({ recordedAs: at, locations }: KnownPack) =>
-    locations.length === 0 && at !== undefined && !history.alive.get(at.era)!.has(at.ino);
+  const isReclaimed = reclaimedTest(history, packs);
   const kept = packs.all().filter((p) => isAll && packs.wasVerified(p.id) && !isReclaimed(p));
+  if (isAll && packs.isListComplete) {
+    await dropStaleRecords(archive, (id) => isReclaimed(packs.get(id)));
+  }
   await pardon.renew();
   const ids = new Set([...plan.packs, ...kept.map(({ id }) => id)]).difference(pardon.missed);
   await inFlight(
@@ -87,7 +123,7 @@ export async function restore(
 ): Promise<RestoreResult> {
   const paths = request.all ? [""] : (request.paths ?? []).map(normalized);
   if (paths.length === 0) throw new FsError(EINVAL, "name what to restore, or --all");
-  const to = normalized(request.to ?? "");
+  const to = normalized(request.to ?? ""), isAll = paths.includes("") && to === "";
   let problems = 0, isIncomplete = false, steps = 0;
   const tell: Tell = (event) => {
     if (event.kind !== "restored" && event.kind !== "note") problems++;
@@ -99,6 +135,7 @@ export async function restore(
 
   using _lock = await env.spool.lock("restore");
   const sources = await findSources(env, request.from);
+  const digests = await listingDigests(isAll ? sources.usable : []);
   using inventory = await Inventory.load(env, sources, tell);
   const plan = new Plan(inventory.tables);
   const pointTime = await planAll(
@@ -109,10 +146,10 @@ export async function restore(
   env.monitor.expected = plan.amount;
 
   const archive = request.dryRun || plan.typeAt("") === null ? null : await attach(env, sources);
-  const isNewVolume = paths.includes("") && to === "" &&
+  const isNewVolume = isAll &&
     await archive?.home.get("partial") === true;
   const pardon = archive && new Pardon(archive, inventory.packs, plan.packs);
-  const workshop = archive && await prepare(archive, inventory, plan, pardon!, isNewVolume);
+  const workshop = archive && await prepare(archive, inventory, plan, pardon!, isAll);
   const builder = new Builder(env, {
     plan,
     packs: inventory.packs,
@@ -132,7 +169,10 @@ export async function restore(
       "not all targets were read: nothing is reclaimed until `restore --all` has read " +
       "all that the configuration names";
     tell({ kind: "note", path: null, message });
-  } else if (isNewVolume && !isIncomplete) await archive?.home.set("partial", false);
+  } else if (archive !== null && isAll && !isIncomplete) {
+    await noteRestored(archive.home, digests);
+    if (isNewVolume) await archive.home.set("partial", false);
+  }
   await archive?.volume.sync();
   const needsAdopt = (await foreignSources(env, sources)).length > 0;
   return { pointTime, ...builder.counts, problems, needsAdopt };

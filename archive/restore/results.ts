@@ -48,8 +48,10 @@ export interface RestoreResult {
   /** Names of any type that were made, and the size of their files. */
   readonly restored: number;
   readonly bytes: number;
-  /** Names that were asked for and there already. */
+  /** Names that were asked for and there already, with the same contents by their checksums. */
   readonly present: number;
+  /** Files that are there and seem the same, but have no checksum to be compared with. */
+  readonly uncompared: number;
   /** Unless it is 0, the command fails. */
   readonly problems: number;
   /** The targets are another volume's, and are only read until `adopt`. */
@@ -73,6 +75,8 @@ export interface Version {
 
 export interface Adoption {
   readonly archive: string;
+  /** The archive may have files that the volume lacks. Nothing is reclaimed until `restore --all`. */
+  readonly needsRestore: boolean;
   readonly targets: readonly {
     readonly name: string;
     /** `owned`: it was this volume's already. If one has `failed`, so does the command. */

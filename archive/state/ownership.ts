@@ -15,6 +15,7 @@ import { isTargetFailure, TargetError } from "../base/errors.ts";
 import type { Target } from "../base/target.ts";
 import { type Archive, Home, PREFIX, setRootOnly } from "./home.ts";
 import { changeOne, describeOne } from "./inodes.ts";
+import { LastStored, NO_PACK } from "./last_stored.ts";
 import { PackRecords } from "./pack_records.ts";
 
 /** To store a point. Each is an attribute of its own, so that two processes lose none. */
@@ -135,6 +136,19 @@ export async function beginPoint(archive: Archive, target: Target, point: string
   return nr;
 }
 
+/** Whether nobody else has written to a target whose newest label is damaged or missing. */
+export async function hasWrittenLast(
+  archive: Archive,
+  target: Target,
+  { label, isDamaged }: Labelling,
+): Promise<boolean> {
+  const id = await archive.home.get<string>(`target.${target.name}`);
+  if (id === null || label !== null && !isDamaged) return false;
+  if (await archive.home.get(`claim.${id}`) === null) return false;
+  return await requireOwnPoints(archive, target, id)
+    .then(() => true, (e) => e instanceof TargetError ? false : Promise.reject(e));
+}
+
 /** Makes the target this volume's, whoever had it. Returns its id. */
 export async function claim(archive: Archive, target: Target, found: Labelling): Promise<string> {
   const { home, volume, random } = archive, id = found.label?.target ?? newId(random);
@@ -145,6 +159,7 @@ export async function claim(archive: Archive, target: Target, found: Labelling):
   await forget(archive, await attemptsOn(archive, id));
   await home.set(`begun.${id}.${last}.${INHERITED}`, archive.clock.now());
   await home.set(`target.${target.name}`, id);
+  await new LastStored(archive, target, id).set(found.label === null ? NO_PACK : null);
   await volume.sync();
   await LABELS.store(target, found.nr + 1, label);
   return id;

@@ -10,6 +10,8 @@
 import { ENOENT } from "../../format/errno.ts";
 import { errnoOf, FsError } from "../../fs/io/errors.ts";
 import type { InodeChange, InodeInfo, Volume } from "../../fs/live/volume.ts";
+import { NotUnderstoodError } from "../base/errors.ts";
+import { parseJson } from "../base/json.ts";
 import type { PackHead } from "../pack/manifest.ts";
 import { ensureRecordFile, type Home, PREFIX, PRIVATE_DIRECTORY } from "./home.ts";
 import { changeAll, changeOne, ensure } from "./inodes.ts";
@@ -55,17 +57,24 @@ const LEAN = `${PREFIX}lean`;
 const UNREAD = `${PREFIX}unread.`;
 const QUEUED = INCOMPLETE.entry(0);
 
+function parsed<T>(ino: number, text: string): T {
+  const value = parseJson<T>(text, (value) => typeof value === "object");
+  if (value !== null) return value;
+  const what = `the record of a pack (inode ${ino}) cannot be understood`;
+  throw new NotUnderstoodError(`${what}: it needs a newer scoutfs, or is damaged`);
+}
+
 /** Null for an inode that is no record. */
 export function recordOf({ ino, xattrs }: Pick<InodeInfo, "ino" | "xattrs">): PackRecord | null {
   const facts = xattrs.get(FACTS), copies = new Map<string, Copy>();
   if (facts === undefined) return null;
   for (const [name, value] of xattrs) {
-    if (name.startsWith(COPY)) copies.set(name.slice(COPY.length), JSON.parse(value));
+    if (name.startsWith(COPY)) copies.set(name.slice(COPY.length), parsed(ino, value));
   }
   const unread = [...xattrs.keys()].flatMap((n) =>
     n.startsWith(UNREAD) ? n.slice(UNREAD.length) : []
   );
-  const history = xattrs.get(HISTORY), record = { ...JSON.parse(facts) as PackFacts, ino, copies };
+  const history = xattrs.get(HISTORY), record = { ...parsed<PackFacts>(ino, facts), ino, copies };
   return {
     ...record,
     ...unread.length > 0 && { unread },

@@ -73,3 +73,5 @@ export const MOVED = new Queue(164);
 export const UNSTAMPED = new Queue(165);
 /** Files that wait for a copy, by a time before their first change that has none. */
 export const CHANGED = new Queue(166);
+/** Files whose online data does not have its checksum, by their data_version. */
+export const DAMAGED = new Queue(167);

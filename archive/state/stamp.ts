@@ -5,7 +5,8 @@
  * Invariants:
  * - A piece is named by its offset, and pieces are set from the last to the first. So whatever
  *   follows a piece is there, after any crash and also when two processes cut a file differently.
- * - The pieces of a version go only when a later version has its stamp.
+ * - The pieces of a version go only when later contents have their stamp.
+ * - "Later" goes by data_seq first: an inode that fsck has made anew counts its versions from 1 again.
  */
 
 import type { InodeChange, InodeInfo, Volume } from "../../fs/live/volume.ts";
@@ -20,12 +21,17 @@ export interface Stamp {
   readonly pieces: readonly Piece[];
 }
 
+/** One attribute of a stamp. */
+export interface StampPiece extends Omit<Stamp, "pieces"> {
+  readonly piece: Piece;
+}
+
 type Xattrs = InodeInfo["xattrs"];
 
 /** The first number of our totals: "ARCH". */
 const TOTALS = 1095910216n;
 const PACK_TAG = `scoutfs.hide.srch.totl.archive.${TOTALS}.`;
-const PIECE_NAME = /^scoutfs\.hide\.archive\.(\d+)(\.\d+)?$/;
+const PIECE_NAME = /^scoutfs\.hide\.archive\.(\d+)(?:\.(\d+))?$/;
 const PIECE_VALUE =
   /^1 (\d+) (\d+) (\d+) ([0-9a-f]{16}) (\d+) (\d+) ([0-9a-f]{64})(?: (\d+) ([0-9a-f]{64}))?$/;
 
@@ -46,38 +52,78 @@ export async function* packsInUse(volume: Volume): AsyncIterable<string> {
 const pieceName = (version: bigint, offset: number): string =>
   offset === 0 ? `${PREFIX}${version}` : `${PREFIX}${version}.${offset}`;
 
-function pieceValue({ dataSeq, size }: Stamp, p: Piece): string {
+function attributeOf({ dataVersion, dataSeq, size, piece: p }: StampPiece): [string, string] {
   const map = p.map === undefined ? "" : ` ${p.map.length} ${p.map.sha256}`;
-  return `1 ${dataSeq} ${size} ${p.bytes} ${p.pack} ${p.at} ${p.length} ${p.sha256}${map}`;
+  const value = `1 ${dataSeq} ${size} ${p.bytes} ${p.pack} ${p.at} ${p.length} ${p.sha256}${map}`;
+  return [pieceName(dataVersion, p.offset), value];
+}
+
+function pieceAt(xattrs: Xattrs, dataVersion: bigint, offset: number): StampPiece | null {
+  const match = PIECE_VALUE.exec(xattrs.get(pieceName(dataVersion, offset)) ?? "");
+  if (match === null) return null;
+  const [, dataSeq, size, bytes, pack, at, length, sha256, mapLength, mapSum] = match;
+  const dense = { offset, bytes: +bytes, pack, at: +at, length: +length, sha256 };
+  const piece = mapSum ? { ...dense, map: { length: +mapLength, sha256: mapSum } } : dense;
+  return { dataVersion, dataSeq: +dataSeq, size: +size, piece };
+}
+
+/** Undefined for an attribute that is no piece; null for a piece that cannot be understood. */
+function pieceNamed(xattrs: Xattrs, name: string): StampPiece | null | undefined {
+  const match = PIECE_NAME.exec(name);
+  return match === null ? undefined : pieceAt(xattrs, BigInt(match[1]), +(match[2] ?? 0));
 }
 
 function stampOfVersion(xattrs: Xattrs, dataVersion: bigint): Stamp | null {
   const pieces: Piece[] = [];
-  for (let offset = 0;;) {
-    const match = PIECE_VALUE.exec(xattrs.get(pieceName(dataVersion, offset)) ?? "");
-    if (match === null) return null;
-    const [, dataSeq, size, bytes, pack, at, length, sha256, mapLength, mapSum] = match;
-    const piece = { offset, bytes: +bytes, pack, at: +at, length: +length, sha256 };
-    pieces.push(mapSum ? { ...piece, map: { length: +mapLength, sha256: mapSum } } : piece);
-    offset += piece.bytes;
-    if (offset === +size) return { dataVersion, dataSeq: +dataSeq, size: offset, pieces };
-    if (piece.bytes === 0) return null;
+  for (let offset = 0, size: number | undefined;;) {
+    const found = pieceAt(xattrs, dataVersion, offset);
+    if (found === null || found.size !== (size ??= found.size)) return null;
+    pieces.push(found.piece);
+    offset += found.piece.bytes;
+    if (offset === size) return { dataVersion, dataSeq: found.dataSeq, size, pieces };
+    if (found.piece.bytes === 0) return null;
   }
 }
 
-/** The stamp of the contents that were copied last, which need not be the present ones. */
-export function newestStamp(xattrs: Xattrs): Stamp | null {
-  let newest: Stamp | null = null;
+/** The stamps that have all of their pieces. */
+function wholeStamps(xattrs: Xattrs): Stamp[] {
+  const stamps: Stamp[] = [];
   for (const name of xattrs.keys()) {
     const match = PIECE_NAME.exec(name);
-    if (match === null || match[2] !== undefined) continue;
-    const version = BigInt(match[1]);
-    if (newest === null || version > newest.dataVersion) {
-      newest = stampOfVersion(xattrs, version) ?? newest;
-    }
+    const stamp = match && match[2] === undefined ? stampOfVersion(xattrs, BigInt(match[1])) : null;
+    if (stamp !== null) stamps.push(stamp);
   }
-  return newest;
+  return stamps;
 }
+
+type Age = Pick<Stamp, "dataSeq" | "dataVersion">;
+
+const isLater = (a: Age, b: Age): boolean =>
+  a.dataSeq === b.dataSeq ? a.dataVersion > b.dataVersion : a.dataSeq > b.dataSeq;
+
+/** The stamp of the contents that were copied last, which need not be the present ones. */
+export const newestStamp = (xattrs: Xattrs): Stamp | null =>
+  wholeStamps(xattrs).reduce<Stamp | null>((a, b) => a === null || isLater(b, a) ? b : a, null);
+
+/** The pieces of all stamps on a file, also of those that have lost some. Each keeps its pack. */
+export function stampedPieces(xattrs: Xattrs): StampPiece[] {
+  const stamps = wholeStamps(xattrs);
+  const all = stamps.flatMap(({ pieces, ...stamp }) =>
+    pieces.map((piece) => ({ ...stamp, piece }))
+  );
+  for (const name of xattrs.keys()) {
+    const version = PIECE_NAME.exec(name)?.[1];
+    // Beside a whole stamp, other pieces of its version are left from a copy that was cut otherwise.
+    if (version === undefined || stamps.some((s) => s.dataVersion === BigInt(version))) continue;
+    const found = pieceNamed(xattrs, name);
+    if (found) all.push(found);
+  }
+  return all;
+}
+
+/** The name of an attribute that is a piece of a stamp and cannot be understood, if there is one. */
+export const unknownPiece = (xattrs: Xattrs): string | undefined =>
+  xattrs.keys().find((name) => pieceNamed(xattrs, name) === null);
 
 type Stamped = Pick<InodeInfo, "xattrs" | "dataVersion" | "dataSeq" | "size">;
 
@@ -85,6 +131,16 @@ type Stamped = Pick<InodeInfo, "xattrs" | "dataVersion" | "dataSeq" | "size">;
 export function currentStamp(file: Stamped): Stamp | null {
   const stamp = stampOfVersion(file.xattrs, file.dataVersion);
   return stamp?.size === file.size ? stamp : null;
+}
+
+/**
+ * As `currentStamp`, but null for an online file that has to be compared with it first. Its data_seq
+ * has moved: it was truncated to the size that it had, or its version number has come a second time.
+ */
+export function trustedStamp(file: InodeInfo): Stamp | null {
+  const stamp = currentStamp(file);
+  const isTrusted = stamp?.dataSeq === file.dataSeq || file.size === 0 || file.offlineBlocks > 0;
+  return isTrusted ? stamp : null;
 }
 
 /**
@@ -98,39 +154,52 @@ export function stampForStaging(file: Stamped): Stamp | null {
   return stamp?.dataSeq === file.dataSeq && stamp.size <= file.size ? stamp : null;
 }
 
-/** What gives a file the stamp; `had`: the names of its attributes. */
-export function stamping(
-  stamp: Stamp,
-  had: readonly string[],
-): Required<Pick<InodeChange, "set" | "remove">> {
-  const tags = new Map<string, number>(), { dataVersion } = stamp;
-  for (const { pack, length } of stamp.pieces) {
+type XattrChanges = Required<Pick<InodeChange, "set" | "remove">>;
+
+function tagsOf(pieces: readonly Piece[]): Map<string, string> {
+  const tags = new Map<string, string>();
+  for (const { pack, length } of pieces) {
     const tag = packTag(pack);
-    tags.set(tag, (tags.get(tag) ?? 0) + length);
+    tags.set(tag, `${+(tags.get(tag) ?? 0) + length}`);
   }
-  const set: [string, string][] = [];
-  for (const [tag, bytes] of tags) set.push([tag, `${bytes}`]);
-  for (const piece of stamp.pieces.toReversed()) {
-    set.push([pieceName(dataVersion, piece.offset), pieceValue(stamp, piece)]);
-  }
+  return tags;
+}
+
+/** The names of a file's attributes, without the stamps and tags of contents later than its own. */
+export function replaceableNames(file: Stamped): string[] {
+  const later = stampedPieces(file.xattrs).filter((stamp) => isLater(stamp, file));
+  const kept = new Set(later.flatMap((one) => [attributeOf(one)[0], packTag(one.piece.pack)]));
+  return [...file.xattrs.keys()].filter((name) => !kept.has(name));
+}
+
+/** Returns the changes that install `stamp`, and drop the other stamps among `replaceableNames`. */
+export function stamping({ pieces, ...stamp }: Stamp, had: readonly string[]): XattrChanges {
+  const tags = tagsOf(pieces), version = `${stamp.dataVersion}`;
   const isOutdated = (name: string) =>
     name.startsWith(PACK_TAG)
       ? !tags.has(name)
-      : BigInt(PIECE_NAME.exec(name)?.[1] ?? dataVersion) < dataVersion;
-  return { set, remove: had.filter(isOutdated) };
+      : (PIECE_NAME.exec(name)?.[1] ?? version) !== version;
+  return {
+    set: [...tags, ...pieces.toReversed().map((piece) => attributeOf({ ...stamp, piece }))],
+    remove: had.filter(isOutdated),
+  };
 }
 
-/** What moves pieces of a stamp to other places, each by itself. `stamp` has them already. */
+/** Returns the changes that move a file's pieces out of the pack `from`, as far as `movedTo` knows them. */
 export function restamping(
-  stamp: Stamp,
-  moved: readonly Piece[],
+  all: readonly StampPiece[],
   from: string,
-): Required<Pick<InodeChange, "set" | "remove">> {
-  const names = new Set(
-    moved.flatMap((p) => [packTag(p.pack), pieceName(stamp.dataVersion, p.offset)]),
-  );
+  movedTo: (piece: Piece) => Piece | undefined,
+): XattrChanges {
+  const after = all.map((one) => {
+    const piece = one.piece.pack === from ? movedTo(one.piece) : undefined;
+    return piece === undefined ? one : { ...one, piece };
+  });
+  const moved = after.filter((one, i) => one !== all[i]);
+  const tags = tagsOf(after.map(({ piece }) => piece));
+  const changed = new Set(moved.map(({ piece }) => packTag(piece.pack)));
   return {
-    set: stamping(stamp, []).set.filter(([name]) => names.has(name)),
-    remove: stamp.pieces.some(({ pack }) => pack === from) ? [] : [packTag(from)],
+    set: [...[...tags].filter(([name]) => changed.has(name)), ...moved.map(attributeOf)],
+    remove: tags.has(packTag(from)) ? [] : [packTag(from)],
   };
 }

@@ -80,12 +80,13 @@ export async function restorePaths(
     report.result({ ...event, ...path && jsonText("path", path) }, ...lines);
     warn(event);
   });
-  const { restored: files, bytes, present, problems, pointTime } = result;
+  const { restored: files, bytes, present, uncompared, problems, pointTime } = result;
   const parts = [
     `${dryRun ? "would restore" : "restored"} ${amountText({ files, bytes }, "path")}`,
   ];
   if (pointTime !== null) parts[0] += ` as of ${timeText(pointTime)}`;
   if (present > 0) parts.push(`${present} already there`);
+  if (uncompared > 0) parts.push(`${uncompared} there but not compared`);
   if (problems > 0) parts.push(counted(problems, "problem"));
   report.result({ kind: "summary", at: at ?? null, ...result }, parts.join(", "));
   if (result.needsAdopt && !dryRun) {
@@ -103,4 +104,9 @@ export async function adoptTargets(report: Report, { dryRun = false }: DryRun): 
     if (outcome === "failed") report.problem(message);
     else report.result(null, message);
   }
+  if (!adoption.needsRestore) return;
+  report.note(
+    "warning: the archive may have files that this volume lacks, and nothing is reclaimed until " +
+      "`scoutfs archive restore --all` has brought them back",
+  );
 }

@@ -23,6 +23,8 @@ const ago = (time: number): string => `${durationText(Date.now() - time)} ago`;
 const spaceText = ({ total, free }: ArchiveStatus["space"]): string =>
   `${free === 0 ? 100 : Math.round(100 * (1 - free / total))}% of ${formatSize(total, " ")} used`;
 
+const STATES = { current: "ok", "went back": "has lost packs", unknown: "not checked yet" };
+
 function mediumRow({ barcode, packs, bytes, badPacks, ...read }: MediumStatus): string[] {
   const bad = badPacks > 0 ? `, ${badPacks} bad` : "";
   const times = `last read ${ago(read.lastRead)}, the longest unread ${ago(read.allReadSince)}`;
@@ -40,8 +42,11 @@ function rowsOf(env: HostEnv, status: ArchiveStatus): string[][] {
     ...agentRows(status.agents),
     ["data device", spaceText(status.space)],
     ["metadata device", spaceText(status.metaSpace)],
-    ...status.targets.flatMap(({ name, problem, host }) => [
-      [`target ${name}`, problem ? "failing" : host ? `see on ${host}` : "ok"],
+    ...status.targets.flatMap(({ name, problem, host, state }) => [
+      [
+        `target ${name}`,
+        problem ? "failing" : host ? `see on ${host}` : STATES[state ?? "current"],
+      ],
       ...status.media.filter(({ target }) => target === name).map(mediumRow),
     ]),
     ["backlog", `${backlog.isPartial ? "at least " : ""}${amountText(backlog)}${oldest}`],
@@ -66,6 +71,8 @@ function rowsOf(env: HostEnv, status: ArchiveStatus): string[][] {
       `${offline.isPartial ? "at least " : ""}${counted(offline.withoutCopy, "offline file")}`,
     ],
     ...offline.named.map((path) => ["", shownPath(env, path)]),
+    ["damaged", counted(status.damaged.files, "online file")],
+    ...status.damaged.named.map((path) => ["", shownPath(env, path)]),
     ["stage requests", counted(status.stageRequests, "file")],
     ["waiters", counted(waiters.length, "file")],
     ...waiters.map((path) => ["", shownPath(env, path)]),
@@ -85,10 +92,21 @@ function printArchive(report: Report, env: HostEnv, status: ArchiveStatus): void
     named: status.endangered.named.map((file) => ({ ...file, ...named(file.path) })),
   };
   const offline = { ...status.offline, named: status.offline.named.map(named) };
+  const damaged = { ...status.damaged, named: status.damaged.named.map(named) };
   const waiters = status.waiters.map(named), { level, reasons } = verdictOf(status);
   const problems = reasons.map(({ text }) => text);
   report.result(
-    { ...status, failures, endangered, offline, waiters, health: level, problems, reasons },
+    {
+      ...status,
+      failures,
+      endangered,
+      offline,
+      damaged,
+      waiters,
+      health: level,
+      problems,
+      reasons,
+    },
     ...lines,
   );
   if (status.clockProblem !== null) report.note(`warning: ${status.clockProblem}`);

@@ -2,16 +2,67 @@
 
 import { SIZE_ONLY } from "../../archive/reclaim/mend.ts";
 import { verify } from "../../archive/reclaim/verify.ts";
-import { openArchive } from "../../archive/state/home.ts";
-import { envOf } from "./env.ts";
+import { type FileFinding, verifyOnline } from "../../archive/reclaim/verify_online.ts";
+import { REPAIR_ADVICE } from "../../archive/state/damage.ts";
+import { type Archive, openArchive } from "../../archive/state/home.ts";
+import { ROOT_INO } from "../../format/constants.ts";
+import { jsonText } from "../../format/text.ts";
+import { envOf, type HostEnv } from "./env.ts";
+import { namedInodes, shownPath } from "./paths.ts";
 import type { DryRun, Report } from "./report.ts";
 
-export async function verifyAll(report: Report, { dryRun = false }: DryRun): Promise<void> {
+interface VerifyOptions extends DryRun {
+  readonly online?: boolean;
+  readonly repair?: boolean;
+}
+
+const countsText = (counts: Map<string, number>): string =>
+  [...counts].map(([result, n]) => `${n} ${result}`).join(", ");
+
+function printFile(report: Report, env: HostEnv, finding: FileFinding): void {
+  const { ino, result, reason, isFailure } = finding;
+  const path = finding.path === `inode ${ino}` ? finding.path : shownPath(env, finding.path);
+  const aside = finding.aside?.map((path) => shownPath(env, path));
+  const kept = aside === undefined ? "" : `; the damaged bytes are in ${aside.join(", ")}`;
+  const line = `${path}: ${result}: ${reason}${kept}`;
+  report.result(
+    { ...finding, ...jsonText("path", path), aside },
+    ...result === "repaired" ? [line] : [],
+  );
+  if (result === "damaged" || isFailure) report.problem(line);
+}
+
+export async function verifyPaths(
+  report: Report,
+  paths: readonly string[],
+  { online = false, repair = false, dryRun = false }: VerifyOptions,
+): Promise<void> {
   await using env = await envOf(report);
+  const archive = await openArchive(env);
+  const roots = paths.length === 0 ? undefined : await namedInodes(report, env, paths, true);
+  if (roots?.length === 0) return;
+  if (!online) return await verifyCopies(report, env, archive, { roots, dryRun });
+  const counts = new Map([["good", 0]]);
+  report.showProgress("compared");
+  await verifyOnline(archive, roots ?? [ROOT_INO], { repair, dryRun }, (finding) => {
+    counts.set(finding.result, (counts.get(finding.result) ?? 0) + 1);
+    printFile(report, env, finding);
+  });
+  if (counts.has("damaged") && !repair) report.note(REPAIR_ADVICE);
+  report.result(null, `online files: ${countsText(counts)}`);
+}
+
+async function verifyCopies(
+  report: Report,
+  env: HostEnv,
+  archive: Archive,
+  options: { roots: readonly number[] | undefined; dryRun: boolean },
+): Promise<void> {
+  const tellFile = (finding: FileFinding) => printFile(report, env, finding);
   const counts = new Map([["good", 0]]), lastReasons = new Map<string, string | null>();
   let sizeOnly = 0;
   report.showProgress("verified");
-  await verify(await openArchive(env), { dryRun }, (finding) => {
+  await verify(archive, { ...options, tellFile }, (finding) => {
     const { pack, target, result, reason } = finding;
     const line = `${pack === "catalog" ? pack : `pack ${pack}`} on ${target}: ${result}: ${reason}`;
     if (reason === SIZE_ONLY) sizeOnly++;
@@ -24,5 +75,5 @@ export async function verifyAll(report: Report, { dryRun = false }: DryRun): Pro
     lastReasons.set(target, result === "unchecked" ? reason : null);
   });
   if (sizeOnly > 0) report.note(`copies that have become cold, checked by size only: ${sizeOnly}`);
-  report.result(null, `copies: ${[...counts].map(([result, n]) => `${n} ${result}`).join(", ")}`);
+  report.result(null, `copies: ${countsText(counts)}`);
 }

@@ -125,6 +125,8 @@ export interface VolumeFile extends AsyncDisposable {
     from: ScratchFile,
     fromOffset: number,
   ): Promise<void>;
+  /** Releases whole blocks. Stores to mappings are dropped: ask for the `version` first. */
+  release(dataVersion: bigint, range: Range): Promise<void>;
   /** Turns offline blocks into holes. EPERM under retention, EINVAL for blocks that have space. */
   punch(dataVersion: bigint, range: Range): Promise<void>;
 }

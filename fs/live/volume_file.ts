@@ -116,6 +116,10 @@ export class MountedFile implements VolumeFile {
     if ((await this.offlineRanges(range)).length > 0) throw refusal(EINVAL, "data is missing");
   }
 
+  async release(dataVersion: bigint, range: Range): Promise<void> {
+    await (await this.#writable()).release({ dataVersion, ...range });
+  }
+
   async punch(dataVersion: bigint, range: Range): Promise<void> {
     await (await this.#writable()).punchOffline({ dataVersion, ...range });
   }

@@ -1,6 +1,7 @@
 /** The invariants of the archive's cycle (docs/architecture.md), each against what would break it. */
 
 import assert from "node:assert/strict";
+import { contentsOf } from "../../../archive/pack/editions.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { runOnce } from "../../../archive/agent/agent.ts";
 import { releaseFiles, stageFiles } from "../../../archive/agent/commands.ts";
@@ -131,11 +132,13 @@ Deno.test("5: at no step of a new copy is a file without a whole stamp", async (
   rig.disk.write(f.ino, 0, rig.bytes(9));
   await rig.once();
   assert.ok(!rig.disk.get(f.ino).xattrs.has("scoutfs.hide.archive.1"));
-  // The same version once more, cut differently.
+  // The same version once more. It keeps its pieces, whatever the size of packs is now.
+  const old = f.stamp()!.pieces;
   for (const key of rig.places.a.packs()) rig.places.a.spoil(key);
   rig.set({ packBytes: 12_288 });
   await rig.verify();
-  assert.equal(f.stamp()!.pieces.length, 5);
+  assert.deepEqual(f.stamp()!.pieces.map(contentsOf), old.map(contentsOf));
+  assert.ok(f.stamp()!.pieces.every(({ pack }, i) => pack !== old[i].pack));
 });
 
 for (const size of [5000, LARGE + 1]) {

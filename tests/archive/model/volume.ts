@@ -104,6 +104,13 @@ function fileOf(disk: ModelDisk, call: Call, ino: number): VolumeFile {
         if (!isWhole || offlineIn(range).length < wanted.length) throw errnoError(EINVAL);
         wanted.forEach((nr, i) => blocks.set(nr, source.get(fromOffset / BLOCK + i)!));
       }),
+    release: (version, range) =>
+      call("release", () => {
+        const { blocks } = ofVersion(disk, ino, version);
+        for (const nr of blocksIn(range)) {
+          if (blocks.has(nr)) disk.edit(ino).blocks.set(nr, OFFLINE);
+        }
+      }),
     punch: (version, range) =>
       call("punch", () => {
         if (ofVersion(disk, ino, version).retention) throw errnoError(EPERM);

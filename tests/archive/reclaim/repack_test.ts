@@ -141,6 +141,7 @@ Deno.test("a stamp of an edition that is gone is mended: an old keeper's, a snap
   assert.ok(!y.has(pack));
   y.disk = snapshot;
   await adopt(y.env());
+  assert.deepEqual(await y.restore(), []);
   // So long that no kept point tells of the new edition.
   for (let i = 0; i < 3; i++) await y.point().then(() => y.now += 5 * DAY_MS);
   await y.days(GRACE + 2);

@@ -212,7 +212,7 @@ Deno.test("a snapshot that adopts gives inode numbers to other files", async () 
   assert.equal(s.put("ours", "ours"), ino);
   await s.run();
   s.lose();
-  assert.deepEqual([await s.restore(), await s.texts()], [[], { ours: "ours" }]);
+  assert.deepEqual([await s.restore(), await s.texts()], [[], { ours: "ours", theirs: "theirs" }]);
 });
 
 Deno.test("nothing goes through a link, into the archive's directory or to a stranger", async () => {

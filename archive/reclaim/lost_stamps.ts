@@ -1,0 +1,82 @@
+/**
+ * Gives offline files their stamps back, from the catalog and the manifests. `fsck -y` can take a
+ * stamp with a damaged block; its file could then not be read, and in time its pack would be reclaimed.
+ *
+ * Invariant: a stamp is made current only for the very version that the file has. If the archive knows
+ * only earlier contents, their stamp keeps their pack for a restore, and is never staged.
+ */
+
+import { ENOENT } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import type { InodeInfo } from "../../fs/live/volume.ts";
+import { batchesOf } from "../catalog/inode_set.ts";
+import { inodeRecord } from "../catalog/record.ts";
+import { type Subject, subjectsOf } from "../data/survey.ts";
+import { Inventory } from "../restore/inventory.ts";
+import { findSources } from "../restore/sources.ts";
+import type { Archive } from "../state/home.ts";
+import { changeAll, millisecondsOf } from "../state/inodes.ts";
+import { newestStamp, type Stamp, stampForStaging, stamping } from "../state/stamp.ts";
+
+const BATCH = 1024;
+
+export const lacksStamp = (info: InodeInfo): boolean =>
+  info.offlineBlocks > 0 && stampForStaging(info) === null;
+
+/** Null if the archive has nothing of the file that its attributes do not name already. */
+async function findStamp(
+  inventory: Inventory,
+  era: number,
+  info: InodeInfo,
+): Promise<Stamp | null> {
+  const record = inodeRecord(info);
+  const { record: { version, size }, pieces, wanted } = await inventory.itemOf(
+    era,
+    record,
+    () => false,
+  );
+  if (!pieces?.length) return null;
+  const stamp = { dataVersion: BigInt(version), size, pieces };
+  if (wanted !== undefined) return newestStamp(info.xattrs) ? null : { ...stamp, dataSeq: 0 };
+  // An inode that fsck has made anew has a version that says nothing of its contents.
+  const isSameInode = inventory.history.recordsOf(era, info.ino)
+    .every(({ crtime }) => `${crtime}` === `${record.crtime}`);
+  return isSameInode ? { ...stamp, dataSeq: info.dataSeq } : null;
+}
+
+/**
+ * Looks at the inodes, and loads the catalog if some lack their stamp. Returns those, each with the
+ * stamp that it got or would get.
+ */
+export async function restoreLostStamps(
+  archive: Archive,
+  inos: Iterable<number>,
+  { dryRun }: { dryRun: boolean },
+): Promise<{ file: Subject; stamp: Stamp | null }[]> {
+  const { volume, home } = archive, files: Subject[] = [];
+  for (const batch of batchesOf(inos, BATCH)) {
+    const infos = (await volume.describe(batch)).flatMap((info) => {
+      if (info instanceof FsError && info.errno !== ENOENT) throw info;
+      return !(info instanceof FsError) && lacksStamp(info) ? [info] : [];
+    });
+    const found = infos.length === 0 ? [] : (await subjectsOf(archive, infos)).files;
+    // A restore builds its files in the archive's own directory, and stamps them there.
+    files.push(...found.filter(({ paths, verdict }) => paths.length > 0 || verdict === null));
+  }
+  if (files.length === 0) return [];
+  using inventory = await Inventory.load(archive, await findSources(archive), () => {});
+  const written = files.reduce(
+    (time, { info }) => Math.min(time, millisecondsOf(info.mtime), millisecondsOf(info.ctime)),
+    Infinity,
+  );
+  // No pack that a point had on record before then can have these versions.
+  await inventory.packed.load(inventory.history.points.findLast((p) => p.time < written)?.nr ?? 0);
+  const era = (await home.get<number>("era"))!, results = [];
+  for (const file of files) {
+    const { info } = file, stamp = await findStamp(inventory, era, info);
+    results.push({ file, stamp });
+    if (stamp === null || dryRun) continue;
+    await changeAll(volume, [{ ino: info.ino, ...stamping(stamp, []) }]);
+  }
+  return results;
+}

@@ -1,0 +1,150 @@
+/**
+ * Makes the volume's records of packs agree with what the targets list. Either side may have gone back
+ * in time or lost a piece, and the targets say what exists.
+ *
+ * It removes nothing from a target, and copies nothing: it queues that for mend.ts and the copier.
+ */
+
+import { FsError } from "../../fs/io/errors.ts";
+import { DamageError, isColdFailure, survivable } from "../base/errors.ts";
+import { nullIfLost } from "../catalog/objects.ts";
+import { Copies } from "../data/copies.ts";
+import type { Agent } from "../data/destinations.ts";
+import { listingGap } from "../data/listing.ts";
+import { latestFirst } from "../pack/editions.ts";
+import { packOfKey } from "../pack/manifest.ts";
+import { Condemned } from "../state/condemned.ts";
+import { LastStored, NO_PACK } from "../state/last_stored.ts";
+import { requireOwned } from "../state/ownership.ts";
+import { type Copy, type PackRecord, storedAt } from "../state/pack_records.ts";
+import { packsInUse } from "../state/stamp.ts";
+import { queueFilesOf } from "./mend.ts";
+import { filesIn } from "./needs.ts";
+import { restamp } from "./repack.ts";
+import { Stock, type Stocked } from "./stock.ts";
+
+/** The targets that are this volume's, answer, and list all that they have. */
+export async function listableTargets(agent: Agent): Promise<string[]> {
+  const names: string[] = [];
+  for (const [name, target] of agent.targets) {
+    if (await requireOwned(agent, name).catch(survivable) instanceof FsError) continue;
+    if (await listingGap(target) === null) names.push(name);
+  }
+  return names;
+}
+
+/** Marks the recorded copies of the pack as bad that their target does not have. Returns how many. */
+export async function markMissing(stock: Stock, pack: Stocked): Promise<number> {
+  const { copies } = stock;
+  const isMissing = (name: string, record: PackRecord | null) =>
+    copies.isVerified(name, record) &&
+    !pack.locations.some(({ target, key }) =>
+      target.name === name && key === copies.on(name, record)!.key
+    );
+  let missing = 0;
+  for (const name of stock.listed.filter((name) => isMissing(name, pack.record))) {
+    // It may have been reclaimed, drained or stored anew since it was listed.
+    const record = await copies.records.reread(pack.id);
+    if (!isMissing(name, record)) continue;
+    await stock.requireCopy(pack.record = record, name, false).catch((e: unknown) => {
+      if (!(e instanceof DamageError)) throw e;
+      missing++;
+    });
+  }
+  return missing;
+}
+
+/** The copies of a pack without a record are then read, and recorded, by mend.ts. */
+async function addRecord(stock: Stock, pack: Stocked): Promise<void> {
+  const { records } = stock.copies;
+  pack.record ??= await records.reread(pack.id) ?? await records.add(await stock.learnFacts(pack));
+  pack.facts = pack.record;
+}
+
+/** Moves the files of a pack that was repacked and removed to its latest edition. False if it has none. */
+async function followEdition(stock: Stock, pack: Stocked): Promise<boolean> {
+  const editions: Stocked[] = [];
+  for (const other of stock.editionsOf(pack.id).filter(({ locations }) => locations.length > 0)) {
+    const facts = other.facts ?? await stock.learnFacts(other).catch(nullIfLost);
+    if (facts?.repacked && latestFirst(facts, pack.facts ?? pack) < 0) editions.push(other);
+  }
+  const [latest] = editions.sort((a, b) => latestFirst(a.facts!, b.facts!));
+  if (latest === undefined) return false;
+  await addRecord(stock, latest);
+  await restamp(stock, [pack.id], latest);
+  for await (const _ of filesIn(stock.agent.volume, pack.id)) return false;
+  if (pack.record !== null) await stock.copies.records.remove(pack.record);
+  pack.record = null;
+  return true;
+}
+
+async function reconcilePack(stock: Stock, pack: Stocked, isInUse: boolean): Promise<void> {
+  const isNowhere = stock.listed.length === stock.agent.targets.size && pack.locations.length === 0;
+  // A pack that is newer than the listing has its record by now.
+  if (pack.record === null && (!isInUse || await stock.copies.records.reread(pack.id))) return;
+  if (isNowhere && await followEdition(stock, pack)) return;
+  if (pack.record !== null) return void await markMissing(stock, pack);
+  const isRecorded = pack.locations.length > 0 &&
+    await addRecord(stock, pack).catch(nullIfLost) !== null;
+  if (!isRecorded) await queueFilesOf(stock.agent, pack.id);
+}
+
+/** `inUse`: the packs that files name. Returns the packs that could not be looked at, with the reason. */
+export async function reconcile(
+  stock: Stock,
+  inUse: ReadonlySet<string>,
+): Promise<Map<string, FsError>> {
+  const { agent } = stock, failures = new Map<string, FsError>();
+  const removing = new Set((await new Condemned(agent).list("removing")).map(({ id }) => id));
+  for (const id of inUse) stock.get(id);
+  for (const pack of stock.all().filter(({ id }) => !removing.has(id))) {
+    agent.signal.throwIfAborted();
+    await reconcilePack(stock, pack, inUse.has(pack.id))
+      .catch((e) => failures.set(pack.id, survivable(e)));
+  }
+  return failures;
+}
+
+/** Has each listed target watched by its newest copy, unless a later one has been stored there since. */
+export async function renewLastStored(stock: Stock, leaving = new Set<string>()): Promise<void> {
+  const { agent, copies } = stock;
+  for (const name of stock.listed) {
+    const last = new LastStored(agent, agent.targets.get(name)!, copies.ids.get(name)!);
+    const key = await last.get();
+    if (key && !leaving.has(packOfKey(key)!) && await last.state() === "current") continue;
+    const newest = stock.all()
+      .filter(({ id, record }) => !leaving.has(id) && copies.isVerified(name, record))
+      .map(({ record }) => copies.on(name, record)!)
+      .reduce<Copy | null>((a, b) => a === null || storedAt(b) > storedAt(a) ? b : a, null);
+    if (key !== (newest?.key ?? NO_PACK)) await last.set(newest?.key ?? NO_PACK);
+  }
+}
+
+/** Compares all records with all targets that can be listed. Throws the first failure at the end. */
+export async function reconcileAll(agent: Agent): Promise<void> {
+  const inUse = new Set(await Array.fromAsync(packsInUse(agent.volume)));
+  const stock = await Stock.take(agent, await Copies.of(agent), await listableTargets(agent));
+  const failures = await reconcile(stock, inUse);
+  // A pack whose manifest is cold stays unknown, however often it is tried.
+  const [failure] = failures.entries().filter(([, e]) => !isColdFailure(e));
+  if (failure) throw new FsError(failure[1].errno, `pack ${failure[0]}: ${failure[1].message}`);
+  await renewLastStored(stock);
+}
+
+/** For the keeper. `ids`: by name, of the targets that were just found to be this volume's. */
+export async function reconcileIfDue(
+  agent: Agent,
+  ids: ReadonlyMap<string, string>,
+): Promise<void> {
+  for (const [name, id] of ids) {
+    const target = agent.targets.get(name)!,
+      state = await new LastStored(agent, target, id).state();
+    if (state === "current" || await listingGap(target) !== null) continue;
+    if (state === "went back") {
+      agent.monitor.log(
+        `warning: target ${name} has lost its newest pack: all others are looked for`,
+      );
+    }
+    return await reconcileAll(agent);
+  }
+}

@@ -1,0 +1,101 @@
+/**
+ * Compares what a restore would make with the inode that has its name.
+ *
+ * Invariant: contents are the same only by their checksums. Online data is read for that; offline data
+ * is what the file's own stamp says, since staging checks it.
+ */
+
+import { S_IFMT } from "../../format/linux.ts";
+import type { InodeInfo, Volume } from "../../fs/live/volume.ts";
+import { firstReadable } from "../base/first_readable.ts";
+import type { InodeRecord } from "../catalog/record.ts";
+import { compareOnline } from "../data/compare.ts";
+import { readRanges } from "../data/fetch.ts";
+import { cheapestFirst } from "../data/listing.ts";
+import { contentsOf } from "../pack/editions.ts";
+import type { Piece } from "../pack/manifest.ts";
+import { REPAIR_ADVICE } from "../state/damage.ts";
+import { isFile } from "../state/inodes.ts";
+import { stampForStaging, trustedStamp } from "../state/stamp.ts";
+import type { Item } from "./inventory.ts";
+import { KnownPacks } from "./known_packs.ts";
+
+export type Likeness =
+  | { readonly is: "same" }
+  /** It seems to be the same by its size, version and time. */
+  | { readonly is: "uncompared"; readonly why: string }
+  | { readonly is: "different"; readonly why: string };
+
+const SAME: Likeness = { is: "same" };
+const different = (what: string): Likeness => (
+  { is: "different", why: `exists with ${what}, and was left as it is` }
+);
+const OTHER_CONTENTS = different("other contents");
+
+/** Of all but the contents of a regular file. */
+export function differenceOf(info: InodeInfo, record: InodeRecord): string | null {
+  const { mode, uid, gid, target = null, rdev = 0 } = record;
+  if ((info.mode ^ mode) & S_IFMT) return "another type";
+  if (info.target !== target || info.rdev !== rdev) return "other contents";
+  if (info.uid !== uid || info.gid !== gid) return "another owner";
+  return info.mode === mode ? null : "other permissions";
+}
+
+function seemsToBe(info: InodeInfo, { size, version, mtime: [sec, nsec] }: InodeRecord): boolean {
+  return info.size === size && `${info.dataVersion}` === version && info.mtime.sec === sec &&
+    info.mtime.nsec === nsec;
+}
+
+const cutOf = ({ offset, bytes, map }: Piece): string => `${offset} ${bytes} ${map?.sha256}`;
+
+async function compareContents(
+  volume: Volume,
+  packs: KnownPacks,
+  info: InodeInfo,
+  { record, pieces }: Item,
+): Promise<Likeness> {
+  const uncompared = (why: string): Likeness =>
+    seemsToBe(info, record) ? { is: "uncompared", why } : OTHER_CONTENTS;
+  if (info.size !== record.size) return OTHER_CONTENTS;
+  if (info.size === 0) return SAME;
+  if (pieces === null) return uncompared("it has no copy");
+  const stamp = info.offlineBlocks > 0 ? stampForStaging(info) : trustedStamp(info);
+  const own = new Map(stamp?.pieces.map((piece) => [cutOf(piece), contentsOf(piece)]));
+  const isOther = (piece: Piece) =>
+    (own.get(cutOf(piece)) ?? contentsOf(piece)) !== contentsOf(piece);
+  if (pieces.some(isOther)) return OTHER_CONTENTS;
+  const readMap = (piece: Piece) =>
+    firstReadable(
+      cheapestFirst(packs.get(piece.pack).locations),
+      ({ target, key }) => readRanges(target, key, piece),
+    );
+  const { damaged, offline, doubt } = await compareOnline(volume, info, pieces, readMap);
+  if (damaged.keys().some((piece) => own.has(cutOf(piece)))) {
+    return { is: "different", why: `exists, but is damaged: ${REPAIR_ADVICE}` };
+  }
+  if (damaged.size > 0) return OTHER_CONTENTS;
+  if (offline.some((piece) => !own.has(cutOf(piece)))) {
+    return uncompared("it is offline, and was copied in other pieces");
+  }
+  return doubt === null ? SAME : uncompared(doubt);
+}
+
+export async function compareExisting(
+  volume: Volume,
+  packs: KnownPacks,
+  info: InodeInfo,
+  item: Item,
+): Promise<Likeness> {
+  if (info.offlineBlocks > 0 && stampForStaging(info) === null) {
+    const advice = "run `scoutfs archive verify` on it, or move it aside and restore it";
+    return { is: "different", why: `exists, but is offline and cannot be read: ${advice}` };
+  }
+  // The file may still have the last contents, which have no copy.
+  const { wanted } = item, isLast = wanted !== undefined && seemsToBe(info, wanted);
+  const compared = isLast ? { record: wanted, pieces: null } : item;
+  const contents = isFile(info) && isFile(compared.record)
+    ? await compareContents(volume, packs, info, compared)
+    : SAME;
+  const difference = differenceOf(info, compared.record);
+  return contents.is === "different" || difference === null ? contents : different(difference);
+}
