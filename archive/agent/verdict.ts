@@ -8,6 +8,7 @@
  * `scoutfs_archive_problem{reason="ID"}`, and of its alert in packaging/alerts.yml.
  */
 
+import { writersRoom } from "../data/release.ts";
 import type { ArchiveStatus } from "./status.ts";
 
 /** By their exit status, as monitoring plugins have it. */
@@ -176,9 +177,8 @@ export const REASONS: readonly Reason[] = [
   {
     id: "data_full",
     level: "warning",
-    // Halfway from the watermark to full, where the keeper releases even what was just staged.
     text: ({ space: { total, free }, settings }) =>
-      free <= (1 - settings.releaseAbove) / 2 * total &&
+      (free === 0 || free < writersRoom(settings.releaseAbove, total)) &&
       `the data device is ${Math.floor(100 * (1 - free / total))}% full`,
   },
   {

@@ -178,8 +178,8 @@ export async function releasableBytes(agent: Agent, enough: number): Promise<num
 }
 
 /** The bytes that staging leaves free: half of what lies above the watermark, at most a tenth. */
-export const writersRoom = ({ policy }: Agent, total: number): number =>
-  Math.min((1 - policy.release.above) / 2, 0.1) * total;
+export const writersRoom = (above: number, total: number): number =>
+  Math.min((1 - above) / 2, 0.1) * total;
 
 /** Keeps to the watermarks. Returns whether the data device is still above the upper one. */
 export async function releasePass(agent: Agent): Promise<boolean> {
@@ -190,7 +190,7 @@ export async function releasePass(agent: Agent): Promise<boolean> {
   // What was just staged stands in the future. It goes only once writers have less than staging left
   // them (room.ts), or it would be fetched again at once.
   const left = total - used;
-  if (left < writersRoom(agent, total) && await releasableBytes(agent, left + 1) > left) {
+  if (left < writersRoom(above, total) && await releasableBytes(agent, left + 1) > left) {
     used -= await releaseOldest(agent, used - above * total, FOREVER);
   }
   return used > above * total;

@@ -74,7 +74,7 @@ async function makeRoom(agent: Agent, bytes: number): Promise<NoRoomError | null
     return new NoRoomError(bytes, refusal.most);
   }
   let { total, free } = await freeSpace(agent);
-  const wanted = writersRoom(agent, total);
+  const wanted = writersRoom(agent.policy.release.above, total);
   if (bytes > total - wanted) return new NoRoomError(bytes, total - wanted, true);
   const lack = bytes + wanted - free;
   const available = lack <= 0 ? free : free + await releasableBytes(agent, lack + spareOf(total));

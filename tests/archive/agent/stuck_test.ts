@@ -59,7 +59,8 @@ for (const cause of ["isMetaFull", "isOverQuota"] as const) {
     rig.set({ settleMs: 5000 });
     await rig.whileRunning(async ({ alerts }) => {
       await rig.sleep(1000);
-      rig.file("in no point yet");
+      // More than a segment, which a point stores before it first writes to the volume.
+      rig.disk.edit(late.ino).xattrs.set("user.long", "x".repeat(MIB));
       rig.disk[cause] = true;
       b.fault = null;
       await rig.sleep(15_000);

@@ -200,6 +200,7 @@ Deno.test("devices, targets, the catalog and the clock are reasons at their limi
   const cases: [Partial<typeof well>, string][] = [
     [{ space: { total: 100, free: 8 } }, "ok"],
     [{ space: { total: 100, free: 7 } }, "warning data_full"],
+    [{ space: { total: 100, free: 11 }, settings: { ...well.settings, releaseAbove: 0.4 } }, "ok"],
     [{ metaSpace: { total: 100, free: 10 } }, "ok"],
     [{ metaSpace: { total: 100, free: 9 } }, "warning metadata_low"],
     [{ targets: [{ name: "a", problem: "away" }] }, "warning target_failing"],
