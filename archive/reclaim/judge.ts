@@ -6,13 +6,7 @@
  */
 
 import type { FsError } from "../../fs/io/errors.ts";
-import {
-  DamageError,
-  isColdFailure,
-  isTargetFailure,
-  NotUnderstoodError,
-  survivable,
-} from "../base/errors.ts";
+import { DamageError, isColdFailure, NotUnderstoodError, survivable } from "../base/errors.ts";
 import { isLost } from "../catalog/objects.ts";
 import { ForeignPackError } from "../data/listing.ts";
 import { contentsOf, latestFirst } from "../pack/editions.ts";
@@ -24,10 +18,8 @@ import type { Stock, Stocked } from "./stock.ts";
 const PACK_OVERHEAD = 4096;
 /** Shares of a pack that are dead: above the first it is repacked, below the second never. */
 const MOSTLY = 0.5, LEAST_GAIN = 0.1;
-/** Times `waste`: so dead a pack is cheap to repack, and doing it early leaves room for a deletion. */
-const CHEAP = 3;
-/** Of `waste`: what new editions may add to the targets, together with the packs in their grace. */
-const ROOM = 0.5;
+/** A new edition adds to a target until the old one is removed: at most this share of the needed data. */
+const REPACK_LIMIT = 0.1;
 
 export interface Dead {
   readonly pack: Stocked;
@@ -67,14 +59,12 @@ export class Judgement {
   /** Worth repacking, once there is room. */
   readonly postponed: Stocked[] = [];
   /** About, in all copies. */
-  neededBytes = 0;
+  #neededBytes = 0;
   readonly #shrinkable: Stocked[] = [];
-  /** Editions beside a later one, also where a pass was interrupted. */
-  readonly #outdated = new Set<Stocked>();
   /** Those of them that are too young to lose an entry, and have bad copies that were replaced. */
   readonly #young = new Set<Stocked>();
-  /** In all copies, of dead packs without facts. */
-  readonly #strayBytes = new Map<Stocked, number>();
+  /** The latest editions that stand beside earlier ones, with those. */
+  readonly #successions = new Map<Stocked, readonly Stocked[]>();
 
   private constructor(
     private readonly stock: Stock,
@@ -123,13 +113,6 @@ export class Judgement {
       }
     } else if (!this.judging.removing.has(pack.id)) await this.#requireOwn(pack);
     this.dead.push({ pack, heir: null, mayBeYoung: named.size === 0 });
-    let bytes = 0;
-    for (const { target, key } of pack.locations) {
-      // Another process may have removed it.
-      bytes += await target.sizeOf(key)
-        .catch((e) => isTargetFailure(e, "missing") ? 0 : Promise.reject(e));
-    }
-    this.#strayBytes.set(pack, bytes);
   }
 
   /** Throws for a pack of another archive or a newer format, and while that cannot be told. */
@@ -155,8 +138,8 @@ export class Judgement {
     }
     const editions = all.filter((pack) => !removing.has(pack.id)), [latest] = editions;
     if (latest === undefined) throw new DamageError("it is needed, but its removal has begun");
-    this.neededBytes += this.#neededIn(latest) * this.stock.namesOf(latest).length;
-    for (const pack of editions.slice(1)) this.#outdated.add(pack);
+    this.#neededBytes += this.#neededIn(latest) * this.stock.namesOf(latest).length;
+    if (editions.length > 1) this.#successions.set(latest, editions.slice(1));
     const unrecorded = editions.filter(({ record }) => record === null);
     if (unrecorded.length > 0) return void this.unrecorded.push(...unrecorded);
     if (all.length === 1 && inUse.every((other) => other === id)) {
@@ -212,65 +195,52 @@ export class Judgement {
     return this.#keysOf(pack) - this.stock.namesOf(pack).length;
   }
 
-  #bytesOf(packs: ReadonlySet<Stocked>): number {
-    return packs.values()
-      .map((pack) => this.#strayBytes.get(pack) ?? (pack.facts?.size ?? 0) * pack.locations.length)
-      .reduce((sum, bytes) => sum + bytes, 0);
-  }
-
   #neededIn({ id, facts }: Stocked): number {
     return Math.min(facts!.size, PACK_OVERHEAD + this.needs.bytesIn(id));
   }
 
   /**
-   * The deadest first, until `waste` is met. Bad copies that were replaced count as dead. What crashes
-   * and bad stores leave must stay for all of `keep`, so other packs make up for it.
-   *
-   * A new edition first adds to a target. So a pass stores only as much as it removes, or a little;
-   * and one pack of any size, unless an old edition stays. Each frees more than it took, so the passes
-   * after a great deletion grow quickly.
+   * Repacks the deadest pack first, until no more than `waste` is dead or `REPACK_LIMIT` is reached.
+   * Bad copies that were replaced count as dead.
    */
   async #chooseRepackings(): Promise<void> {
-    const { stock } = this;
+    const { stock } = this, allowed = stock.agent.policy.reclaim.waste;
     const candidates = this.#shrinkable.map((pack) => {
       const needed = this.#neededIn(pack), held = this.#keysOf(pack) * pack.facts!.size;
       const waste = Math.max(0, held - needed * stock.namesOf(pack).length);
       return { pack, needed, waste, share: waste / held || 0 };
     }).sort((a, b) => b.share - a.share);
-    let left = candidates.reduce((sum, { waste }) => sum + waste, 0);
-    const allowed = stock.agent.policy.reclaim.waste;
-    const deadPacks = (which: (dead: Dead) => boolean) =>
-      new Set(this.dead.filter(which).map(({ pack }) => pack));
-    const due = deadPacks(this.judging.isDue), outdated = this.#outdated.difference(due);
-    const waiting = deadPacks(({ mayBeYoung }) => !mayBeYoung).difference(due).union(outdated);
-    // Else what a pack frees beyond its edition may never add up to another one.
-    const mayOvershoot = due.size > 0 && left > allowed * this.neededBytes;
-    left += this.#bytesOf(deadPacks(({ mayBeYoung }) => mayBeYoung).difference(due));
-    const little = ROOM * allowed * this.neededBytes - this.#bytesOf(waiting);
-    let room = Math.max(little, this.#bytesOf(due)), isFirst = outdated.size === 0;
+    let dead = candidates.reduce((sum, { waste }) => sum + waste, 0), added = this.#addedBytes();
     for (const { pack, needed, waste, share } of candidates) {
-      const isMet = left <= allowed * (left + this.neededBytes);
-      const isCheap = share > Math.min(MOSTLY, CHEAP * allowed);
-      if (share < LEAST_GAIN || isMet && !isCheap || allowed === 1) break;
+      const isMet = dead <= allowed * (dead + this.#neededBytes);
+      if (share < LEAST_GAIN || isMet && share <= MOSTLY || allowed === 1) break;
       if (!this.#mayRepack(pack, needed)) continue;
       const adds = needed * stock.namesOf(pack).length, chosen = this.repackings.length;
-      if (adds > room && !isFirst && !(mayOvershoot && room > 0)) {
-        this.postponed.push(pack);
-        left -= waste;
-        continue;
+      // The first may be of any size, or a large pack would never be repacked.
+      if (added > 0 && added + adds > REPACK_LIMIT * this.#neededBytes) this.postponed.push(pack);
+      else {
+        await this.#attempt(pack, () => this.#measureOrThaw(pack, needed));
+        if (this.repackings.length === chosen) continue;
+        added += adds;
       }
-      await this.#attempt(pack, () =>
-        this.#measure(pack, needed).catch((e) => {
-          if (!isColdFailure(e) || !this.judging.fetchesAll || this.#young.has(pack)) throw e;
-          // Its manifest is cold too. Repacking orders the thaw, and the next pass measures it.
-          this.repackings.push({ editions: [pack], bytes: needed });
-        }));
-      // One whose manifest cannot be read must not take the room of the others for ever.
-      if (this.repackings.length === chosen) continue;
-      left -= waste;
-      room -= adds;
-      isFirst = false;
+      dead -= waste;
     }
+  }
+
+  /** What earlier passes have added by editions whose predecessors stay beyond this pass. */
+  #addedBytes(): number {
+    const leaving = new Set(this.dead.filter(this.judging.isDue).map(({ pack }) => pack));
+    return this.#successions.entries()
+      .filter(([, earlier]) => earlier.some((pack) => !leaving.has(pack)))
+      .reduce((sum, [latest]) => sum + latest.facts!.size * latest.locations.length, 0);
+  }
+
+  #measureOrThaw(pack: Stocked, needed: number): Promise<void> {
+    return this.#measure(pack, needed).catch((e) => {
+      if (!isColdFailure(e) || !this.judging.fetchesAll || this.#young.has(pack)) throw e;
+      // Its manifest is cold too. Repacking orders the thaw, and the next pass measures it.
+      this.repackings.push({ editions: [pack], bytes: needed });
+    });
   }
 
   #mayRepack(pack: Stocked, needed: number): boolean {

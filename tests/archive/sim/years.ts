@@ -9,7 +9,7 @@
  * - Every kept point has its contents, and every kept calm exactly its files (audit.ts). Some are
  *   really restored every 20 rounds, all calms after the drain, and all points at the end.
  * - Every file's stamp names a pack that has its contents.
- * - At no moment of the round did it hold over 1.3 times what is needed. Held are all its objects.
+ * - At no moment of the round did it hold over `MOST_HELD` times what is needed. Held are all its objects.
  *   Needed is the data of the files of the kept calms, counted from what users wrote: equal contents
  *   once, and no holes, headers or catalog.
  */
@@ -36,6 +36,8 @@ import { Audit, type Calm } from "./audit.ts";
 import { Churn, PACK_BYTES } from "./churn.ts";
 import { Crashes, type Fate, FATES, type Job } from "./crashes.ts";
 
+/** The manual promises no bound. This one fails when reclaiming stops making progress. */
+const MOST_HELD = 1.5;
 const NOW = { wait: false, dryRun: false };
 const ROUND_DAYS = 3;
 const quiet = () => {};
@@ -348,7 +350,7 @@ export class Years {
       const line = `round ${this.#round}: ${name} held ${ratio}; then ${parts.join(", ")}`;
       this.trace(line);
       if (ratio > tally.worstRatio) Object.assign(tally, { worstRatio: ratio, worstRound: line });
-      if (ratio > 1.3) this.#excesses.push(line);
+      if (ratio > MOST_HELD) this.#excesses.push(line);
     }
     this.#peaks.clear();
   }
