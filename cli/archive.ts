@@ -94,6 +94,7 @@ function catalogCommands(c: Command, perform: Perform): void {
     .option("--at <time>", 'as it was then: "2026-03-01 14:00", "2h ago"')
     .option("--to <directory>", "a directory of the volume that takes the place of its root")
     .option("--from <target>", "read the catalog from this target only")
+    .option("--thaw", "thaw the cold packs whose files no restore point has; this is billed")
     .option(...DRY_RUN)
     .action((paths, o) => {
       if (!o.all === (paths.length === 0)) throw new UsageError("give either paths or --all");

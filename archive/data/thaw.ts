@@ -22,7 +22,10 @@ const PACKS_AT_ONCE = 8;
  * For `catch`, after all copies of a pack were tried. If `failure` says that they are cold, this
  * orders the thaw of one. It throws "thawing" then, or why no target took the order, or `failure`.
  */
-export async function orderThaw({ targets }: Archive, failure: unknown): Promise<never> {
+export async function orderThaw(
+  { targets }: Pick<Archive, "targets">,
+  failure: unknown,
+): Promise<never> {
   if (!(failure instanceof ColdError)) throw failure;
   const obstacles: TargetError[] = [];
   const inOrder = failure.copies.toSorted((a, b) =>

@@ -91,22 +91,39 @@ export class Inventory implements Disposable {
   readonly packed: PackedFiles;
   readonly #editions: Editions;
 
-  private constructor(readonly tables: Tables, tell: Tell, archive: string, signal: AbortSignal) {
+  private constructor(
+    readonly tables: Tables,
+    tell: Tell,
+    archive: string,
+    env: ArchiveEnv,
+    mayThaw: boolean,
+  ) {
     this.packs = new KnownPacks(tell);
     this.history = new History(tables, this.packs, tell);
-    this.packed = new PackedFiles(tables, this.packs, tell, archive, signal);
+    this.packed = new PackedFiles(tables, this.packs, tell, archive, env, mayThaw);
     this.#editions = new Editions(archive, new SpooledManifests(tables));
   }
 
   /** Of the manifests only those of unrecorded packs: the others are loaded when they matter. */
-  static async load(env: ArchiveEnv, sources: Sources, tell: Tell): Promise<Inventory> {
+  static async load(
+    env: ArchiveEnv,
+    sources: Sources,
+    tell: Tell,
+    { mayThaw = false } = {},
+  ): Promise<Inventory> {
     for (const { message } of sources.unusable) tell({ kind: "note", path: null, message });
     for (let bases = await basesOf(sources);;) {
       using loading = new DisposableStack();
       const held: RestoreEvent[] = [];
       let pass: Tell = (event) => void held.push(event);
       const tables = loading.use(new Tables(env.spool));
-      const inventory = new Inventory(tables, (event) => pass(event), sources.archive, env.signal);
+      const inventory = new Inventory(
+        tables,
+        (event) => pass(event),
+        sources.archive,
+        env,
+        mayThaw,
+      );
       await inventory.history.load(sources, env.signal);
       // Points that were merged meanwhile may have been removed before they were read.
       const before = bases,

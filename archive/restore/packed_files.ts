@@ -4,10 +4,12 @@
  */
 
 import { S_IFREG } from "../../format/linux.ts";
+import type { ArchiveEnv } from "../base/env.ts";
 import { unreadable } from "../base/first_readable.ts";
 import { type InodeRecord, isRecord, storedTime } from "../catalog/record.ts";
-import { isColdFailure } from "../base/errors.ts";
+import { ColdError, isColdFailure } from "../base/errors.ts";
 import { ForeignPackError, readListedManifest } from "../data/listing.ts";
+import { orderThaw } from "../data/thaw.ts";
 import { type Manifest, type ManifestEntry, type Piece } from "../pack/manifest.ts";
 import { millisecondsOf } from "../state/inodes.ts";
 import { inFlight } from "../base/in_flight.ts";
@@ -71,7 +73,8 @@ export class PackedFiles {
     private readonly packs: KnownPacks,
     private readonly tell: Tell,
     private readonly archive: string,
-    private readonly signal: AbortSignal,
+    private readonly env: Pick<ArchiveEnv, "signal" | "targets">,
+    private readonly mayThaw: boolean,
   ) {
     tables.define(`
       CREATE TABLE entries (era INT, ino INT, time INT, line TEXT);
@@ -86,17 +89,22 @@ export class PackedFiles {
     const isDue = (pack: KnownPack) =>
       pack.since >= since && pack.locations.length > 0 && !this.#loaded.has(pack);
     await inFlight(4, this.packs.all().filter(isDue), async (pack) => {
-      this.signal.throwIfAborted();
+      this.env.signal.throwIfAborted();
       this.#loaded.add(pack);
+      const isUnrecorded = pack.since === Infinity;
       try {
-        const { manifest, facts } = await readListedManifest(pack, this.archive);
+        const { manifest, facts } = await readListedManifest(pack, this.archive)
+          .catch((e) => this.mayThaw && isUnrecorded ? orderThaw(this.env, e) : Promise.reject(e));
         pack.facts = facts;
         this.#insert(manifest);
       } catch (e) {
         if (e instanceof ForeignPackError) return;
         const unknown = isColdFailure(e) ? "its list of files is unknown: " : "";
-        const message = `pack ${pack.id}: ${unknown}${unreadable(e).message}`;
-        this.tell({ kind: pack.since === Infinity ? "damage" : "note", path: null, message });
+        const advice = isUnrecorded && e instanceof ColdError
+          ? "; `restore --thaw` asks for that"
+          : "";
+        const message = `pack ${pack.id}: ${unknown}${unreadable(e).message}${advice}`;
+        this.tell({ kind: isUnrecorded ? "damage" : "note", path: null, message });
       }
     });
   }

@@ -136,7 +136,9 @@ export async function restore(
   using _lock = await env.spool.lock("restore");
   const sources = await findSources(env, request.from);
   const digests = await listingDigests(isAll ? sources.usable : []);
-  using inventory = await Inventory.load(env, sources, tell);
+  using inventory = await Inventory.load(env, sources, tell, {
+    mayThaw: request.thaw === true && !request.dryRun,
+  });
   const plan = new Plan(inventory.tables);
   const pointTime = await planAll(
     { inventory, plan, at: request.at, tell, pause },

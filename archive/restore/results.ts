@@ -10,6 +10,8 @@ export interface RestoreRequest {
   readonly dryRun?: boolean | undefined;
   /** The only target that catalog and manifests are read from. */
   readonly from?: string | undefined;
+  /** Orders the thaw of cold packs that only their own manifests tell of. */
+  readonly thaw?: boolean | undefined;
 }
 
 /**

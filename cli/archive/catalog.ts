@@ -20,6 +20,7 @@ interface RestoreOptions extends DryRun {
   readonly at?: string;
   readonly to?: string;
   readonly from?: string;
+  readonly thaw?: boolean;
 }
 
 const TIME_WIDTH = 31;
@@ -60,7 +61,7 @@ export async function restorePaths(
   given: readonly string[],
   options: RestoreOptions,
 ): Promise<void> {
-  const { all, from, dryRun } = options,
+  const { all, from, thaw, dryRun } = options,
     at = options.at === undefined ? undefined : timeOf(options.at);
   // A file takes dozens of short calls, and handing each to a thread costs more than the call.
   await using env = await openEnv(report.options.config, report.monitor, { blocking: true });
@@ -73,7 +74,7 @@ export async function restorePaths(
     : volumePath(env, options.to, { orFromRoot: false });
   if (at !== undefined) report.result(null, `going back to ${timeText(at)}`);
   if (!dryRun) report.showProgress("restored");
-  const result = await restore(env, { paths, all, at, to, from, dryRun }, (event) => {
+  const result = await restore(env, { paths, all, at, to, from, thaw, dryRun }, (event) => {
     if (event.kind === "restored" && !dryRun) return;
     const path = event.path === null ? null : shownPath(env, event.path);
     const lines = event.kind === "restored" ? [`would restore ${path}`] : [];

@@ -124,3 +124,17 @@ Deno.test("a manifest is found however `cold` is set, or is unknown", async () =
   a.thawed.set(key, true);
   assert.equal((await manifest()).entries.length, 1);
 });
+
+Deno.test("restore thaws a pack that no point has only with `thaw`, and no other", async () => {
+  const y = await Yard.begin(), { a } = y.places;
+  await y.pack("recorded");
+  y.put("later", "later");
+  await y.copy();
+  const key = y.keyOf(y.packOf("later"));
+  age(a);
+  y.lose();
+  assert.deepEqual([await y.restore(), ordered(a)], [["damage"], []]);
+  assert.deepEqual([await y.restore({ all: true, thaw: true }), ordered(a)], [["damage"], [key]]);
+  endThaws(a);
+  assert.deepEqual([await y.restore(), y.disk.tree().has("later")], [[], true]);
+});
