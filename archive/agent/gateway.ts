@@ -47,7 +47,7 @@ export class Gateway implements AsyncDisposable {
       this.#thrown = this.#seen = null;
       throw thrown.error;
     }
-    const seen = this.#seen ??= await home.get<number>(CURSOR) ?? 0;
+    const seen = this.#seen ??= await home.get(CURSOR) ?? 0;
     await volume.sync();
     let last = seen;
     // A walk that has no end makes the other nodes commit.

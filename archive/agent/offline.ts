@@ -11,6 +11,7 @@ import type { InodeChange, InodeInfo, Position } from "../../fs/live/volume.ts";
 import type { Copies } from "../data/copies.ts";
 import { nameOf, subjectsOf } from "../data/survey.ts";
 import type { Archive } from "../state/home.ts";
+import type { OfflineCursor } from "../state/home_values.ts";
 import { changeAll } from "../state/inodes.ts";
 import type { PackRecord } from "../state/pack_records.ts";
 import { FOREVER, UNSTAMPED } from "../state/queues.ts";
@@ -22,13 +23,6 @@ const MAX_LOOKED_AT = 1_000_000;
 const MAX_COUNTED = 100_000;
 const MAX_NAMED = 100;
 
-interface Progress {
-  /** The first position in meta_seq that was not looked at. */
-  readonly next: Position;
-  /** It stays true: no index tells when the last offline file has come back. */
-  readonly hasOffline: boolean;
-}
-
 export interface OfflineStatus {
   /** Whether files are offline, or have been. */
   readonly isUsed: boolean;
@@ -39,8 +33,8 @@ export interface OfflineStatus {
   readonly isPartial: boolean;
 }
 
-const progressOf = async ({ home }: Archive): Promise<Progress> =>
-  await home.get<Progress>(KEY) ?? { next: { seq: 0, ino: 0 }, hasOffline: false };
+const progressOf = async ({ home }: Archive): Promise<OfflineCursor> =>
+  await home.get(KEY) ?? { next: { seq: 0, ino: 0 }, hasOffline: false };
 
 const isOffline = (info: InodeInfo): boolean => info.offlineBlocks > 0;
 const isUnstamped = (info: InodeInfo): boolean => isOffline(info) && stampForStaging(info) === null;

@@ -11,6 +11,7 @@ import { Copies } from "../data/copies.ts";
 import { LEAST_PAUSE_MS, uncopiedSince } from "../data/retries.ts";
 import { survey } from "../data/survey.ts";
 import type { Archive } from "../state/home.ts";
+import type { Moment } from "../state/home_values.ts";
 import { changeAll, millisecondsOf } from "../state/inodes.ts";
 import { CHANGED, FOREVER, isBefore, TO_COPY } from "../state/queues.ts";
 import { currentStamp, newestStamp } from "../state/stamp.ts";
@@ -20,27 +21,21 @@ const KEY = "copy.look";
 /** An idle agent stores its look this often. Ages can be too high by that much. */
 const STORE_MS = 60_000;
 
-/** All that was changed before the time `at`, and up to `seq`, is copied or noted. */
-interface Look {
-  readonly at: number;
-  readonly seq: number;
-}
-
-export async function lastLook({ home }: Archive): Promise<Look> {
-  return await home.get<Look>(KEY) ?? { at: await home.get<number>("era") ?? 0, seq: 0 };
+export async function lastLook({ home }: Archive): Promise<Moment> {
+  return await home.get(KEY) ?? { at: await home.get("era") ?? 0, seq: 0 };
 }
 
 const isRewritten = (info: InodeInfo): boolean =>
   currentStamp(info) === null && newestStamp(info.xattrs) !== null;
 
 /** Of a file that needs a copy. */
-export function changedSince(info: InodeInfo, look: Look): number {
+export function changedSince(info: InodeInfo, look: Moment): number {
   const known = Math.min(uncopiedSince(info), CHANGED.timeOf(info));
   if (CHANGED.has(info) || !isRewritten(info)) return known;
   return Math.min(known, Math.max(look.at, millisecondsOf(info.crtime)));
 }
 
-async function note(archive: Archive, entries: Position[], look: Look): Promise<void> {
+async function note(archive: Archive, entries: Position[], look: Moment): Promise<void> {
   const copies = await Copies.of(archive), changes: InodeChange[] = [];
   const settled = archive.clock.now() - archive.policy.settleMs;
   for (const file of (await survey(archive, entries)).files) {

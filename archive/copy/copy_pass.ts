@@ -23,12 +23,6 @@ import { requeueMoved } from "./requeue.ts";
 import { failureOf, MAX_PAUSE_MS, uncopiedSince } from "../data/retries.ts";
 import { nameOf, type Outcome, type Subject, survey } from "../data/survey.ts";
 
-/** At the time `at`, all up to `seq` had been written. */
-interface Mark {
-  readonly at: number;
-  readonly seq: number;
-}
-
 /** Waits until the indexes have what any node has changed up to now. */
 export async function catchUp(archive: Archive): Promise<void> {
   if (await awaitCommits(archive)) return;
@@ -195,7 +189,7 @@ async function copyChanged(agent: Agent, settleMs: number, team?: Team): Promise
  */
 async function settledOf(archive: Archive, files: Subject[], settleMs: number, seq: number) {
   if (settleMs === 0 || files.length === 0) return files;
-  const now = archive.clock.now(), mark = await archive.home.get<Mark>("copy.mark");
+  const now = archive.clock.now(), mark = await archive.home.get("copy.mark");
   const isMarked = (info: InodeInfo) => mark !== null && info.dataSeq <= mark.seq;
   const first = files.findIndex(({ info }) =>
     now - millisecondsOf(info.ctime) < settleMs &&

@@ -143,7 +143,7 @@ export class OpenPacks implements AsyncDisposable {
     this.#blockIfNone(key, await Promise.all(names.map((name) => destinations.writable(name))));
     if (this.#blocked.has(key)) throw this.#blocked.get(key);
     await this.#requireRecordable(key);
-    const era = (await this.agent.home.get<number>("era"))!;
+    const era = (await this.agent.home.get("era"))!;
     const writer = new PackWriter(spool.create(), {
       format: PACK_FORMAT,
       archive: id,
@@ -164,7 +164,7 @@ export class OpenPacks implements AsyncDisposable {
    */
   async #requireRecordable(key: string): Promise<void> {
     const { volume, home, monitor } = this.agent;
-    if (!await home.get<boolean>(OVER_QUOTA)) return monitor.clear("recording packs");
+    if (!await home.get(OVER_QUOTA)) return monitor.clear("recording packs");
     const trial = await volume.scratchFile(home.ino).catch(survivable);
     if (!(trial instanceof FsError)) {
       await trial[Symbol.asyncDispose]();

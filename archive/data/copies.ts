@@ -20,7 +20,7 @@ export class Copies {
   static async of(archive: Archive): Promise<Copies> {
     const ids = new Map<string, string>();
     for (const name of archive.targets.keys()) {
-      const id = await archive.home.get<string>(`target.${name}`);
+      const id = await archive.home.get(`target.${name}`);
       if (id !== null) ids.set(name, id);
     }
     return new Copies(new PackRecords(archive), ids, new Editions(archive.id));

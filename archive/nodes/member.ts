@@ -12,9 +12,9 @@ import { EVERYWHERE } from "../../fs/live/volume.ts";
 import { newId } from "../base/env.ts";
 import { survivable } from "../base/errors.ts";
 import type { Archive } from "../state/home.ts";
+import type { Entry } from "../state/home_values.ts";
 import { latestTerm, takeTermAfter, type Term } from "../state/term.ts";
 import {
-  type Entry,
   holdLock,
   holdMuteLock,
   lifeOf,

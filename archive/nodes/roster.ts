@@ -10,34 +10,13 @@
 
 import { EVERYWHERE } from "../../fs/live/volume.ts";
 import { type Archive, PREFIX } from "../state/home.ts";
+import type { Entry } from "../state/home_values.ts";
 import { changeOne, describeOne } from "../state/inodes.ts";
 import { latestTerm } from "../state/term.ts";
 
 const KEY = "agent.";
 /** The first byte that is no agent's own. */
 const MUTE_BYTE = 2 ** 48;
-
-export interface Entry {
-  readonly host: string;
-  readonly pid: number;
-  /** `Volume.lockScope` of its mount. */
-  readonly locks: string;
-  /** The term that it has or is taking; 0: none. */
-  readonly term: number;
-  readonly takesJobs: boolean;
-  /** It is the keeper or has jobs: others wait for it, and so it beats. */
-  readonly isBusy: boolean;
-  /** Grows with each writing. */
-  readonly beat: number;
-  /** Its clock then: for `status` only. */
-  readonly at: number;
-  /** Bytes that it had read for copying. */
-  readonly copied: number;
-  /** The lines of its first alerts. Agents of older versions leave out this and the next. */
-  readonly alerts?: readonly string[];
-  /** When the longest wait for offline data on its node began, once that has lasted a while. */
-  readonly waitingSince?: number | null;
-}
 
 /** Times are milliseconds since 1970. */
 export interface AgentStatus extends Pick<Entry, "host" | "pid"> {
@@ -62,7 +41,7 @@ export const hasMuteAgent = ({ volume, home }: Archive): Promise<boolean> =>
   volume.isByteLocked(home.stateIno, MUTE_BYTE);
 
 export const writeEntry = ({ home }: Archive, id: string, entry: Entry): Promise<void> =>
-  home.set(KEY + id, entry);
+  home.set(`${KEY}${id}`, entry);
 
 export const removeEntry = ({ volume, home }: Archive, id: string): Promise<void> =>
   changeOne(volume, { ino: home.stateIno, remove: [PREFIX + KEY + id] });

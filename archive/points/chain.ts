@@ -8,6 +8,7 @@
 import { DamageError } from "../base/errors.ts";
 import { readInodes } from "../catalog/reader.ts";
 import type { Archive } from "../state/home.ts";
+import type { Tip } from "../state/home_values.ts";
 import { lostTipsOn, noteLoss } from "../state/losses.ts";
 import { beginPoint, requireOwned } from "../state/ownership.ts";
 import type { Target } from "../base/target.ts";
@@ -16,9 +17,6 @@ import type { Fence } from "./fence.ts";
 import { InodeSet } from "../catalog/inode_set.ts";
 import { hasObject, isLost, readSegment } from "../catalog/objects.ts";
 import { BASES, comparePoints, readHead, slotsIn, voidKey } from "../catalog/shelf.ts";
-
-/** A chain's newest point, as Home has it under `chain.ID`. */
-type Tip = Pick<PointHead, "era" | "id" | "seq" | "serial" | "partial"> & { readonly nr: number };
 
 /** They must fit into one attribute. */
 const MOST_LOST_TIPS = 1000;
@@ -30,14 +28,14 @@ export class Chain {
   private constructor(
     private readonly archive: Archive,
     readonly target: Target,
-    private readonly homeKey: string,
+    private readonly homeKey: `chain.${string}`,
     /** Null: the next point is a base. */
     public tip: Tip | null,
   ) {}
 
   static async open(archive: Archive, name: string): Promise<Chain> {
-    const key = `chain.${await requireOwned(archive, name)}`;
-    const tip = await archive.home.get<Tip>(key), era = await archive.home.get<number>("era");
+    const key = `chain.${await requireOwned(archive, name)}` as const;
+    const tip = await archive.home.get(key), era = await archive.home.get("era");
     const chain = new Chain(
       archive,
       archive.targets.get(name)!,
@@ -50,8 +48,8 @@ export class Chain {
 
   /** The id of the newest point that the target is known to have. It changes nothing. */
   static async tipOf({ home }: Archive, name: string): Promise<string | null> {
-    const tip = await home.get<Tip>(`chain.${await home.get<string>(`target.${name}`)}`);
-    return tip?.era === await home.get<number>("era") ? tip.id : null;
+    const tip = await home.get(`chain.${await home.get(`target.${name}`)}`);
+    return tip?.era === await home.get("era") ? tip.id : null;
   }
 
   /** The inodes that the chain takes to exist. */

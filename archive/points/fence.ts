@@ -27,7 +27,7 @@ export class Fence {
 
   /** Before a point's first segment is stored. */
   static async read(archive: Archive): Promise<Fence> {
-    return new Fence(archive, await archive.home.get<string>(KEY));
+    return new Fence(archive, await archive.home.get(KEY));
   }
 
   /** `store` stores the head with the number `nr`, which was chosen before this call. */
@@ -43,6 +43,6 @@ export class Fence {
   }
 
   async #hasChanged(): Promise<boolean> {
-    return await this.archive.home.get<string>(KEY) !== this.seen;
+    return await this.archive.home.get(KEY) !== this.seen;
   }
 }

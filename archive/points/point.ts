@@ -41,12 +41,6 @@ export interface PointResult {
   readonly targets: readonly string[];
 }
 
-interface LastCensus {
-  readonly at: number;
-  readonly tookMs: number;
-  readonly inodes: number;
-}
-
 const CHEAP_CENSUS_INODES = 20_000;
 /** A census gets a tenth of the time at most. */
 const CENSUS_PAUSE = 9;
@@ -57,7 +51,7 @@ const subjectOf = (name: string): string => `catalog on ${name}`;
 
 /** When the catalog was last known to be current on some target. */
 export const newestPointTime = (archive: Archive): Promise<number | null> =>
-  archive.home.get<number>("catalog.time");
+  archive.home.get("catalog.time");
 
 /**
  * Fails if no target takes the point. The lock holds on this host only, and one for all nodes would
@@ -128,14 +122,14 @@ class PointWriter {
     const began = clock.now(), newestBefore = await newestPointTime(this.archive);
     const fence = await Fence.read(this.archive);
     await this.#openChains();
-    const partial = await home.get<boolean>("partial") ?? false, time = clock.now();
+    const partial = await home.get("partial") ?? false, time = clock.now();
     const { known, seq, alive } = await this.#recordChanges();
     // It would come after those with records from before: deleted files would be back, and would keep
     // their packs for all of `keep` once more.
     const newest = await newestPointTime(this.archive);
     if (newest !== newestBefore && newest! > began + SKEW_MS) throw new Overtaken();
     await this.#keepFailures();
-    const serial = await home.get<number>("catalog.serial") ?? 0;
+    const serial = await home.get("catalog.serial") ?? 0;
     const isWritten = this.options.fences || !this.#recorder.recorded.isEmpty ||
       alive !== null && !known!.without(alive).next().done ||
       this.#chains.values().some((chain) => !chain.isAt(serial, partial));
@@ -165,7 +159,7 @@ class PointWriter {
     const known = await this.#wantsCensus() ? await this.#knownInodes() : null;
     // The second walk finds what was being changed during the first.
     const seq = await this.#walkAfter(await this.#walkAfter(this.#cursor));
-    await this.#recorder.record(await this.archive.home.get<number[]>("catalog.failed") ?? []);
+    await this.#recorder.record(await this.archive.home.get("catalog.failed") ?? []);
     return { known, seq, alive: known && await this.#census(known) };
   }
 
@@ -194,7 +188,7 @@ class PointWriter {
     if (this.#cursor < 0) return true;
     if (this.options.census !== undefined) return this.options.census;
     const { home, clock, policy } = this.archive,
-      last = await home.get<LastCensus>("catalog.census");
+      last = await home.get("catalog.census");
     return last === null || last.inodes <= CHEAP_CENSUS_INODES ||
       Math.abs(clock.now() - last.at) >=
         Math.max(CENSUS_PAUSE * last.tookMs, policy.catalog.everyMs);
@@ -236,7 +230,7 @@ class PointWriter {
     if (first === undefined) monitor.clear("catalog");
     else monitor.raise("catalog", `inode ${first[0]} is missing from the catalog: ${first[1]}`);
     // Those that could be read now stay listed until every chain has them.
-    const before = await home.get<number[]>("catalog.failed") ?? [];
+    const before = await home.get("catalog.failed") ?? [];
     const all = [...new Set([...failures.keys(), ...before])].slice(0, 2 * BATCH);
     if (first !== undefined) await home.set("catalog.failed", all);
   }
@@ -253,10 +247,10 @@ class PointWriter {
     }
     const targets: [string, string][] = [];
     for (const name of this.archive.targets.keys()) {
-      const id = await home.get<string>(`target.${name}`);
+      const id = await home.get(`target.${name}`);
       if (id !== null) targets.push([name, id]);
     }
-    const era = (await home.get<number>("era"))!, census = alive !== null;
+    const era = (await home.get("era"))!, census = alive !== null;
     const owner = { archive: this.archive.id, volume: volume.fsid, era };
     const head = { ...owner, id: this.#id, ...fields, targets, records, census, inodes };
     await home.set("catalog.serial", fields.serial);

@@ -59,7 +59,7 @@ async function offerPoint(archive: Archive, fences = false): Promise<string | un
     onInodes: requeueChanged(archive),
   });
   const missed = policy.catalog.targets.find((name) => !targets.includes(name));
-  if (missed === undefined) requireNone(await home.get<number[]>("catalog.failed") ?? []);
+  if (missed === undefined) requireNone(await home.get("catalog.failed") ?? []);
   return missed;
 }
 

@@ -71,7 +71,7 @@ export async function restoreLostStamps(
   );
   // No pack that a point had on record before then can have these versions.
   await inventory.packed.load(inventory.history.points.findLast((p) => p.time < written)?.nr ?? 0);
-  const era = (await home.get<number>("era"))!, results = [];
+  const era = (await home.get("era"))!, results = [];
   for (const file of files) {
     const { info } = file, stamp = await findStamp(inventory, era, info);
     results.push({ file, stamp });

@@ -14,7 +14,8 @@ import { mendSegments } from "../points/spares.ts";
 import { survivable, TargetError } from "../base/errors.ts";
 import { DAY_MS } from "../policy/units.ts";
 import type { Archive } from "../state/home.ts";
-import { type Loss, lossOn, lostTipsOn, noteLoss } from "../state/losses.ts";
+import type { Loss } from "../state/home_values.ts";
+import { lossOn, lostTipsOn, noteLoss } from "../state/losses.ts";
 import { requireOwned } from "../state/ownership.ts";
 import { keepingOf, lossText, requireHeads, requireSegments } from "./points.ts";
 

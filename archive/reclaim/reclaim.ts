@@ -117,8 +117,8 @@ export async function reclaim(
 export async function reclaimIfDue(archive: Archive, term?: Term): Promise<void> {
   const { home, clock, monitor, policy, policy: { reclaim: { everyMs } } } = archive;
   if (everyMs === null) return;
-  const now = clock.now(), resumesAt = await home.get<number>("reclaim.resume") ?? Infinity;
-  if (now < resumesAt && Math.abs(now - (await home.get<number>("reclaim.at") ?? 0)) < everyMs) {
+  const now = clock.now(), resumesAt = await home.get("reclaim.resume") ?? Infinity;
+  if (now < resumesAt && Math.abs(now - (await home.get("reclaim.at") ?? 0)) < everyMs) {
     return;
   }
   const { remove, repack, postpone } = (await reclaim(archive, { term }))!;

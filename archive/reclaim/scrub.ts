@@ -69,7 +69,7 @@ export async function verifyDue(agent: Agent, term?: Term): Promise<void> {
 async function lookAround(agent: Agent): Promise<void> {
   const { home, clock, policy, monitor } = agent, now = clock.now();
   await watchLosses(agent, await Copies.of(agent));
-  const at = await home.get<number>("verify.catalog");
+  const at = await home.get("verify.catalog");
   if (
     at !== null && !isOlder(at, policy.verify.everyMs, now) || await newestPointTime(agent) === null
   ) return;

@@ -27,7 +27,7 @@ export async function foreignSources(env: ArchiveEnv, sources: Sources): Promise
 async function beginEra(env: ArchiveEnv, sources: Sources, isPartial: boolean): Promise<Archive> {
   const archive = await attach(env, sources);
   if (isPartial) await archive.home.set("partial", true);
-  let newest = (await archive.home.get<number>("era"))!, lastActive = 0;
+  let newest = (await archive.home.get("era"))!, lastActive = 0;
   for (const { target, labelling } of sources.usable) {
     const head = await POINTS.find(target, (await POINTS.numbers(target)).at(-1) ?? 0);
     newest = Math.max(newest, labelling.label?.era ?? 0, head?.era ?? 0);

@@ -41,6 +41,6 @@ export async function noteRestored(
 /** False if the target may have points or packs that this volume has neither written nor restored. */
 export async function isCovered(archive: Archive, source: Source): Promise<boolean> {
   if (await hasWrittenLast(archive, source.target, source.labelling)) return true;
-  const restored = await archive.home.get<string>(`restored.${keyOf(source)}`);
+  const restored = await archive.home.get(`restored.${keyOf(source)}`);
   return restored !== null && restored === await digestOf(source).catch(unreadable);
 }

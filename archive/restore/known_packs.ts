@@ -127,7 +127,7 @@ export class KnownPacks extends PackListing<KnownPack> {
     for (
       const name of isSound === false ? [] : new Set(locations.map(({ target }) => target.name))
     ) {
-      const isRecorded = record.copies.has(await archive.home.get<string>(`target.${name}`) ?? "");
+      const isRecorded = record.copies.has(await archive.home.get(`target.${name}`) ?? "");
       if (!isRecorded && record.targets.includes(name)) await records.setUnread(record, name, true);
     }
   }

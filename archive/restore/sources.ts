@@ -43,7 +43,7 @@ export async function findSources(env: ArchiveEnv, only?: string): Promise<Sourc
   if (only !== undefined && !env.targets.has(only)) {
     throw new FsError(EINVAL, `the configuration has no target ${only}`);
   }
-  const own = await (await Home.find(env.volume))?.get<string>("id") ?? null;
+  const own = await (await Home.find(env.volume))?.get("id") ?? null;
   const usable: Source[] = [], unusable: TargetError[] = [];
   for (const target of env.targets.values()) {
     if (only !== undefined && target.name !== only) continue;

@@ -23,7 +23,7 @@ async function timesSeen({ volume, home }: Archive): Promise<number[]> {
 }
 
 async function lastSeen({ home }: Archive, times: readonly number[], now: number): Promise<number> {
-  return times.length > 0 ? Math.max(...times) : await home.get<number>("catalog.time") ?? now;
+  return times.length > 0 ? Math.max(...times) : await home.get("catalog.time") ?? now;
 }
 
 const isNear = (seen: number, now: number) => now >= seen - SKEW_MS && now <= seen + MAX_STEP_MS;

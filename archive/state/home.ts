@@ -12,6 +12,7 @@ import { S_IFDIR, S_IFREG } from "../../format/linux.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { Link, Volume } from "../../fs/live/volume.ts";
 import type { ArchiveEnv } from "../base/env.ts";
+import type { HomeValues } from "./home_values.ts";
 import { changeOne, describeOne, ensure, isDirectory } from "./inodes.ts";
 
 /** Of the names of all attributes of ours that have no other tag. */
@@ -33,7 +34,7 @@ export async function ensureRecordFile(volume: Volume, link: Link): Promise<numb
   return ino;
 }
 
-/** Values as JSON, by key: `id`, `target.NAME` (the id on its label), cursors. */
+/** Values as JSON, by the keys of home_values.ts. */
 export class Home {
   private constructor(
     private readonly volume: Volume,
@@ -72,13 +73,13 @@ export class Home {
   }
 
   /** Read anew each time: other processes change it. */
-  async get<T>(key: string): Promise<T | null> {
+  async get<K extends keyof HomeValues>(key: K): Promise<HomeValues[K] | null> {
     const text = (await describeOne(this.volume, this.stateIno)).xattrs.get(PREFIX + key);
-    return text === undefined ? null : JSON.parse(text) as T;
+    return text === undefined ? null : JSON.parse(text);
   }
 
   /** Durable with the volume's next commit, never before earlier changes on this node. */
-  set(key: string, value: unknown): Promise<void> {
+  set<K extends keyof HomeValues>(key: K, value: HomeValues[K]): Promise<void> {
     const set = [[PREFIX + key, JSON.stringify(value)]] as const;
     return changeOne(this.volume, { ino: this.stateIno, set });
   }
@@ -109,7 +110,7 @@ async function requirePrivate(volume: Volume, ino: number): Promise<void> {
 }
 
 export async function openArchive(env: ArchiveEnv): Promise<Archive> {
-  const home = await Home.find(env.volume), id = await home?.get<string>("id") ?? null;
+  const home = await Home.find(env.volume), id = await home?.get("id") ?? null;
   if (home !== null && id !== null) return { ...env, id, home };
   throw new FsError(
     EINVAL,

@@ -26,7 +26,7 @@ export class LastStored {
 
   /** The pack's key on the target; null while the state is `unknown`. */
   get(): Promise<string | null> {
-    return this.archive.home.get<string>(this.#key);
+    return this.archive.home.get(this.#key);
   }
 
   set(key: string | null): Promise<void> {

@@ -4,22 +4,13 @@
  */
 
 import type { Archive } from "./home.ts";
+import type { Loss } from "./home_values.ts";
 
-export interface Loss {
-  readonly reason: string;
-  /** When a repair was tried last; 0: never. */
-  readonly triedAt: number;
-  /** When the first of these repairs failed. */
-  readonly since?: number | undefined;
-  /** Points that were the newest and may be lost. No later head tells of them. */
-  readonly tips?: readonly string[] | undefined;
-}
-
-const keyOf = async ({ home }: Archive, name: string): Promise<string> =>
-  `catalog.loss.${await home.get<string>(`target.${name}`)}`;
+const keyOf = async ({ home }: Archive, name: string): Promise<`catalog.loss.${string}`> =>
+  `catalog.loss.${await home.get(`target.${name}`)}`;
 
 export const lossOn = async (archive: Archive, name: string): Promise<Loss | null> =>
-  archive.home.get<Loss>(await keyOf(archive, name));
+  archive.home.get(await keyOf(archive, name));
 
 /** Null: all kept points there were read. */
 export async function noteLoss(archive: Archive, name: string, loss: Loss | null): Promise<void> {

@@ -88,7 +88,7 @@ async function requireOwnPoints(archive: Archive, target: Target, id: string): P
 /** A target without points cannot tell a snapshot, so one that has them is asked, if any answers. */
 async function requireOwnCatalog(archive: Archive): Promise<void> {
   for (const name of archive.policy.catalog.targets) {
-    const id = await archive.home.get<string>(`target.${name}`);
+    const id = await archive.home.get(`target.${name}`);
     if (id === null || await archive.home.get(`claim.${id}`) === null) continue;
     try {
       const target = archive.targets.get(name)!;
@@ -142,7 +142,7 @@ export async function hasWrittenLast(
   target: Target,
   { label, isDamaged }: Labelling,
 ): Promise<boolean> {
-  const id = await archive.home.get<string>(`target.${target.name}`);
+  const id = await archive.home.get(`target.${target.name}`);
   if (id === null || label !== null && !isDamaged) return false;
   if (await archive.home.get(`claim.${id}`) === null) return false;
   return await requireOwnPoints(archive, target, id)
@@ -152,7 +152,7 @@ export async function hasWrittenLast(
 /** Makes the target this volume's, whoever had it. Returns its id. */
 export async function claim(archive: Archive, target: Target, found: Labelling): Promise<string> {
   const { home, volume, random } = archive, id = found.label?.target ?? newId(random);
-  const era = (await home.get<number>("era"))!;
+  const era = (await home.get("era"))!;
   const label = { archive: archive.id, volume: volume.fsid, era, target: id, claim: newId(random) };
   await home.set(`claim.${id}`, label.claim);
   const last = (await POINTS.numbers(target)).at(-1) ?? 0;
@@ -195,7 +195,7 @@ async function requireOursOrEmpty(archive: Archive, target: Target): Promise<Lab
  * asked for, and its packs then lack a copy.
  */
 async function giveUpCopies(archive: Archive, target: Target, isWanted: boolean): Promise<void> {
-  const id = await archive.home.get<string>(`target.${target.name}`);
+  const id = await archive.home.get(`target.${target.name}`);
   const records = new PackRecords(archive),
     advice = `scoutfs archive init --replace ${target.name}`;
   for await (const record of id === null ? [] : records.all()) {
@@ -213,7 +213,7 @@ async function giveUpCopies(archive: Archive, target: Target, isWanted: boolean)
 
 /** Can be repeated, also to add a target. `replace`: the name of one that was lost. */
 export async function initArchive(env: ArchiveEnv, replace?: string): Promise<Archive> {
-  const home = await Home.make(env.volume), known = await home.get<string>("id");
+  const home = await Home.make(env.volume), known = await home.get("id");
   const archive = { ...env, home, id: known ?? newId(env.random) };
   // All are tried first: a volume that is refused must stay free to restore their archive.
   for (const target of env.targets.values()) {

@@ -1,0 +1,112 @@
+/**
+ * The keys of `Home`, and what each holds. They are stored in volumes and read by agents of other
+ * versions, so a key keeps its name and meaning. Times are milliseconds since 1970, and a target's
+ * id is the one on its label.
+ */
+
+import type { Position } from "../../fs/live/volume.ts";
+import type { PointHead } from "../catalog/documents.ts";
+
+export interface HomeValues {
+  /** Of the archive. */
+  "id": string;
+  "era": number;
+  /** The volume has adopted the archive, and may lack files of it. */
+  "partial": boolean;
+  /** Set only to learn whether the volume takes changes. */
+  "probe": number;
+
+  /** By name: the target's id. */
+  [key: `target.${string}`]: string;
+  /** By target id: the claim on this volume's label (ownership.ts). */
+  [key: `claim.${string}`]: string;
+  /** By target id, number and point: when storing that point began. */
+  [key: `begun.${string}`]: number;
+  /** By target id: the key of the pack that was stored last (last_stored.ts). */
+  [key: `stored.${string}`]: string | null;
+  /** By target id: a checksum of its listing when `restore --all` read it. */
+  [key: `restored.${string}`]: string;
+
+  /** By target id. */
+  [key: `chain.${string}`]: Tip | null;
+  [key: `catalog.loss.${string}`]: Loss | null;
+  /** When the catalog was last known to be current on some target. */
+  "catalog.time": number;
+  "catalog.serial": number;
+  "catalog.fence": string;
+  "catalog.census": { readonly at: number; readonly tookMs: number; readonly inodes: number };
+  /** Inodes that could not be recorded. */
+  "catalog.failed": number[];
+
+  /** Set only to begin a transaction. */
+  "copy.tick": number;
+  /** All up to `seq` had been written by then. */
+  "copy.mark": Moment;
+  /** All that was changed before then is copied or noted (copy/ages.ts). */
+  "copy.look": Moment;
+  "copy.over_quota": boolean;
+  "offline.cursor": OfflineCursor;
+  /** The meta_seq up to which the gateway's flags are served. */
+  "gateway.cursor": number;
+
+  /** When the keeper last reclaimed, and when it goes on with packs that it postponed. */
+  "reclaim.at": number;
+  "reclaim.resume": number | null;
+  /** When the keeper last read the whole catalog. */
+  "verify.catalog": number;
+
+  /** By the agent's id. */
+  [key: `agent.${string}`]: Entry;
+}
+
+/** A time, and the data_seq that was committed then. */
+export interface Moment {
+  readonly at: number;
+  readonly seq: number;
+}
+
+/** The newest point of a chain. */
+export type Tip = Pick<PointHead, "era" | "id" | "seq" | "serial" | "partial"> & {
+  readonly nr: number;
+};
+
+export interface OfflineCursor {
+  /** The first position in meta_seq that was not looked at. */
+  readonly next: Position;
+  /** It stays true: no index tells when the last offline file has come back. */
+  readonly hasOffline: boolean;
+}
+
+/** Why kept points on a target cannot be read. */
+export interface Loss {
+  readonly reason: string;
+  /** When a repair was tried last; 0: never. */
+  readonly triedAt: number;
+  /** When the first of these repairs failed. */
+  readonly since?: number | undefined;
+  /** Points that were the newest and may be lost. No later head tells of them. */
+  readonly tips?: readonly string[] | undefined;
+}
+
+/** What an agent tells the others of itself. */
+export interface Entry {
+  readonly host: string;
+  readonly pid: number;
+  /** `Volume.lockScope` of its mount. */
+  readonly locks: string;
+  /** The term that it has or is taking; 0: none. */
+  readonly term: number;
+  readonly takesJobs: boolean;
+  /** It is the keeper or has jobs: others wait for it, and so it beats. */
+  readonly isBusy: boolean;
+  /** Grows with each writing. */
+  readonly beat: number;
+  /** Its clock then: for `status` only. */
+  readonly at: number;
+  /** Bytes that it had read for copying. */
+  readonly copied: number;
+  /** The lines of its first alerts. Agents of older versions leave out this and the next. */
+  readonly alerts?: readonly string[];
+  /** When the longest wait for offline data on its node began, once that has lasted a while. */
+  readonly waitingSince?: number | null;
+}
