@@ -3,13 +3,14 @@
 import { createHash } from "node:crypto";
 import type { Range } from "../../fs/live/volume.ts";
 import { DamageError, TargetError } from "../base/errors.ts";
+import { firstReadable } from "../base/first_readable.ts";
 import { type Piece, sha256Of } from "../pack/manifest.ts";
 import { decodeMap } from "../pack/sparse_map.ts";
 import type { Archive } from "../state/home.ts";
 import { readRange, type Target } from "../base/target.ts";
 import type { Copies } from "./copies.ts";
-import { PackListing } from "./listing.ts";
-import { PackReader } from "./pack_reader.ts";
+import { type ListedPack, PackListing } from "./listing.ts";
+import { PackReader, type PackToRead } from "./pack_reader.ts";
 
 export interface Fetched {
   /** Where the piece has data, counted from its beginning. Checked. */
@@ -48,6 +49,8 @@ export type Via = <T>(
   read: () => Promise<T>,
 ) => Promise<T>;
 
+type Use<T> = (fetched: Fetched) => Promise<T>;
+
 export class Fetcher {
   readonly #reader: PackReader;
 
@@ -65,19 +68,16 @@ export class Fetcher {
    * Calls `use` with one copy after another until it returns. DamageError: all copies are bad.
    * TargetError: one that may be good cannot be read now.
    */
-  async fetch<T>(piece: Piece, use: (fetched: Fetched) => Promise<T>): Promise<T> {
-    const tried = new Set<string>();
-    let damage: DamageError | undefined;
-    for (let next: Piece | null = piece; next !== null;) {
-      try {
-        return await this.#fromPack(next, use);
-      } catch (e) {
-        if (!(e instanceof DamageError)) throw e;
-        damage ??= e;
-      }
-      next = await this.#inOtherEdition(piece, tried.add(next.pack));
+  async fetch<T>(piece: Piece, use: Use<T>): Promise<T> {
+    try {
+      return await this.#fromRecorded(piece, use);
+    } catch (e) {
+      if (!(e instanceof DamageError)) throw e;
+      return await this.#fromListed(piece, use).catch((other: unknown) => {
+        if (!(other instanceof DamageError)) throw other;
+        throw new DamageError(`no good copy in pack ${piece.pack} (${e.message})`);
+      });
     }
-    throw new DamageError(`no good copy in pack ${piece.pack} (${damage!.message})`);
   }
 
   /** Where the piece has data. It reads only the map. */
@@ -85,43 +85,44 @@ export class Fetcher {
     return this.fetch(piece, ({ ranges }) => Promise.resolve(ranges));
   }
 
-  async #fromPack<T>(piece: Piece, use: (fetched: Fetched) => Promise<T>): Promise<T> {
-    const { pack: id } = piece, { records } = this.copies, record = await records.get(id);
-    const reader = this.#reader, targets = reader.targetsOf(record);
-    try {
-      return await reader.read(
-        { id, record },
-        ({ target, key }) =>
-          this.via(target, key, piece, async () => {
-            const ranges = await readRanges(target, key, piece);
-            return await use({ ranges, data: dataOf(target, key, piece) });
-          }),
-      );
-    } catch (e) {
-      if (!(e instanceof DamageError)) throw e;
-      // A drain may have moved the pack since its record was read.
-      const now = await records.reread(id);
-      if (now === null || reader.targetsOf(now).every((one) => targets.includes(one))) throw e;
-      return await this.#fromPack(piece, use);
-    }
+  async #fromRecorded<T>(piece: Piece, use: Use<T>): Promise<T> {
+    const record = await this.copies.records.get(piece.pack);
+    return await this.#read({ id: piece.pack, record }, piece, use);
   }
 
-  /** The pack may have been repacked after the stamp was set, or after the volume's snapshot. */
-  async #inOtherEdition(piece: Piece, tried: ReadonlySet<string>): Promise<Piece | null> {
-    const listing = new PackListing((pack) => pack), obstacles: TargetError[] = [];
+  /**
+   * Looks where the record does not lead. The pack may have been drained or repacked since its record
+   * and the stamp were read, or since the volume's snapshot was taken.
+   */
+  async #fromListed<T>(piece: Piece, use: Use<T>): Promise<T> {
+    const { records, editions } = this.copies, listing = new PackListing((pack) => pack);
+    const tried = this.#reader.targetsOf(await records.get(piece.pack));
+    const likely = this.#reader.targetsOf(await records.reread(piece.pack));
+    const obstacles: TargetError[] = [];
     for (const target of this.archive.targets.values()) {
       await listing.list(target, piece.pack).catch((e: unknown) => {
         if (!(e instanceof TargetError)) throw e;
-        obstacles.push(e);
+        // Any other target would make a reader wait for a copy that it has never had.
+        if (likely.includes(target)) obstacles.push(e);
       });
     }
-    const others = listing.all().filter(({ id }) => !tried.has(id));
-    const found = await this.copies.editions.find(piece, others);
-    if (found !== null) return found;
-    // An edition goes to the targets of the pack that it replaces.
-    const targets = this.#reader.targetsOf(await this.copies.records.get(piece.pack));
-    const obstacle = obstacles.find((e) => targets.some(({ name }) => name === e.target));
-    if (obstacle !== undefined) throw obstacle;
-    return null;
+    const readFrom = async (pack: ListedPack) => {
+      const { id } = pack, isOwn = id === piece.pack;
+      const locations = pack.locations.filter(({ target }) => !isOwn || !tried.includes(target));
+      const found = isOwn ? piece : await editions.find(piece, [pack]);
+      if (found === null) throw new DamageError(`pack ${id} has other contents`);
+      return await this.#read({ id, record: await records.get(id), locations }, found, use);
+    };
+    return await firstReadable(listing.all(), readFrom).catch((e: unknown) => {
+      throw e instanceof DamageError ? obstacles.at(0) ?? e : e;
+    });
+  }
+
+  #read<T>(pack: PackToRead, piece: Piece, use: Use<T>): Promise<T> {
+    return this.#reader.read(pack, ({ target, key }) =>
+      this.via(target, key, piece, async () => {
+        const ranges = await readRanges(target, key, piece);
+        return await use({ ranges, data: dataOf(target, key, piece) });
+      }));
   }
 }

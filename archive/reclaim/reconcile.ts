@@ -54,6 +54,21 @@ export async function markMissing(stock: Stock, pack: Stocked): Promise<number> 
   return missing;
 }
 
+/** Has mend.ts read the listed copies that the record lacks, if it has no good one left. */
+async function noteUnrecorded({ copies, agent }: Stock, pack: Stocked): Promise<void> {
+  const { record, locations } = pack;
+  if (record === null || agent.targets.keys().some((name) => copies.isVerified(name, record))) {
+    return;
+  }
+  const names = new Set(
+    locations.map(({ target }) => target.name).filter((n) => !copies.on(n, record)),
+  );
+  if (names.size === 0 || await copies.records.reread(record.id) === null) return;
+  // The pack may have been drained onto them.
+  await copies.records.add({ ...record, targets: [...new Set(record.targets).union(names)] });
+  for (const name of names) await copies.records.setUnread(record, name, true);
+}
+
 /** The copies of a pack without a record are then read, and recorded, by mend.ts. */
 async function addRecord(stock: Stock, pack: Stocked): Promise<void> {
   const { records } = stock.copies;
@@ -83,7 +98,10 @@ async function reconcilePack(stock: Stock, pack: Stocked, isInUse: boolean): Pro
   // A pack that is newer than the listing has its record by now.
   if (pack.record === null && (!isInUse || await stock.copies.records.reread(pack.id))) return;
   if (isNowhere && await followEdition(stock, pack)) return;
-  if (pack.record !== null) return void await markMissing(stock, pack);
+  if (pack.record !== null) {
+    await markMissing(stock, pack);
+    return await noteUnrecorded(stock, pack);
+  }
   const isRecorded = pack.locations.length > 0 &&
     await addRecord(stock, pack).catch(nullIfLost) !== null;
   if (!isRecorded) await queueFilesOf(stock.agent, pack.id);

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { archiveStatus } from "../../../archive/agent/status.ts";
 import { verdictOf } from "../../../archive/agent/verdict.ts";
+import { drain } from "../../../archive/reclaim/drain.ts";
 import { adopt } from "../../../archive/restore/adopt.ts";
 import { verify } from "../../../archive/reclaim/verify.ts";
 import { bytesOfText, textOfBytes } from "../../../format/text.ts";
@@ -126,6 +127,23 @@ Deno.test("a snapshot reads files whose pack was repacked since, and calls no re
   await y.restore();
   assert.deepEqual([await verified(y), await reasons(y)], [["pack good"], []]);
   assert.ok(y.has(y.packOf("y")));
+});
+
+Deno.test("a snapshot finds the packs that were drained onto another target since", async () => {
+  const y = await Yard.begin(["a", "b"]);
+  y.use("a");
+  const pack = await y.pack("x");
+  await y.release();
+  const snapshot = y.disk.snapshot();
+  await drain(await y.open(), { target: "a", to: ["b"], keep: true });
+  y.use("b");
+  await drain(await y.open(), { target: "a" });
+  assert.deepEqual([y.has(pack, "a"), y.has(pack, "b")], [false, true]);
+  y.disk = snapshot;
+  assert.deepEqual(await y.fork().texts(), textsOf("x"));
+  await adopt(y.env());
+  await y.run();
+  assert.deepEqual([await reasons(y), y.packOf("x")], [["restore_due"], pack]);
 });
 
 Deno.test("a snapshot too young to be noticed mixes up no files that have one inode number", async () => {
