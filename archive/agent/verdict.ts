@@ -33,7 +33,7 @@ const MINUTE_MS = 60_000;
 const LONG_WAIT_MS = 10 * MINUTE_MS;
 const BACKLOG_SLACK_MS = 60 * MINUTE_MS;
 const CATALOG_SLACK_MS = 30 * MINUTE_MS;
-const LOW_META_SHARE = 0.1;
+const LOW_SHARE = 0.1;
 
 const count = (n: number, what: string): string => `${n} ${what}${n === 1 ? "" : "s"}`;
 const minutes = (ms: number): string => count(Math.floor(ms / MINUTE_MS), "minute");
@@ -172,13 +172,14 @@ export const REASONS: readonly Reason[] = [
     id: "metadata_low",
     level: "warning",
     text: ({ metaSpace: { total, free } }) =>
-      free > 0 && free < LOW_META_SHARE * total && "the metadata device is almost full",
+      free > 0 && free < LOW_SHARE * total && "the metadata device is almost full",
   },
   {
     id: "data_full",
     level: "warning",
     text: ({ space: { total, free }, settings }) =>
-      (free === 0 || free < writersRoom(settings.releaseAbove, total)) &&
+      (free === 0 ||
+        free < Math.min(writersRoom(settings.releaseAbove, total), LOW_SHARE * total)) &&
       `the data device is ${Math.floor(100 * (1 - free / total))}% full`,
   },
   {

@@ -177,9 +177,8 @@ export async function releasableBytes(agent: Agent, enough: number): Promise<num
   return bytes;
 }
 
-/** The bytes that staging leaves free: half of what lies above the watermark, at most a tenth. */
-export const writersRoom = (above: number, total: number): number =>
-  Math.min((1 - above) / 2, 0.1) * total;
+/** The bytes that staging leaves free: half of what lies above the watermark. */
+export const writersRoom = (above: number, total: number): number => (1 - above) / 2 * total;
 
 /** Keeps to the watermarks. Returns whether the data device is still above the upper one. */
 export async function releasePass(agent: Agent): Promise<boolean> {
