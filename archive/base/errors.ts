@@ -52,6 +52,9 @@ export class SpoolError extends FsError {
 export const isTargetFailure = (e: unknown, kind: TargetFailure): boolean =>
   e instanceof TargetError && e.kind === kind;
 
+/** The target has not shown the object, which may be whole all the same. */
+export const isObstacle = (e: unknown): boolean => e instanceof TargetError && e.kind !== "missing";
+
 /** The object is there, but cannot be read before a thaw has ended. */
 export const isColdFailure = (e: unknown): boolean =>
   isTargetFailure(e, "cold") || isTargetFailure(e, "thawing");

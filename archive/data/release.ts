@@ -167,6 +167,7 @@ export async function releasableBytes(agent: Agent, enough: number): Promise<num
     for (const file of (await survey(agent, entries)).files) {
       const { info, verdict, stamp } = file;
       if (!isForReleasing(file) || !verdict || !stamp || agent.staging.has(info.ino)) continue;
+      if (isDamaged(info)) continue;
       const packs = await copies.packsOf(stamp);
       if (!packs.every((record) => verdict.copies.every((name) => isSafeOn(name, record)))) {
         continue;

@@ -75,10 +75,12 @@ async function makeRoom(agent: Agent, bytes: number): Promise<NoRoomError | null
   }
   let { total, free } = await freeSpace(agent);
   const wanted = writersRoom(agent.policy.release.above, total);
-  if (bytes > total - wanted) return new NoRoomError(bytes, total - wanted, true);
+  if (bytes > total) return new NoRoomError(bytes, total, true);
   const lack = bytes + wanted - free;
   const available = lack <= 0 ? free : free + await releasableBytes(agent, lack + spareOf(total));
-  const kept = Math.max(0, keptOf(available, wanted)), most = available - kept;
+  // A file that could never fit beside the writers' share must still be readable.
+  const shared = bytes > total - wanted ? available - bytes : available;
+  const kept = Math.max(0, keptOf(shared, wanted)), most = available - kept;
   if (bytes > most) {
     const until = clock.now() + REFUSAL_REST * (clock.now() - from);
     if (staging.all.size === 0) staging.refusal = { most, from, until };

@@ -32,12 +32,12 @@ export async function damagedFiles(archive: Archive): Promise<DamagedFiles> {
   return { files, named };
 }
 
-/** Keeps the alert current, and drops the marks of files that were rewritten since. */
+/** Keeps the alert current, and drops the marks of files that were rewritten or released since. */
 export async function watchDamagedFiles(archive: Archive): Promise<void> {
   const { volume, monitor } = archive;
   for await (const batch of marked(archive)) {
-    const rewritten = batch.filter(({ info }) => !isDamaged(info));
-    await changeAll(volume, rewritten.map(({ info }) => unmarkingDamaged(info)));
+    const outdated = batch.filter(({ info }) => !isDamaged(info));
+    await changeAll(volume, outdated.map(({ info }) => unmarkingDamaged(info)));
     const damaged = batch.find(({ info }) => isDamaged(info));
     if (damaged === undefined) continue;
     const what = `files are damaged on the data device, such as ${nameOf(damaged)}`;

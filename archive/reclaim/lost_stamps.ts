@@ -16,6 +16,7 @@ import { Inventory } from "../restore/inventory.ts";
 import { findSources } from "../restore/sources.ts";
 import type { Archive } from "../state/home.ts";
 import { changeAll, millisecondsOf } from "../state/inodes.ts";
+import { UNSTAMPED } from "../state/queues.ts";
 import { newestStamp, type Stamp, stampForStaging, stamping } from "../state/stamp.ts";
 
 const BATCH = 1024;
@@ -46,13 +47,13 @@ async function findStamp(
 
 /**
  * Looks at the inodes, and loads the catalog if some lack their stamp. Returns those, each with the
- * stamp that it got or would get.
+ * stamp that it got or would get. `isUnknown`: its stamp may be in what cannot be read now.
  */
 export async function restoreLostStamps(
   archive: Archive,
   inos: Iterable<number>,
   { dryRun }: { dryRun: boolean },
-): Promise<{ file: Subject; stamp: Stamp | null }[]> {
+): Promise<{ file: Subject; stamp: Stamp | null; isUnknown: boolean }[]> {
   const { volume, home } = archive, files: Subject[] = [];
   for (const batch of batchesOf(inos, BATCH)) {
     const infos = (await volume.describe(batch)).flatMap((info) => {
@@ -74,7 +75,13 @@ export async function restoreLostStamps(
   const era = (await home.get("era"))!, results = [];
   for (const file of files) {
     const { info } = file, stamp = await findStamp(inventory, era, info);
-    results.push({ file, stamp });
+    const { packs, history, packed } = inventory;
+    const hasObstacle = !packs.isListComplete || history.hasObstacle || packed.unread.length > 0;
+    results.push({ file, stamp, isUnknown: hasObstacle && stamp?.dataSeq !== info.dataSeq });
+    // So that `status` knows: the stamp may have gone without a change of the inode.
+    if (!dryRun && !UNSTAMPED.has(info)) {
+      await changeAll(volume, [{ ino: info.ino, set: [UNSTAMPED.entry(0)] }]);
+    }
     if (stamp === null || dryRun) continue;
     await changeAll(volume, [{ ino: info.ino, ...stamping(stamp, []) }]);
   }

@@ -10,12 +10,13 @@
  *   would have referred to stays, and so does every pack that has an heir.
  */
 
-import { EINVAL } from "../../format/errno.ts";
+import { EINVAL, EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { unreadable } from "../base/first_readable.ts";
 import { InodeSet } from "../catalog/inode_set.ts";
 import { Copies } from "../data/copies.ts";
 import { type Agent, agentOf } from "../data/destinations.ts";
+import { nameOf } from "../data/survey.ts";
 import { timeText } from "../policy/times.ts";
 import { Chain } from "../points/chain.ts";
 import { lacking } from "../points/heads.ts";
@@ -195,8 +196,16 @@ class Pass {
     if (!dryRun) await retag(agent.volume, this.needs.untagged);
     const unstamped = this.needs.unstamped.without(new InodeSet());
     for (
-      const { stamp } of await restoreLostStamps(agent, unstamped, { dryRun: dryRun ?? false })
+      const { file, stamp, isUnknown } of await restoreLostStamps(agent, unstamped, {
+        dryRun: dryRun ?? false,
+      })
     ) {
+      if (isUnknown) {
+        const why = `${
+          nameOf(file)
+        } is offline without a stamp, and a pack that may hold it is cold or away`;
+        throw new FsError(EIO, `nothing is removed: ${why}: thaw the pack, or delete the file`);
+      }
       if (stamp !== null) this.needs.addStamp(stamp);
     }
     const stock = await Stock.take(agent, await Copies.of(agent), agent.targets.keys());

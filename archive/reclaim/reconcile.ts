@@ -145,8 +145,9 @@ export async function reconcileAll(agent: Agent): Promise<void> {
   const failures = await reconcile(stock, inUse);
   // A pack whose manifest is cold stays unknown, however often it is tried.
   const [failure] = failures.entries().filter(([, e]) => !isColdFailure(e));
+  // A pack without a record that keeps failing must not have all targets listed again and again.
+  if (failures.keys().every((id) => stock.get(id).record === null)) await renewLastStored(stock);
   if (failure) throw new FsError(failure[1].errno, `pack ${failure[0]}: ${failure[1].message}`);
-  await renewLastStored(stock);
 }
 
 /** For the keeper. `ids`: by name, of the targets that were just found to be this volume's. */

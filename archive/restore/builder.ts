@@ -15,7 +15,8 @@ import type { InodeRecord } from "../catalog/record.ts";
 import type { ArchiveEnv } from "../base/env.ts";
 import { SpoolError, survivable } from "../base/errors.ts";
 import type { Piece } from "../pack/manifest.ts";
-import { describeOne, isDirectory } from "../state/inodes.ts";
+import { markingDamaged } from "../state/damage.ts";
+import { changeAll, describeOne, isDirectory } from "../state/inodes.ts";
 import { compareExisting, differenceOf } from "./existing.ts";
 import { UNFINISHED } from "./history.ts";
 import { inFlight } from "../base/in_flight.ts";
@@ -52,6 +53,8 @@ const wouldExpose = (info: InodeInfo, record: InodeRecord): boolean =>
 
 export class Builder {
   readonly counts = { restored: 0, bytes: 0, present: 0, uncompared: 0 };
+  /** Whether something else had the name of a directory, so that all below it was left out. */
+  hasSkippedTree = false;
 
   constructor(private readonly env: ArchiveEnv, private readonly building: Building) {}
 
@@ -114,6 +117,7 @@ export class Builder {
     }
     this.#forgo(item);
     if (!isDirectory(info) || item !== null && wouldExpose(info, item.record)) {
+      this.hasSkippedTree = true;
       const what = isDirectory(info) ? "another owner" : "another type";
       return this.#tell("differs", path, `exists with ${what}: nothing below it was restored`);
     }
@@ -164,8 +168,12 @@ export class Builder {
   /** Whether the inode is the item, so that its other names can be links to it. */
   async #compare(path: string, info: InodeInfo, item: Item): Promise<boolean> {
     const likeness = await compareExisting(this.env.volume, this.building.packs, info, item);
-    if (likeness.is === "different") this.#tell("differs", path, likeness.why);
-    else if (likeness.is === "uncompared") {
+    if (likeness.is === "different") {
+      this.#tell("differs", path, likeness.why);
+      if (likeness.isDamaged && this.building.workshop !== null) {
+        await changeAll(this.env.volume, [markingDamaged(info)]);
+      }
+    } else if (likeness.is === "uncompared") {
       this.counts.uncompared++;
       this.#tell("note", path, `exists, and was not compared: ${likeness.why}`);
     } else {

@@ -24,7 +24,7 @@ export type Likeness =
   | { readonly is: "same" }
   /** It seems to be the same by its size, version and time. */
   | { readonly is: "uncompared"; readonly why: string }
-  | { readonly is: "different"; readonly why: string };
+  | { readonly is: "different"; readonly why: string; readonly isDamaged?: true };
 
 const SAME: Likeness = { is: "same" };
 const different = (what: string): Likeness => (
@@ -71,7 +71,7 @@ async function compareContents(
     );
   const { damaged, offline, doubt } = await compareOnline(volume, info, pieces, readMap);
   if (damaged.keys().some((piece) => own.has(cutOf(piece)))) {
-    return { is: "different", why: `exists, but is damaged: ${REPAIR_ADVICE}` };
+    return { is: "different", why: `exists, but is damaged: ${REPAIR_ADVICE}`, isDamaged: true };
   }
   if (damaged.size > 0) return OTHER_CONTENTS;
   if (offline.some((piece) => !own.has(cutOf(piece)))) {

@@ -6,6 +6,7 @@
  */
 
 import { ROOT_INO } from "../../format/constants.ts";
+import { isObstacle } from "../base/errors.ts";
 import { unreadable } from "../base/first_readable.ts";
 import type { PointHead } from "../catalog/documents.ts";
 import { type Gap, gapKey } from "../catalog/gaps.ts";
@@ -64,6 +65,8 @@ export class History {
   points: Point[] = [];
   /** Why a point that is newer than all of `points` may be missing. */
   lostEnd: string | null = null;
+  /** Some of the catalog could not be read, and another try may get it. */
+  hasObstacle = false;
   /** By key: targets have the same. */
   readonly gaps = new Map<string, Gap>();
   /** By era: the inodes of its newest point. */
@@ -186,6 +189,7 @@ export class History {
   async #readHeads(target: Target, archive: string, found: Map<string, Point>): Promise<boolean> {
     const fail = (e: unknown, isEnd: boolean) => {
       const { message } = unreadable(e);
+      this.hasObstacle ||= isObstacle(e);
       this.tell({ kind: "note", path: null, message });
       if (isEnd) this.lostEnd = message;
     };
@@ -210,7 +214,10 @@ export class History {
   async #apply(point: Point, signal: AbortSignal): Promise<void> {
     const alive = this.alive.get(point.era) ?? new InodeSet();
     this.alive.set(point.era, alive);
-    const note = (e: unknown) => void (point.damage = unreadable(e).message);
+    const note = (e: unknown): undefined => {
+      point.damage = unreadable(e).message;
+      this.hasObstacle ||= isObstacle(e);
+    };
     for (const nr of point.records.keys()) {
       signal.throwIfAborted();
       const found = await readRecords(point.holders, nr).catch(note);

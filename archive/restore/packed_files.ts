@@ -7,7 +7,7 @@ import { S_IFREG } from "../../format/linux.ts";
 import type { ArchiveEnv } from "../base/env.ts";
 import { unreadable } from "../base/first_readable.ts";
 import { type InodeRecord, isRecord, storedTime } from "../catalog/record.ts";
-import { ColdError, isColdFailure } from "../base/errors.ts";
+import { ColdError, isColdFailure, isObstacle } from "../base/errors.ts";
 import { ForeignPackError, readListedManifest } from "../data/listing.ts";
 import { orderThaw } from "../data/thaw.ts";
 import { type Manifest, type ManifestEntry, type Piece } from "../pack/manifest.ts";
@@ -66,6 +66,8 @@ export function joined(pieces: readonly Piece[], size: number): Piece[] | null {
 
 export class PackedFiles {
   readonly eras = new Set<number>();
+  /** The packs whose manifests could not be read, and may be at another try. */
+  readonly unread: KnownPack[] = [];
   readonly #loaded = new Set<KnownPack>();
 
   constructor(
@@ -99,6 +101,7 @@ export class PackedFiles {
         this.#insert(manifest);
       } catch (e) {
         if (e instanceof ForeignPackError) return;
+        if (isObstacle(e)) this.unread.push(pack);
         const unknown = isColdFailure(e) ? "its list of files is unknown: " : "";
         const advice = isUnrecorded && e instanceof ColdError
           ? "; `restore --thaw` asks for that"

@@ -115,6 +115,19 @@ async function prepare(
   return await Workshop.open(archive);
 }
 
+/** Why another `restore --all` may bring back more, or null. */
+function leftOut({ packs, history, packed }: Inventory, builder: Builder): string | null {
+  const until = "nothing is reclaimed until `restore --all` has";
+  if (!packs.isListComplete) {
+    return `not all targets were read: ${until} read all that the configuration names`;
+  }
+  if (history.hasObstacle || packed.unread.some(({ since }) => since === Infinity)) {
+    return `a part of the archive cannot be read now: ${until} read it`;
+  }
+  if (!builder.hasSkippedTree) return null;
+  return `a directory was left out: move aside what has its name; ${until} brought it back`;
+}
+
 /** Replaces nothing, and can be run again after an interruption. */
 export async function restore(
   env: ArchiveEnv,
@@ -165,13 +178,11 @@ export async function restore(
   await builder.run();
   await pardon?.finish(tell);
   await workshop?.sweep();
-  if (isNewVolume && !inventory.packs.isListComplete) {
-    // What such a target alone has would be taken for garbage.
-    const message =
-      "not all targets were read: nothing is reclaimed until `restore --all` has read " +
-      "all that the configuration names";
-    tell({ kind: "note", path: null, message });
-  } else if (archive !== null && isAll && !isIncomplete) {
+  const left = leftOut(inventory, builder);
+  if (isNewVolume && left !== null) {
+    // What was left out would be taken for garbage.
+    tell({ kind: "note", path: null, message: left });
+  } else if (archive !== null && isAll && left === null && !isIncomplete) {
     await noteRestored(archive.home, digests);
     if (isNewVolume) await archive.home.set("partial", false);
   }

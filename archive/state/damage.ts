@@ -12,12 +12,14 @@ import { DAMAGED } from "./queues.ts";
 export const DAMAGE_ALERT = "damaged files";
 export const REPAIR_ADVICE = "`scoutfs archive verify --online --repair` brings a good copy back";
 
-type File = Pick<InodeInfo, "ino" | "dataVersion" | "xattrs">;
+type File = Pick<InodeInfo, "ino" | "dataVersion" | "xattrs" | "onlineBlocks" | "offlineBlocks">;
 
 /** Versions are opaque, and can exceed the numbers that a queue takes. */
 const entryOf = ({ dataVersion }: File) => DAMAGED.entry(Number(BigInt.asUintN(52, dataVersion)));
 
-export const isDamaged = (file: File): boolean => file.xattrs.has(entryOf(file)[0]);
+/** The damage goes with the online data, whoever releases that. */
+export const isDamaged = (file: File): boolean =>
+  file.xattrs.has(entryOf(file)[0]) && (file.onlineBlocks > 0 || file.offlineBlocks === 0);
 
 export const markingDamaged = (file: File): InodeChange => ({
   ino: file.ino,

@@ -51,5 +51,6 @@ while True: os.pwrite(fd, b"x", 0)' & writer=$!
 for i in range(1130): os.setxattr("mnt/odd", f"user.{i}", b"a" * 60000)'
   fails 1 'its attributes are too large.*copied 2 files' archive run --once
   down`,
-  { metaBytes: 320 << 20 },
+  // On a busy machine, blocks that wait to be merged and freed take several times the attributes.
+  { metaBytes: 1 << 30 },
 );

@@ -213,3 +213,12 @@ Deno.test("a new archive is for root only; an old one changes by its configurati
   }
   assert.ok(!isMarked((await Rig.make(["a"], { rootOnly: false })).disk));
 });
+
+Deno.test("a file that fits only into the writers' share of the device can still be staged", async () => {
+  const rig = await Rig.make(["a"], { release: { above: 0.2, downTo: 0.1 } });
+  rig.disk.capacity = 100 * 4096;
+  const f = rig.file("f", 65 * 4096);
+  await rig.release({ wait: true });
+  assert.equal(await rig.stage(), "f done");
+  f.reads();
+});

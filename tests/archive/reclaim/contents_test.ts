@@ -109,8 +109,10 @@ for (const shape of ["small", "large", "sparse"]) {
     assert.equal(await again(), "1 ");
     rot(rig, f.ino, shape === "small" ? 1 : 9);
     assert.match(await again(), /^0 exists, but is damaged/);
-    await rig.release();
-    assert.equal(await again(), "1 ");
+    assert.deepEqual(await reasons(rig), ["file_damaged"]);
+    // As `scoutfs release` does, or the agent of an older version.
+    await rig.env().volume.change([{ ino: f.ino, release: rig.disk.get(f.ino).dataVersion }]);
+    assert.deepEqual([await again(), await reasons(rig)], ["1 ", ["no_agent"]]);
   });
 }
 

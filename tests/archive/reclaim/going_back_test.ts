@@ -3,13 +3,14 @@
 import assert from "node:assert/strict";
 import { archiveStatus } from "../../../archive/agent/status.ts";
 import { verdictOf } from "../../../archive/agent/verdict.ts";
+import { TargetError } from "../../../archive/base/errors.ts";
 import { drain } from "../../../archive/reclaim/drain.ts";
 import { adopt } from "../../../archive/restore/adopt.ts";
 import { verify } from "../../../archive/reclaim/verify.ts";
 import { bytesOfText, textOfBytes } from "../../../format/text.ts";
 import { sha256Of } from "../../../archive/pack/manifest.ts";
 import { BLOCK } from "../model/disk.ts";
-import { GRACE, KEEP, textOf, textsOf, Yard } from "./yard.ts";
+import { before, GRACE, KEEP, textOf, textsOf, Yard } from "./yard.ts";
 
 /** Long enough for all that nothing needs to go. */
 async function reclaimAll(y: Yard): Promise<void> {
@@ -87,6 +88,27 @@ Deno.test("restore --all --at goes back for good, and a restore before adopt cou
   assert.equal((await adopt(y.env())).needsRestore, false);
   await reclaimAll(y);
   assert.deepEqual([await y.texts(), y.has(later)], [textsOf("x"), false]);
+});
+
+Deno.test("a restore --all that has left something out does not let reclaiming go on", async () => {
+  for (const trouble of ["a segment", "a cold pack", "a directory"]) {
+    const y = await Yard.begin();
+    await y.pack("d/x");
+    y.put("packed", "packed");
+    await y.copy();
+    if (trouble === "a cold pack") y.places.a.aged.add(y.keyOf(y.packOf("packed")));
+    y.lose();
+    if (trouble === "a directory") y.put("d", "in its way");
+    const refuse = () => Promise.reject(new TargetError("a", "unavailable", "503"));
+    const step = before(/read catalog\/segments/, () => trouble === "a segment" && refuse());
+    await y.restore({ all: true }, y.env({ step }));
+    assert.equal((await adopt(y.env())).needsRestore, true, trouble);
+    y.places.a.aged.clear();
+    if (trouble === "a directory") y.remove("d");
+    await y.restore();
+    await y.reclaim();
+    assert.deepEqual(await y.texts(), { ...textsOf("d/x"), packed: "packed" });
+  }
 });
 
 Deno.test("a rehearsal that adopts later still gets what the old volume archived meanwhile", async () => {
@@ -288,6 +310,31 @@ for (const loss of [/archive\.\d+$/, /srch/, /archive\./]) {
     }
   });
 }
+
+Deno.test("a lost stamp that may be in a cold pack stops all removal", async () => {
+  const y = await Yard.begin();
+  await y.pack("other");
+  y.put("f", "only copy");
+  await y.copy();
+  await y.release();
+  y.places.a.aged.add(y.keyOf(y.packOf("f")));
+  dropXattrs(y, "f", /archive\./);
+  await y.assertRefused(/f is offline without a stamp/);
+  y.places.a.aged.clear();
+  await reclaimAll(y);
+  assert.equal((await y.texts()).f, "only copy");
+});
+
+Deno.test("status is critical once verify has found an offline file that it cannot help", async () => {
+  const y = await Yard.begin(), ino = y.put("f", "never copied");
+  y.set({ rules: [] });
+  await y.run();
+  y.disk.get(ino).blocks.set(0, null);
+  assert.deepEqual(await reasons(y), []);
+  assert.deepEqual([await verified(y), await reasons(y)], [["f damaged"], [
+    "offline_without_copy",
+  ]]);
+});
 
 Deno.test("an offline file that fsck has made anew is not called whole, and keeps its contents", async () => {
   for (const losesStamp of [false, true]) {
