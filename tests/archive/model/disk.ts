@@ -113,6 +113,25 @@ export class ModelDisk {
     return this.get(ino);
   }
 
+  /** The inode, to be changed behind the filesystem's back: no transaction or index tells of it. */
+  damage(ino: number): Node {
+    this.commit();
+    const node = this.get(ino);
+    this.nodes.set(ino, { ...node, xattrs: new Map(node.xattrs), blocks: new Map(node.blocks) });
+    return this.get(ino);
+  }
+
+  /** What `fsck -y` makes of a file whose inode item is lost. It keeps its blocks and attributes. */
+  remakeInode(ino: number): void {
+    const node = this.edit(ino), { time } = this;
+    Object.assign(node, {
+      ...{ mode: S_IFREG | 0o600, uid: 0, gid: 0, retention: false },
+      ...{ atime: time, mtime: time, ctime: time, crtime: time },
+      ...{ dataVersion: 1n, dataSeq: this.seq },
+      size: (Math.max(-1, ...node.blocks.keys()) + 1) * BLOCK,
+    });
+  }
+
   editUnretained(ino: number): Node {
     if (this.get(ino).retention) throw errnoError(EPERM);
     return Object.assign(this.edit(ino), { ctime: this.time });

@@ -35,7 +35,7 @@ type Call = <T>(what: string, act: () => T) => Promise<T>;
 
 const compare = (a: Position, b: Position) => a.seq - b.seq || a.ino - b.ino;
 
-function infoOf(node: Node): InodeInfo {
+export function infoOf(node: Node): InodeInfo {
   const { blocks: _, entries: __, ...fields } = node;
   const counts = { onlineBlocks: onlineBlocks(node), offlineBlocks: offlineBlocks(node) };
   return { ...fields, ...counts, xattrs: new Map(node.xattrs) };

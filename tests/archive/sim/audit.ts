@@ -51,11 +51,11 @@ function once<K extends object, V>(make: (key: K, name: string) => V) {
 }
 
 const nameOf = (piece: Piece) => `${stemOf(piece.pack)} ${contentsOf(piece)}`;
-const dataOf = ({ pack, piece: { at, length } }: Stored) => pack.subarray(at, at + length);
+export const dataOf = ({ pack, piece: { at, length } }: Stored) => pack.subarray(at, at + length);
 const mapOf = ({ pack, piece: { at, map } }: Stored) => pack.subarray(at - map!.length, at);
 
 /** Those that have the bytes of their sums. */
-const piecesIn = once((pack: Uint8Array, id): Stored[] => {
+export const piecesIn = once((pack: Uint8Array, id): Stored[] => {
   const to = pack.lastIndexOf(NEWLINE) + 1, from = pack.lastIndexOf(NEWLINE, to - 2) + 1;
   try {
     const { length } = JSON.parse(textOfBytes(pack.subarray(from, to)));
@@ -69,7 +69,7 @@ const piecesIn = once((pack: Uint8Array, id): Stored[] => {
   }
 });
 
-const headIn = once((bytes: Uint8Array): PointHead | null => {
+export const headIn = once((bytes: Uint8Array): PointHead | null => {
   const line = bytes.subarray(0, bytes.indexOf(NEWLINE) + 1);
   const isWhole = textOfBytes(bytes.subarray(line.length)) === `${sha256Of(line)}\n`;
   return isWhole ? JSON.parse(textOfBytes(line)) : null;

@@ -1,0 +1,141 @@
+/** Does what docs/archiving.md says after each mishap, and nothing that it does not say. */
+
+import assert from "node:assert/strict";
+import { runOnce } from "../../../../archive/agent/agent.ts";
+import type { ArchiveEnv } from "../../../../archive/base/env.ts";
+import { giveUpPoints } from "../../../../archive/reclaim/give_up.ts";
+import { verify } from "../../../../archive/reclaim/verify.ts";
+import { verifyOnline } from "../../../../archive/reclaim/verify_online.ts";
+import { adopt } from "../../../../archive/restore/adopt.ts";
+import { restore } from "../../../../archive/restore/restore.ts";
+import type { RestoreRequest } from "../../../../archive/restore/results.ts";
+import { openArchive } from "../../../../archive/state/home.ts";
+import { initArchive } from "../../../../archive/state/ownership.ts";
+import { offlineBlocks } from "../../model/disk.ts";
+import type { Claims } from "./claims.ts";
+import type { Version } from "./versions.ts";
+import { noneUnseen, type World } from "./world.ts";
+
+/** What the mishaps so far call for. */
+export interface Duties {
+  /** `adopt` and `restore --all`. */
+  restore: boolean;
+  /** The target for `init --replace`. */
+  replace: string | null;
+  verify: boolean;
+  /** `verify --online --repair`. */
+  repair: boolean;
+}
+
+export const noDuties = (): Duties => (
+  { restore: false, replace: null, verify: false, repair: false }
+);
+
+export class Administrator {
+  constructor(
+    private readonly world: World,
+    private readonly claims: Claims,
+    private readonly duties: Duties,
+  ) {}
+
+  /** One of the commands that are due, before its time: it may fail or be killed, and settles nothing. */
+  hastyCommand(): ((env: ArchiveEnv) => Promise<unknown>) | undefined {
+    const { duties } = this;
+    return this.world.pick([
+      ...duties.restore ? [adopt, (env: ArchiveEnv) => this.#restore(env, { all: true })] : [],
+      ...duties.verify ? [(env: ArchiveEnv) => this.#verify(env)] : [],
+      ...duties.repair ? [(env: ArchiveEnv) => this.#repair(env)] : [],
+    ]);
+  }
+
+  /** `look` is called between the commands. */
+  async recover(look: () => Promise<unknown>): Promise<void> {
+    const { world, world: { site }, duties } = this;
+    Object.assign(site.disk, { capacity: 2 ** 40, isMetaFull: false, isOverQuota: false });
+    await this.#regainTargets(look);
+    const checks = [
+      async () => duties.verify && await this.#verify(site.env()),
+      async () => duties.repair && await this.#repair(site.env()),
+    ];
+    for (const check of site.random.oneIn(2) ? checks : checks.toReversed()) await check();
+    if (duties.verify) world.unseen = noneUnseen();
+    await look();
+    await runOnce(await openArchive(site.env()));
+    await this.#replaceUnreadable();
+    Object.assign(duties, noDuties());
+  }
+
+  /** What `status` advises when a point stays unreadable. */
+  async giveUpPoints(): Promise<void> {
+    this.world.count("points given up");
+    await giveUpPoints(await openArchive(this.world.site.env()), {}, () => {});
+  }
+
+  async #regainTargets(look: () => Promise<unknown>): Promise<void> {
+    const { world, world: { site }, duties } = this;
+    if (duties.restore && site.random.oneIn(2)) await this.#restore(site.env(), { all: true });
+    // A target that has gone back may have the label of a former owner.
+    const { needsRestore } = await adopt(site.env());
+    world.note(`adopted; needs a restore: ${needsRestore}`);
+    await look();
+    if (duties.replace !== null) await initArchive(site.env(), duties.replace);
+    if (!needsRestore && !duties.restore) return;
+    await this.#restore(site.env(), { all: true });
+    for (const { path, version } of this.claims.checkRestored()) {
+      await this.#restoreByName(path, version);
+    }
+    await look();
+  }
+
+  async #restore(env: ArchiveEnv, request: RestoreRequest): Promise<void> {
+    const { world } = this;
+    world.note(`restore ${JSON.stringify(request)}`);
+    await restore(env, request, ({ kind, path, message }) => {
+      world.count(`restore: ${kind}`, `${path}: ${message}`);
+      if (kind === "differs") this.claims.toldDifferent(path!);
+    });
+  }
+
+  async #restoreByName(path: string, version: Version): Promise<void> {
+    const { world, world: { site, versions } } = this;
+    await this.#restore(site.env(), { paths: [path] });
+    const node = site.disk.tree().get(path);
+    assert.ok(
+      node && versions.of(node) === version && world.holdings().canStage(node, version),
+      `${path} has a good copy, and a restore has not brought it back`,
+    );
+    world.count("files restored by name", path);
+  }
+
+  async #verify(env: ArchiveEnv): Promise<void> {
+    const tell = (finding: { result: string }) => this.#tell("verify", finding);
+    await verify(await openArchive(env), { dryRun: false, tellFile: tell }, tell);
+  }
+
+  async #repair(env: ArchiveEnv): Promise<void> {
+    const tell = (finding: { result: string }) => this.#tell("verify --online", finding);
+    await verifyOnline(await openArchive(env), [1], { repair: true, dryRun: false }, tell);
+  }
+
+  #tell(command: string, finding: { result: string }): void {
+    if (finding.result !== "good") this.world.note(`${command}: ${JSON.stringify(finding)}`);
+  }
+
+  /**
+   * Deletes the files that are beyond repair. If a target has the contents of one all the same, a
+   * restore of its path must bring them back.
+   */
+  async #replaceUnreadable(): Promise<void> {
+    const { world, world: { site: { disk }, versions } } = this, holdings = world.holdings();
+    this.claims.check();
+    for (const [path, node] of world.files()) {
+      const version = versions.of(node), isRotten = versions.wrongBlocks(node).length > 0;
+      const canStage = holdings.canStage(node, version);
+      assert.ok(!isRotten || !canStage, `${path} has a good copy, and was not repaired`);
+      if (!isRotten && (canStage || offlineBlocks(node) === 0)) continue;
+      disk.remove(disk.at(path));
+      if (holdings.has(version)) await this.#restoreByName(path, version);
+      else world.count("files that a mishap has destroyed", path);
+    }
+  }
+}

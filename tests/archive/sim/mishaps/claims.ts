@@ -1,0 +1,106 @@
+/**
+ * What the archive must not lose. A mishap may destroy the last copy of a version, and nothing else may:
+ * whatever had a good copy after the last mishap, on the volume or on a target, must still have one.
+ */
+
+import assert from "node:assert/strict";
+import { filesOf, type Version } from "./versions.ts";
+import type { World } from "./world.ts";
+
+/** An archived file of a volume that has gone back or is lost. */
+interface Owed {
+  readonly path: string;
+  readonly version: Version;
+  /**
+   * When the volume went back, if no point was written since its snapshot. No target can tell that, so
+   * from the volume's next point on the file counts as deleted then (docs/archiving.md).
+   */
+  readonly unnoticedAt: number | null;
+}
+
+export class Claims {
+  /** Versions on the volume that had a good copy at the last look. */
+  #safe = new Set<Version>();
+  #owed: Owed[] = [];
+
+  constructor(private readonly world: World) {}
+
+  wrote(version: Version): void {
+    this.#safe.add(version);
+    this.#settle((owed) => owed.version.file === version.file && owed.version === version.previous);
+  }
+
+  deleted({ file }: Version): void {
+    this.#settle((owed) => owed.version.file === file);
+  }
+
+  /** Before another volume takes the place of this one. */
+  abandon({ isUnnoticed }: { isUnnoticed: boolean }): void {
+    const { site, versions } = this.world, holdings = this.world.holdings();
+    for (const [path, node] of filesOf(site.disk)) {
+      const version = versions.of(node), unnoticedAt = isUnnoticed ? site.now : null;
+      if (holdings.canStage(node, version)) this.#owed.push({ path, version, unnoticedAt });
+    }
+  }
+
+  /** Nothing was lost since the last look. */
+  check(): void {
+    const { world } = this, safe = this.#safeNow(), holdings = world.holdings();
+    const present = new Map(world.files().map(([path, node]) => [world.versions.of(node), path]));
+    for (const [version, path] of present) {
+      assert.ok(safe.has(version) || !this.#safe.has(version), `${path} has lost its last copy`);
+    }
+    this.#safe = safe;
+    const expired = world.site.now - world.site.policy.catalog.keepMs;
+    this.#settle((owed) => present.has(owed.version) || (owed.unnoticedAt ?? Infinity) < expired);
+    for (const { version, path } of this.#owed) {
+      assert.ok(holdings.has(version), `${path} was reclaimed before it was restored`);
+    }
+  }
+
+  /** After a mishap: what it has destroyed is not held against the archive. */
+  acceptLosses(): void {
+    const holdings = this.world.holdings();
+    this.#safe = this.#safeNow();
+    this.#settle(({ version }) => !holdings.has(version));
+  }
+
+  /** A restore replaces nothing. It has done its part when it has named a file as different. */
+  toldDifferent(path: string): void {
+    const node = this.world.site.disk.tree().get(path);
+    if (node) this.deleted(this.world.versions.of(node));
+  }
+
+  /** After `restore --all`. Returns the files that count as deleted, for a restore by name. */
+  checkRestored(): Owed[] {
+    const { world } = this, byName: Owed[] = [];
+    this.check();
+    for (const owed of this.#owed.splice(0)) {
+      const { path, version, unnoticedAt } = owed;
+      const others = world.files().map(([, node]) => world.versions.of(node))
+        .filter(({ file }) => file === version.file);
+      if (others.some(({ time }) => time > version.time)) continue;
+      const isDeleted = unnoticedAt !== null && world.hasPointSince(unnoticedAt);
+      assert.ok(isDeleted, `restore --all has not brought back ${path}`);
+      if (others.length === 0) byName.push(owed);
+    }
+    return byName;
+  }
+
+  #settle(isSettled: (owed: Owed) => boolean): void {
+    this.#owed = this.#owed.filter((owed) => !isSettled(owed));
+  }
+
+  /** An online file whose copies have rotted unseen is not safe: it may be released at any time. */
+  #safeNow(): Set<Version> {
+    const { world } = this, [real, seeming] = [world.holdings(), world.seemingHoldings()];
+    const safe = new Set<Version>();
+    for (const [, node] of world.files()) {
+      const version = world.versions.of(node);
+      if (real.has(version) || world.versions.isWholeOnline(node) && !seeming.has(version)) {
+        safe.add(version);
+      }
+    }
+    return safe;
+  }
+}

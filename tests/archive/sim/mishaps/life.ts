@@ -1,0 +1,177 @@
+/**
+ * One seeded life in which the records and the facts come apart (mishaps.ts). Agents, commands and
+ * reclaiming go on among users and crashes, for hours at times, until the administrator sees to it.
+ *
+ * Demanded: no wrong byte and no second checksum (versions.ts); nothing lost that had a good copy
+ * (claims.ts); no false "ok" (verdicts.ts); and after each recovery, an "ok".
+ */
+
+import assert from "node:assert/strict";
+import { FsError } from "../../../../fs/io/errors.ts";
+import { runAgent, runOnce } from "../../../../archive/agent/agent.ts";
+import { copyFiles, releaseFiles, stageFiles } from "../../../../archive/agent/commands.ts";
+import type { ArchiveEnv } from "../../../../archive/base/env.ts";
+import { reclaim } from "../../../../archive/reclaim/reclaim.ts";
+import { type Archive, openArchive } from "../../../../archive/state/home.ts";
+import { initArchive } from "../../../../archive/state/ownership.ts";
+import { KILLED } from "../../model/site.ts";
+import { Administrator, noDuties } from "./administrator.ts";
+import { Claims } from "./claims.ts";
+import { AT_ANY_TIME, AT_REST, Mishaps } from "./mishaps.ts";
+import { checkVerdict } from "./verdicts.ts";
+import { HOUR_MS, MINUTE_MS, World } from "./world.ts";
+import { Writers } from "./writers.ts";
+
+type Program = (env: ArchiveEnv) => Promise<unknown>;
+
+const EPISODES = 2;
+const NOW = { wait: false, dryRun: false };
+/** The last is longer than `keep` and the grace together. */
+const PAUSES_MS = [0, MINUTE_MS, 40 * MINUTE_MS, 3 * HOUR_MS];
+const quiet = () => {};
+
+const opening = (run: (archive: Archive) => Promise<unknown>): Program => (env) =>
+  openArchive(env).then(run);
+const copy = opening((archive) => copyFiles(archive, [1], NOW, quiet));
+const release = opening((archive) => releaseFiles(archive, [1], NOW, quiet));
+const stage = opening((archive) => stageFiles(archive, [1], NOW, quiet));
+
+export class MishapLife {
+  readonly world: World;
+  readonly #claims: Claims;
+  readonly #writers: Writers;
+  readonly #mishaps: Mishaps;
+  readonly #administrator: Administrator;
+
+  constructor(seed: number, tally: Map<string, number>) {
+    const world = this.world = new World(seed, tally), duties = noDuties();
+    const claims = this.#claims = new Claims(world);
+    this.#writers = new Writers(world, claims);
+    this.#mishaps = new Mishaps(world, claims, duties);
+    this.#administrator = new Administrator(world, claims, duties);
+  }
+
+  async run(): Promise<void> {
+    const { world, world: { site } } = this;
+    await initArchive(site.env());
+    this.#write(8);
+    await opening(runOnce)(site.env());
+    for (let episode = 0; episode < EPISODES; episode++) {
+      await this.#storm(2);
+      for (let left = world.pick([1, 1, 2]); left > 0; left--) {
+        await this.#mishaps.happen(world.pick(AT_REST), () => this.#copyWithoutPoint());
+        await this.#look();
+        await this.#storm(world.pick([0, 1, 3]));
+      }
+      await this.#administrator.recover(() => this.#look());
+      await this.#requireOk();
+    }
+    await this.#requireReadable();
+  }
+
+  #write(calls: number): void {
+    for (let i = 0; i < calls; i++) this.#writers.act();
+  }
+
+  async #copyWithoutPoint(): Promise<void> {
+    this.#write(5);
+    await this.#process(copy, Infinity);
+  }
+
+  #look() {
+    this.world.site.disk.commit();
+    this.#claims.check();
+    return checkVerdict(this.world);
+  }
+
+  async #storm(rounds: number): Promise<void> {
+    const { world, world: { site } } = this;
+    for (let round = 0; round < rounds; round++) {
+      this.#write(3);
+      site.now += world.pick(PAUSES_MS);
+      await this.#look();
+      const command = world.pick([release, release, copy, stage]);
+      const other = site.random.oneIn(3) && this.#administrator.hastyCommand() || command;
+      await Promise.all([
+        this.#process(opening(world.pick([runAgent, runOnce])), site.random.below(900)),
+        this.#process(other, site.random.below(900)),
+      ]);
+      await this.#process(opening((archive) => this.#reclaim(archive)), site.random.below(2000));
+    }
+    for (const place of Object.values(site.places)) place.fault = null;
+  }
+
+  async #reclaim(archive: Archive): Promise<void> {
+    const { remove, repack } = (await reclaim(archive, {}))!;
+    for (const { pack } of remove) this.world.count("packs removed", pack);
+    for (const { pack } of repack) this.world.count("packs repacked", pack);
+  }
+
+  /** It crashes after so many steps, or its mount does. */
+  async #process(program: Program, steps: number): Promise<void> {
+    const { world, world: { site } } = this;
+    const env = site.env({
+      step: async () => {
+        site.now++;
+        if (steps !== Infinity) await this.#disturb();
+        if (steps-- !== 0) return;
+        world.count("crashes");
+        if (site.random.oneIn(2)) site.disk.crash();
+        env.kill();
+      },
+    });
+    await program(env).catch((e) => {
+      if (e !== KILLED && !(e instanceof FsError)) throw e;
+      world.note(`a process ends: ${e.message}`);
+    });
+    env.kill();
+  }
+
+  async #disturb(): Promise<void> {
+    const { world, world: { site: { random, disk, places } } } = this;
+    if (random.oneIn(150)) this.#writers.act();
+    if (random.oneIn(30)) disk.commit();
+    if (random.oneIn(700)) this.#mishaps.takeBackups();
+    if (random.oneIn(1500)) this.#mishaps.happenNow(world.pick(AT_ANY_TIME));
+    if (random.oneIn(2000)) places[world.pick(["a", "b"])].fault = "away";
+    if (random.oneIn(100)) places[world.pick(["a", "b"])].fault = null;
+    if (random.oneIn(500)) await this.#look();
+  }
+
+  async #requireOk(): Promise<void> {
+    const { world, world: { site } } = this;
+    site.now += MINUTE_MS;
+    await opening(runOnce)(site.env());
+    let complaints = await this.#complaints();
+    if (complaints.includes("catalog_damaged")) {
+      await this.#administrator.giveUpPoints();
+      complaints = await this.#complaints();
+    }
+    // The loss of earlier versions has an alert until their points have expired, and their pack is gone.
+    for (let pass = 0; pass < 3 && complaints.some((c) => c.includes("has no good copy")); pass++) {
+      site.now += PAUSES_MS.at(-1)!;
+      await opening((archive) => this.#reclaim(archive))(site.env());
+      complaints = await this.#complaints();
+    }
+    assert.deepEqual(complaints, [], `after a recovery: ${complaints.join("; ")}`);
+    world.count("ok after a recovery");
+  }
+
+  /** The reasons of the verdict, and the alerts, of an agent that has run for a little while. */
+  async #complaints(): Promise<string[]> {
+    const { site } = this.world, env = site.env();
+    const agent = opening(runAgent)(env).catch((e) => assert.equal(e, KILLED));
+    await site.sleep(3000);
+    const alerts = [...env.monitor.alerts.values()], verdict = await this.#look().finally(env.kill);
+    await agent;
+    return [...verdict!.reasons.map(({ id }) => id), ...alerts];
+  }
+
+  async #requireReadable(): Promise<void> {
+    const { world } = this;
+    await stage(world.site.env());
+    for (const [path, node] of world.files()) {
+      assert.ok(world.versions.isWholeOnline(node), `in the end ${path} cannot be read`);
+    }
+  }
+}

@@ -1,0 +1,70 @@
+/**
+ * Checks the verdict of `status` against the bytes: it is ok only if every offline file can be read,
+ * and no change without a copy is older than it says.
+ */
+
+import assert from "node:assert/strict";
+import { archiveStatus } from "../../../../archive/agent/status.ts";
+import { type ArchiveVerdict, verdictOf } from "../../../../archive/agent/verdict.ts";
+import { Home, openArchive } from "../../../../archive/state/home.ts";
+import { offlineBlocks } from "../../model/disk.ts";
+import { Site } from "../../model/site.ts";
+import type { Version } from "./versions.ts";
+import { HOUR_MS, type World } from "./world.ts";
+
+/** A copy of the site in which nothing else happens, so that one moment is judged. */
+function frozen({ site }: World): Site {
+  const copy = new Site(Object.keys(site.places));
+  Object.assign(copy, { now: site.now, policy: site.policy, disk: site.disk.snapshot() });
+  const { capacity, isMetaFull, isOverQuota, locks, waiting } = site.disk;
+  Object.assign(copy.disk, { capacity, isMetaFull, isOverQuota });
+  for (const lock of locks) copy.disk.locks.add(lock);
+  for (const ino of waiting) copy.disk.waiting.add(ino);
+  for (const [name, { objects, fault }] of Object.entries(site.places)) {
+    Object.assign(copy.places[name], { objects: new Map(objects), fault });
+  }
+  copy.sleep = (ms) => Promise.resolve(void (copy.now += ms));
+  return copy;
+}
+
+/** Of the first change that has no copy. One whose copy was lost later has no such time. */
+function uncopiedSince(version: Version | null): number {
+  return version === null || version.wasCopied
+    ? Infinity
+    : Math.min(version.time, uncopiedSince(version.previous));
+}
+
+function factsOf(world: World) {
+  const holdings = world.seemingHoldings(), unreadable: string[] = [];
+  const uncopied: { path: string; since: number }[] = [];
+  for (const [path, node] of world.files()) {
+    const version = world.versions.of(node);
+    if (offlineBlocks(node) > 0) {
+      const seeming = world.unseen.lostStamps.get(node) ?? node;
+      if (!holdings.canStage(seeming, version)) unreadable.push(path);
+    } else if (!holdings.has(version)) uncopied.push({ path, since: uncopiedSince(version) });
+  }
+  return { unreadable, uncopied };
+}
+
+/** Null if the volume has no archive, so that `status` fails. */
+export async function checkVerdict(world: World): Promise<ArchiveVerdict | null> {
+  const site = frozen(world), env = site.env(), { unreadable, uncopied } = factsOf(world);
+  if (!await (await Home.find(env.volume))?.get("id")) return null;
+  const status = await archiveStatus(await openArchive(env)), verdict = verdictOf(status);
+  const reasons = verdict.reasons.map(({ id }) => id);
+  world.count(`verdict ${verdict.level}`, reasons.join());
+  if (unreadable.length > 0) world.count("verdict on unreadable files");
+  // An agent that has just started would take this reason away, and change nothing else.
+  if (reasons.some((id) => id !== "no_agent")) return verdict;
+  assert.deepEqual(unreadable, [], `status is ok, but ${unreadable} cannot be read`);
+  for (const { path, since } of uncopied) {
+    const { oldest } = status.backlog;
+    assert.ok(oldest !== null, `status is ok and has no backlog, but ${path} has no copy`);
+    assert.ok(oldest <= since, `${path} has had no copy for longer than status says`);
+    const limit = 2 * site.policy.settleMs + HOUR_MS;
+    assert.ok(status.time - since <= limit, `status is ok, but ${path} has long had no copy`);
+    world.count("backlog of an ok verdict");
+  }
+  return verdict;
+}

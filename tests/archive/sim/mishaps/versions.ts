@@ -1,0 +1,95 @@
+/**
+ * What every file must contain, kept apart from all that the archive records.
+ *
+ * Inode numbers and data versions come a second time in these lives. So each write gets a modification
+ * time of its own, by which its contents are known on any volume, also after a restore.
+ */
+
+import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
+import { sha256Of } from "../../../../archive/pack/manifest.ts";
+import { isFile, millisecondsOf } from "../../../../archive/state/inodes.ts";
+import { newestStamp, trustedStamp } from "../../../../archive/state/stamp.ts";
+import { BLOCK, type ModelDisk, type Node, OFFLINE } from "../../model/disk.ts";
+import { infoOf } from "../../model/volume.ts";
+
+/** The contents of a file from one write to the next. It is never empty, and has no holes. */
+export interface Version {
+  /** The same for all versions of a file. */
+  readonly file: symbol;
+  readonly time: number;
+  readonly bytes: Uint8Array;
+  readonly previous: Version | null;
+  /** Whether a stamp of it was ever committed. */
+  wasCopied: boolean;
+}
+
+export const filesOf = (disk: ModelDisk): [path: string, Node][] =>
+  [...disk.tree()].filter(([, node]) => isFile(node));
+
+export class Versions {
+  readonly #byTime = new Map<number, Version>();
+  /** Blocks that the data device has damaged. */
+  readonly rotten = new WeakSet<Uint8Array>();
+
+  /** After a write to a file that is online. */
+  add(disk: ModelDisk, ino: number, previous: Version | null): Version {
+    const time = millisecondsOf(disk.get(ino).mtime), file = previous?.file ?? Symbol();
+    const version = { file, time, bytes: disk.read(ino), previous, wasCopied: false };
+    this.assign(disk.get(ino), version);
+    return version;
+  }
+
+  /** The inode has a new modification time, and these contents. */
+  assign({ mtime }: Node, version: Version): void {
+    assert.ok(!this.#byTime.has(millisecondsOf(mtime)), "two versions have one time");
+    this.#byTime.set(millisecondsOf(mtime), version);
+  }
+
+  of({ ino, mtime }: Node): Version {
+    return this.#byTime.get(millisecondsOf(mtime)) ??
+      assert.fail(`inode ${ino} has a time at which nothing was written`);
+  }
+
+  /** The numbers of the online blocks that are not as they were written. */
+  wrongBlocks(node: Node): number[] {
+    const { bytes } = this.of(node);
+    return [...node.blocks].flatMap(([nr, block]) => {
+      const right = bytes.subarray(nr * BLOCK, (nr + 1) * BLOCK);
+      return block === OFFLINE || Buffer.compare(block.subarray(0, right.length), right) === 0
+        ? []
+        : [nr];
+    });
+  }
+
+  /** Whether the volume alone has all of the file. */
+  isWholeOnline(node: Node): boolean {
+    return !node.blocks.values().some((block) => block === OFFLINE) &&
+      this.wrongBlocks(node).length === 0;
+  }
+
+  /** For each commit: no wrong byte was staged or restored, and no version has another checksum. */
+  check(node: Node): void {
+    const version = this.of(node), { bytes } = version, what = `inode ${node.ino}`;
+    const blocks = Math.ceil(bytes.length / BLOCK);
+    assert.ok([bytes.length, blocks * BLOCK].includes(node.size), `${what} has a wrong size`);
+    assert.equal(node.blocks.size, blocks, `${what} has holes`);
+    for (const nr of this.wrongBlocks(node)) {
+      assert.ok(this.rotten.has(node.blocks.get(nr)!), `${what} has wrong bytes in block ${nr}`);
+    }
+    for (const { offset, length, sha256 } of trustedStamp(infoOf(node))?.pieces ?? []) {
+      const right = sha256Of(bytes.subarray(offset, offset + length));
+      assert.equal(sha256, right, `${what} has a stamp with another checksum`);
+      version.wasCopied = true;
+    }
+    // A file that was written again while its pack was stored still gets the earlier version's stamp.
+    const stamp = newestStamp(node.xattrs);
+    for (let old = version.previous; old !== null && !old.wasCopied; old = old.previous) {
+      const { bytes } = old;
+      old.wasCopied = stamp?.size === bytes.length &&
+        stamp.pieces.every((p) =>
+          p.sha256 === sha256Of(bytes.subarray(p.offset, p.offset + p.length))
+        );
+    }
+  }
+}

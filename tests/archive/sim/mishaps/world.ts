@@ -1,0 +1,85 @@
+/** What the parts of a life with mishaps share. */
+
+import { isFile } from "../../../../archive/state/inodes.ts";
+import type { ModelDisk, Node } from "../../model/disk.ts";
+import { rule, Site } from "../../model/site.ts";
+import { headIn } from "../audit.ts";
+import { Holdings } from "./holdings.ts";
+import { filesOf, Versions } from "./versions.ts";
+
+export const MINUTE_MS = 60_000, HOUR_MS = 60 * MINUTE_MS;
+
+/** What no cheap look can know. `status` is excused for it until the next `verify`. */
+export const noneUnseen = () => ({
+  /** Packs that have rotted in their middle, with the bytes that they had. */
+  rot: new Map<Uint8Array, Uint8Array>(),
+  /** Inodes that have lost a stamp, as they were before. Any change makes an inode another object. */
+  lostStamps: new Map<Node, Node>(),
+});
+
+export class World {
+  readonly site: Site;
+  readonly versions = new Versions();
+  unseen = noneUnseen();
+
+  constructor(seed: number, private readonly tally: Map<string, number>) {
+    const site = this.site = new Site(["a", "b"], seed);
+    site.batch = this.pick([3, 1024]);
+    site.leastSleepMs = 2000;
+    site.policy = {
+      ...site.policy,
+      settleMs: this.pick([0, 0, 3000]),
+      packBytes: this.pick([32 << 10, 1 << 20]),
+      catalog: { ...site.policy.catalog, everyMs: 5000, keepMs: 2 * HOUR_MS },
+      reclaim: { ...site.policy.reclaim, graceMs: HOUR_MS / 2 },
+      rules: [rule("solo/", ["b"]), rule("", ["a", "b"])],
+    };
+    this.mount(site.disk);
+  }
+
+  /** From now on this is the volume, and each of its commits is checked. */
+  mount(disk: ModelDisk): void {
+    this.site.disk = disk;
+    disk.onCommit = (changed) => {
+      const isUsers = ({ links: [{ parent, name }] }: Node): boolean =>
+        parent === 1 ? name !== ".archive" : isUsers(disk.get(parent));
+      for (const node of changed) if (isFile(node) && isUsers(node)) this.versions.check(node);
+    };
+  }
+
+  files(): [path: string, Node][] {
+    return filesOf(this.site.disk);
+  }
+
+  holdings(): Holdings {
+    return new Holdings(this.site.places);
+  }
+
+  /** As they seem to whoever reads no pack. */
+  seemingHoldings(): Holdings {
+    return new Holdings(this.site.places, this.unseen.rot);
+  }
+
+  /** Whether some target has a point that was begun after that time. */
+  hasPointSince(time: number): boolean {
+    return Object.values(this.site.places).some(({ objects }) =>
+      objects.entries().some(([key, bytes]) =>
+        /^catalog\/points\/\d+$/.test(key) && headIn(bytes)!.time > time
+      )
+    );
+  }
+
+  pick<T>(all: readonly T[]): T {
+    return all[this.site.random.below(all.length)];
+  }
+
+  /** For the tally, and for the log that a failed life prints. */
+  count(event: string, detail = ""): void {
+    this.tally.set(event, (this.tally.get(event) ?? 0) + 1);
+    this.note(`${event} ${detail}`);
+  }
+
+  note(line: string): void {
+    this.site.log.push(`== ${this.site.now} ${line}`);
+  }
+}
