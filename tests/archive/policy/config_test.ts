@@ -37,6 +37,7 @@ Deno.test("a full file, with any line ends and byte order mark", () => {
       takeoverMs: 60_000,
       copyRate: Infinity,
       samFlags: false,
+      rootOnly: undefined,
       release: { above: 0.85, downTo: 0.7 },
       catalog: { targets: ["nas", "cloud"], everyMs: 900_000, keepMs: 90 * DAY_MS },
       reclaim: {
