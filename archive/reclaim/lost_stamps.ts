@@ -10,7 +10,7 @@ import { ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { InodeInfo } from "../../fs/live/volume.ts";
 import { batchesOf } from "../catalog/inode_set.ts";
-import { inodeRecord } from "../catalog/record.ts";
+import { inodeRecord, storedTime } from "../catalog/record.ts";
 import { type Subject, subjectsOf } from "../data/survey.ts";
 import { Inventory } from "../restore/inventory.ts";
 import { findSources } from "../restore/sources.ts";
@@ -45,6 +45,29 @@ async function findStamp(
   return isSameInode ? { ...stamp, dataSeq: info.dataSeq } : null;
 }
 
+/** A snapshot keeps its inode numbers when it adopts the archive, so earlier eras may know the file. */
+async function findInAnyEra(inventory: Inventory, present: number, info: InodeInfo) {
+  const crtime = `${storedTime(info.crtime)}`;
+  const hasInode = (era: number) =>
+    inventory.history.recordsOf(era, info.ino).some((record) => `${record.crtime}` === crtime);
+  let earlier: Stamp | null = null;
+  for (const era of [present, ...inventory.eras.filter((era) => era < present && hasInode(era))]) {
+    const stamp = await findStamp(inventory, era, info);
+    if (stamp?.dataSeq === info.dataSeq && (era === present || hasState(inventory, era, info))) {
+      return stamp;
+    }
+    if (stamp?.dataSeq === 0) earlier ??= stamp;
+  }
+  return earlier;
+}
+
+/** After a snapshot, one version number can mean other contents in the era before it. */
+function hasState({ history }: Inventory, era: number, info: InodeInfo): boolean {
+  const { version, mtime } = inodeRecord(info);
+  const same = history.recordsOf(era, info.ino).filter((record) => record.version === version);
+  return same.some((record) => `${record.mtime}` === `${mtime}`);
+}
+
 /**
  * Looks at the inodes, and loads the catalog if some lack their stamp. Returns those, each with the
  * stamp that it got or would get. `isUnknown`: its stamp may be in what cannot be read now.
@@ -74,7 +97,7 @@ export async function restoreLostStamps(
   await inventory.packed.load(inventory.history.points.findLast((p) => p.time < written)?.nr ?? 0);
   const era = (await home.get("era"))!, results = [];
   for (const file of files) {
-    const { info } = file, stamp = await findStamp(inventory, era, info);
+    const { info } = file, stamp = await findInAnyEra(inventory, era, info);
     const { packs, history, packed } = inventory;
     const hasObstacle = !packs.isListComplete || history.hasObstacle || packed.unread.length > 0;
     results.push({ file, stamp, isUnknown: hasObstacle && stamp?.dataSeq !== info.dataSeq });

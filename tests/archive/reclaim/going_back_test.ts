@@ -311,6 +311,26 @@ for (const loss of [/archive\.\d+$/, /srch/, /archive\./]) {
   });
 }
 
+Deno.test("a snapshot finds a lost stamp in the era before, but not that of another version", async () => {
+  for (const isRewritten of [false, true]) {
+    const y = await Yard.begin();
+    await y.pack("f");
+    await y.release();
+    const snapshot = y.disk.snapshot();
+    y.put("f", textOf("a"));
+    await y.run();
+    y.disk = snapshot;
+    await adopt(y.env());
+    if (isRewritten) {
+      const ino = y.put("f", textOf("b"));
+      await y.env().volume.change([{ ino, release: y.disk.get(ino).dataVersion }]);
+    }
+    dropXattrs(y, "f", /archive\./);
+    assert.equal((await verified(y))[0], isRewritten ? "f damaged" : "f repaired");
+    if (!isRewritten) assert.deepEqual(await y.texts(), textsOf("f"));
+  }
+});
+
 Deno.test("a lost stamp that may be in a cold pack stops all removal", async () => {
   const y = await Yard.begin();
   await y.pack("other");
