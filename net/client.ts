@@ -34,7 +34,6 @@ import type { Gate } from "../fs/io/gate.ts";
 import type { FileLockLink, FileLockParty, ServerLink } from "../fs/io/link.ts";
 import { type Completion, Connection } from "./connection.ts";
 import { encodeFrame, type FrameHeader, FrameReader, ProtocolError } from "./frame.ts";
-import { HeldCommit } from "./held_commit.ts";
 import { copyError } from "./quorum/introduction.ts";
 import { type Leader, LeaderFinder } from "./quorum/leader.ts";
 import { type Log, reasonOf } from "./log.ts";
@@ -59,8 +58,6 @@ export interface ClientEnv {
   readonly device: Device;
   /** Its queue; without it, looking for the server stops the thread. */
   readonly queue?: DeviceQueue | undefined;
-  /** Whether a commit may tell of pledged writes that have not ended (flush_pact.ts). */
-  readonly owesWrites?: () => boolean;
   readonly random: Random;
   readonly fsid: bigint;
   readonly fmtVers: number;
@@ -92,7 +89,6 @@ export class ClientConnection implements ServerLink {
   readonly #finder: LeaderFinder;
   readonly #mounted: MountedClientsReader;
   readonly #connection: Connection;
-  readonly #heldCommit: HeldCommit;
   readonly #handlers = new Map<number, Handler>();
   #lockParty: FileLockParty | null = null;
   #state: ClientState = "idle";
@@ -122,15 +118,6 @@ export class ClientConnection implements ServerLink {
       firstSeq: 1,
       ignoreMismatch: false,
       onRequest: (cmd, id, payload) => this.#serve(cmd, id, payload),
-    });
-    this.#heldCommit = new HeldCommit({
-      clock: env.reactor,
-      connection: this.#connection,
-      owesWrites: env.owesWrites ?? (() => false),
-      // Without a server, the next greeting flushes.
-      beforeRelease: () => {
-        if (this.#state === "active") this.#guard(this.#stream!, () => env.device.flush());
-      },
     });
   }
 
@@ -197,9 +184,7 @@ export class ClientConnection implements ServerLink {
   submit(cmd: number, payload: Uint8Array, complete: Completion): void {
     this.#env.gate.check();
     this.#env.counters?.add("net_send_messages");
-    if (this.#heldCommit.holds(cmd)) {
-      this.#heldCommit.add({ cmd, payload: payload.slice(), complete });
-    } else this.#connection.request(cmd, payload, complete);
+    this.#connection.request(cmd, payload, complete);
   }
 
   setHandler(cmd: number, fn: Handler): void {
@@ -235,7 +220,6 @@ export class ClientConnection implements ServerLink {
     if (this.#farewellTimer !== null) reactor.clearTimer(this.#farewellTimer);
     this.#hangUp();
     this.#connection.abort();
-    this.#heldCommit.abort();
     this.#farewell?.resolve();
   }
 
@@ -385,16 +369,13 @@ export class ClientConnection implements ServerLink {
       }
       this.#connection.peerRestarted();
       this.#env.log(`accepted by the server of term ${g.serverTerm}`);
-      this.#connection.withdraw([CMD_FILE_LOCK]);
+      this.#connection.withdraw(CMD_FILE_LOCK);
       this.#lockParty?.newServer((g.flags & GREETING_FLAG_FILE_LOCKS) !== 0);
     }
     this.#serverTerm = g.serverTerm;
     this.#ownServer = leader.slot === this.#env.slot;
     // What was submitted to the own server may tell of blocks that were left to it to flush.
-    if (!this.#ownServer) {
-      this.#heldCommit.begin();
-      this.#env.device.flush();
-    }
+    if (!this.#ownServer) this.#env.device.flush();
     this.#delay = 0;
     this.#said.clear();
     this.#state = "active";

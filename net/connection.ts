@@ -25,13 +25,6 @@ import {
 /** Runs once, with the errno of the response (0: success) and its payload, valid only meanwhile. */
 export type Completion = (errno: number, payload: Uint8Array) => void;
 
-/** The arguments of `request`. */
-export interface PendingRequest {
-  readonly cmd: number;
-  readonly payload: Uint8Array;
-  readonly complete: Completion;
-}
-
 /** Serves a request: answer with `respond(id, …)` now or later; a throw closes the socket. */
 export type RequestSink = (cmd: number, id: number, payload: Uint8Array) => void;
 
@@ -169,18 +162,13 @@ export class Connection {
     this.#acked = 0;
   }
 
-  /** Takes out the unanswered requests of these commands, in their order, without completing them. */
-  withdraw(commands: readonly number[]): PendingRequest[] {
-    const taken = [...this.#pending.values()].filter(({ cmd }) => commands.includes(cmd));
-    for (const message of taken) {
+  /** Forgets the unanswered requests of a command, without completing them. */
+  withdraw(cmd: number): void {
+    for (const message of this.#pending.values()) {
+      if (message.cmd !== cmd) continue;
       this.#pending.delete(message.id);
       this.#unlink(message);
     }
-    return taken.map((m) => ({
-      cmd: m.cmd,
-      payload: m.frame.subarray(HEADER_BYTES),
-      complete: m.complete!,
-    }));
   }
 
   /** Forgets everything and fails what is pending with ENOLINK; later submissions throw. */

@@ -14,7 +14,6 @@ import { Remounts } from "../../fs/fuse/remounts.ts";
 import { serve } from "../../fs/fuse/serve.ts";
 import type { FuseSession } from "../../fs/fuse/session.ts";
 import { sleep } from "../../fs/io/env.ts";
-import { FlushPact } from "../../fs/io/flush_pact.ts";
 import { MountedFs } from "../../fs/mounted.ts";
 import { BlockingCalls } from "../../fs/sys/blocking_calls.ts";
 import { processFiles } from "../../fs/sys/caller_files.ts";
@@ -30,7 +29,7 @@ import { metaPolicy } from "../../net/store/reserve.ts";
 import { controlDir } from "./control_tree.ts";
 import { ownSlot } from "./guard.ts";
 import { counterValues, liveFiles } from "./live_files.ts";
-import type { SetOptions, ToFs, ToQuorum, ToServer } from "./messages.ts";
+import type { SetOptions, ToFs, ToQuorum } from "./messages.ts";
 import { guardedNetwork } from "./network.ts";
 import { scrape } from "./state.ts";
 import { isForced } from "./umount_helper.ts";
@@ -62,13 +61,10 @@ function assemble(context: WorkerContext, device: () => string): Parts {
       if (link.serverTerm === 0) tell({ is: "refused", errno, message });
     },
   });
-  const wakeServer = () => post(init.serverBox, { do: "flushed" } satisfies ToServer);
-  const flushPact = new FlushPact(gate, wakeServer);
   const link: ClientConnection = new ClientConnection({
     reactor: network,
     device: meta,
     queue: metaQueue,
-    owesWrites: () => !flushPact.areKept,
     random,
     fsid: init.fsid,
     fmtVers: volume.fmtVers,
@@ -91,7 +87,6 @@ function assemble(context: WorkerContext, device: () => string): Parts {
     data,
     metaQueue,
     dataQueue: openQueue(context, data, "data"),
-    flushPact,
     superBlock: volume.superBlock,
     rid: init.rid,
     link,

@@ -86,8 +86,6 @@ export type ToQuorum =
 export type ToServer =
   /** rids in hexadecimal, see ServerControl.start. */
   | { do: "start"; term: number; inherited: string[] }
-  /** The pledge that a commit waits for has ended (fs/io/flush_pact.ts). */
-  | { do: "flushed" }
   /** The answer to "callRoll". */
   | { do: "rollCalled"; silent: number[] }
   /** For `scoutfs status`. */

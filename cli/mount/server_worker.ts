@@ -2,7 +2,6 @@
 
 import "./any_cwd.ts";
 import { errnoOf, FsError } from "../../fs/io/errors.ts";
-import { FlushPact, PledgeWatch } from "../../fs/io/flush_pact.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { type BlockDevice, openDevice } from "../../fs/sys/device.ts";
 import { post } from "../../fs/sys/mailbox.ts";
@@ -26,7 +25,6 @@ runWorker<ToServer>((context) => {
   const device = openDevice(init.metaPath, { write: true, gate });
   const data: BlockDevice = openDevice(init.dataPath, { write: false });
   const queue = openQueue(context, device, "server");
-  const pledges = new PledgeWatch(new FlushPact(gate), init.rid, reactor);
   const random = new SystemRandom();
   const name = mountName(init.fsid, init.rid);
   const { fenceRun, fenceRunArgs } = init.options;
@@ -62,7 +60,6 @@ runWorker<ToServer>((context) => {
         onDamage: (e) => tell(failure(new FsError(e.errno, `${e.message}; run fsck`))),
         // By a timer, so that sockets are read between the turns of long work.
         schedule: (turn) => reactor.setTimer(0, turn),
-        pledges,
         dataDeviceSize: () => data.sizeNow(),
       }),
     keyring: context.keyring,
@@ -90,8 +87,6 @@ runWorker<ToServer>((context) => {
     if (message.do === "start") {
       counters.add("quorum_elected");
       server.start(message.term, message.inherited.map((rid) => BigInt(`0x${rid}`)));
-    } else if (message.do === "flushed") {
-      pledges.wake();
     } else if (message.do === "rollCalled") {
       rollCall.answered(message.silent);
     } else if (message.do === "report") {

@@ -7,7 +7,6 @@
  * - Nothing of the transaction's metadata is written before that, so it can be thawed.
  */
 
-import { sleep } from "../io/env.ts";
 import type { CommitEnv, CommitSteps } from "./commit_steps.ts";
 
 /** A device that ends nothing for so long counts as silent. Doubled each time, so that commits end. */
@@ -30,7 +29,7 @@ export class CommitData {
   /** First what has gathered, while changes go on; then, frozen, what they have added. */
   async drain(trans: Freezing): Promise<void> {
     let patience = PATIENCE_MS;
-    await this.#step();
+    if (this.isPending) await this.#step();
     for (trans.freeze(); this.isPending; trans.freeze()) {
       using _ = this.#whenSilent(patience, () => {
         patience *= 2;
@@ -38,23 +37,6 @@ export class CommitData {
       });
       await this.#step();
     }
-  }
-
-  /** For a frozen transaction: leaves the flush. */
-  async write(): Promise<void> {
-    while (this.env.dirtyData.isDirty) await this.#step();
-  }
-
-  /** For a frozen transaction. */
-  async finish(): Promise<void> {
-    while (this.isPending) await this.#step();
-  }
-
-  /** As `finish`, while the own server is at work: a direct call would hold back the message to it. */
-  async finishBehindMessage(): Promise<void> {
-    // The message is sent when this turn ends.
-    await sleep(this.env.clock, 0);
-    await this.finish();
   }
 
   #step(): Promise<void> {

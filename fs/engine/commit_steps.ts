@@ -17,7 +17,6 @@ import { setBloom } from "../trees/bloom.ts";
 import { insertList } from "../trees/btree_log.ts";
 import { whenLoaded } from "../trees/block_miss.ts";
 import { prefetchLeaves } from "../trees/btree_preload.ts";
-import type { FlushPromise, Pledging } from "../io/flush_pact.ts";
 import type { DirtyItem } from "./dirty_items.ts";
 import type { ItemCache } from "./item_cache.ts";
 import type { DirtyData } from "./dirty_data.ts";
@@ -30,8 +29,6 @@ const INSERT_CHUNK = 512;
 export interface CommitEnv {
   /** File data that must be durable before a commit (items-and-operations §15.5). */
   readonly dirtyData: DirtyData;
-  /** Set when the server may run in this process; without it nothing is left for later. */
-  readonly flushPact?: FlushPromise;
   readonly clock: Timers;
   readonly items: ItemCache;
   readonly cache: BlockCache;
@@ -119,20 +116,5 @@ export class CommitSteps {
 
   beginSlice(): void {
     this.#sliceEnd = this.env.clock.now() + SLICE_MS;
-  }
-}
-
-/**
- * Makes the pledge at once, and ends it with `work`. That includes its repetitions: the server
- * has the commit, and waits for the one that succeeds.
- */
-export async function pledged(pledge: Pledging, work: () => Promise<void>): Promise<void> {
-  let isDone = false;
-  pledge.promise();
-  try {
-    await work();
-    isDone = true;
-  } finally {
-    pledge.end(isDone);
   }
 }

@@ -22,7 +22,6 @@ import { Counters } from "../io/counters.ts";
 import type { Device } from "../io/device.ts";
 import { DirtyData } from "./dirty_data.ts";
 import type { Random, Timers } from "../io/env.ts";
-import type { FlushPromise } from "../io/flush_pact.ts";
 import { AssertionError, CorruptError, errnoError, type FsError } from "../io/errors.ts";
 import { FileLocks } from "./file_locks.ts";
 import { Inos } from "./inos.ts";
@@ -37,7 +36,6 @@ import { ReadMemos } from "./read_memos.ts";
 import { InodeRefs } from "./refs.ts";
 import { Roots } from "./roots.ts";
 import { Scratch } from "./scratch.ts";
-import { SyncLoop } from "./sync_loop.ts";
 import { Trans } from "./trans.ts";
 import { type DeviceQueue, DirectQueue } from "../io/device_queue.ts";
 import { DeferredWrites } from "./deferred_writes.ts";
@@ -55,8 +53,6 @@ const REFERENCE_RESERVED_BLOCKS = 16370 + 18311;
 export interface FsParts {
   readonly meta: Device;
   readonly data: Device;
-  /** By which file data is flushed while the own server writes, where that is possible. */
-  readonly flushPact?: FlushPromise;
   /** The queues of the two devices; without them each call stops the thread. */
   readonly metaQueue?: DeviceQueue;
   readonly dataQueue?: DeviceQueue;
@@ -71,8 +67,6 @@ export interface FsParts {
   readonly limits?: EngineLimits;
   readonly log?: (line: string) => void;
   readonly paranoid?: ParanoidOptions | null;
-  /** Chooses the order of a commit; every choice is safe. */
-  readonly syncLoop?: SyncLoop;
   readonly counters?: Counters;
   /** How processes are judged, and their memory and descriptors reached. */
   readonly credentials?: Credentials;
@@ -223,8 +217,6 @@ export abstract class Fs {
       data,
       dirtyData: this.dirtyData,
       deferred: this.deferred,
-      syncLoop: parts.syncLoop ?? new SyncLoop(),
-      ...(parts.flushPact === undefined ? {} : { flushPact: parts.flushPact }),
       clock: parts.clock,
       items: this.items,
       roots: this.roots,

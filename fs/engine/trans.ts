@@ -14,8 +14,8 @@
  *   the commit point (transactions-and-logs §2 R3), by the server after COMMIT_LOG_TREES. Both
  *   devices are flushed before that message, unless the server runs in this process
  *   (`ServerLink.ownServer`): that flushes the metadata device itself between receiving the message
- *   and writing the super, and waits there for what was left to go on meanwhile: the writing of
- *   our blocks, and the writing and flushing of file data (io/flush_pact.ts).
+ *   and writing the super. No server is told of a commit before its file data is durable and its
+ *   blocks are written, so a server never waits for a mount's devices.
  * - The next transaction's blocks are used after GET_LOG_TREES is answered, which an own server
  *   gets together with COMMIT_LOG_TREES, to be done in this order by one server commit
  *   (transactions-and-logs §28 point 8).
@@ -30,7 +30,7 @@ import { CMD_COMMIT_LOG_TREES, CMD_GET_LOG_TREES, CMD_SYNC_LOG_TREES } from "../
 import { FormatError } from "../../format/bytes.ts";
 import { EIO, ENOENT, ENOLINK } from "../../format/errno.ts";
 import { LogTrees } from "../../format/log_trees.ts";
-import { BlockWriter, SEND_BLOCKS } from "../trees/block_cache.ts";
+import { BlockWriter } from "../trees/block_cache.ts";
 import { DataAllocator, type DataPiece } from "../trees/data_alloc.ts";
 import type { Device } from "../io/device.ts";
 import { sleep, type TimerId } from "../io/env.ts";
@@ -44,14 +44,12 @@ import {
   FsError,
   isDamage,
 } from "../io/errors.ts";
-import type { Pledging } from "../io/flush_pact.ts";
 import { ListAllocator } from "../trees/meta_alloc.ts";
 import type { HoldOptions, Op, Transactions } from "./op.ts";
 import type { Roots } from "./roots.ts";
 import { appendSrch } from "../trees/srch_file.ts";
 import { CommitData, type Freezing } from "./commit_data.ts";
-import { type CommitEnv, CommitSteps, pledged } from "./commit_steps.ts";
-import type { SyncLoop } from "./sync_loop.ts";
+import { type CommitEnv, CommitSteps } from "./commit_steps.ts";
 import { Room } from "./trans_room.ts";
 import { DATA_REFILL_BLOCKS, type Opened, type SpaceEnv, TransSpace } from "./trans_space.ts";
 import { TransLock } from "./trans_lock.ts";
@@ -72,7 +70,6 @@ export interface TransEnv extends CommitEnv, SpaceEnv {
   readonly meta: Device;
   readonly data: Device;
   readonly deferred: DeferredWrites;
-  readonly syncLoop: SyncLoop;
   readonly roots: Roots;
   readonly locks: LockClient;
   readonly options: { readonly commitSeconds: number };
@@ -112,8 +109,6 @@ interface Cycle {
   thawed: Milestone;
   /** Somebody waits for the next transaction. */
   wanted: boolean;
-  /** The writing of metadata blocks, if the server is told before it ends. */
-  blocks: Promise<void> | null;
 }
 
 interface SrchEntry {
@@ -200,11 +195,6 @@ export class Trans implements Transactions {
   /** A commit is being written: no item can change. */
   get isFrozen(): boolean {
     return this.#state === "writing" || this.#state === "reopening";
-  }
-
-  /** The write that is being applied is probably the next of a loop of fsync. */
-  get expectsSync(): boolean {
-    return this.env.syncLoop.goesOn(this.holds);
   }
 
   /** No transaction will be opened before one is needed. */
@@ -395,14 +385,12 @@ export class Trans implements Transactions {
       opened: new Milestone(),
       thawed: new Milestone(),
       wanted: false,
-      blocks: null,
     };
     this.#cycle = cycle;
     const isQueued = this.#data.isPending && !this.env.dirtyData.writesDirectly;
-    const overlaps = isQueued && this.env.syncLoop.continues(this.env.clock.now(), this.holds);
-    this.#state = isQueued && !overlaps ? "draining" : "writing";
+    this.#state = isQueued ? "draining" : "writing";
     this.#clearDeadline();
-    this.#run(cycle, overlaps).catch((e: unknown) => {
+    this.#run(cycle).catch((e: unknown) => {
       if (this.#state === "dead" && e instanceof FsError) return;
       this.abort();
       if (isDamage(e)) {
@@ -418,29 +406,19 @@ export class Trans implements Transactions {
   }
 
   /** transactions-and-logs §11.6, with the steps that may fail each repeated on its own. */
-  async #run(cycle: Cycle, overlaps: boolean): Promise<void> {
+  async #run(cycle: Cycle): Promise<void> {
     const { env } = this;
     const { lt } = this.#opened();
     const { items } = env;
     // The operation that asked may still be running.
     await null;
     this.#steps.beginSlice();
-    const overlapping = overlaps ? this.#data.finish() : null;
-    overlapping?.catch(() => {}); // Looked at below.
-    if (this.#state === "draining") await this.#data.drain(this.#freezing(cycle));
-    else if (!overlaps) await this.#data.write();
-    const wrote = await this.#writeMetadata(cycle);
-    const pledge = this.#pledgeForData();
-    const data = pledge && pledged(pledge, () => overlapping ?? this.#data.finishBehindMessage());
-    if (data === null) await (overlapping ?? this.#data.finish());
+    await this.#data.drain(this.#freezing(cycle));
+    const wrote = await this.#writeMetadata();
     if (wrote && !env.link.ownServer) {
       await this.#steps.run("flushing the metadata device", () => env.cache.queue.flush());
     }
-    const [{ opened }] = await Promise.all([
-      this.#steps.run("COMMIT_LOG_TREES", () => this.#commitLogTrees(lt)),
-      cycle.blocks,
-      data,
-    ]);
+    const { opened } = await this.#steps.run("COMMIT_LOG_TREES", () => this.#commitLogTrees(lt));
     // Whatever was read before may lack what is evicted from now on.
     env.roots.forget();
     cycle.durable.pass();
@@ -468,14 +446,6 @@ export class Trans implements Transactions {
     });
   }
 
-  /** Whether the server may be told before file data is durable. */
-  #pledgeForData(): Pledging | null {
-    const { link, flushPact } = this.env;
-    return this.#data.isPending && link.ownServer && flushPact !== undefined
-      ? flushPact.data
-      : null;
-  }
-
   #freezing(cycle: Cycle): Freezing {
     return {
       freeze: () => {
@@ -492,7 +462,7 @@ export class Trans implements Transactions {
   }
 
   /** Whether there was any block to write. */
-  async #writeMetadata(cycle: Cycle): Promise<boolean> {
+  async #writeMetadata(): Promise<boolean> {
     const { lt, tree, data } = this.#opened();
     await this.#steps.insertItems(lt, tree);
     await this.#steps.change("writing allocators", () => {
@@ -506,19 +476,8 @@ export class Trans implements Transactions {
     lt.inodeCountDelta += this.#inodeDelta;
     this.#inodeDelta = 0;
     if (this.#writer.dirtyCount === 0) return false;
-    const send = () =>
-      this.#steps.run("writing metadata", () => this.#writer.send(() => this.#steps.slice()));
-    const pledge = this.#pledgeForBlocks();
-    if (pledge === null) await send();
-    else (cycle.blocks = pledged(pledge, send)).catch(() => {}); // Looked at with the answer.
+    await this.#steps.run("writing metadata", () => this.#writer.send(() => this.#steps.slice()));
     return true;
-  }
-
-  /** Only for as few as go to the device at once: the server's thread may stand still for them. */
-  #pledgeForBlocks(): Pledging | null {
-    const { link, flushPact, cache } = this.env;
-    const isWorthIt = !cache.queue.writesDirectly && this.#writer.dirtyCount <= SEND_BLOCKS;
-    return isWorthIt && link.ownServer && flushPact?.isAlone ? flushPact.blocks : null;
   }
 
   /**

@@ -24,8 +24,7 @@ const CLOSED = 0;
 const LEASE = 1;
 /** Writes that a device has and has not ended. */
 const WRITES = 2;
-/** These three words, and seven of flush_pact.ts. */
-const SHARED_BYTES = 40;
+const SHARED_BYTES = 12;
 
 /** After a look that found nothing, the next one is due so much later. */
 const LOOK_SECONDS = 1;

@@ -22,7 +22,7 @@ export interface ServerLink {
    * the same devices. So it takes COMMIT_LOG_TREES and GET_LOG_TREES at once (transactions-and-logs
    * §28 point 8), and it flushes the metadata device, with what this mount wrote to it, before its
    * super write. If a request that was submitted while this was true has to go to another server
-   * instead, the link waits until those writes have ended, and flushes the device first.
+   * instead, the link flushes the device first.
    */
   readonly ownServer: boolean;
   /** Without it, file locks hold on this mount only. */

@@ -129,8 +129,7 @@ export class Placement {
     const data = payload.data.subarray(done, done + bytes);
     for (const run of runs) this.#storeRun(run, data, payload);
     extents.account();
-    if (fs.trans.expectsSync) fs.dirtyData.hurry();
-    else fs.dirtyData.writeBehind();
+    fs.dirtyData.writeBehind();
     return bytes;
   }
 

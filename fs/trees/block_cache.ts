@@ -37,7 +37,7 @@ const SLAB_BLOCKS = 16;
 /** Neighbouring blocks that no slice parts. */
 const MAX_RUN = 64;
 /** Blocks that are sealed and sent between two pauses. */
-export const SEND_BLOCKS = 16;
+const SEND_BLOCKS = 16;
 /** Nothing is read ahead while so many blocks are being read. */
 const MAX_PREFETCHING = 32;
 /** Reads that found another block, and whose readers have not come back. */
@@ -114,8 +114,6 @@ export interface BlockCacheOptions {
   limitBytes?: number;
   /** Source of block seqs. */
   random: Random;
-  /** A read found another block: returns when writes that may bring the right one have ended. */
-  beforeReread?: (() => void) | undefined;
 }
 
 export class BlockCache {
@@ -132,7 +130,6 @@ export class BlockCache {
   suspends = false;
   readonly queue: DeviceQueue;
   readonly random: Random;
-  readonly #beforeReread: (() => void) | undefined;
   readonly #fsidLo: number;
   readonly #fsidHi: number;
   readonly #limitBlocks: number;
@@ -153,7 +150,6 @@ export class BlockCache {
 
   constructor(readonly dev: Device, readonly fsid: bigint, options: BlockCacheOptions) {
     this.random = options.random;
-    this.#beforeReread = options.beforeReread;
     this.queue = options.queue ?? new DirectQueue(dev);
     this.#fsidLo = Number(fsid & 0xffff_ffffn);
     this.#fsidHi = Number(fsid >> 32n);
@@ -387,10 +383,7 @@ export class BlockCache {
   #verify(b: Block, id: Identity, tries: number): boolean {
     const why = this.#mismatch(b, id);
     if (why !== null) {
-      if (tries === 1) {
-        this.#beforeReread?.();
-        return false;
-      }
+      if (tries === 1) return false;
       this.stale++;
       throw new StaleError(id.blkno, why);
     }

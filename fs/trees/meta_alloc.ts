@@ -183,13 +183,6 @@ export class ListAllocator implements MetaAllocator {
     return this.#returned.splice(0).length > 0;
   }
 
-  /** The transaction is given up: its writer forgets it, and the heads are set back. */
-  forget(): void {
-    this.#held = [];
-    this.#returned = [];
-    this.finish();
-  }
-
   /** Whether `head` is one of the two that this transaction uses. */
   uses(head: AllocListHead): boolean {
     return sameView(head, this.avail) || sameView(head, this.freed);

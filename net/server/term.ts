@@ -162,7 +162,6 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     await farewells;
     await this.#reclaiming;
     for (const socket of [...this.#sockets]) socket.fail("server stops");
-    this.#env.store.beginStop();
     if (this.#inFlight > 0) await new Promise<void>((resolve) => this.#drained = resolve);
     for (const client of this.#clients.values()) this.#destroy(client);
     this.recovery.stop();

@@ -43,16 +43,13 @@ const changeOptions = (set: boolean): Handler => async (core, _, payload) => {
 export const STORE_COMMANDS: Readonly<Record<StoreCommand, Handler>> = {
   [wire.CMD_GET_LOG_TREES]: async (core, rid) => {
     const answer = LogTrees.alloc();
-    await core.runForTransaction(rid, () => getLogTrees(core, rid, answer));
+    await core.run(getLogTrees(core, rid, answer));
     return answer.bytes;
   },
   [wire.CMD_COMMIT_LOG_TREES]: async (core, rid, payload) => {
-    checkNumbers(LogTrees.at(payload));
-    // A copy each time: the step changes it.
-    await core.runForTransaction(
-      rid,
-      () => commitLogTrees(core, rid, LogTrees.at(payload.slice())),
-    );
+    const sent = LogTrees.at(payload);
+    checkNumbers(sent);
+    await core.run(commitLogTrees(core, rid, sent));
     return EMPTY;
   },
   [wire.CMD_ALLOC_INODES]: async (core, _, payload) => {

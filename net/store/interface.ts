@@ -35,11 +35,6 @@ export interface ServerStore {
    * before `request`.
    */
   start(): Promise<void>;
-  /**
-   * No client will hear another answer. Requests that wait for the own mount's devices fail with
-   * ENOLINK, as that may take any time; the mount sends them to the next server.
-   */
-  beginStop(): void;
   /** Pending requests fail with ENOLINK; resolves when nothing is being written, or ever will be. */
   stop(): Promise<void>;
 

@@ -56,15 +56,6 @@ export class MergeStart {
 
   constructor(private readonly core: StoreCore) {}
 
-  copy(): MergeStart {
-    const copy = new MergeStart(this.core), round = this.#round;
-    this.#first.forEach((first, rid) => copy.#first.set(rid, first));
-    this.#roots.forEach((root, rid) => copy.#roots.set(rid, root));
-    copy.#round = round && { passed: new Set(round.passed), asked: new Set(round.asked) };
-    copy.#arrivals = this.#arrivals;
-    return copy;
-  }
-
   /** A transaction of `lt` was opened. */
   opened({ rid, nr, getTransSeq, itemRoot }: LogTrees): void {
     if (itemRoot.height === 0) this.#first.set(rid, { nr, seq: getTransSeq });

@@ -3,7 +3,6 @@
  *
  *   commands.ts         every command with what answers it
  *   transaction.ts      changes, commits, space              §13, §14
- *   work_queue.ts       what goes into which commit
  *   reserve.ts          how much to hand out and keep back   §13.4, §25
  *   log_trees.ts        transactions of clients              §15.2, §15.3, §16.3
  *   zones.ts            zones of the data device             §5.4
@@ -23,7 +22,7 @@ import type { Device } from "../../fs/io/device.ts";
 import { asCorrupt, CorruptError, errnoOf, FsError } from "../../fs/io/errors.ts";
 import { requestRule, type StoreCommand } from "../requests.ts";
 import type { MountedClient, ServerStore } from "./interface.ts";
-import { stopping, StoreCore, type StoreOptions } from "./transaction.ts";
+import { StoreCore, type StoreOptions } from "./transaction.ts";
 import { STORE_COMMANDS } from "./commands.ts";
 import { freeMerged, hasMergedTrees } from "./freeing.ts";
 import { MergeStart } from "./merge_start.ts";
@@ -112,10 +111,6 @@ class Store implements ServerStore {
     }
   }
 
-  beginStop(): void {
-    this.core.stopPostponing(stopping());
-  }
-
   stop(): Promise<void> {
     return this.core.stop();
   }
@@ -152,10 +147,7 @@ class Store implements ServerStore {
   }
 
   reclaim(rid: bigint): Promise<void> {
-    const { core } = this;
-    // Its postponed request would come behind this, and open a log tree that nobody owns.
-    if (core.options.pledges?.isOwn(rid)) core.stopPostponing(new FsError(EIO, "it was reclaimed"));
-    return core.run(reclaim(core, rid));
+    return this.core.run(reclaim(this.core, rid));
   }
 
   async request(cmd: number, rid: bigint, payload: Uint8Array): Promise<Uint8Array> {

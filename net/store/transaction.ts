@@ -13,11 +13,9 @@
  *   is reported to all who wait; what is dirty stays so and the next commit starts over. Blocks
  *   that were written are clean by then and move again when changed, so that a super that reached
  *   the device in spite of the error stays valid.
- * - An early commit (work_queue.ts) begins from the stable state. If it does not get to its super
- *   write, all that it changed is forgotten, as by a server that starts again.
  * - While a commit waits for the device the server goes on: locks are granted, and the stable state
  *   is read. No step runs meanwhile, so what is being written does not change. A step that reads
- *   stops the thread, also until this process's mount has written the block (`awaitBlocksNow`).
+ *   stops the thread.
  * - Steps of work run one after the other; whatever a step leaves behind, also when it throws an
  *   FsError, is consistent, because it will be in the next commit (transactions-and-logs T18).
  *   Anything else that is thrown is a defect: the store stops without writing, and the server with
@@ -51,10 +49,6 @@ import {
 } from "../../fs/trees/meta_alloc.ts";
 import { type DataPolicy, dataPolicy, type MetaPolicy, metaPolicy } from "./reserve.ts";
 import type { DeviceQueue } from "../../fs/io/device_queue.ts";
-import type { OwnPledges } from "../../fs/io/flush_pact.ts";
-import { type Step, type Work, WorkQueue } from "./work_queue.ts";
-
-export type { Step };
 
 export interface StoreOptions {
   /** The device's queue; without it commits stop the thread. */
@@ -89,22 +83,30 @@ export interface StoreOptions {
   /** Instead of `metaPolicy` of net/store/reserve.ts: tests that want many small commits. */
   metaPolicy?: (totalBlocks: number, clients: number) => MetaPolicy;
   counters?: Counters;
-  /** Of the mount in this process, if it may make any. */
-  pledges?: OwnPledges;
   /** Bytes of the data device now, for resizing; without it the data device cannot grow. */
   dataDeviceSize?: () => number;
 }
+
+/**
+ * Work in steps. Each call changes structures and says whether the work is finished; if not, it is
+ * called again after a commit. A step starts with room for `holdBudget` blocks.
+ */
+export type Step = () => boolean;
 
 /** Who learns of the transactions of clients: net/store/merge_start.ts. */
 export interface TransactionWatcher {
   /** `rid` is between two transactions; its log tree may be another one afterwards. */
   arrive(rid: bigint): void;
   opened(lt: LogTrees): void;
-  /** What it knows now, to go on from there if a commit is taken back. */
-  copy(): TransactionWatcher;
 }
 
-const NO_WATCHER: TransactionWatcher = { arrive() {}, opened() {}, copy: () => NO_WATCHER };
+interface Work {
+  readonly step: Step;
+  /** Run when the commit after the last step failed. */
+  readonly undo: (() => void) | undefined;
+  readonly resolve: () => void;
+  readonly reject: (e: unknown) => void;
+}
 
 /** Byte offset of the super block. */
 const SUPER_OFFSET = SUPER_BLKNO * SM_SIZE;
@@ -113,8 +115,6 @@ const SUPER_OFFSET = SUPER_BLKNO * SM_SIZE;
 const ROOM_COMMITS = 8;
 
 const LAST_NR = 0xffff_ffff_ffff_ffffn;
-
-export const stopping = (): FsError => new FsError(ENOLINK, "the server is stopping");
 
 export class StoreCore {
   readonly cache: BlockCache;
@@ -129,7 +129,7 @@ export class StoreCore {
   mountedCount = 0;
   /** Server commits written since opening. */
   commits = 0;
-  watcher: TransactionWatcher = NO_WATCHER;
+  watcher: TransactionWatcher = { arrive() {}, opened() {} };
   /** Why nothing is merged any more; the next server tries again. */
   mergeDamage: FsError | null = null;
   /** Merged log trees wait to be freed. */
@@ -145,11 +145,7 @@ export class StoreCore {
   #counterValue: number;
   /** Why nothing is done any more. */
   #refusal: FsError | null = null;
-  readonly #queue: WorkQueue;
-  /** No step has run, and no commit has failed, since `dirty` was the stable super. */
-  #isEmpty = true;
-  /** The watcher as it was before the last early batch. */
-  #watcherBefore = NO_WATCHER;
+  #queue: Work[] = [];
   #scheduled = false;
   #meta: MetaPolicy;
   #data: DataPolicy;
@@ -169,10 +165,8 @@ export class StoreCore {
     this.cache = new BlockCache(dev, dirty.hdr.fsid, {
       queue: options.queue,
       random: options.random,
-      beforeReread: () => options.pledges?.awaitBlocksNow(),
       ...(options.cacheBytes === undefined ? {} : { limitBytes: options.cacheBytes }),
     });
-    this.#queue = new WorkQueue(options.pledges, () => this.#schedule());
     this.writer = new BlockWriter(this.cache);
     this.readTree = { cache: this.cache, writer: this.writer };
     this.#availHeads = [dirty.serverMetaAvail(0), dirty.serverMetaAvail(1)];
@@ -361,35 +355,22 @@ export class StoreCore {
    * (transactions-and-logs §15).
    */
   run(step: Step, undo?: () => void): Promise<void> {
-    return this.#enqueue(step, undo, null);
-  }
-
-  /** As `run`, for work that ends or opens a transaction of `rid`: it may have to start over. */
-  runForTransaction(rid: bigint, makeStep: () => Step): Promise<void> {
-    return this.#enqueue(makeStep(), undefined, this.options.pledges?.isOwn(rid) ? makeStep : null);
-  }
-
-  #enqueue(step: Step, undo: Work["undo"], anew: Work["anew"]): Promise<void> {
     if (this.#refusal !== null) return Promise.reject(this.#refusal);
     return new Promise((resolve, reject) => {
-      this.#queue.add({ step, undo, anew, resolve, reject });
+      this.#queue.push({ step, undo, resolve, reject });
       this.#schedule();
     });
   }
 
-  /** From now on, work that would have to wait for the own mount's pledges fails with `why`. */
-  stopPostponing(why: FsError): void {
-    this.#queue.stopPostponing(why);
-  }
-
   /** Refuses everything from now on; resolves when no write is in flight. */
   stop(): Promise<void> {
-    this.#refuse(stopping());
+    this.#refuse(new FsError(ENOLINK, "the server is stopping"));
     return this.#lastTurn;
   }
 
   #refuse(why: FsError): void {
-    this.#queue.rejectAll(this.#refusal ??= why);
+    this.#refusal ??= why;
+    for (const work of this.#queue.splice(0)) work.reject(this.#refusal);
   }
 
   /** What is stored cannot be worked on. */
@@ -407,19 +388,11 @@ export class StoreCore {
 
   /** One batch: a step of every queued work, one commit, the answers. */
   async #runTurn(): Promise<void> {
-    const { works, pledges } = this.#queue.take(this.#isEmpty);
-    if (pledges !== null) this.#watcherBefore = this.watcher.copy();
     const finished: Work[] = [];
     const unfinished: Work[] = [];
-    for (const work of works) {
-      // An early batch has one commit.
-      if (pledges !== null && !this.#hasRoomForStep) {
-        unfinished.push(work);
-        continue;
-      }
+    for (const work of this.#queue.splice(0)) {
       try {
         if (!this.#hasRoomForStep) await this.#makeRoom(finished, unfinished);
-        this.#isEmpty = false;
         (work.step() ? finished : unfinished).push(work);
       } catch (e) {
         const error = asCorrupt(e, "the server's structures");
@@ -428,32 +401,19 @@ export class StoreCore {
         else if (!(error instanceof FsError)) this.stop(); // a defect: what it touched stays unwritten
       }
     }
-    if (finished.length + unfinished.length > 0) {
-      await this.#commitFor(finished, unfinished, pledges);
-    }
-    this.#queue.resume(unfinished);
+    if (finished.length + unfinished.length > 0) await this.#commitFor(finished, unfinished);
+    this.#queue.unshift(...unfinished);
     this.#scheduled = false;
     if (this.#refusal !== null) this.#refuse(this.#refusal);
-    else if (this.#queue.isReady) this.#schedule();
+    else if (this.#queue.length > 0) this.#schedule();
   }
 
   /**
    * Commits and answers. On failure every work of the batch learns of it; the error is returned.
    */
-  async #commitFor(
-    finished: Work[],
-    unfinished: Work[],
-    pledges: OwnPledges | null,
-  ): Promise<{ error: unknown } | null> {
+  async #commitFor(finished: Work[], unfinished: Work[]): Promise<{ error: unknown } | null> {
     try {
-      if (pledges === null) {
-        await this.#writeBlocks();
-        await this.cache.queue.flush();
-      } else if (!await this.#writeEarly(pledges)) {
-        this.#queue.takeBack([...finished.splice(0), ...unfinished.splice(0)], pledges);
-        return null;
-      }
-      await this.#writeSuper(unfinished.length > 0);
+      await this.#commit(unfinished.length > 0);
     } catch (e) {
       const error = asCorrupt(e, "the server's structures");
       if (isDamage(error)) this.#damaged(error);
@@ -481,54 +441,29 @@ export class StoreCore {
       if (tries === ROOM_COMMITS) {
         throw new FsError(ENOSPC, `${this.dev.name}: no metadata blocks left for the server`);
       }
-      const failed = await this.#commitFor(finished, unfinished, null);
+      const failed = await this.#commitFor(finished, unfinished);
       if (failed !== null) throw failed.error;
     }
   }
 
-  /** With a flush and `#writeSuper`: transactions-and-logs §13.4. All throw with what is dirty kept. */
-  #writeBlocks(): Promise<void> {
-    if (this.#refusal !== null) throw this.#refusal;
-    this.#isEmpty = false;
-    this.options.pledges?.listed(this.mountedCount);
-    this.#refillIdle();
-    this.#drainIdle();
-    this.tree.alloc.finish();
-    return this.writer.send(() => {});
-  }
-
-  /** Whether all is durable that the super will refer to; if not, the transaction is empty again. */
-  async #writeEarly(pledges: OwnPledges): Promise<boolean> {
-    let isDurable = false;
-    try {
-      await this.#writeBlocks();
-      if (!await pledges.blocksWritten()) return false;
-      await this.cache.queue.flush();
-      return isDurable = await pledges.dataDurable();
-    } finally {
-      if (!isDurable) this.#forgetTransaction();
-    }
-  }
-
-  /** The counter stays: numbers may be skipped. */
-  #forgetTransaction(): void {
-    this.writer.forgetAll();
-    this.tree.alloc.forget();
-    this.dirty.copyFrom(this.stable);
-    this.watcher = this.#watcherBefore;
-    this.#isEmpty = true;
-  }
-
-  /** `wantsRoom`: work goes on behind this commit, and may wait for a full list. */
-  async #writeSuper(wantsRoom: boolean): Promise<void> {
+  /**
+   * transactions-and-logs §13.4. Throws with everything dirty kept. `wantsRoom`: work goes on behind
+   * this commit, and may wait for a full list.
+   */
+  async #commit(wantsRoom: boolean): Promise<void> {
     if (this.#refusal !== null) throw this.#refusal;
     const { alloc } = this.tree;
+    this.#refillIdle();
+    this.#drainIdle();
+    alloc.finish();
+    await this.writer.send(() => {});
+    await this.cache.queue.flush();
+    if (this.#refusal !== null) throw this.#refusal;
     this.dirty.seq = this.#counterValue;
     this.dirty.hdr.seq = this.stable.hdr.seq + 1n;
     sealBlock(this.#superBuf);
     await this.cache.queue.writeDurably({ buf: this.#superBuf, off: SUPER_OFFSET });
     this.stable.copyFrom(this.dirty);
-    this.#isEmpty = true;
     this.commits++;
     this.options.counters?.add("server_commit_worker");
     // A list that got back what it gave goes on: its blocks stay neighbours, written by one call.

@@ -90,10 +90,9 @@ async function record(seed: number, scenario: Scenario, steps: number): Promise<
   cluster.ownServer = seed % 2 !== 0;
   const paranoid = seed % 2 === 0 ? { random, suspendPerMille: 30 } : null;
   const options = { dataPreallocBlocks: seed % 3 === 0 ? 64 : 2048 };
-  const mount = (nr: number) =>
-    LocalFs.mount(cluster, { paranoid, options, ...nr === 0 && { flushPact: cluster.flushPact } });
+  const mount = () => LocalFs.mount(cluster, { paranoid, options });
   const mounted: LocalFs[] = [];
-  for (let i = 0; i < mounts; i++) mounted.push(await mount(i));
+  for (let i = 0; i < mounts; i++) mounted.push(await mount());
   const work = new Workload(mounted[0]!, random, scarce);
   const started = [0];
   const acks: { point: number; state: number }[] = [];
@@ -120,7 +119,7 @@ async function record(seed: number, scenario: Scenario, steps: number): Promise<
       work.release(work.mount);
       await work.mount.unmount();
       acknowledge(i);
-      work.mount = mounted[at] = await mount(at);
+      work.mount = mounted[at] = await mount();
     }
   }
   await Promise.all(syncs);

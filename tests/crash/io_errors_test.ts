@@ -53,9 +53,7 @@ async function run(
   const cluster = await LocalCluster.make({ dataBytes: 2 ** 31, seed, queued: seed > 1 });
   // So that much has to be read again.
   const limits = { blockCacheBytes: 1 << 20 };
-  const pact = seed % 2 === 1 ? { flushPact: cluster.flushPact } : {};
-  const m = await LocalFs.mount(cluster, { limits, ...pact });
-  // A loop of fsync is committed in another order.
+  const m = await LocalFs.mount(cluster, { limits });
   const syncEvery = seed === 5 ? 1 : 8;
   const work = new Workload(m, new SeededRandom(seed));
   breakDevices(cluster);

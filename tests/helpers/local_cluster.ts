@@ -9,7 +9,7 @@ import { SuperBlock } from "../../format/super.ts";
 import { SM_SIZE, SUPER_BLKNO } from "../../format/constants.ts";
 import { CMD_LOCK, CMD_NAMES, CMD_OPEN_INO_MAP, CMD_SYNC_LOG_TREES } from "../../format/wire.ts";
 import type { TimerId, Timers } from "../../fs/io/env.ts";
-import { assert, DeviceError, errnoOf, FsError } from "../../fs/io/errors.ts";
+import { assert, errnoOf, FsError } from "../../fs/io/errors.ts";
 import type { ServerLink } from "../../fs/io/link.ts";
 import { MemDevice } from "../../fs/io/memory_device.ts";
 import { useFastCrc32c } from "../../fs/sys/crc.ts";
@@ -18,8 +18,6 @@ import { type LockHolder, LockServer } from "../../net/server/lock_server.ts";
 import { type OpenMapPeer, OpenMaps } from "../../net/server/open_maps.ts";
 import { openServerStore, type ServerStore } from "../../net/store/store.ts";
 import { SeededRandom } from "./sim_reactor.ts";
-import { FlushPact, PledgeWatch } from "../../fs/io/flush_pact.ts";
-import { Gate } from "../../fs/io/gate.ts";
 import { ShuffledQueue } from "./shuffled_queue.ts";
 
 // As mounts do: with tables, checksums are much of the time of every test that commits.
@@ -188,25 +186,6 @@ export class LocalLink implements ServerLink, LockHolder, OpenMapPeer {
   }
 }
 
-/** With one thread, the device does at once what a server would stand still for. */
-class LeadersPledges extends PledgeWatch {
-  constructor(private readonly cluster: LocalCluster) {
-    super(cluster.flushPact, 0n, cluster.timers);
-  }
-
-  override isOwn(rid: bigint): boolean {
-    return rid === this.cluster.leader?.rid;
-  }
-
-  override awaitBlocksNow(): void {
-    if (this.pact.blocks.isKept) return;
-    const { cluster } = this, { writing } = cluster.leader!.metaQueue!;
-    cluster.blocksAwaited++;
-    if (writing.size === 0) throw new DeviceError("meta", "a write of the mount failed");
-    for (const { buf, off } of writing) cluster.meta.write(buf, off);
-  }
-}
-
 export interface ClusterOptions {
   readonly metaBytes?: number;
   readonly dataBytes?: number;
@@ -235,13 +214,6 @@ export class LocalCluster {
   maps: OpenMaps;
   store: ServerStore;
   readonly serverQueue: ShuffledQueue | undefined;
-  /** For the one mount that is to act as the leader's. */
-  readonly flushPact = new FlushPact(new Gate(), () => this.#pledges.wake());
-  /** That mount. */
-  leader: { rid: bigint; metaQueue: ShuffledQueue | undefined } | undefined;
-  /** How often the server needed a block that the mount had not written yet. */
-  blocksAwaited = 0;
-  readonly #pledges: PledgeWatch = new LeadersPledges(this);
   #ticking: ReturnType<typeof setInterval> | undefined;
   readonly #links = new Map<bigint, LocalLink>();
   #nextRid = 1n;
@@ -314,7 +286,6 @@ export class LocalCluster {
       queue: this.serverQueue,
       random: this.random,
       onDamage: (e) => this.onDamage(e),
-      pledges: this.#pledges,
       dataDeviceSize: () => this.data.size,
       sendSync: (rid) => this.#links.get(rid)?.sync(),
       mergeNow: () => {

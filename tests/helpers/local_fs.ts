@@ -5,7 +5,6 @@
 
 import type { Caller } from "../../fs/engine/caller.ts";
 import type { FsParts } from "../../fs/engine/fs.ts";
-import type { FlushPromise } from "../../fs/io/flush_pact.ts";
 import { assert } from "../../fs/io/errors.ts";
 import { MountedFs } from "../../fs/mounted.ts";
 import type { Op, ParanoidOptions } from "../../fs/engine/op.ts";
@@ -25,7 +24,6 @@ export interface LocalMountOptions {
   readonly options?: Partial<MountOptions>;
   readonly limits?: Partial<EngineLimits>;
   readonly paranoid?: ParanoidOptions | null;
-  readonly flushPact?: FlushPromise;
   /** Whatever else the mount is made of. */
   readonly parts?: Partial<FsParts>;
 }
@@ -45,9 +43,6 @@ export class LocalFs {
     const link = await cluster.connect();
     const log: string[] = [];
     const queues = cluster.newQueues();
-    if (how.flushPact !== undefined) {
-      cluster.leader = { rid: link.rid, metaQueue: queues.metaQueue };
-    }
     const fs = new MountedFs({
       meta: cluster.meta,
       data: cluster.data,
@@ -61,7 +56,6 @@ export class LocalFs {
       limits: { ...DEFAULT_ENGINE_LIMITS, ...how.limits },
       log: (line) => void log.push(line),
       paranoid: how.paranoid ?? null,
-      ...(how.flushPact === undefined ? {} : { flushPact: how.flushPact }),
       ...how.parts,
     });
     await fs.start();

@@ -18,7 +18,6 @@ import type { Key } from "../../format/key.ts";
 import type { Device } from "../../fs/io/device.ts";
 import type { FsError } from "../../fs/io/errors.ts";
 import type { Network } from "../../fs/io/networks.ts";
-import { FlushPact, PledgeWatch } from "../../fs/io/flush_pact.ts";
 import { Gate } from "../../fs/io/gate.ts";
 import { MemDevice } from "../../fs/io/memory_device.ts";
 import { makeFilesystem } from "../../fs/volume/mkfs.ts";
@@ -102,8 +101,6 @@ export class SimCluster {
   readonly log: string[] = [];
   /** Rids that completed a farewell, that were fenced, and that were reclaimed. */
   readonly farewells = new Set<bigint>();
-  /** Waits of servers for the data of their own mounts. */
-  readonly pledges = { pledgeKept: 0, pledgeLate: 0 };
   readonly fenced = new Set<bigint>();
   readonly reclaimed = new Set<bigint>();
   /** Greatest term of a server that was up (invariant 7). */
@@ -269,7 +266,6 @@ export class SimNode {
   readonly random: SeededRandom;
   readonly gate = new Gate();
   readonly device: Device;
-  readonly flushPact: FlushPact;
   readonly quorumQueue: ShuffledQueue;
   /** The server's, for hosts that ask for a slot. */
   readonly claimsQueue: ShuffledQueue;
@@ -334,17 +330,6 @@ export class SimNode {
         onStranger: (from) => this.quorum?.heardStranger(from),
       });
     };
-    const pledges = new PledgeWatch(new FlushPact(this.gate), this.rid, this.serverReactor);
-    // No mount counts as the only one: a server that stood still for a block would stop the world.
-    pledges.listed = () => {};
-    const { dataDurable } = pledges;
-    pledges.dataDurable = async () => {
-      const isKept = await dataDurable.call(pledges);
-      cluster.pledges[isKept ? "pledgeKept" : "pledgeLate"]++;
-      return isKept;
-    };
-    const wakeServer = () => this.serverReactor.setTimer(0, () => pledges.wake());
-    this.flushPact = new FlushPact(this.gate, wakeServer);
     const serverSlots = [...slots];
     this.claimsQueue = this.newQueue(this.device, this.serverReactor);
     this.server = new Server({
@@ -363,7 +348,6 @@ export class SimNode {
           queue: this.newQueue(this.device, this.serverReactor),
           random: this.random,
           cacheBytes: 8 << 20,
-          pledges,
           ...hooks,
           log,
         }));
@@ -409,7 +393,6 @@ export class SimNode {
       slot: slot ?? -1,
       onRefused: (leader) => tellQuorum(() => this.quorum?.leaderRefuses(leader)),
       onRejected,
-      owesWrites: () => !this.flushPact.areKept,
       keepaliveMs: 24_000,
       gate: this.gate,
       log,

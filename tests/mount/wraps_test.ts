@@ -10,9 +10,6 @@ import { S_IFREG } from "../../format/linux.ts";
 import { SuperBlock } from "../../format/super.ts";
 import { bytesOfText } from "../../format/text.ts";
 import { CMD_STATFS } from "../../format/wire.ts";
-import { DeviceError } from "../../fs/io/errors.ts";
-import { FlushPact } from "../../fs/io/flush_pact.ts";
-import { Gate } from "../../fs/io/gate.ts";
 import { getattr } from "../../fs/ops/attr.ts";
 import { gatherUpdate, lockInode, writeInode } from "../../fs/ops/inode.ts";
 import { create, unlink } from "../../fs/ops/names.ts";
@@ -91,20 +88,6 @@ for (const wrap of [2 ** 31, 2 ** 32]) {
     assert.deepEqual(seen, [wrap - 1, wrap, wrap + 1]);
   });
 }
-
-Deno.test("the count of flushes wraps, and a failure is still told from success", async () => {
-  for (const flushed of [true, false]) {
-    const gate = new Gate(), pact = new FlushPact(gate).data;
-    new Int32Array(gate.shared).fill(2 ** 31 - 3, 3, 5);
-    for (let i = 0; i < 5; i++) {
-      pact.promise();
-      pact.end(flushed);
-      const waited = pact.wait(() => assert.fail("the flush has ended"));
-      if (flushed) await waited;
-      else await assert.rejects(waited, DeviceError);
-    }
-  }
-});
 
 adminTest(
   "data_version passes 2^32, 2^53 and 2^64",

@@ -5,10 +5,9 @@
 
 import assert from "node:assert/strict";
 import { QUORUM_EVENT_ELECT, QUORUM_EVENT_STOP } from "../../format/constants.ts";
-import { ENOLINK, ENOSPC } from "../../format/errno.ts";
+import { ENOSPC } from "../../format/errno.ts";
 import { LogTrees } from "../../format/log_trees.ts";
 import {
-  CMD_COMMIT_LOG_TREES,
   CMD_GET_LOG_TREES,
   CMD_GET_ROOTS,
   CMD_OPEN_INO_MAP,
@@ -461,47 +460,6 @@ Deno.test("open maps: the union of the others, once everybody has greeted", asyn
   const second = nodes[1].client.request(CMD_OPEN_INO_MAP, args.bytes);
   const again = OpenInoMap.at(await complete(c, second, "map after reclaim"));
   assert.ok(again.test(0) && !again.test(14));
-});
-
-/** A leader tells its server of a commit with an open pledge; then another member leads. */
-async function deposedWhileOwing(owed: "blocks" | "data") {
-  const c = new SimCluster(30, { slots: 3 }), nodes = [c.node(0), c.node(1), c.node(2)];
-  for (const n of nodes) await mounted(c, n);
-  const old = c.leader!, { client } = old;
-  const lt = await complete(c, client.request(CMD_GET_LOG_TREES, EMPTY), "log trees");
-  old.flushPact[owed].promise();
-  const committed = client.request(CMD_COMMIT_LOG_TREES, lt);
-  await c.world.run(10);
-  // It may be elected again.
-  for (let elections = 0; client.ownServer; elections++) {
-    assert.ok(elections < 20, c.log.join("\n"));
-    const term = client.serverTerm;
-    old.server.stop();
-    await c.world.until(60_000, () => client.serverTerm > term, "the next server");
-  }
-  return { c, old, committed, seq: LogTrees.at(lt).getTransSeq };
-}
-
-for (const owed of ["blocks", "data"] as const) {
-  Deno.test(`a new leader gets no commit with ${owed} owed, and does not fence its mount`, async () => {
-    const { c, old, committed, seq } = await deposedWhileOwing(owed), events: string[] = [];
-    void committed.then(() => events.push("committed"));
-    const next = old.client.request(CMD_GET_LOG_TREES, EMPTY);
-    await c.world.run(60_000);
-    assert.ok(old.alive && events.length === 0);
-    await complete(c, old.client.request(CMD_GET_ROOTS, EMPTY), "another request");
-    old.device.flush = () => void events.push("flushed");
-    old.flushPact[owed].end(true);
-    const opened = LogTrees.at(await complete(c, next, "the next transaction"));
-    assert.equal(opened.commitTransSeq, seq);
-    assert.deepEqual(events.slice(-2), ["flushed", "committed"]);
-  });
-}
-
-Deno.test("a commit that is held back from a new leader fails at a forced unmount", async () => {
-  const { c, old, committed } = await deposedWhileOwing("data");
-  old.client.close();
-  await assert.rejects(complete(c, committed, "the commit", 10), { errno: ENOLINK });
 });
 
 Deno.test("a server of another process is only told what is flushed; the own one flushes itself", async () => {

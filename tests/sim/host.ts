@@ -6,7 +6,6 @@
 import type { Key } from "../../format/key.ts";
 import { CMD_LOCK, CMD_NAMES, NetLock } from "../../format/wire.ts";
 import { DEFAULT_ENGINE_LIMITS, DEFAULT_MOUNT_OPTIONS } from "../../fs/engine/options.ts";
-import { SyncLoop } from "../../fs/engine/sync_loop.ts";
 import { assembleFront } from "../../fs/fuse/front.ts";
 import { NameLeases } from "../../fs/fuse/name_leases.ts";
 import type { Device } from "../../fs/io/device.ts";
@@ -58,16 +57,6 @@ class HostDevice implements Device {
   }
 }
 
-/** Few processes here sync in a loop, so other commits are written in that order too. */
-class RandomLoops extends SyncLoop {
-  constructor(private readonly random: SeededRandom) {
-    super();
-  }
-  override continues(now: number, holds: number): boolean {
-    return super.continues(now, holds) || this.random.oneIn(3);
-  }
-}
-
 export class SimHost {
   readonly kernel: Kernel;
   readonly fs: MountedFs;
@@ -99,8 +88,6 @@ export class SimHost {
       data,
       metaQueue: node.newQueue(meta, reactor, () => this.diskMs || 1),
       dataQueue: node.newQueue(data, reactor, dataMs),
-      flushPact: node.flushPact,
-      syncLoop: new RandomLoops(node.random),
       superBlock,
       rid: node.rid,
       link: this.#judged(node.client),

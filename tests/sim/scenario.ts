@@ -62,7 +62,6 @@ export interface Outcome {
   readonly calls: number;
   readonly archived: Archive["counts"];
   readonly locks: LockJudge["counts"];
-  readonly pledges: SimCluster["pledges"];
 }
 
 export interface PlanOptions {
@@ -387,12 +386,5 @@ export async function simulate(plan: Plan): Promise<Outcome> {
   }
   const calls = run.history.reads + run.history.writes;
   const { archive, locks } = run;
-  return {
-    problems,
-    timeline: run.story(),
-    calls,
-    archived: archive.counts,
-    locks: locks.counts,
-    pledges: run.cluster.pledges,
-  };
+  return { problems, timeline: run.story(), calls, archived: archive.counts, locks: locks.counts };
 }

@@ -10,9 +10,9 @@ async function all(from: number, to: number, ms: number, faultEveryMs: number, p
   const seen = new Set<string>();
   for (let seed = from; seed <= to; seed++) {
     const plan = makePlan(seed, { minNodes: 3, maxNodes: 4, ms, pauseMs, faultEveryMs });
-    const { problems, timeline, archived, locks, pledges } = await simulate(plan);
+    const { problems, timeline, archived, locks } = await simulate(plan);
     assert.deepEqual(problems, [], `seed ${seed}:\n${timeline.slice(-60).join("\n")}`);
-    for (const [what, count] of Object.entries({ ...archived, ...locks, ...pledges })) {
+    for (const [what, count] of Object.entries({ ...archived, ...locks })) {
       if (count > 0) seen.add(what);
     }
   }
@@ -22,8 +22,7 @@ async function all(from: number, to: number, ms: number, faultEveryMs: number, p
       "refused",
       "tested",
       "interrupted",
-      "pledgeKept",
-      faultEveryMs < ms ? ["inherited", "recovered", "pledgeLate"] : [],
+      faultEveryMs < ms ? ["inherited", "recovered"] : [],
     );
   assert.deepEqual([...seen].sort(), expected.sort());
 }

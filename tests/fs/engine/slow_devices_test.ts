@@ -101,26 +101,6 @@ for (const kind of ["write", "flush"] as const) {
   });
 }
 
-for (const [pause, others, overlaps] of [[0, 0, true], [20, 0, false], [0, 2, false]] as const) {
-  Deno.test(`an fsync ${pause} ms and ${others} other changes after the last one`, async () => {
-    const { cluster, m, ino, data } = await mounted();
-    for (const dev of [cluster.meta, cluster.data]) dev.startRecording();
-    await put(m, ino, 0, filled(4096, 1));
-    await m.fs.trans.commit();
-    await cluster.timers.advance(pause);
-    for (let i = 0; i < others; i++) await newFile(m, `${i}`);
-    await put(m, ino, 4096, filled(4096, 1));
-    cluster.requests.length = 0;
-    const resume = data.stall(["write"]), before = cluster.meta.writes, synced = m.sync();
-    assert.ok(await waits(synced));
-    assert.equal(cluster.meta.writes > before, overlaps);
-    assert.ok(!cluster.requests.includes(CMD_COMMIT_LOG_TREES));
-    resume();
-    await synced;
-    same(await afterPowerCut(cluster, ino), filled(8192, 1));
-  });
-}
-
 Deno.test("a write that fails in the background is repeated, and fsync waits for that", async () => {
   const { cluster, m, ino } = await mounted();
   for (const dev of [cluster.meta, cluster.data]) dev.startRecording();
@@ -233,12 +213,7 @@ Deno.test("a silent data device holds up only who needs it; memory stays bounded
 
 for (const kind of ["write", "flush"] as const) {
   Deno.test(`changes go on when a commit's last ${kind} of data gets no answer`, async () => {
-    const flushPact = {
-      isAlone: true,
-      blocks: { promise() {}, end() {} },
-      data: { promise: () => assert.fail("the server would wait"), end() {} },
-    };
-    const { cluster, m, ino, data } = await mounted({ flushPact });
+    const { cluster, m, ino, data } = await mounted();
     for (const dev of [cluster.meta, cluster.data]) dev.startRecording();
     await put(m, ino, 0, filled(4096, 1));
     const first = data.stall(["write"]), synced = m.sync();
@@ -261,7 +236,7 @@ for (const kind of ["write", "flush"] as const) {
 /** The only mount, beside its server, before the second fsync of a loop. */
 async function syncLoop() {
   const cluster = await LocalCluster.make({ queued: true, metaBytes: 2 ** 30, dataBytes: 2 ** 33 });
-  const m = await LocalFs.mount(cluster, { flushPact: cluster.flushPact });
+  const m = await LocalFs.mount(cluster);
   const ino = await newFile(m, "f");
   await put(m, ino, 0, filled(4096, 1));
   await m.fs.trans.commit();
@@ -272,20 +247,18 @@ async function syncLoop() {
 }
 
 for (const kind of ["write", "flush"] as const) {
-  for (const others of [0, 1]) {
-    Deno.test(`the server of ${1 + others} mounts works during a loop's ${kind}, up to the super`, async () => {
-      const { cluster, m, ino, data } = await syncLoop();
-      if (others > 0) await LocalFs.mount(cluster);
-      const resume = data.stall([kind]), synced = m.sync(), { flushes } = cluster.meta;
-      assert.ok(await waits(synced));
-      assert.ok(cluster.requests.includes(CMD_COMMIT_LOG_TREES));
-      assert.equal(cluster.meta.flushes, flushes + 1);
-      same(await afterPowerCut(cluster, ino), filled(4096, 1));
-      resume();
-      await synced;
-      same(await afterPowerCut(cluster, ino), filled(8192, 1));
-    });
-  }
+  Deno.test(`changes go on when a loop's ${kind} of data gets no answer`, async () => {
+    const { cluster, m, ino, data } = await syncLoop();
+    const resume = data.stall([kind]), synced = m.sync();
+    await idle();
+    await cluster.timers.advance(1000);
+    assert.ok(!await waits(newFile(m, "made meanwhile")) && await waits(synced));
+    assert.ok(!cluster.requests.includes(CMD_COMMIT_LOG_TREES));
+    same(await afterPowerCut(cluster, ino), filled(4096, 1));
+    resume();
+    await synced;
+    same(await afterPowerCut(cluster, ino), filled(8192, 1));
+  });
 }
 
 Deno.test("no super is written until a loop of fsync has repeated its failed flush", async () => {
@@ -294,22 +267,9 @@ Deno.test("no super is written until a loop of fsync has repeated its failed flu
   const synced = m.sync();
   await idle();
   await cluster.timers.advance(100);
-  assert.ok(cluster.requests.includes(CMD_COMMIT_LOG_TREES) && await waits(synced));
+  assert.ok(!cluster.requests.includes(CMD_COMMIT_LOG_TREES) && await waits(synced));
   same(await afterPowerCut(cluster, ino), filled(4096, 1));
   while (await waits(synced)) await cluster.timers.advance(1000);
-  same(await afterPowerCut(cluster, ino), filled(8192, 1));
-});
-
-Deno.test("a lone mount's server works while its blocks are written, up to the flush", async () => {
-  const { cluster, m, ino } = await syncLoop();
-  const resume = m.queues.metaQueue!.stall(["write"]), synced = m.sync();
-  const { writes, flushes } = cluster.meta;
-  await idle();
-  await cluster.timers.advance(100);
-  assert.ok(cluster.meta.writes > writes && await waits(synced));
-  assert.equal(cluster.meta.flushes, flushes);
-  resume();
-  await synced;
   same(await afterPowerCut(cluster, ino), filled(8192, 1));
 });
 
@@ -343,21 +303,7 @@ for (const [on, op] of [["meta", "write"], ["data", "flush"]] as const) {
   });
 }
 
-Deno.test("a server that needs a block of the mount in flight waits for it", async () => {
-  const { cluster, m, ino } = await syncLoop();
-  cluster.onDamage = (e) => assert.fail(e);
-  await m.sync();
-  // The server takes the freed extent out of a tree that this commit writes.
-  await truncate(m.fs, ino, 4096, caller, 3);
-  const resume = m.queues.metaQueue!.stall(["write"]), synced = m.sync();
-  await idle();
-  assert.equal(cluster.blocksAwaited, 1);
-  resume();
-  await synced;
-  same(await afterPowerCut(cluster, ino), filled(4096, 1));
-});
-
-Deno.test("beside other mounts, the server is told only of blocks that are written", async () => {
+Deno.test("the server is told only of blocks that are written", async () => {
   const { cluster, m } = await syncLoop(), other = await LocalFs.mount(cluster);
   const resume = m.queues.metaQueue!.stall(["write"]), synced = m.sync();
   await idle();
@@ -365,15 +311,6 @@ Deno.test("beside other mounts, the server is told only of blocks that are writt
   assert.ok(!await waits(other.fs.trans.commit()));
   resume();
   await synced;
-});
-
-Deno.test("the write of a loop of fsync goes out before its fsync, and no other write", async () => {
-  const { m, ino, data } = await syncLoop();
-  assert.equal(data.writing.size, 0);
-  await m.fs.trans.commit();
-  data.stall(["write"]);
-  for (let i = 2; i < 10; i++) await put(m, ino, i * MIB, filled(4096, 1));
-  assert.ok(data.writing.size >= 1 && data.writing.size <= 2);
 });
 
 for (const joins of ["before its fsync", "during its write"]) {

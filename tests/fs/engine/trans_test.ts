@@ -101,8 +101,8 @@ for (const ownServer of [false, true]) {
     const short = log.filter((line, i) => line !== log[i - 1]);
     assert.deepEqual(short, [
       "data write",
-      "meta write",
       "data flush",
+      "meta write",
       // The own server flushes what both have written.
       ...(ownServer ? [] : ["meta flush"]),
       CMD_NAMES[CMD_COMMIT_LOG_TREES],

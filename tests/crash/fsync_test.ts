@@ -1,4 +1,4 @@
-/** A power cut after every write and flush of a lone loop of fsync, whose commits overlap the most. */
+/** A power cut after every write and flush of a loop of fsync, one of whose requests is late. */
 
 import assert from "node:assert/strict";
 import { CMD_ALLOC_INODES } from "../../format/wire.ts";
@@ -32,7 +32,7 @@ async function crashEverywhere(stall: (m: LocalFs) => () => void): Promise<void>
   blank.stop();
   const volume = Timeline.from(blank.meta, blank.data);
   const cluster = await LocalCluster.open(volume.meta, volume.data, 1, true);
-  const m = await LocalFs.mount(cluster, { flushPact: cluster.flushPact });
+  const m = await LocalFs.mount(cluster);
   const ino = await m.run((op, fs) => create(op, fs, 1, Uint8Array.of(102), 0o100644), caller);
   await m.fs.trans.commit();
   const first = volume.length, acknowledged: number[] = [];
@@ -40,8 +40,8 @@ async function crashEverywhere(stall: (m: LocalFs) => () => void): Promise<void>
     const resume = stall(m), data = new Uint8Array(RECORD).fill(i);
     const written = write(m.fs, { ino, offset: 0, data, caller, id: 1, ...FLAGS });
     await new Promise((resolve) => setTimeout(resolve, 0));
-    // Every third is so late that the server takes its commit back, and makes another.
-    await cluster.timers.advance(i % 3 === 0 ? 100 : 1);
+    // Every third is so late that changes go on, and the server makes another commit.
+    await cluster.timers.advance(i % 3 === 0 ? 1000 : 1);
     if (i % 3 === 0) await m.link.request(CMD_ALLOC_INODES, Uint8Array.of(1, 0, 0, 0, 0, 0, 0, 0));
     resume();
     await written;
