@@ -12,7 +12,7 @@ export function openQueue(
   dev: BlockDevice,
   user: keyof typeof SHARES,
 ): SystemQueue {
-  // The quorum makes no direct call, however fast the device is now; its rare reads need no more.
+  // The quorum makes no direct call, however fast the device is now; its rare requests need no more.
   const method = user === "quorum" ? "threads" : init.options.ioMethod;
   const queue = new SystemQueue(dev, reactor, method, SHARES[user]);
   if (user === "data" || user === "meta") log(String(queue));

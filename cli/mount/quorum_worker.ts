@@ -1,6 +1,6 @@
 /**
  * The quorum service of a member in its own isolate, so that votes and heartbeats wait for nothing
- * but its own socket and block.
+ * but its own socket.
  */
 
 import "./any_cwd.ts";

@@ -242,8 +242,13 @@ export class SlotQuestions {
   }
 }
 
-/** A configuration that may still change: `target` gets the addresses of `source`, ours stay. */
-export function takeSlots(target: Slots, source: Slots): void {
+/**
+ * `target` gets the addresses of `source`, except in slot `own`: a host whose claim was taken over
+ * still has its own address, and must not take itself for the new owner.
+ */
+export function takeSlots(target: Slots, source: Slots, own: number): void {
   const slots = target as (Ipv4Addr | null)[];
-  for (let nr = 0; nr < QUORUM_MAX_SLOTS; nr++) slots[nr] = source[nr] ?? slots[nr] ?? null;
+  for (let nr = 0; nr < QUORUM_MAX_SLOTS; nr++) {
+    if (nr !== own) slots[nr] = source[nr] ?? slots[nr] ?? null;
+  }
 }

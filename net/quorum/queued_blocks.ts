@@ -1,36 +1,60 @@
 /**
  * The super block and the quorum blocks, for a thread that must not wait for the device.
  *
- * Invariant: each result comes from a read that began after it was asked for.
+ * Invariants: each result comes from a read that began after it was asked for. A record is durable
+ * when its promise resolves.
  */
 
-import { QUORUM_BLKNO, SM_SIZE, SUPER_BLKNO } from "../../format/constants.ts";
+import { QUORUM_BLKNO, QUORUM_EVENT_BEGIN, SM_SIZE, SUPER_BLKNO } from "../../format/constants.ts";
 import { SuperBlock } from "../../format/super.ts";
+import type { Piece } from "../../fs/io/device.ts";
 import { type DeviceQueue, readFrom } from "../../fs/io/device_queue.ts";
+import type { Clock } from "../../fs/io/env.ts";
 import { WrappedDevice } from "../../fs/io/wrapped_device.ts";
 import { type SlotRecord, SmallBlocks } from "./blocks.ts";
 
-/** As the reads of `SmallBlocks`, one after the other. */
+/** As the calls of `SmallBlocks`, one after the other. */
 export class QueuedBlocks {
-  readonly #copies: BlockCopies;
+  readonly #copies: EditedCopies;
   readonly #blocks: SmallBlocks;
   #last: Promise<unknown> = Promise.resolve();
 
   constructor(queue: DeviceQueue, fsid: bigint) {
-    this.#copies = new BlockCopies(queue);
+    this.#copies = new EditedCopies(queue);
     this.#blocks = new SmallBlocks(this.#copies, fsid);
   }
 
   readSuper(): Promise<SuperBlock> {
-    return this.#read(SUPER_BLKNO, () => SuperBlock.at(this.#blocks.readSuper().bytes.slice()));
+    return this.#use(SUPER_BLKNO, () => SuperBlock.at(this.#blocks.readSuper().bytes.slice()));
   }
 
   readSlot(slot: number): Promise<SlotRecord> {
-    return this.#read(QUORUM_BLKNO + slot, () => this.#blocks.readSlot(slot));
+    return this.#use(QUORUM_BLKNO + slot, () => this.#blocks.readSlot(slot));
   }
 
-  #read<T>(blkno: number, decode: () => T): Promise<T> {
-    const result = this.#last.then(() => this.#copies.fetch(blkno)).then(decode);
+  /** The first record of a mount. It stops the thread, on which nobody depends yet. */
+  recordBeginNow(slot: number, term: number, rid: bigint, clock: Clock): void {
+    this.#copies.fetchNow(QUORUM_BLKNO + slot);
+    this.#blocks.record(slot, QUORUM_EVENT_BEGIN, term, rid, clock);
+    this.#copies.storeNow();
+  }
+
+  record(slot: number, event: number, term: number, rid: bigint, clock: Clock): Promise<void> {
+    return this.#use(QUORUM_BLKNO + slot, () => this.#blocks.record(slot, event, term, rid, clock));
+  }
+
+  recordFenced(slot: number, rid: bigint, clock: Clock): Promise<boolean> {
+    return this.#use(QUORUM_BLKNO + slot, () => this.#blocks.recordFenced(slot, rid, clock));
+  }
+
+  /** Fetches the block, lets `call` work on the copy, and stores it if that wrote it. */
+  #use<T>(blkno: number, call: () => T): Promise<T> {
+    const result = this.#last.then(async () => {
+      await this.#copies.fetch(blkno);
+      const value = call();
+      await this.#copies.store();
+      return value;
+    });
     this.#last = result.catch(() => {}); // Its caller has the failure.
     return result;
   }
@@ -38,21 +62,57 @@ export class QueuedBlocks {
 
 /** A device whose reads give small blocks as they were fetched last. */
 export class BlockCopies extends WrappedDevice {
-  readonly #queue: DeviceQueue;
   readonly #copies = new Map<number, Uint8Array>();
 
-  constructor(queue: DeviceQueue) {
+  constructor(protected readonly queue: DeviceQueue) {
     super(queue.dev);
-    this.#queue = queue;
   }
 
   fetch(blkno: number): Promise<void> {
-    const copy = this.#copies.get(blkno) ?? this.allocBuffer(SM_SIZE);
-    this.#copies.set(blkno, copy);
-    return readFrom(this.#queue, copy, blkno * SM_SIZE);
+    return readFrom(this.queue, this.copyOf(blkno), blkno * SM_SIZE);
   }
 
   override read(buf: Uint8Array, off: number): void {
     buf.set(this.#copies.get(off / SM_SIZE)!);
+  }
+
+  protected copyOf(blkno: number): Uint8Array {
+    const copy = this.#copies.get(blkno) ?? this.allocBuffer(SM_SIZE);
+    this.#copies.set(blkno, copy);
+    return copy;
+  }
+}
+
+/** Copies of which one at a time may be written; `store` takes it to the device. */
+class EditedCopies extends BlockCopies {
+  #edited: Piece | null = null;
+
+  override write(buf: Uint8Array, off: number): void {
+    this.#edited = { buf: this.copyOf(off / SM_SIZE), off };
+    this.#edited.buf.set(buf);
+  }
+
+  /** `store` flushes. */
+  override flush(): void {}
+
+  async store(): Promise<void> {
+    const piece = this.#takeEdited();
+    if (piece !== null) await this.queue.writeDurably(piece);
+  }
+
+  fetchNow(blkno: number): void {
+    this.queue.dev.read(this.copyOf(blkno), blkno * SM_SIZE);
+  }
+
+  storeNow(): void {
+    const { buf, off } = this.#takeEdited()!;
+    this.queue.dev.write(buf, off);
+    this.queue.dev.flush();
+  }
+
+  #takeEdited(): Piece | null {
+    const piece = this.#edited;
+    this.#edited = null;
+    return piece;
   }
 }

@@ -3,10 +3,14 @@
  * socket, timers, the slot's block on the device, and the server of this mount. It must run where
  * nothing can delay it for long: its own worker, socket and device handle.
  *
- * Invariants: effects are carried out in order, and a failed record ends the service before what
- * follows it; STOP is recorded only when the server is down; with the gate closed nothing is sent
- * or written, STOP and END included (cluster §6.5). Only records, with the reads that find their
- * place, wait for the device: a leader whose heartbeats ceased in a path failover would be fenced.
+ * Invariants:
+ * - Once it has started, the thread never waits for the device: a leader whose heartbeats ceased in
+ *   a path failover would be fenced. Records go through the device's queue.
+ * - Effects are carried out in order, so what follows a record waits until that is durable. A failed
+ *   record ends the service instead. Two effects pass records, as they depend on none: heartbeats of
+ *   a term whose ELECT is durable, and stopping the server.
+ * - STOP is recorded only when the server is down. With the gate closed nothing is sent or written,
+ *   STOP and END included (cluster §6.5).
  */
 
 import { FormatError } from "../../format/bytes.ts";
@@ -43,6 +47,7 @@ import {
   type Effect,
   ELECTION_JITTER_MS,
   ELECTION_TIMEOUT_MS,
+  OBJECTION_MS,
   Quorum,
   type Received,
   type Role,
@@ -68,6 +73,7 @@ import {
 } from "./blocks.ts";
 import { takeSlots } from "./claims.ts";
 import { QueuedBlocks } from "./queued_blocks.ts";
+import { TaskQueue } from "./task_queue.ts";
 
 /** The server as the quorum service sees it; a proxy when it runs in another worker. */
 export interface ServerControl {
@@ -89,7 +95,7 @@ export interface QuorumEnv extends Access {
   readonly random: Random;
   /** Metadata device. */
   readonly device: Device;
-  /** Its queue; without it, every read stops the thread. */
+  /** Its queue; without it, every read and record stops the thread. */
   readonly queue?: DeviceQueue;
   readonly fsid: bigint;
   /** Mount option `quorum_slot_nr`. */
@@ -120,7 +126,9 @@ type Phase = "new" | "running" | "leaving" | "ended";
 
 export class QuorumService {
   readonly #env: QuorumEnv;
-  readonly #blocks: SmallBlocks;
+  readonly #blocks: QueuedBlocks;
+  /** Records, and the effects that wait for them. */
+  readonly #tasks = new TaskQueue((error) => this.#fail(error));
   readonly #newcomers: Newcomers;
   readonly #slotWatch: SlotWatch;
   readonly #reporter: Reporter | null;
@@ -147,6 +155,10 @@ export class QuorumService {
   #inherited: bigint[] = [];
   /** ELECT was recorded and STOP not yet: somebody has to fence us. */
   #unaccounted = false;
+  /** The term whose ELECT is durable, until its STOP is; 0: none. */
+  #ledTerm = 0;
+  /** The start of the server waits for ELECT to be durable. */
+  #isStartPending = false;
   #serverEvent = 0;
   readonly #traffic = new QuorumTraffic();
   readonly #logRefusal: Log;
@@ -154,8 +166,10 @@ export class QuorumService {
   constructor(env: QuorumEnv) {
     this.#env = env;
     this.#logRefusal = withoutRepeats(env.log);
-    this.#blocks = new SmallBlocks(env.device, env.fsid);
-    const queued = new QueuedBlocks(env.queue ?? new DirectQueue(env.device), env.fsid);
+    const queued = this.#blocks = new QueuedBlocks(
+      env.queue ?? new DirectQueue(env.device),
+      env.fsid,
+    );
     this.#newcomers = new Newcomers(queued, env.log, (slot, tag) => this.#refuse(slot, tag));
     this.#slotWatch = new SlotWatch(queued, env.reactor, (filled) => this.takeSlots(filled));
     this.#reporter = env.report === undefined
@@ -214,7 +228,8 @@ export class QuorumService {
         term,
         deadline: reactor.now() + this.#firstWait(records),
       });
-      this.#record(QUORUM_EVENT_BEGIN, term);
+      this.#env.gate.check();
+      this.#blocks.recordBeginNow(slot, term, this.#env.rid, reactor);
     } catch (e) {
       this.#socket.close();
       throw e;
@@ -271,10 +286,11 @@ export class QuorumService {
     this.#env.server.stop();
     await this.#untilServerDown();
     if (!this.#env.gate.open || this.#phase !== "leaving") return this.#end();
-    if (this.#carryOut(this.#quorum!.leave())) {
-      this.#record(QUORUM_EVENT_END, this.#quorum!.term);
-      this.#end();
-    }
+    this.#carryOut(this.#quorum!.leave());
+    await this.#tasks.idle();
+    if (this.#phase !== "leaving") return;
+    await this.#record(QUORUM_EVENT_END, this.#quorum!.term);
+    this.#end();
   }
 
   /**
@@ -283,10 +299,13 @@ export class QuorumService {
    */
   fenced(rid: bigint): void {
     if (this.#phase !== "running" || !this.#env.gate.open || this.role !== "leader") return;
-    for (const slot of presentSlots(this.#env.slots)) {
-      if (slot === this.#env.slot) continue;
+    this.#tasks.add(() => this.#recordFenced(rid));
+  }
+
+  async #recordFenced(rid: bigint): Promise<void> {
+    for (const slot of this.#otherSlots()) {
       try {
-        if (this.#blocks.recordFenced(slot, rid, this.#env.reactor)) return;
+        if (await this.#blocks.recordFenced(slot, rid, this.#env.reactor)) return;
       } catch (e) {
         if (!(e instanceof FsError)) throw e;
         this.#env.log(`quorum: the end of a fenced mount is not recorded: ${e.message}`);
@@ -295,19 +314,22 @@ export class QuorumService {
   }
 
   /** Former members that are known to be dead; nobody may have been left to record their end. */
-  #retireDead(): void {
-    for (const record of this.#readableSlots().readable) {
+  async #retireDead(): Promise<void> {
+    for (const slot of this.#otherSlots()) {
+      const record = await this.#blocks.readSlot(slot).catch((e: unknown) => {
+        this.#env.log(`quorum: ${reasonOf(e)}`);
+        return null;
+      });
+      if (record === null || !mayRun(record)) continue;
       const { rid } = record.events[QUORUM_EVENT_BEGIN];
-      if (record.slot !== this.#env.slot && mayRun(record) && this.#env.knownDead(rid)) {
-        this.fenced(rid);
-      }
+      if (this.#env.knownDead(rid)) await this.#recordFenced(rid);
     }
   }
 
   /** Open slots were claimed: `filled` has their addresses. */
   takeSlots(filled: Slots): void {
-    const { slots } = this.#env;
-    takeSlots(slots, filled);
+    const { slots, slot } = this.#env;
+    takeSlots(slots, filled, slot);
     const count = presentSlots(slots).length;
     this.#quorum?.reconfigure(votesNeeded(count), count === 1);
   }
@@ -333,13 +355,13 @@ export class QuorumService {
     return presentSlots(this.#env.slots).filter((nr) => nr !== this.#env.slot);
   }
 
-  /** All readable blocks of configured slots, and whether every one was. */
+  /** All readable blocks of configured slots, and whether every one was. Stops the thread. */
   #readableSlots(): { readable: SlotRecord[]; complete: boolean } {
-    const readable: SlotRecord[] = [];
+    const blocks = new SmallBlocks(this.#env.device, this.#env.fsid), readable: SlotRecord[] = [];
     let complete = true;
     for (const nr of presentSlots(this.#env.slots)) {
       try {
-        readable.push(this.#blocks.readSlot(nr));
+        readable.push(blocks.readSlot(nr));
       } catch (e) {
         complete = false;
         this.#env.log(`quorum: ${reasonOf(e)}`);
@@ -437,7 +459,9 @@ export class QuorumService {
   async #answerStatus(to: Ipv4Addr): Promise<void> {
     if (this.#reporter === null) return;
     const report = await this.#reporter.report();
-    if (this.#env.gate.open) this.#socket!.send(encodeReport(report), to);
+    if (this.#phase !== "ended" && this.#env.gate.open) {
+      this.#socket!.send(encodeReport(report), to);
+    }
   }
 
   #refuse(slot: number, tag: number): void {
@@ -457,8 +481,9 @@ export class QuorumService {
    * missed by others too stands: a higher term ends a healthy leader.
    */
   #mayStand(quorum: Quorum, now: number): boolean {
-    // While the device is silent, slots may be given that change the majority.
-    if (!this.#slotWatch.isCurrent) {
+    // While the device is silent, slots may be given that change the majority, and a candidacy
+    // could not be recorded.
+    if (!this.#slotWatch.isCurrent || this.#tasks.isBusy) {
       // An open question would refuse the others' for as long.
       this.#canvass.cancel();
       quorum.deadline = now + LOOK_WAIT_MS;
@@ -499,19 +524,23 @@ export class QuorumService {
   #turn(message: Received | null): void {
     const { reactor, gate, server } = this.#env;
     if (!gate.open) return this.#end();
-    const now = reactor.now();
+    const now = reactor.now(), quorum = this.#quorum!;
     if (this.#phase === "leaving") {
-      if (server.state !== "down") this.#carryOut(this.#quorum!.heartbeatWhileLeaving(now));
+      // Until STOP is durable, whoever was elected in our place would have us fenced.
+      const heartbeats = quorum.heartbeatWhileLeaving(now);
+      if (this.#ledTerm === quorum.term) this.#carryOut(heartbeats);
     } else {
-      const quorum = this.#quorum!;
+      const serverState = this.#isStartPending ? "starting" : server.state;
+      // No timeout passes for a candidacy or an election that the others have not heard of yet.
+      if (this.#tasks.isBusy && this.#ledTerm !== quorum.term) this.#putOffTimeout();
       const isIgnored = message === null || message.term < quorum.term;
-      const stands = isIgnored && (quorum.wouldStand(now, server.state) ||
+      const stands = isIgnored && (quorum.wouldStand(now, serverState) ||
         (this.#canvass.open && quorum.role !== "leader"));
       if (stands && this.#mayStand(quorum, now)) quorum.deadline = now;
       this.#carryOut(quorum.step({
         now,
         message,
-        server: server.state,
+        server: serverState,
         heartbeatTimeoutMs: this.#env.heartbeatTimeoutMs(),
         electionTimeoutMs: this.#electionTimeout(),
       }));
@@ -527,24 +556,27 @@ export class QuorumService {
     else gate.lease(reactor, heartbeatTimeoutMs());
   }
 
-  /** False when a record failed and the service is ending. */
-  #carryOut(effects: readonly Effect[]): boolean {
+  /** By as long as a candidate waits for objections. */
+  #putOffTimeout(): void {
+    const quorum = this.#quorum!;
+    quorum.deadline = Math.max(quorum.deadline, this.#env.reactor.now() + OBJECTION_MS);
+  }
+
+  #carryOut(effects: readonly Effect[]): void {
     for (const e of effects) {
       switch (e.do) {
         case "record":
-          try {
-            this.#record(e.event, e.term);
-          } catch (error) {
-            this.#fail(error);
-            return false;
-          }
+          this.#tasks.add(() => this.#record(e.event, e.term));
           break;
-        case "send":
-          this.#send(e.type, e.term, e.to);
+        case "send": {
+          const send = () => this.#send(e.type, e.term, e.to);
+          if (e.type === QUORUM_MSG_HEARTBEAT && e.term === this.#ledTerm) send();
+          else this.#tasks.add(send);
           break;
+        }
         case "startServer":
-          this.#env.server.start(e.term, this.#inherited);
-          assert(this.#env.server.state !== "down", "a starting server must say so");
+          this.#isStartPending = true;
+          this.#tasks.add(() => this.#startServer(e.term));
           break;
         case "stopServer":
           this.#env.server.stop();
@@ -554,23 +586,45 @@ export class QuorumService {
           break;
       }
     }
-    return true;
   }
 
-  #record(event: number, term: number): void {
+  /** Not if the leadership has ended while ELECT was being written; STOP is then recorded next. */
+  #startServer(term: number): void {
+    const { server, gate } = this.#env;
+    this.#isStartPending = false;
+    if (this.#phase !== "running" || !gate.open) return;
+    if (this.role !== "leader" || this.term !== term) return this.#turn(null);
+    server.start(term, this.#inherited);
+    assert(server.state !== "down", "a starting server must say so");
+  }
+
+  async #record(event: number, term: number): Promise<void> {
     const { slot, rid, reactor, gate } = this.#env;
     gate.check();
     if (event === QUORUM_EVENT_STOP && this.#inherited.length > 0) {
       this.#env.log("quorum: STOP not recorded, an earlier leader of this slot is not fenced yet");
+      this.#ledTerm = 0;
       return;
     }
     if (event === QUORUM_EVENT_ELECT) this.#unaccounted = true;
-    this.#blocks.record(slot, event, term, rid, reactor);
-    if (event === QUORUM_EVENT_STOP) this.#unaccounted = false;
+    await this.#blocks.record(slot, event, term, rid, reactor);
     if (event > QUORUM_EVENT_TERM && event < QUORUM_EVENT_END) this.#serverEvent = event;
-    if (event === QUORUM_EVENT_FENCE) {
-      this.#inherited = [];
-      this.#retireDead();
+    switch (event) {
+      case QUORUM_EVENT_TERM:
+        // The request for votes goes out now.
+        if (this.role === "candidate") this.#putOffTimeout();
+        break;
+      case QUORUM_EVENT_ELECT:
+        this.#ledTerm = term;
+        break;
+      case QUORUM_EVENT_FENCE:
+        this.#inherited = [];
+        await this.#retireDead();
+        break;
+      case QUORUM_EVENT_STOP:
+        this.#unaccounted = false;
+        this.#ledTerm = 0;
+        break;
     }
   }
 
@@ -579,7 +633,7 @@ export class QuorumService {
   }
 
   #send(type: number, term: number, to: number | "others", version = 0): void {
-    if (!this.#env.gate.open) return;
+    if (this.#phase === "ended" || !this.#env.gate.open) return;
     const m = this.#message;
     m.fsid = this.#env.fsid;
     m.version = version;
@@ -598,15 +652,17 @@ export class QuorumService {
   /** cluster H5: a member that cannot keep its block must not go on leading. */
   #fail(error: unknown): void {
     if (this.#phase === "ended") return;
+    // Whoever closed the gate ends the mount.
+    if (!this.#env.gate.open) return this.#end();
     this.#env.log(`quorum: service failed: ${String(error)}`);
     const quorum = this.#quorum!;
     this.#end();
     this.#env.server.stop();
-    void this.#untilServerDown().then(() => {
+    void this.#untilServerDown().then(async () => {
       try {
         if (this.#env.gate.open) {
-          if (quorum.serverTerm > 0) this.#recordLast(quorum);
-          this.#record(QUORUM_EVENT_END, quorum.term);
+          if (quorum.serverTerm > 0) await this.#recordLast(quorum);
+          await this.#record(QUORUM_EVENT_END, quorum.term);
         }
       } catch (e) {
         this.#env.log(`quorum: could not record the end: ${reasonOf(e)}`);
@@ -615,8 +671,8 @@ export class QuorumService {
     });
   }
 
-  #recordLast(quorum: Quorum): void {
-    for (const e of quorum.leave()) if (e.do === "record") this.#record(e.event, e.term);
+  async #recordLast(quorum: Quorum): Promise<void> {
+    for (const e of quorum.leave()) if (e.do === "record") await this.#record(e.event, e.term);
   }
 
   #end(): void {

@@ -205,7 +205,7 @@ export class Server implements ServerControl {
     const { slots, slot, device, fsid } = this.#env;
     const own = slots[slot]!, recorded = slotsOf(qconf)[slot];
     if (recorded?.addr === own.addr && recorded.port === own.port) {
-      takeSlots(slots, slotsOf(qconf));
+      takeSlots(slots, slotsOf(qconf), slot);
       return true;
     }
     if (qconf.presentSlots().length === 0 && holdsFirstClaim(device, fsid, own)) return false;

@@ -1,9 +1,16 @@
 /** Members of the quorum whose path to the metadata device falls silent, or fails. */
 
 import assert from "node:assert/strict";
+import {
+  QUORUM_EVENT_ELECT,
+  QUORUM_EVENT_FENCE,
+  QUORUM_EVENT_STOP,
+} from "../../format/constants.ts";
 import { QUORUM_MSG_HEARTBEAT, QuorumMessage } from "../../format/quorum.ts";
 import { DeviceError } from "../../fs/io/errors.ts";
+import { mayRun, SmallBlocks } from "../../net/quorum/blocks.ts";
 import { Canvass } from "../../net/quorum/canvass.ts";
+import { takeSlots } from "../../net/quorum/claims.ts";
 import { FSID, SimCluster, type SimNode } from "../helpers/sim_cluster.ts";
 
 async function running(
@@ -64,11 +71,11 @@ Deno.test("a member whose path falls silent while it canvasses lets others stand
   c.world.cut(low.addr, high.addr);
   leader.crash();
   const { advise } = Canvass.prototype;
-  let isSilent = false;
+  let isSilent = false, resume = () => {};
   Canvass.prototype.advise = function (now, others, needed) {
     if (!isSilent && !others.includes(low.slot!)) {
       isSilent = true;
-      low.quorumQueue.stall();
+      resume = low.quorumQueue.stall();
       void low.quorum!.lookAtSlots();
     }
     return advise.call(this, now, others, needed);
@@ -80,6 +87,9 @@ Deno.test("a member whose path falls silent while it canvasses lets others stand
   }
   await c.world.run(200);
   c.world.healAll();
+  await c.world.until(20_000, () => high.quorum!.role === "candidate", "the other stands");
+  // A vote needs a record.
+  resume();
   await c.world.until(20_000, () => high.quorum!.role === "leader", "the other is elected");
 });
 
@@ -91,4 +101,89 @@ Deno.test("a leader whose server is slow to stop never has to read whether it st
   void leader.quorum!.stop();
   await c.world.run(30_000);
   assert.deepEqual([looks, ...rest.map((n) => n.quorum!.term)], [0, term, term]);
+});
+
+/** Stalls the writes of a member's quorum service; any call that stops its thread fails the test. */
+function silence(node: SimNode): () => void {
+  const { quorumQueue: queue } = node, { record } = SmallBlocks.prototype;
+  const resume = queue.stall(["write"]);
+  SmallBlocks.prototype.record = function (...args) {
+    assert.notEqual(this.device, node.device, "the quorum's thread waits for the device");
+    record.apply(this, args);
+  };
+  return () => {
+    SmallBlocks.prototype.record = record;
+    resume();
+  };
+}
+
+const recorded = (c: SimCluster, node: SimNode, event: number) =>
+  new SmallBlocks(c.meta, FSID).readSlot(node.slot!).events[event].term;
+
+/** Three members, the first two of which are electing one. */
+async function electing(isDue: (node: SimNode) => boolean) {
+  const c = new SimCluster(1, { slots: 3 }), nodes = [c.node(0), c.node(1)];
+  await c.world.until(20_000, () => nodes.some(isDue), "the election");
+  const first = nodes.find(isDue)!;
+  return { c, first, other: nodes.find((n) => n !== first)! };
+}
+
+Deno.test("a leader sends heartbeats while its record of FENCE gets no answer", async () => {
+  const { c, first, other } = await electing((n) => n.server.state === "up");
+  const resume = silence(first), { term } = first;
+  await c.world.run(60_000);
+  assert.ok(recorded(c, first, QUORUM_EVENT_FENCE) < term);
+  assert.deepEqual([first.alive, first.quorum!.role, other.quorum!.term], [true, "leader", term]);
+  resume();
+  await c.world.run(100);
+  assert.equal(recorded(c, first, QUORUM_EVENT_FENCE), term);
+});
+
+Deno.test("a leader sends heartbeats while it records the end of a fenced member", async () => {
+  const { c, leader, rest: [dead, other] } = await running(3), { term } = leader;
+  const resume = silence(leader),
+    runs = () => mayRun(new SmallBlocks(c.meta, FSID).readSlot(dead.slot!));
+  dead.crash();
+  await c.world.until(120_000, () => c.reclaimed.has(dead.rid), "reclaimed");
+  await c.world.run(60_000);
+  assert.deepEqual([runs(), leader.alive, other.quorum!.term], [true, true, term]);
+  resume();
+  await c.world.run(100);
+  assert.ok(!runs());
+});
+
+Deno.test("a leaving leader is not replaced and fenced while STOP gets no answer", async () => {
+  const { c, leader, rest } = await running(3), { term } = leader, resume = silence(leader);
+  void leader.quorum!.stop();
+  await c.world.run(60_000);
+  assert.deepEqual(rest.map((n) => n.quorum!.term), [term, term]);
+  resume();
+  await c.world.until(3_000, () => rest.some((n) => n.server.state === "up"), "a successor");
+  assert.ok(leader.quorum!.accounted && !c.fenced.has(leader.rid));
+});
+
+Deno.test("no vote is sent before its term is recorded", async () => {
+  const { c, leader, rest: [silent, other] } = await running(3), resume = silence(silent);
+  leader.crash();
+  await c.world.run(60_000);
+  assert.ok(silent.quorum!.term > leader.term);
+  assert.ok(recorded(c, other, QUORUM_EVENT_ELECT) < leader.term);
+  resume();
+  await c.world.until(20_000, () => [silent, other].includes(c.leader!), "a successor");
+});
+
+Deno.test("a member that is replaced while it records ELECT starts no server", async () => {
+  const { c, first, other } = await electing((n) => n.quorum!.role === "leader");
+  const resume = silence(first), { term } = first.quorum!, third = c.node(2);
+  await c.world.until(60_000, () => [other, third].includes(c.leader!), "another leader");
+  resume();
+  await c.world.run(1_000);
+  assert.equal(first.term, 0, "its server was started");
+  assert.equal(recorded(c, first, QUORUM_EVENT_STOP), term);
+});
+
+Deno.test("a member keeps its own address when its slot is recorded for another host", () => {
+  const at = (addr: number) => ({ addr, port: 7 }), slots = [at(1), null];
+  takeSlots(slots, [at(2), at(3)], 0);
+  assert.deepEqual(slots.slice(0, 2), [at(1), at(3)]);
 });
