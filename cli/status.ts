@@ -2,8 +2,9 @@
 
 import { jsonText, printable } from "../format/text.ts";
 import { FsError } from "../fs/io/errors.ts";
-import { gather, localMounts } from "./status/gather.ts";
-import { HEALTHS, type Status, statusOf } from "./status/verdict.ts";
+import { answerParent, isChild, statusByChild } from "./status/child.ts";
+import { localMounts } from "./status/gather.ts";
+import { type BlindStatus, HEALTHS, type Status } from "./status/verdict.ts";
 import type { CommandSpec } from "./terminal/command.ts";
 import { printLine } from "./terminal/output.ts";
 
@@ -20,16 +21,17 @@ export const command: CommandSpec = {
           `${UNKNOWN} the status is unknown.`,
       )
       .action(async (mountpoint, options) => {
-        const all: Status[] = [], failures: FsError[] = [];
+        if (isChild()) return await answerParent();
+        const all: (Status | BlindStatus)[] = [], failures: FsError[] = [];
         for (const mount of localMounts(mountpoint)) {
           try {
-            all.push(statusOf(await gather(mount)));
+            all.push(await statusByChild(mount));
           } catch (e) {
             if (!(e instanceof FsError)) throw e;
             failures.push(new FsError(e.errno, `${mount.mountpoint}: ${e.message}`));
           }
         }
-        const json = (s: Status) =>
+        const json = (s: Status | BlindStatus) =>
           JSON.stringify({ ...s, ...jsonText("mountpoint", s.mountpoint) });
         for (const line of options.json ? all.map(json) : all.flatMap(linesOf)) printLine(line);
         const worst = Math.max(0, ...all.map(({ health }) => HEALTHS.indexOf(health)));
@@ -41,7 +43,9 @@ export const command: CommandSpec = {
   },
 };
 
-function linesOf(status: Status): string[] {
+function linesOf(status: Status | BlindStatus): string[] {
+  const heading = `${printable(status.mountpoint)}  fsid ${status.fsid}`;
+  if (status.quorum === null) return [heading];
   const { leader, quorum, fencing, merge } = status;
   const nodes = [...status.members, ...status.clients].map((
     { role, slot, address, rid, state },
@@ -68,7 +72,7 @@ function linesOf(status: Status): string[] {
     ],
   ];
   return [
-    `${printable(status.mountpoint)}  fsid ${status.fsid}`,
+    heading,
     ...columns([["ROLE", "SLOT", "ADDRESS", "RID", "STATE"], ...nodes]),
     ...columns(facts),
   ];
@@ -81,7 +85,7 @@ function columns(rows: readonly string[][]): string[] {
   );
 }
 
-function lastLine(all: readonly Status[], worst: number): string {
+function lastLine(all: readonly (Status | BlindStatus)[], worst: number): string {
   if (worst === 0) {
     const isSure = all.every(({ leader }) => leader?.answers);
     return `ok: all is well${isSure ? "" : ", as far as this host can see"}`;

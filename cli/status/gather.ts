@@ -3,6 +3,7 @@
 import { ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { parseIpv4 } from "../../fs/io/networks.ts";
+import { WrappedDevice } from "../../fs/io/wrapped_device.ts";
 import { allRecords, recordAt } from "../../fs/live/mount_records.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { openDevice } from "../../fs/sys/device.ts";
@@ -22,7 +23,7 @@ import { runtimeDir } from "../mount/paths.ts";
 import type { Facts, LocalMount } from "./verdict.ts";
 
 /** One of an older version has no record as a node. */
-type Found =
+export type Found =
   & LocalMount
   & Pick<NodeRecord, "meta">
   & Partial<Pick<NodeRecord, "clusterKey" | "ownSlot">>;
@@ -53,12 +54,12 @@ export function localMounts(mountpoint: string | undefined): Found[] {
   );
 }
 
-/** Throws FsError when the device cannot be read. */
-export async function gather(mount: Found): Promise<Facts> {
-  const { leader } = censusOf(mount);
+/** `onRead`: the device has answered. Throws FsError when it cannot be read. */
+export async function gather(mount: Found, onRead: () => void): Promise<Facts> {
+  const { leader } = censusOf(mount, onRead);
   const report = leader === null ? null : await reportOf(mount, leader);
   // Again, since an answer that does not come takes its time.
-  const census = censusOf(mount), dir = controlDir(runtimeDir(), mount.name);
+  const census = censusOf(mount, onRead), dir = controlDir(runtimeDir(), mount.name);
   return {
     mount,
     census,
@@ -67,8 +68,13 @@ export async function gather(mount: Found): Promise<Facts> {
   };
 }
 
-function censusOf({ meta, fsid, ownSlot }: Found): Census {
-  const device = openDevice(meta, { write: false });
+function censusOf({ meta, fsid, ownSlot }: Found, onRead: () => void): Census {
+  const device = new class extends WrappedDevice {
+    override read(buf: Uint8Array, off: number): void {
+      super.read(buf, off);
+      onRead();
+    }
+  }(openDevice(meta, { write: false }));
   try {
     return takeCensus(device, BigInt(`0x${fsid}`), new SystemRandom(), ownSlot);
   } finally {

@@ -66,6 +66,24 @@ export interface Status {
   readonly merge: { finalized_log_trees: number; running: boolean };
 }
 
+/** Of a mount whose metadata device does not answer: nothing is known of its cluster. */
+export interface BlindStatus extends Omit<Status, "quorum" | "merge"> {
+  readonly quorum: null;
+  readonly merge: null;
+}
+
+export function blindStatus({ mountpoint, fsid, rid }: LocalMount, problem: string): BlindStatus {
+  const unknown = {
+    leader: null,
+    quorum: null,
+    members: [],
+    clients: [],
+    fencing: [],
+    merge: null,
+  };
+  return { mountpoint, fsid, rid, ...unknown, health: "critical", problems: [problem] };
+}
+
 type Findings = Omit<Status, "health" | "problems">;
 
 export function statusOf(facts: Facts): Status {

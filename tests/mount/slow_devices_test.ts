@@ -96,7 +96,7 @@ const TWO_PATHS = `
 `;
 
 slowTest(
-  "a leader with open slots and a silent metadata device grants locks, and status warns",
+  "a leader with open slots and a silent metadata device grants locks, and status answers",
   `
   scoutfs mkfs -A -f -Q 3 $META $DATA; ${TWO_PATHS}
   first; echo kept >"$MNT/f"; sync "$MNT/f"; second
@@ -105,7 +105,13 @@ slowTest(
   sleep 1
   timeout -s KILL 20 cat second/f >read || :
   scoutfs status second >status || echo "exit $?" >>status
+  # Through a pipe, which nothing that is left behind may keep open.
+  { scoutfs status "$MNT" 2>&1 || echo "exit $?"; } | cat >own &
+  scoutfs status --json "$MNT" >own.json || :
+  wait $!
   kill -CONT $meta_disk
+  grep -q "^critical: the metadata device $META has not answered" own; grep -qx 'exit 2' own
+  grep -q '"health":"critical"' own.json
   is "$(cat read)" kept
   grep -q 'cannot read its metadata device' status; grep -qx 'exit 1' status
   scoutfs umount second; down
