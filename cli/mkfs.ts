@@ -17,7 +17,13 @@ import { FsError } from "../fs/io/errors.ts";
 import { type BlockDevice, openDevice } from "../fs/sys/device.ts";
 import { createFile, realPath, removeFile, runtimePath, truncateFile } from "../fs/sys/paths.ts";
 import { exactCommand } from "../fs/sys/programs.ts";
-import { makeFilesystem, type QuorumSlotSetting, slotAddress } from "../fs/volume/mkfs.ts";
+import {
+  checkDataSize,
+  checkMetaSize,
+  makeFilesystem,
+  type QuorumSlotSetting,
+  slotAddress,
+} from "../fs/volume/mkfs.ts";
 import { formatUuid } from "../fs/volume/open.ts";
 import { findSignature } from "../fs/volume/signatures.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
@@ -201,6 +207,9 @@ async function mkfs(request: Request): Promise<void> {
   const open: BlockDevice[] = [];
   try {
     const { metaPath, dataPath, newMeta, newData, force } = request;
+    // Before an image that exists is emptied.
+    if (newMeta !== undefined) checkMetaSize(Math.min(newMeta, request.maxMeta || Infinity));
+    if (newData !== undefined) checkDataSize(Math.min(newData, request.maxData || Infinity));
     if (newMeta !== undefined) checkImageSize(metaPath, newMeta);
     if (newData !== undefined) checkImageSize(dataPath, newData);
     // Both are ours alone before either is changed.

@@ -251,3 +251,9 @@ export function parseIpv4(text: string): number | undefined {
   }
   return addr;
 }
+
+/** Whether a host can have this IPv4 address, as cluster §3 demands of a quorum slot. */
+export function isUnicast(addr: number): boolean {
+  const first = addr >>> 24;
+  return first !== 0 && (first < 224 || first >= 240) && addr !== 0xffff_ffff;
+}

@@ -13,7 +13,7 @@ import {
   freeExtentKey,
   freeExtentOrderKey,
 } from "../../format/alloc.ts";
-import { BlockHeader } from "../../format/block.ts";
+import { BlockHeader, isUnicast } from "../../format/block.ts";
 import { BtreeBlock, type BtreeRoot } from "../../format/btree.ts";
 import {
   BTREE_HEADER_BYTES,
@@ -64,8 +64,12 @@ const META_ALLOC_BLKNO = DATA_ALLOC_BLKNO + 1;
 /** First block of the free metadata extents. */
 const FIRST_FREE_META_BLKNO = META_ALLOC_BLKNO + 2;
 
-/** Fewest blocks with which every free extent has at least one block (disk-format §2.4). */
-export const MIN_META_BLOCKS = FIRST_FREE_META_BLKNO + 2;
+/**
+ * 128 MiB. The format needs 65 MiB (disk-format §2.4), but below this the server's reserves
+ * (net/store/reserve.ts) leave a mount no blocks for its files, or even for a transaction.
+ */
+export const MIN_META_BLOCKS = 2048;
+/** With it the free extent has one block. */
 export const MIN_DATA_BLOCKS = DATA_DEV_START_BLKNO + 1;
 
 /** Every block is born in generation 1. */
@@ -113,7 +117,7 @@ export function makeFilesystem(meta: Device, data: Device, params: MkfsParams): 
   assert(params.uuid.length === UUID_BYTES, "a uuid has 16 bytes");
   checkDeviceLimit(meta.name, params.metaBytes, "; limit it with -m 8191T");
   checkDeviceLimit(data.name, params.dataBytes, "; limit it with -d 8191T");
-  checkParams(params, totalMeta, totalData);
+  checkParams(params, totalData);
   assert(params.metaBytes <= meta.size && params.dataBytes <= data.size, "sizes exceed devices");
 
   wipeSignatures(meta, params.metaBytes);
@@ -205,27 +209,29 @@ export function makeFilesystem(meta: Device, data: Device, params: MkfsParams): 
   return { superBlock };
 }
 
-function checkParams(params: MkfsParams, totalMeta: number, totalData: number): void {
+/** Throws EINVAL for a metadata device on which no volume could be used. */
+export const checkMetaSize = (bytes: number): void =>
+  checkSize("metadata", bytes, MIN_META_BLOCKS * LG_SIZE);
+export const checkDataSize = (bytes: number): void =>
+  checkSize("data", bytes, MIN_DATA_BLOCKS * SM_SIZE);
+
+function checkSize(which: string, bytes: number, least: number): void {
+  if (bytes >= least) return;
+  throw new FsError(
+    EINVAL,
+    `${which} size of ${bytes} bytes is too small: a volume needs at least ${least} bytes`,
+  );
+}
+
+function checkParams(params: MkfsParams, totalData: number): void {
   const refuse = (message: string) => new FsError(EINVAL, message);
   if (params.fmtVers < FMT_VERS_MIN || params.fmtVers > FMT_VERS_MAX) {
     throw refuse(
       `format-version ${params.fmtVers} is outside supported range of ${FMT_VERS_MIN}-${FMT_VERS_MAX}`,
     );
   }
-  if (totalMeta < MIN_META_BLOCKS) {
-    throw refuse(
-      `metadata size of ${params.metaBytes} bytes is too small: a volume needs at least ${
-        MIN_META_BLOCKS * LG_SIZE
-      } bytes`,
-    );
-  }
-  if (totalData < MIN_DATA_BLOCKS) {
-    throw refuse(
-      `data size of ${params.dataBytes} bytes is too small: a volume needs at least ${
-        MIN_DATA_BLOCKS * SM_SIZE
-      } bytes`,
-    );
-  }
+  checkMetaSize(params.metaBytes);
+  checkDataSize(params.dataBytes);
   const zone = params.dataAllocZoneBlocks;
   if (zone !== undefined) {
     const least = Math.max(
@@ -245,17 +251,17 @@ function checkParams(params: MkfsParams, totalMeta: number, totalData: number): 
   if (problem !== undefined) throw refuse(problem);
 }
 
-/** What is wrong with a set of quorum slots (disk-format §17.1), undefined for a valid one. */
+/** What is wrong with a set of quorum slots (cluster §3), undefined for one that members accept. */
 export function slotConflict(slots: readonly QuorumSlotSetting[]): string | undefined {
   const sorted = [...slots].sort((a, b) => a.nr - b.nr);
   for (const [i, a] of sorted.entries()) {
     if (!Number.isInteger(a.nr) || a.nr < 0 || a.nr >= QUORUM_MAX_SLOTS) {
       return `quorum slot nr ${a.nr} must be between 0 and ${QUORUM_MAX_SLOTS - 1}`;
     }
-    if (a.addr === 0 || a.addr === 0xffff_ffff) {
+    if (!isUnicast(a.addr)) {
       return `quorum slot nr ${a.nr} has no usable address`;
     }
-    if (a.port < 1 || a.port > 65535) return `quorum slot nr ${a.nr} has an invalid port ${a.port}`;
+    if (a.port < 1 || a.port > 65534) return `quorum slot nr ${a.nr} has an invalid port ${a.port}`;
     for (const b of sorted.slice(i + 1)) {
       if (a.nr === b.nr) return `quorum slot nr ${a.nr} is given twice`;
       if (a.addr === b.addr && a.port === b.port) {

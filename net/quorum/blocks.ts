@@ -9,6 +9,7 @@
  * next mount, which then puts its own block back.
  */
 
+import { isUnicast } from "../../format/block.ts";
 import {
   MAGIC_QUORUM,
   MAGIC_SUPER,
@@ -64,8 +65,7 @@ export function checkSlots(slots: Slots, slot: number): void {
   const seen = new Set<string>();
   slots.forEach((s, nr) => {
     if (s === null) return;
-    const first = s.addr >>> 24;
-    if (first === 0 || (first >= 224 && first < 240) || s.addr === 0xffffffff) {
+    if (!isUnicast(s.addr)) {
       throw bad(`the address of slot ${nr} is not a unicast IPv4 address`);
     }
     if (s.port === 0 || s.port === 65535) throw bad(`slot ${nr} has port ${s.port}`);

@@ -220,7 +220,7 @@ inFolder("mkfs with limits, zones and several slots, as the reference words it",
     "-A",
     ...slots,
     "--max-meta-size",
-    "71681024",
+    "138789888",
     "-d",
     "1T",
     "-z",
@@ -231,12 +231,12 @@ inFolder("mkfs with limits, zones and several slots, as the reference words it",
   assert.equal(r.code, 0, r.err);
   assert.equal(
     r.err,
-    "68.31MB too small for min 64.00GB meta device, allowing with -A\n" +
+    "132.31MB too small for min 64.00GB meta device, allowing with -A\n" +
       "8.00GB too small for min 64.00GB data device, allowing with -A\n",
   );
   assert.ok(r.out.startsWith(
-    "Meta dev size 71681024 rounded down to 71630848 bytes\n" +
-      "Limiting use of 256.00MB meta device to 68.31MB\n" +
+    "Meta dev size 138789888 rounded down to 138739712 bytes\n" +
+      "Limiting use of 256.00MB meta device to 132.31MB\n" +
       "Device size limit of 1.00TB for data device is greater than 8.00GB available, ignored.\n" +
       "Created scoutfs filesystem:\n",
   ));

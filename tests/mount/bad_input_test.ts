@@ -18,7 +18,7 @@ import { ImageDevice } from "../helpers/image_device.ts";
 import { SeededRandom } from "../helpers/sim_reactor.ts";
 import { mountTest, type Ran, run, TestVolume, withoutPatience } from "../helpers/volume.ts";
 
-const SMALL = { metaBytes: 96 << 20, dataBytes: 8 << 20 };
+const SMALL = { metaBytes: 128 << 20, dataBytes: 8 << 20 };
 
 function readAt(path: string, off: number, bytes: number): Uint8Array<ArrayBuffer> {
   using file = Deno.openSync(path);

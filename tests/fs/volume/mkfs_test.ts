@@ -12,6 +12,9 @@ import {
   MIN_META_BLOCKS,
   type MkfsParams,
 } from "../../../fs/volume/mkfs.ts";
+import { create, unlink } from "../../../fs/ops/names.ts";
+import { LocalCluster } from "../../helpers/local_cluster.ts";
+import { LocalFs } from "../../helpers/local_fs.ts";
 
 const MIB = 1 << 20;
 const GIB = 1024 * MIB;
@@ -130,9 +133,9 @@ Deno.test("writes only the blocks of disk-format §17.1, the metadata super last
   assert.deepEqual(data.log.map((r) => r.kind), ["write", "flush"]);
 });
 
-Deno.test("sizes at and below the structural minimum (disk-format §2.4)", () => {
+Deno.test("sizes at and below the minimum", () => {
   const least = { metaBytes: MIN_META_BLOCKS * LG_SIZE, dataBytes: MIN_DATA_BLOCKS * SM_SIZE };
-  assert.equal(least.metaBytes, 67698688);
+  assert.equal(least.metaBytes, 128 << 20);
   make({ ...EXAMPLE, ...least });
   assert.throws(
     () => make({ ...EXAMPLE, ...least, metaBytes: least.metaBytes - LG_SIZE }),
@@ -142,6 +145,21 @@ Deno.test("sizes at and below the structural minimum (disk-format §2.4)", () =>
     () => make({ ...EXAMPLE, ...least, dataBytes: least.dataBytes - SM_SIZE }),
     FsError,
   );
+});
+
+Deno.test("the smallest volume takes a file, also after crashes and unmounts", async () => {
+  const least = { metaBytes: MIN_META_BLOCKS * LG_SIZE, dataBytes: MIN_DATA_BLOCKS * SM_SIZE };
+  const { meta, data } = make({ ...EXAMPLE, ...least }), name = Uint8Array.of(102);
+  for (let round = 0; round < 12; round++) {
+    const cluster = (await LocalCluster.open(meta, data)).runClock();
+    const m = await LocalFs.mount(cluster);
+    await m.run((op, fs) => create(op, fs, 1, name, 0o100644));
+    await m.sync();
+    await m.run((op, fs) => unlink(op, fs, 1, name));
+    await m.sync();
+    await (round % 2 === 0 ? m.crash() : m.unmount());
+    cluster.stop();
+  }
 });
 
 Deno.test("refused parameters leave the devices untouched", () => {
@@ -155,6 +173,10 @@ Deno.test("refused parameters leave the devices untouched", () => {
     { slots: [{ ...slot, nr: 15 }] },
     { slots: [{ ...slot, addr: 0xffff_ffff }] },
     { slots: [{ ...slot, port: 0 }] },
+    // No member would mount with these.
+    { slots: [{ ...slot, port: 65535 }] },
+    { slots: [{ ...slot, addr: 0xe000_0001 }] },
+    { slots: [slot, { nr: 1, addr: 0x0000_0001, port: 7 }] },
     { dataAllocZoneBlocks: 1048575 },
     { dataAllocZoneBlocks: 1048576 }, // more than the 64 MiB device has
   ];
