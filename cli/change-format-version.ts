@@ -17,15 +17,15 @@ export const command: CommandSpec = {
       .argument("[data-device]", "data device or image file")
       .option("-F, --offline", "the volume is not mounted anywhere; required")
       .option("-V, --format-version <version>", `version to change to (default: ${FMT_VERS_MAX})`)
-      .action((metaPath, dataPath, options) => {
+      .action(async (metaPath, dataPath, options) => {
         const version = options.formatVersion === undefined
           ? FMT_VERS_MAX
           : parseNumber(options.formatVersion, 0, Number.MAX_SAFE_INTEGER);
         if (!options.offline) throw new UsageError("must specify --offline");
         if (metaPath === undefined) throw new UsageError("no metadata device argument given");
         if (dataPath === undefined) throw new UsageError("no data device argument given");
-        const meta = openToChange(metaPath);
-        const data = openToChange(dataPath);
+        const meta = await openToChange(metaPath);
+        const data = await openToChange(dataPath);
         if (!changeFormatVersion(meta, data, version)) {
           return printLine(
             `both metadata and data device format version are already ${version}, nothing to do.`,

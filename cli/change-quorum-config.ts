@@ -18,7 +18,7 @@ export const command: CommandSpec = {
         "a quorum slot: number 0-14, IPv4 address and port; repeatable. They replace all slots",
         collect,
       )
-      .action((metaPath, options) => {
+      .action(async (metaPath, options) => {
         const slots = parseSlots(options.quorumSlot ?? []);
         if (!options.offline) throw new UsageError("must specify --offline");
         if (metaPath === undefined) throw new UsageError("no metadata device argument given");
@@ -26,7 +26,7 @@ export const command: CommandSpec = {
           throw new UsageError("must specify at least one quorum slot with --quorum-slot|-Q");
         }
         requireNoConflict(slots);
-        const meta = openToChange(metaPath);
+        const meta = await openToChange(metaPath);
         const sb = changeQuorumConfig(meta, slots);
         printLine(
           summary("Successfully changed quorum config for scoutfs filesystem:", VALUES_AT, [

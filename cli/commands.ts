@@ -41,8 +41,8 @@ export const COMMANDS: readonly CommandEntry[] = [
   {
     name: "fenced",
     group: "Core admin",
-    synopsis: "[-1] [-c FILE]",
-    summary: "Serve the fence requests of this host's mounts with a command of yours",
+    synopsis: "[-1] [-c FILE] | --test HOST | --clear DEVICE...",
+    summary: "Serve fence requests with a command of yours, or test fencing",
     example: "fenced -c /etc/scoutfs/scoutfs-fenced.conf",
     load: () => import("./fenced.ts"),
   },

@@ -9,35 +9,62 @@ import { exactCommand } from "../fs/sys/programs.ts";
 import { scanRequests } from "./fenced/scan.ts";
 import { runtimeDir, stateDir } from "./mount/paths.ts";
 import { liveRecords } from "../fs/live/mount_records.ts";
-import type { CommandSpec } from "./terminal/command.ts";
+import { parseNumber } from "./terminal/parse.ts";
+import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { printLine } from "./terminal/output.ts";
 import { bytesOfText, printable } from "../format/text.ts";
 import { runtimePath } from "../fs/sys/paths.ts";
 import { FenceRunner } from "../net/fencing/command.ts";
 import { HostRecords } from "../fs/sys/host_record.ts";
+import { clearReservations } from "./fenced/clear.ts";
 import { killMount } from "./fenced/kill.ts";
+import { rehearse } from "./fenced/rehearse.ts";
 import { pause } from "../fs/sys/pause.ts";
 import { editedText } from "./terminal/edited.ts";
 import { exitIfNotPermitted } from "./terminal/permissions.ts";
 
 const CONFIG = "/etc/scoutfs/scoutfs-fenced.conf";
 const PREFIX = "SCOUTFS_FENCED_";
+/** A cluster gives up a host that has lost its power after 44 s, and fencing it may take 30 more. */
+const WAIT_SECONDS = 120;
 
 export const command: CommandSpec = {
   setup(c) {
-    c.option("-1, --once", "look for requests once, serve them, and end")
+    c.argument("[mountpoint]", "with --test: this host's mount, if it has several")
+      .option("-1, --once", "look for requests once, serve them, and end")
       .option("-c, --config <FILE>", `configuration (default $${PREFIX}CONFIG_FILE or ${CONFIG})`)
       .option("-k, --kill <RID>", "kill that mount of this host; succeed only if it is proven dead")
+      .option("--test <HOST>", "really fence that host's mount, and see the cluster recover")
+      .option("--wait <SECONDS>", `how long --test waits for that (default ${WAIT_SECONDS})`)
+      .option("--clear <DEVICE...>", "remove the keys and the reservation that fence=scsi has left")
+      .option("-f, --force", "with --clear: also the keys of mounts that may be running")
       .addHelpText(
         "after",
         `\nThe configuration is a shell fragment: ${PREFIX}RUN=COMMAND, ${PREFIX}RUN_ARGS="ARGS", ` +
           `${PREFIX}DELAY=SECONDS.\nCOMMAND gets ${PREFIX}REQ_RID and ${PREFIX}REQ_IP, and exits 0 ` +
           "only when that mount cannot write to the devices any more.",
       )
-      .action(async (options) => {
-        if (options.kill !== undefined) return await killMount(options.kill);
-        const path = options.config ?? Deno.env.get(`${PREFIX}CONFIG_FILE`) ?? CONFIG;
-        await serveRequests(path, options.once === true);
+      .action(async (mountpoint, { once, config, kill, test, wait, clear, force }) => {
+        if ([kill ?? once, test, clear].filter((given) => given !== undefined).length > 1) {
+          throw new UsageError(
+            "--test and --clear go with neither each other, nor --once, nor --kill",
+          );
+        }
+        if (test === undefined && (mountpoint ?? wait) !== undefined) {
+          throw new UsageError("a mount point and --wait go with --test only");
+        }
+        if (force && clear === undefined) throw new UsageError("--force goes with --clear only");
+        if (kill !== undefined) return await killMount(kill);
+        if (clear !== undefined) return await clearReservations(clear, force === true);
+        const path = config ?? Deno.env.get(`${PREFIX}CONFIG_FILE`) ?? CONFIG;
+        if (test === undefined) return await serveRequests(path, once === true);
+        await rehearse({
+          host: test,
+          mountpoint,
+          waitSeconds: wait === undefined ? WAIT_SECONDS : parseNumber(wait, 1, 86_400),
+          daemonCommand: () => readConfig(path),
+          isDaemonMeant: config !== undefined,
+        });
       });
   },
 };

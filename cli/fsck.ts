@@ -40,6 +40,7 @@ import { printLine } from "./terminal/output.ts";
 import { parseQuorumSlot, parseSize } from "./terminal/parse.ts";
 import { formatSize } from "./terminal/sizes.ts";
 import { createFile, removeFile, resolvePath, runtimePath } from "../fs/sys/paths.ts";
+import { passReservation } from "./terminal/devices.ts";
 
 const CREW_WORKER = new URL("./fsck/crew_worker.ts", import.meta.url);
 
@@ -283,11 +284,15 @@ function checkUnmounted(
 ): Promise<number> {
   const pair: DevicePair = second === undefined ? devicesOf(first) : { meta: first, data: second };
   const write = undoApply !== undefined || o.mode !== "report";
-  return withDevices({ ...pair, write, exclusive: true }, (meta, data) => {
+  return withDevices({ ...pair, write, exclusive: true }, async (meta, data) => {
     // First: what is written from here on is seen.
     const fixed = new FixedArea(meta);
+    const passReservations = async () => {
+      for (const device of [meta, data]) await passReservation(device, { isUnused: true });
+    };
     if (undoApply !== undefined) {
       if (!mayUse(meta, o, show, "restores it")) return EXIT_FAILED;
+      await passReservations();
       interrupt.undoing();
       return undo(undoApply, meta, data, fixed, o, show);
     }
@@ -295,6 +300,7 @@ function checkUnmounted(
     if (wrong !== null) throw new FsError(EINVAL, wrong);
     const forced = o.mode === "report" ? "checks it as it is" : "recovers and repairs it";
     if (!mayUse(meta, o, show, forced)) return EXIT_FAILED;
+    if (write) await passReservations();
     return withHelp(
       meta,
       o,

@@ -11,6 +11,7 @@ import { findSignature } from "../fs/volume/signatures.ts";
 import { type CommandSpec, failedTo, UsageError } from "./terminal/command.ts";
 import { CountLine } from "./terminal/count_line.ts";
 import { errnoOfFailure } from "./terminal/output.ts";
+import { passReservation } from "./terminal/devices.ts";
 
 /** The least that a device must have. */
 const PAGE = 4096;
@@ -46,6 +47,7 @@ export const command: CommandSpec = {
           const targets = [{ path: metaPath, bytes: metaBytes }];
           if (dataPath !== undefined) targets.push({ path: dataPath, bytes: dataBytes });
           for (const { path, bytes } of targets) opened.push(openTarget(path, bytes, force, made));
+          for (const dev of opened) await passReservation(dev);
           // Nothing of either is lost before both are known to be of use.
           for (const [i, { path, bytes }] of targets.entries()) {
             const dev = opened[i] as BlockDevice;

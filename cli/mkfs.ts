@@ -261,7 +261,7 @@ async function claimTarget(
 ): Promise<BlockDevice> {
   if (newBytes !== undefined) makeImage(path, force, made);
   const minBytes = newBytes === undefined ? SM_SIZE : 0;
-  const dev = openToChange(path, { minBytes });
+  const dev = await openToChange(path, { minBytes });
   if (!force && newBytes === undefined) {
     try {
       await refuseSignatures(dev);

@@ -46,14 +46,14 @@ export const command: CommandSpec = {
     c.argument("[meta-device]", "metadata device of the volume")
       .argument("[data-device]", "the new data device; what it holds is not looked at")
       .option("-c, --check", "only say whether it could be done; DATA-DEVICE may be left out")
-      .action((metaPath, dataPath, options) => {
+      .action(async (metaPath, dataPath, options) => {
         const { check } = options;
         if (metaPath === undefined) throw new UsageError("no metadata device argument given");
         if (dataPath === undefined && !check) {
           throw new UsageError("no data device argument given");
         }
         const meta = openDevice(metaPath, { write: true, exclusive: true });
-        const data = dataPath === undefined ? null : openToChange(dataPath);
+        const data = dataPath === undefined ? null : await openToChange(dataPath);
         const { superBlock, usedBlocks } = checkEmptyData(meta, new SystemRandom());
         const found = obstacles(usedBlocks, superBlock.totalDataBlocks, data);
         if (found.length > 0 && check) {

@@ -41,6 +41,8 @@ const TABLE = [
   [38, "ENOSYS", "Function not implemented"],
   [39, "ENOTEMPTY", "Directory not empty"],
   [40, "ELOOP", "Too many levels of symbolic links"],
+  // Only the block layer gives us this one, and the C library's "Invalid exchange" tells nothing.
+  [52, "EBADE", "Reservation conflict: the disk takes no writes from this host"],
   [61, "ENODATA", "No data available"],
   [67, "ENOLINK", "Link has been severed"],
   [71, "EPROTO", "Protocol error"],

@@ -54,6 +54,7 @@ const PACKAGES = {
   qemu: { name: "qemu-system-x86", probes: program("qemu-system-x86_64") },
   iscsi: { name: "qemu-block-extra", probes: inLibraries("qemu/block-iscsi.so") },
   tgt: { name: "tgt", probes: program("tgtd") },
+  dmsetup: { name: "dmsetup", probes: program("dmsetup") },
   mtx: { name: "mtx", probes: program("mtx") },
   mt: { name: "mt-st", probes: program("mt-st") },
   busybox: { name: "busybox-static", probes: ["/usr/share/doc/busybox-static"] },

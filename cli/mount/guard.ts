@@ -26,6 +26,7 @@ import {
   slotsOf,
   SmallBlocks,
 } from "../../net/quorum/blocks.ts";
+import { isRegistering } from "../../net/fencing/reservations.ts";
 import type { ClusterKey } from "../../net/keys/keyring.ts";
 import { claimSlot } from "../../net/quorum/claims.ts";
 import { rememberedMounts } from "../../net/store/mounted_clients.ts";
@@ -56,6 +57,7 @@ export function checkNotLed(guarded: Guarded, options: MountOptions, records: Ho
   const { meta, volume } = guarded;
   const blocks = new SmallBlocks(meta, volume.fsid);
   const found = previousLeaders([blocks.readSlot(options.quorumSlotNr)], Infinity, 0n)
+    .filter((leader) => options.fence !== "scsi" || !isRegistering(leader.rid))
     .find((leader) => !records.provablyDead(leader.rid));
   if (found === undefined) return;
   throw new FsError(
@@ -166,15 +168,6 @@ export async function openGuarded(metaPath: string, dataPath: string): Promise<G
     meta.close();
     throw e;
   }
-}
-
-/** MAJ:MIN of a block device, or of the device that a file lies on. */
-export function deviceNumber({ fd, isBlockDevice }: BlockDevice): string {
-  // Not by its name, which the mount may have covered.
-  const info = Deno.statSync(`/proc/self/fd/${fd}`);
-  const dev = (isBlockDevice ? info.rdev : info.dev) ?? 0;
-  const major = Math.floor(dev / 256) % 4096, minor = dev % 256 + Math.floor(dev / 2 ** 20) * 256;
-  return `${major}:${minor}`;
 }
 
 /** Not a refusal: the command may lie on a filesystem that is mounted later. */

@@ -3,8 +3,11 @@
  * options, mount point, devices (exclusively), super blocks, quorum slot. The rest is running.ts.
  */
 
+import { mountName } from "../../format/mount_name.ts";
+import { printable } from "../../format/text.ts";
 import { requireMetadev } from "../../fs/engine/options.ts";
 import { checkMountable } from "../../fs/fuse/mount.ts";
+import { SystemRandom } from "../../fs/sys/clock.ts";
 import { useFastCrc32c } from "../../fs/sys/crc.ts";
 import { readSuperBlock } from "../../fs/volume/open.ts";
 import { FenceDirectory } from "../../net/fencing/agents.ts";
@@ -12,8 +15,10 @@ import { HostRecords } from "../../fs/sys/host_record.ts";
 import { checkSlots, slotsOf } from "../../net/quorum/blocks.ts";
 import { checkNotLed, findOwnSlot, hasOneSlot, openGuarded, ownSlot } from "./guard.ts";
 import { keyFilePath, readKeys } from "./key_file.ts";
+import { namedLine } from "./log.ts";
 import { checkNotCovered, runtimeDir, stateDir } from "./paths.ts";
 import { sweepDead } from "./record.ts";
+import { joining, newRid, refuseReserved, Registration, sharedDisk } from "./registration.ts";
 import { type MountEvents, type MountParams, RunningMount } from "./running.ts";
 import { isReadOnly } from "../../fs/engine/generic_options.ts";
 import { refuseReadOnly } from "../terminal/devices.ts";
@@ -32,6 +37,7 @@ export async function runMount(params: MountParams, events: MountEvents): Promis
   }
   await useFastCrc32c();
   const guarded = await openGuarded(options.metadevPath, params.dataPath);
+  let registration: Registration | null = null;
   try {
     // Even a read-only mount commits, and a member writes its quorum block.
     refuseReadOnly(guarded.meta);
@@ -41,6 +47,16 @@ export async function runMount(params: MountParams, events: MountEvents): Promis
     const records = new HostRecords(stateDir(), fsid);
     sweepDead(runtimeDir());
     FenceDirectory.removeLeftovers(runtimeDir(), fsid, records.deadMounts());
+    const devices = [guarded.meta, guarded.data];
+    const rid = newRid(new SystemRandom(), options.fence === "scsi");
+    if (options.fence === "scsi") {
+      const log = (line: string) => events.log(namedLine(mountName(fsid, rid), printable(line)));
+      const made = new Registration(devices.map(sharedDisk), rid, log);
+      await made.begin(joining(guarded, options.assumeFenced, records));
+      registration = made;
+    } else {
+      for (const device of devices) await refuseReserved(device);
+    }
     if (options.serverAddr !== null && options.quorumSlotNr < 0) {
       options.quorumSlotNr = await findOwnSlot(guarded, options.serverAddr, keys[0], events.log);
     }
@@ -50,9 +66,14 @@ export async function runMount(params: MountParams, events: MountEvents): Promis
       if (hasOneSlot(guarded, options)) checkNotLed(guarded, options, records);
     }
     if (exposed !== null) events.log(`scoutfs: ${exposed}`);
-    await new RunningMount({ ...params, keys }, guarded, records, events).run();
+    await new RunningMount({ ...params, keys, rid, registration }, guarded, records, events).run();
   } finally {
-    guarded.meta.close();
-    guarded.data.close();
+    await registration?.end();
+    // After a failure they stay ours until the process ends, and with it its last write: the next
+    // mount of this host registers the same paths.
+    if (registration?.isAbandoned !== true) {
+      guarded.meta.close();
+      guarded.data.close();
+    }
   }
 }

@@ -5,6 +5,7 @@
 
 import { pidNamespace } from "../../fs/live/mount_records.ts";
 import { readJsonFiles, removeIfThere, writeJsonFile } from "../../fs/sys/json_files.ts";
+import type { FenceCommand } from "../../net/fencing/command.ts";
 import type { OwnSlot } from "../../net/quorum/blocks.ts";
 
 export interface NodeRecord {
@@ -20,6 +21,11 @@ export interface NodeRecord {
   readonly ownSlot: OwnSlot | null;
   /** Of the server that it is connected to; 0: there is none. */
   readonly serverTerm: number;
+  /** How it fences others, for `scoutfs fenced --test`. Older versions do not say. */
+  readonly fencing?: {
+    readonly disks: readonly string[] | null;
+    readonly command: FenceCommand | null;
+  };
 }
 
 const dirOf = (runtimeDir: string): string => `${runtimeDir}/nodes`;

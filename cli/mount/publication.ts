@@ -10,7 +10,8 @@ import { printable } from "../../format/text.ts";
 import type { KernelMount } from "../../fs/fuse/mount.ts";
 import { mountName, ridText } from "../../format/mount_name.ts";
 import { controlDir, linkLiveFiles, serverState, writeControlTree } from "./control_tree.ts";
-import { deviceNumber, type Guarded, ownSlot } from "./guard.ts";
+import { deviceNumber } from "../../fs/sys/device_number.ts";
+import { type Guarded, ownSlot } from "./guard.ts";
 import { rememberMount } from "./last_mounts.ts";
 import { runtimeDir, stateDir } from "./paths.ts";
 import { removeControlTree, removeRecord, safeguardsOf, writeRecord } from "./record.ts";
@@ -44,6 +45,7 @@ export class Publication {
 
   /** Before it looks for the cluster. */
   joining(mountpoint: string, options: MountOptions): void {
+    const { fenceRun, fenceRunArgs } = options;
     this.#node = {
       name: this.#name,
       pid: Deno.pid,
@@ -54,6 +56,10 @@ export class Publication {
       clusterKey: options.clusterKey,
       ownSlot: ownSlot(options),
       serverTerm: 0,
+      fencing: {
+        disks: options.fence === "scsi" ? [this.#guarded.metaPath, this.#guarded.dataPath] : null,
+        command: fenceRun === "" ? null : { run: fenceRun, args: fenceRunArgs },
+      },
     };
     writeNodeRecord(runtimeDir(), this.#node);
   }

@@ -102,4 +102,6 @@ function askToEnd(pid: number): void {
 
 /** Of mount options, those that nobody may believe in force when they are not. */
 export const safeguardsOf = (words: readonly string[]): string[] =>
-  words.filter((word) => /^(allow_from=|cluster_key=|fence_run=|archive_root_only$)/.test(word));
+  words.filter((word) =>
+    /^(allow_from=|cluster_key=|fence=|fence_run=|archive_root_only$)/.test(word)
+  );

@@ -32,6 +32,7 @@ import type { ToMain } from "./messages.ts";
 import { runtimeDir, stateDir } from "./paths.ts";
 import { pause } from "../../fs/sys/pause.ts";
 import { Publication } from "./publication.ts";
+import type { Registration } from "./registration.ts";
 import { onRequestToEnd } from "../daemon/signals.ts";
 import { type CommonInit, type WorkerName, Workers } from "./workers.ts";
 
@@ -43,8 +44,13 @@ export interface MountParams {
   words: readonly string[];
 }
 
-/** With what was read of the file of `cluster_key`. */
-type KeyedParams = MountParams & { keys: readonly ClusterKey[] };
+interface PreparedParams extends MountParams {
+  /** What was read of the file of `cluster_key`. */
+  keys: readonly ClusterKey[];
+  rid: bigint;
+  /** Null without `fence=scsi`. */
+  registration: Registration | null;
+}
 
 export interface MountEvents {
   /** One line for the administrator. */
@@ -65,12 +71,12 @@ const LOOK_MS = 10;
 const ABORTED = "unmounted by force: what was not committed is lost, nothing more is written";
 
 export class RunningMount {
-  readonly #params: KeyedParams;
+  readonly #params: PreparedParams;
   readonly #guarded: Guarded;
   readonly #records: HostRecords;
   readonly #onReady: () => void;
   readonly #log: (line: string) => void;
-  readonly #rid = newRid();
+  readonly #rid: bigint;
   readonly #gate = new Gate();
   readonly #workers = new Workers((name, message) => this.#hear(name, message));
   readonly #attachment: Attachment;
@@ -90,7 +96,8 @@ export class RunningMount {
   /** Somebody may have to prove that this mount is dead: it left something undone behind it. */
   #leftUnfinished = false;
 
-  constructor(params: KeyedParams, guarded: Guarded, records: HostRecords, events: MountEvents) {
+  constructor(params: PreparedParams, guarded: Guarded, records: HostRecords, events: MountEvents) {
+    this.#rid = params.rid;
     const name = mountName(guarded.volume.fsid, this.#rid);
     this.#params = params;
     this.#guarded = guarded;
@@ -108,6 +115,7 @@ export class RunningMount {
   async run(): Promise<void> {
     const stopListening = onRequestToEnd(() => this.#askedToEnd());
     const stopWatching = this.#watchKeys();
+    const stopWatchingDisks = this.#params.registration?.watch((e) => this.#fail("fencing", e));
     try {
       this.#log(printable(`mounting ${this.#guarded.data.name} at ${this.#params.mountpoint}`));
       warnOfFenceCommand(this.#params.options.fenceRun, this.#log);
@@ -125,6 +133,7 @@ export class RunningMount {
       this.#attachment.abort();
       stopListening();
       stopWatching();
+      stopWatchingDisks?.();
       const isQuiet = await this.#lastWritesEnded();
       this.#workers.terminate();
       // Otherwise its record stays, as after kill -9, and the end of the process is the proof.
@@ -159,6 +168,7 @@ export class RunningMount {
         await this.#unlessFailed(this.#workers.said("fs", "stopped"));
       }
       await this.#stopQuorum();
+      await this.#params.registration?.end();
       throw e;
     }
     this.#log("mounted");
@@ -226,6 +236,7 @@ export class RunningMount {
     this.#publication.enter("committed");
     const hasLeft = await this.#leavesBefore(this.#hurried.promise);
     await this.#stopQuorum();
+    await this.#params.registration?.end();
     this.#guarded.meta.close();
     this.#guarded.data.close();
     this.#publication.devicesFreed();
@@ -256,7 +267,8 @@ export class RunningMount {
 
   /** Nothing more is written; the kernel's mount goes, its users get errors. */
   async #breakOff(e: unknown): Promise<void> {
-    const forced = this.#forced;
+    const forced = this.#forced, { registration } = this.#params;
+    if (registration !== null) registration.isAbandoned = true;
     this.#failed = true;
     this.#gate.close();
     this.#log(`error: mount ends: ${e instanceof Error ? e.message : e}`);
@@ -320,7 +332,7 @@ export class RunningMount {
     }
   }
 
-  #fail(name: WorkerName, e: FsError): void {
+  #fail(name: WorkerName | "fencing", e: FsError): void {
     // Whatever is in memory cannot be trusted any more, or has nobody to protect it.
     this.#gate.close();
     this.#log(`error: ${name}: ${e.message}`);
@@ -344,9 +356,4 @@ function alarm(): PromiseWithResolvers<never> {
   const made = Promise.withResolvers<never>();
   made.promise.catch(() => {});
   return made;
-}
-
-function newRid(): bigint {
-  const rid = new SystemRandom().u64();
-  return rid === 0n || rid === 0xffff_ffff_ffff_ffffn ? newRid() : rid;
 }

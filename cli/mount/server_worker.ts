@@ -6,13 +6,12 @@ import { SystemRandom } from "../../fs/sys/clock.ts";
 import { type BlockDevice, openDevice } from "../../fs/sys/device.ts";
 import { post } from "../../fs/sys/mailbox.ts";
 import { readSuperBlock } from "../../fs/volume/open.ts";
-import { type FenceAgent } from "../../net/fencing/requests.ts";
 import { mountName } from "../../format/mount_name.ts";
-import { FenceDirectory, FenceHook } from "../../net/fencing/agents.ts";
 import { slotsOf } from "../../net/quorum/blocks.ts";
 import { Server } from "../../net/server/server.ts";
 import { openServerStore } from "../../net/store/store.ts";
 import { writeQuorumFile } from "./control_tree.ts";
+import { fenceAgentsOf } from "./fence_agents.ts";
 import type { ToQuorum, ToServer } from "./messages.ts";
 import { ownSlot } from "./guard.ts";
 import { guardedNetwork } from "./network.ts";
@@ -27,13 +26,7 @@ runWorker<ToServer>((context) => {
   const queue = openQueue(context, device, "server");
   const random = new SystemRandom();
   const name = mountName(init.fsid, init.rid);
-  const { fenceRun, fenceRunArgs } = init.options;
-  const fenceAgents: FenceAgent[] = [
-    new FenceDirectory(reactor, init.runtimeDir, init.fsid, init.rid),
-  ];
-  if (fenceRun !== "") {
-    fenceAgents.push(new FenceHook(fenceRun, fenceRunArgs, log, (p) => reactor.outside(p)));
-  }
+  const fenceAgents = fenceAgentsOf(context, [device, data]);
   const slots = slotsOf(readSuperBlock(device).qconf, ownSlot(init.options));
   const tellQuorum = (message: ToQuorum) => post(init.quorumBox, message);
   const rollCall = new Question<number[]>(() => tellQuorum({ do: "callRoll" }));

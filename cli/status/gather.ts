@@ -26,7 +26,7 @@ import type { Facts, LocalMount } from "./verdict.ts";
 export type Found =
   & LocalMount
   & Pick<NodeRecord, "meta">
-  & Partial<Pick<NodeRecord, "clusterKey" | "ownSlot">>;
+  & Partial<Pick<NodeRecord, "clusterKey" | "ownSlot" | "fencing">>;
 
 /** The mounts of this host, or the one at `mountpoint`; ENOENT when there is none. */
 export function localMounts(mountpoint: string | undefined): Found[] {

@@ -57,6 +57,8 @@ export interface MountOptions {
   tcpKeepaliveTimeoutMs: number;
   /** The administrator vouches that every former mount is dead. */
   assumeFenced: boolean;
+  /** "scsi": the mount registers with its disks, and fences by their reservations. */
+  fence: "" | "scsi";
   /** Command that fences a mount (net/fencing/agents.ts, FenceHook); "": none. */
   fenceRun: string;
   /** Arguments of `fenceRun`. */
@@ -89,6 +91,7 @@ export const DEFAULT_MOUNT_OPTIONS: Readonly<MountOptions> = {
   serverAddr: null,
   tcpKeepaliveTimeoutMs: 24000,
   assumeFenced: false,
+  fence: "",
   fenceRun: "",
   metrics: "",
   fenceRunArgs: [],
@@ -206,6 +209,15 @@ export const OPTION_TABLE: readonly OptionRow[] = [
     parse: (text) => (
       { dataPreallocContigOnly: parseNumber("data_prealloc_contig_only", text, 0, 1) === 1 }
     ),
+  },
+  {
+    name: "fence",
+    value: "scsi",
+    help: "fence by SCSI persistent reservations; every mount of the volume must have it",
+    parse: (text) => {
+      matching("fence", text, /^scsi$/, "the value scsi");
+      return { fence: "scsi" };
+    },
   },
   {
     name: "fence_run",

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { scanRequests } from "../../cli/fenced/scan.ts";
-import { processesWith, run, until } from "../helpers/volume.ts";
+import { mountTest, processesWith, run, until } from "../helpers/volume.ts";
 import { FenceRunner } from "../../net/fencing/command.ts";
 
 const RID = "00c0ffee00c0ffee";
@@ -112,4 +112,14 @@ Deno.test("the daemon serves on beside a command that hangs, and reloads at SIGH
   await until(() => read(`${fence}/fenced`) + read(`${fence}2/fenced`) === "11", "both answers");
   assert.equal(read(`${dir}/log`).match(/hanging/g)?.length, 1);
   await Deno.remove(dir, { recursive: true });
+});
+
+mountTest("what has no reservations is refused, and left alone", {}, async (v) => {
+  const why = /^\S*meta\S*: fence=scsi needs a whole SCSI disk/;
+  for (
+    const ran of [await v.tryMount("fence=scsi"), await v.scoutfs("fenced", "--clear", v.meta)]
+  ) {
+    assert.match(ran.err, why);
+    assert.equal(ran.code, 1);
+  }
 });

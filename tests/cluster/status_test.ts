@@ -1,6 +1,7 @@
 /** `scoutfs status` on real mounts: while one waits, when all is well, and when a host has died. */
 
 import assert from "node:assert/strict";
+import { victimAt } from "../../cli/fenced/rehearse.ts";
 import type { Status } from "../../cli/status/verdict.ts";
 import { hostsTest, leaderOf, leaveClean, type TestHost } from "../helpers/hosts.ts";
 import { until } from "../helpers/volume.ts";
@@ -17,8 +18,36 @@ async function says(host: TestHost, code: number, last: RegExp): Promise<string>
 const json = async (host: TestHost): Promise<Status> =>
   JSON.parse((await host.scoutfs("status", "--json")).out);
 
+/** `scoutfs fenced --test`. The mounts' own fence command reports success and does nothing. */
+async function rehearse(hosts: readonly TestHost[], dir: string): Promise<void> {
+  const victim = await leaderOf(hosts), [tester, other] = hosts.filter((host) => host !== victim);
+  const refused = async (why: RegExp, ...args: string[]) => {
+    const { code, err } = await tester.scoutfs("fenced", "--test", ...args);
+    assert.match(err, why);
+    assert.equal(code, 1);
+  };
+  const configure = (name: string, script: string) => {
+    Deno.writeTextFileSync(`${dir}/${name}`, `#!/bin/sh\n${script}\n`, { mode: 0o755 });
+    Deno.writeTextFileSync(`${dir}/${name}.conf`, `SCOUTFS_FENCED_RUN=${dir}/${name}`);
+    return `${dir}/${name}.conf`;
+  };
+  await says(tester, 0, /^ok/);
+  await Promise.all([
+    refused(/^127.0.0.99: has not mounted this volume/, "127.0.0.99"),
+    refused(/failed with status 3/, victim.addr, "-c", configure("failing", "exit 3")),
+    refused(/reported as fenced, but after 1 s .* has not missed it/, victim.addr, "--wait", "1"),
+  ]);
+  const kill = `[ $SCOUTFS_FENCED_REQ_IP = ${victim.addr} ] && kill -9 ${victim.servers()[0]}`;
+  const ran = await tester.scoutfs("fenced", "--test", victim.addr, "-c", configure("kill", kill));
+  assert.match(ran.out, /the cluster has recovered without it\nok: fencing works/, ran.err);
+  await victim.crash();
+  const left = await json(tester);
+  assert.throws(() => victimAt(other.addr, left), /1 would be left, and an election takes 2/);
+  assert.throws(() => victimAt(tester.addr, left), /is this host/);
+}
+
 hostsTest(
-  "status tells on every host how the cluster is",
+  "status tells on every host how the cluster is, and fencing can be tested",
   { count: 4, members: 3 },
   async (hosts) => {
     const [a, b, c, client] = hosts, dir = `${a.dir}/..`;
@@ -64,6 +93,7 @@ hostsTest(
     Deno.writeTextFileSync(`${dir}/off`, "");
     await says(client, 1, /^warning: the member at \S+ is not mounted$/);
     await mount(leader);
+    await rehearse(hosts, dir);
     await leaveClean(hosts.toReversed());
   },
 );

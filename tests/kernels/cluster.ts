@@ -7,27 +7,17 @@
  */
 
 import assert from "node:assert/strict";
-import { setTimeout as sleep } from "node:timers/promises";
 import { ensurePackages } from "../setup.ts";
 import { FENCE_COMMAND, type Guest, GUEST_INIT, Rack } from "./guests.ts";
+import { leaderOf, say, showLogs, until, Writers } from "./steps.ts";
 import { fetchKernel, GuestSystem } from "./system.ts";
 
 const KERNELS = ["linux-image-cloud-amd64", "linux-image-6.12-cloud-amd64"];
 const SCRIPTS = ["apart.py", "records.py", "../cluster/coherence.py"];
 const COUNTS = 10;
-const WAIT_MS = 10 * 60_000;
 
 const textOf = (path: string): string => Deno.readTextFileSync(new URL(path, import.meta.url));
 const CASES = [...textOf(SCRIPTS[2]).matchAll(/^def (\w+)\(\):/gm)].map((m) => m[1]);
-
-const say = (text: string): void =>
-  console.log(`${(performance.now() / 1000).toFixed(0).padStart(5)} s  ${text}`);
-
-async function until(what: string, holds: () => boolean | Promise<boolean>): Promise<void> {
-  for (const end = performance.now() + WAIT_MS; !await holds(); await sleep(1000)) {
-    assert.ok(performance.now() < end, `waited in vain for ${what}`);
-  }
-}
 
 function makeRack(dir: string): Rack {
   const system = new GuestSystem(dir, GUEST_INIT);
@@ -88,33 +78,11 @@ async function fileLocks(guests: readonly Guest[]): Promise<void> {
   assert.equal(await guests[0].sh("cat /mnt/counter"), `${COUNTS * guests.length}`);
 }
 
-async function leaderOf(guests: readonly Guest[]): Promise<Guest> {
-  const roles = await Promise.all(
-    guests.map((guest) => guest.sh("cat /run/scoutfs/fs/scoutfs/*/quorum/is_leader")),
-  );
-  assert.equal(roles.filter((role) => role === "1").length, 1, "leaders");
-  return guests[roles.indexOf("1")];
-}
-
 /** All write and fsync, the leader is lost, the others fence it and go on; then it comes back. */
 async function loseLeader(guests: readonly Guest[], how: "off" | "unplugged"): Promise<void> {
   const leader = await leaderOf(guests), others = guests.filter((guest) => guest !== leader);
-  const dirOf = (guest: Guest) => `/mnt/${how}.${guest.nr}`;
-  // On the console, which outlasts the guest.
-  const acknowledged = (guest: Guest) =>
-    Number(
-      [...Deno.readTextFileSync(guest.console).matchAll(RegExp(`${how}\\.\\d (\\d+)\\s`, "g"))]
-        .at(-1)?.[1] ?? 0,
-    );
-  const progress = (writers: readonly Guest[]) => {
-    const goals = writers.map((guest) => acknowledged(guest) + 10);
-    return until("writes", () => writers.every((guest, i) => acknowledged(guest) >= goals[i]));
-  };
-  for (const guest of guests) {
-    await guest.sh(`python3 /tests/records.py write ${dirOf(guest)} >/dev/console 2>&1 &
-      echo $! >/tmp/writer`);
-  }
-  await progress(guests);
+  const writers = new Writers(how);
+  await writers.start(guests);
   const fencings = guests.map((guest) => guest.fencings.length);
   say(`guest ${leader.nr}, the leader, is ${how}`);
   if (how === "off") await leader.powerOff();
@@ -123,19 +91,17 @@ async function loseLeader(guests: readonly Guest[], how: "off" | "unplugged"): P
   const { by, wasOn } = leader.fencings[fencings[leader.nr]];
   assert.equal(wasOn, how === "unplugged");
   say(`guest ${by.nr} has fenced it${wasOn ? ", which ended its QEMU" : ""}`);
-  await progress(others);
+  await writers.progress(others);
   for (const guest of others) {
     await guest.sh("kill $(cat /tmp/writer)");
     assert.equal(guest.fencings.length, fencings[guest.nr], `guest ${guest.nr} was fenced`);
   }
-  const counts = guests.map(acknowledged);
+  const counts = guests.map((guest) => writers.acknowledged(guest));
   leader.plugged = true;
   await boot(leader);
   await mount(leader);
   for (const reader of [leader, others[0]]) {
-    for (const guest of guests) {
-      await reader.sh(`python3 /tests/records.py check ${dirOf(guest)} ${counts[guest.nr]}`);
-    }
+    for (const guest of guests) await writers.check(reader, guest, counts[guest.nr]);
   }
   say(`all acknowledged files are whole: ${counts.join(", ")} of the three guests`);
 }
@@ -162,15 +128,6 @@ function stepsOf(guests: readonly Guest[]): [string, () => Promise<void>][] {
   return steps.filter(([name]) =>
     Deno.args.length === 0 || Deno.args.some((w) => name.includes(w))
   );
-}
-
-async function showLogs(guests: readonly Guest[]): Promise<void> {
-  for (const guest of guests) {
-    const lines = Deno.readTextFileSync(guest.console).split("\n");
-    console.log(`--- guest ${guest.nr}\n${lines.slice(-20).join("\n")}`);
-    const log = guest.sh("tail -n 40 /run/scoutfs/mount.log /tmp/apart.log").catch(String);
-    console.log(await Promise.race([log, sleep(20_000, "it does not answer")]));
-  }
 }
 
 async function main(dir: string): Promise<boolean> {

@@ -72,7 +72,7 @@ export class Guest {
           ...["-drive", `if=none,id=disk${i},format=raw,file=${file},file.locking=off`],
           ...["-device", `virtio-blk-pci,drive=disk${i},share-rw=on`],
         ]),
-        ...this.rack.devices,
+        ...this.rack.devicesOf(this.nr),
       ],
       stdin: "null",
     }).spawn();
@@ -89,6 +89,17 @@ export class Guest {
   async powerOff(): Promise<void> {
     this.#qemu?.kill("SIGKILL");
     await this.#qemu?.status;
+  }
+
+  /** Stops its QEMU, as a hypervisor may: the guest keeps its memory, and misses all frames. */
+  freeze(): void {
+    this.plugged = false;
+    this.#qemu!.kill("SIGSTOP");
+  }
+
+  thaw(): void {
+    this.#qemu!.kill("SIGCONT");
+    this.plugged = true;
   }
 
   /** Runs a script that must succeed, one at a time; gives its output. */
@@ -160,8 +171,8 @@ export class Rack implements AsyncDisposable {
     readonly dir: string,
     kernels: readonly Kernel[],
     diskBytes: number,
-    /** Further arguments of QEMU. */
-    readonly devices: readonly string[] = [],
+    /** Further arguments of a guest's QEMU. */
+    readonly devicesOf: (nr: number) => readonly string[] = () => [],
   ) {
     this.guests = kernels.map((kernel, nr) => new Guest(nr, kernel, this));
     this.disks = [`${dir}/meta`, `${dir}/data`];

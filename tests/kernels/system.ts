@@ -95,10 +95,10 @@ export class GuestSystem {
   }
 
   /** The kernel of a package, and the system as it is now. */
-  withKernel(deb: string): Kernel {
+  withKernel(deb: string, moreModules: readonly string[] = []): Kernel {
     const to = Deno.makeTempDirSync({ dir: this.dir }), root = this.#root;
     sh(`dpkg -x '${deb}' ${to}; rm -rf ${root}/modules; mkdir ${root}/modules; nr=10
-      for name in ${MODULES.join(" ")}; do
+      for name in ${[...MODULES, ...moreModules].join(" ")}; do
         nr=$((nr + 1))
         for file in $(find ${to} -name "$name.ko*"); do xz -dcf $file >${root}/modules/$nr.ko; done
       done

@@ -122,7 +122,7 @@ async function trial(dir: string): Promise<void> {
   const kernel = system.withKernel(Deno.args[0] ?? fetchKernel("linux-image-amd64", dir));
   await using library = new TgtLibrary(`${dir}/library`, CARTRIDGES);
   library.setUp();
-  await using rack = new Rack(dir, [kernel], 2 ** 30, library.qemuArguments);
+  await using rack = new Rack(dir, [kernel], 2 ** 30, () => library.qemuArguments);
   const [guest] = rack.guests;
   await guest.powerOn();
   for (const step of stepsOf(system.program)) await run(guest, step);

@@ -65,6 +65,8 @@ Deno.test("what is wrong is refused with one line that names the option", () => 
     ["metadev_path=", EINVAL],
     ["fence_run=relative/path", EINVAL],
     ["fence_run", EINVAL],
+    ["fence=power", EINVAL],
+    ["fence", EINVAL],
     ["acl=1", EINVAL],
     ["nonsense", EINVAL],
     ["nonsense=1", EINVAL],

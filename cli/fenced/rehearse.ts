@@ -1,0 +1,154 @@
+/**
+ * `scoutfs fenced --test HOST`: fences a healthy host's mount, by the means that this host would use
+ * as the leader. The word of a command is not enough: the test passes only when the cluster has also
+ * missed that mount and recovered without it.
+ */
+
+import { lookup } from "node:dns/promises";
+import { EBUSY, EINVAL, EIO, ENOENT, ETIMEDOUT } from "../../format/errno.ts";
+import { printable } from "../../format/text.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { openDevice } from "../../fs/sys/device.ts";
+import { pause } from "../../fs/sys/pause.ts";
+import { type FenceCommand, FenceRunner } from "../../net/fencing/command.ts";
+import { preempt } from "../../net/fencing/reservations.ts";
+import { sharedDisk } from "../mount/registration.ts";
+import { gather, localMounts } from "../status/gather.ts";
+import { type Node, type Status, statusOf } from "../status/verdict.ts";
+import { UsageError } from "../terminal/command.ts";
+import { printLine } from "../terminal/output.ts";
+
+const LOOK_MS = 250;
+
+export interface Rehearsal {
+  readonly host: string;
+  readonly mountpoint: string | undefined;
+  /** How long the cluster may take to recover. */
+  readonly waitSeconds: number;
+  /** Reads the command of the daemon's configuration. */
+  readonly daemonCommand: () => Promise<FenceCommand>;
+  /** That command is meant, whatever the mount's options say. */
+  readonly isDaemonMeant: boolean;
+}
+
+type Mount = ReturnType<typeof localMounts>[number];
+
+interface Victim {
+  readonly rid: string;
+  readonly ip: string;
+}
+
+interface Means {
+  readonly name: string;
+  /** Returns what shows that the victim is fenced, or throws FsError. */
+  readonly fence: (victim: Victim) => Promise<string>;
+}
+
+export async function rehearse(rehearsal: Rehearsal): Promise<void> {
+  const mounts = localMounts(rehearsal.mountpoint).filter(({ phase }) => phase === "mounted");
+  if (mounts.length === 0) throw new FsError(EBUSY, "this host has not joined the cluster");
+  if (mounts.length > 1) throw new UsageError("this host has several mounts: name one");
+  const [mount] = mounts, status = async () => statusOf(await gather(mount, () => {}));
+  const victim = victimAt(await addressOf(rehearsal.host), await status());
+  const means = await meansOf(mount, rehearsal);
+  const plan = `mount ${victim.rid} at ${victim.ip} by ${printable(means.name)}`;
+  const isAsked = Deno.stdin.isTerminal() && Deno.stdout.isTerminal();
+  if (isAsked && !confirm(`Fence ${plan}? It loses what it has not committed.`)) {
+    throw new FsError(EINVAL, "nothing was fenced");
+  }
+  const began = performance.now();
+  const seconds = () => `${((performance.now() - began) / 1000).toFixed(1)} s`;
+  printLine(`fencing ${plan}`);
+  const proof = await means.fence(victim);
+  printLine(`after ${seconds()}: ${proof}`);
+  await untilRecovered(victim, status, rehearsal.waitSeconds);
+  printLine(`after ${seconds()}: the cluster has recovered without it`);
+  printLine(`ok: fencing works; mount the volume on ${victim.ip} again`);
+}
+
+async function addressOf(host: string): Promise<string> {
+  const unknown = new FsError(ENOENT, `${printable(host)}: no IPv4 address is known for this name`);
+  if (host === "") throw unknown;
+  return (await lookup(host, { family: 4 }).catch(() => Promise.reject(unknown))).address;
+}
+
+const nodesOf = ({ members, clients }: Status): Node[] => [...members, ...clients];
+
+/** The mount at `ip`, if the cluster can do without it. */
+export function victimAt(ip: string, status: Status): Victim {
+  const there = nodesOf(status).filter((n) => n.rid !== null && n.address.split(":")[0] === ip);
+  if (there.length === 0) {
+    throw new FsError(ENOENT, `${ip}: has not mounted this volume; see scoutfs status`);
+  }
+  if (there.some(({ rid }) => rid === status.rid)) {
+    throw new FsError(EINVAL, `${ip}: is this host; run the test on another one`);
+  }
+  if (status.health === "critical" || there.length > 1 || there[0].state !== "mounted") {
+    const why = status.problems[0] ?? `${ip} has several mounts`;
+    throw new FsError(EBUSY, `nothing was fenced, since ${why}`);
+  }
+  const [{ rid, slot }] = there, { mounted, needed } = status.quorum;
+  if (slot !== null && mounted <= needed) {
+    throw new FsError(
+      EBUSY,
+      `${ip}: without this member ${mounted - 1} would be left, and an election takes ${needed}`,
+    );
+  }
+  return { rid: rid!, ip };
+}
+
+async function meansOf(mount: Mount, rehearsal: Rehearsal): Promise<Means> {
+  const { fencing } = mount;
+  if (fencing !== undefined && !rehearsal.isDaemonMeant) {
+    if (fencing.disks !== null) return byReservation(fencing.disks, mount.rid);
+    if (fencing.command !== null) return byCommand(fencing.command);
+  }
+  return byCommand(await rehearsal.daemonCommand());
+}
+
+const byReservation = (paths: readonly string[], own: string): Means => ({
+  name: "fence=scsi",
+  async fence({ rid }) {
+    const disks = paths.map((path) => {
+      const device = openDevice(path, { write: false });
+      try {
+        return sharedDisk(device);
+      } finally {
+        device.close();
+      }
+    });
+    await preempt(disks, BigInt(`0x${own}`), BigInt(`0x${rid}`));
+    return "both disks are reserved, and neither has its key";
+  },
+});
+
+const byCommand = (command: FenceCommand): Means => ({
+  name: [command.run, ...command.args].join(" "),
+  async fence({ rid, ip }) {
+    const runner = new FenceRunner((line) => printLine(printable(line)), "inherit");
+    const status = await runner.run(command, rid, ip, () => true);
+    if (status === 0) return "the command reports it as fenced";
+    throw new FsError(EIO, `fence command ${printable(command.run)} failed with status ${status}`);
+  },
+});
+
+async function untilRecovered(
+  { rid, ip }: Victim,
+  status: () => Promise<Status>,
+  seconds: number,
+): Promise<void> {
+  for (const end = performance.now() + seconds * 1000;; await pause(LOOK_MS)) {
+    const now = await status(), state = nodesOf(now).find((node) => node.rid === rid)?.state;
+    if (state === undefined && now.health !== "critical") return;
+    if (performance.now() < end) continue;
+    if (state === "mounted" && now.health !== "critical") {
+      throw new FsError(
+        EIO,
+        `the mount at ${ip} was reported as fenced, but after ${seconds} s the cluster has not ` +
+          "missed it: do not rely on this fencing",
+      );
+    }
+    const why = now.problems.join("; ");
+    throw new FsError(ETIMEDOUT, `the cluster has not recovered within ${seconds} s: ${why}`);
+  }
+}

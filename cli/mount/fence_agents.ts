@@ -1,0 +1,32 @@
+/** Who carries out the fence requests of this mount's server, by its options. */
+
+import type { BlockDevice } from "../../fs/sys/device.ts";
+import { FenceDirectory, FenceHook } from "../../net/fencing/agents.ts";
+import type { FenceAgent } from "../../net/fencing/requests.ts";
+import { ReservationAgent } from "../../net/fencing/reservation_agent.ts";
+import { preempt } from "../../net/fencing/reservations.ts";
+import { sharedDisk } from "./registration.ts";
+import type { WorkerContext } from "./worker.ts";
+
+/** `devices`: the metadata device first. */
+export function fenceAgentsOf(
+  { init, reactor, log }: WorkerContext,
+  devices: readonly BlockDevice[],
+): FenceAgent[] {
+  const { fence, fenceRun, fenceRunArgs } = init.options;
+  const directory = new FenceDirectory(reactor, init.runtimeDir, init.fsid, init.rid);
+  const hook = fenceRun === ""
+    ? null
+    : new FenceHook(fenceRun, fenceRunArgs, log, (p) => reactor.outside(p));
+  if (fence !== "scsi") return hook === null ? [directory] : [directory, hook];
+  const disks = devices.map(sharedDisk);
+  return [
+    directory,
+    new ReservationAgent({
+      timers: reactor,
+      preempt: (rid) => reactor.outside(preempt(disks, init.rid, rid)),
+      fallback: hook,
+      log,
+    }),
+  ];
+}
