@@ -67,7 +67,13 @@ function paramsOf(given: MountLine, mountpoint: string): MountParams {
   const { dataPath, words } = completeLine(stateDir(), given, mountpoint);
   const options = parseMountOptions(words.join(","));
   const { meta, data } = findDevices(options.metadevPath, dataPath);
-  return { dataPath: data, mountpoint, options: { ...options, metadevPath: meta }, words };
+  const referenceIoctls = Deno.env.get("SCOUTFS_REFERENCE_IOCTLS") === "1";
+  return {
+    dataPath: data,
+    mountpoint,
+    options: { ...options, metadevPath: meta, referenceIoctls },
+    words,
+  };
 }
 
 /** Called by mount(8), through the script of install/helpers.ts. */

@@ -24,7 +24,11 @@ import { type Outcome, outcome, type Subject, survey, type Tell } from "./survey
 import { thawFile } from "./thaw.ts";
 import { together } from "../base/together.ts";
 
-const POLL_MS = 10;
+/**
+ * The mount cannot tell us of a new waiter, so we ask. The pause is a twentieth of the time since
+ * there was one, within these bounds.
+ */
+const POLL = { leastMs: 10, mostMs: 50, share: 1 / 20 };
 /** Files that are staged at once. Small ones have slots of their own, never behind a large one. */
 const SMALL_AT_ONCE = 16;
 const LARGE_AT_ONCE = 3;
@@ -52,6 +56,8 @@ interface Wait {
    * every piece, and would have them fetched in circles.
    */
   isRefused?: true;
+  /** The offset for which it was last staged or failed. */
+  servedAt?: number;
 }
 
 export class Stager {
@@ -73,13 +79,16 @@ export class Stager {
   async serveWaiters(): Promise<never> {
     const working = new Set<Promise<void>>(), thrown: unknown[] = [];
     try {
-      while (thrown.length === 0) {
+      for (let quietMs = 0; thrown.length === 0;) {
         for (const { ino, offset } of await this.#due()) {
           const work = this.#serve(ino, offset).catch((e: unknown) => void thrown.push(e));
           working.add(work);
           work.then(() => working.delete(work));
         }
-        await this.agent.clock.sleep(POLL_MS);
+        if (this.#waits.size > 0) quietMs = 0;
+        const pause = Math.min(Math.max(POLL.leastMs, quietMs * POLL.share), POLL.mostMs);
+        await this.agent.clock.sleep(pause);
+        quietMs += pause;
       }
       throw thrown[0];
     } finally {
@@ -129,7 +138,10 @@ export class Stager {
       monitor.raise("staging", `cannot stage inode ${ino}: ${survivable(e).message}`);
     } finally {
       const pause = Math.max(LEAST_PAUSE_MS, (clock.now() - wait.since) / 4);
-      wait.nextTry = clock.now() + (isDone ? 0 : Math.min(pause, MAX_PAUSE_MS));
+      // A waiter that the mount still lists after it was served must not keep us busy.
+      const afterServing = wait.servedAt === offset ? LEAST_PAUSE_MS : 0;
+      wait.nextTry = clock.now() + (isDone ? afterServing : Math.min(pause, MAX_PAUSE_MS));
+      if (isDone) wait.servedAt = offset;
     }
   }
 

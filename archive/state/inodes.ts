@@ -27,13 +27,16 @@ export async function changeOne(volume: Volume, change: InodeChange): Promise<vo
   if (failure) throw failure;
 }
 
+/** Another agent may make the name between our calls; but not again and again. */
+const ENSURE_TRIES = 10;
+
 /** The inode at `link`, made if there is none. */
 export async function ensure(volume: Volume, link: Link, mode: number): Promise<number> {
-  for (;;) {
+  for (let tries = 1;; tries++) {
     try {
       return await volume.lookup(link) ?? await volume.create(link, { mode });
     } catch (e) {
-      if (errnoOf(e) !== EEXIST) throw e;
+      if (errnoOf(e) !== EEXIST || tries === ENSURE_TRIES) throw e;
     }
   }
 }

@@ -52,6 +52,8 @@ export interface MountOptions {
   quorumHeartbeatTimeoutMs: number;
   /** −1: not a quorum member. */
   quorumSlotNr: number;
+  /** For tests of programs that also serve the kernel module: our own ioctls are unknown. */
+  referenceIoctls: boolean;
   /** This host's address, to find or claim its quorum slot by; null: `quorumSlotNr` says it. */
   serverAddr: { addr: number; port: number } | null;
   tcpKeepaliveTimeoutMs: number;
@@ -88,6 +90,7 @@ export const DEFAULT_MOUNT_OPTIONS: Readonly<MountOptions> = {
   orphanScanDelayMs: 10000,
   quorumHeartbeatTimeoutMs: 10000,
   quorumSlotNr: -1,
+  referenceIoctls: false,
   serverAddr: null,
   tcpKeepaliveTimeoutMs: 24000,
   assumeFenced: false,

@@ -108,10 +108,17 @@ const HANDLERS: ReadonlyMap<number, Handler> = new Map<number, Handler>([
   [IOC_CHANGE_INODES, changeInodes],
 ]);
 
+/**
+ * What the kernel module lacks. IOC_PRIVATE_FIEMAP is not among them: it stands in for the module's
+ * FS_IOC_FIEMAP, which FUSE does not pass on.
+ */
+const OUR_OWN = [IOC_DESCRIBE_INODES, IOC_READ_FILES, IOC_CHANGE_INODES];
+
 /** Carries out one ioctl; throws or rejects FsError, ENOTTY for what is not known. */
 export function ioctl(fs: Fs, rq: IoctlRequest): IoctlReply | Promise<IoctlReply> {
   const handler = HANDLERS.get(rq.cmd);
-  if (handler === undefined) throw errnoError(ENOTTY);
+  const isHidden = fs.options.referenceIoctls && OUR_OWN.includes(rq.cmd);
+  if (handler === undefined || isHidden) throw errnoError(ENOTTY);
   try {
     const reply = handler(fs, rq);
     if (!(reply instanceof Promise)) return reply;

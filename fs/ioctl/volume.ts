@@ -56,7 +56,7 @@ export async function walkInodesIoctl(fs: Fs, rq: IoctlRequest): Promise<IoctlRe
   if (call === "begins" && !rq.syncArrives) await commitOwnChanges(fs);
   const beginning = call === "continues" ? null : { cancel: rq.cancel };
   const max = Math.min(arg.nrEntries, MAX_ENTRIES);
-  const found = index === WALK_COMMITTED_DATA_SEQ
+  const found = index === WALK_COMMITTED_DATA_SEQ && !fs.options.referenceIoctls
     ? await walkCommitted(fs, first, last, max, beginning)
     : await walkInodes(fs, index, first, last, max, beginning);
   await fs.callerMemory.write(rq.caller.pid, arg.entriesPtr, found.bytes);

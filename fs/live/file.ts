@@ -107,12 +107,19 @@ export class LiveFile extends Descriptor {
     arg.bufPtr = addressOf(buffer);
     arg.bufBytes = buffer.length;
     for (;;) {
+      const { hashPos, idPos } = arg;
       const bytes = await this.ioctl(
         ioc.IOC_LISTXATTR_HIDDEN,
         [arg.bytes, buffer],
         "listxattr_hidden ioctl",
       );
       if (bytes === 0) return;
+      if (arg.hashPos < hashPos || arg.hashPos === hashPos && arg.idPos <= idPos) {
+        throw new FsError(
+          EIO,
+          `the list of hidden attributes of '${printable(this.path)}' does not end`,
+        );
+      }
       yield textOfBytes(buffer.subarray(0, bytes - 1)).split("\0");
     }
   }

@@ -1,7 +1,7 @@
 /** The open files of a mounted `Volume`. */
 
 import { SM_SIZE } from "../../format/constants.ts";
-import { EINVAL, ENXIO, EOPNOTSUPP, ESTALE } from "../../format/errno.ts";
+import { EINVAL, EIO, ENXIO, EOPNOTSUPP, ESTALE } from "../../format/errno.ts";
 import {
   O_CREAT,
   O_DIRECT,
@@ -56,11 +56,14 @@ export class MountedFile implements VolumeFile {
   async *dataRanges(): AsyncGenerator<Range> {
     const seek = (from: number, whence: number) =>
       this.reader.call("lseek", this.reader.fd, from, whence).catch(nullFor(ENXIO));
-    for (let from = 0;;) {
+    for (let from = 0, empty = -1;;) {
       const offset = await seek(from, SEEK_DATA);
       const end = offset === null ? null : await seek(offset, SEEK_HOLE);
       if (offset === null || end === null) return;
       if (end > offset) yield { offset, length: end - offset };
+      // A change between the two calls explains it once.
+      else if (offset !== empty) empty = offset;
+      else throw new FsError(EIO, `${this.reader.path} has both data and a hole at byte ${offset}`);
       from = wholeBlocks(end);
     }
   }

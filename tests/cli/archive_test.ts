@@ -8,6 +8,9 @@ import { freePort } from "../helpers/ports.ts";
 const WORDS = new URL("./archive.sh", import.meta.url).pathname;
 const archiveTest = (name: string, script: string) => adminTest(name, `. '${WORDS}'\n${script}`);
 
+/** Requests that an idle agent may cause in a second, and for how long they are counted. */
+const IDLE_CALLS = 600, IDLE_SECONDS = Number(Deno.env.get("SCOUTFS_IDLE_SECONDS") ?? 3);
+
 archiveTest(
   "the cycle, with the file that init writes and no agent",
   String.raw`
@@ -139,6 +142,26 @@ archiveTest(
   refused 'secret.*Permission denied' user stage -r $MNT
   is_online $MNT/d/open; fails 1 'is not' is_online $MNT/d/secret
   refused 'only root' user versions $MNT/d/secret
+  stop_agent; down`,
+);
+
+archiveTest(
+  "with the reference's ioctls alone the agent works, and makes few calls when it is idle",
+  String.raw`
+  down; SCOUTFS_REFERENCE_IOCTLS=1 up local_locks
+  '${Deno.execPath()}' eval "import assert from 'node:assert';
+    import { openMountedVolume } from '${import.meta.resolve("../../fs/live/mounted_volume.ts")}';
+    await using volume = await openMountedVolume('$MNT');
+    assert(volume.referenceCalls);
+    await assert.rejects(volume.mount.walk('committed_data_seq').next(), { errno: 22 })"
+  configure nas; sed -i /settle/d $TOML; archive init; start_agent
+  cp original $MNT/large; echo small >$MNT/small; archive release --wait $MNT/large $MNT/small
+  cmp original $MNT/large; is "$(<$MNT/small)" small
+  # A slow machine makes fewer calls in the time that really passes, so it cannot fail this.
+  sample() { sed -n 's/^requests //p' $MNT/.scoutfs/state/all; }
+  began=$(date +%s%3N); first=$(sample); sleep ${IDLE_SECONDS}; last=$(sample); ended=$(date +%s%3N)
+  rate=$(((last - first) * 1000 / (ended - began)))
+  ((rate > 0 && rate <= ${IDLE_CALLS})) || { echo "$rate requests a second"; false; }
   stop_agent; down`,
 );
 

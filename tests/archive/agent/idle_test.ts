@@ -1,0 +1,53 @@
+/** An agent without work makes few calls, also on a mount that answers oddly. */
+
+import assert from "node:assert/strict";
+import { EEXIST } from "../../../format/errno.ts";
+import { Stager } from "../../../archive/data/stager.ts";
+import { agentOf } from "../../../archive/data/destinations.ts";
+import { runAgent } from "../../../archive/agent/agent.ts";
+import { openArchive } from "../../../archive/state/home.ts";
+import { ensure } from "../../../archive/state/inodes.ts";
+import { errnoError } from "../../../fs/io/errors.ts";
+import { KILLED } from "../model/site.ts";
+import { Rig } from "./rig.ts";
+
+Deno.test("an idle agent makes fewer than 60 calls a second, and soon sees a waiter", async () => {
+  const rig = await Rig.make(["a"], { settleMs: 600_000 }), file = rig.file("f");
+  await rig.release({ wait: true });
+  const { waiting, failed } = rig.disk;
+  let calls = 0;
+  const env = rig.env({ mount: { waiting, failed, scope: "this node" }, step: () => void calls++ });
+  const ended = runAgent(await openArchive(env)).catch((e) => e);
+  await rig.sleep(10_000);
+  calls = 0;
+  await rig.sleep(60_000);
+  assert.ok(calls > 0 && calls < 60 * 60, `${calls / 60} calls a second`);
+  waiting.add(file.ino);
+  await rig.sleep(60);
+  assert.equal(file.isOffline(), false);
+  env.kill();
+  assert.equal(await ended, KILLED);
+});
+
+Deno.test("a waiter that stays listed after its error is not served without a pause", async () => {
+  const rig = await Rig.make(), env = rig.env();
+  let failed = 0;
+  const stager = new Stager(agentOf(await openArchive(env)), {
+    waiters: () => Promise.resolve([{ ino: 999, offset: 0 }]),
+    failWaiters: () => Promise.resolve(void failed++),
+  });
+  const ended = stager.serveWaiters().catch((e) => e);
+  await rig.sleep(5000);
+  assert.ok(failed > 1 && failed <= 25, `${failed} times in 5 s`);
+  env.kill();
+  assert.equal(await ended, KILLED);
+});
+
+Deno.test("a name that can be neither found nor made is an error", async () => {
+  let tries = 0;
+  const volume = {
+    ...(await Rig.make()).env().volume,
+    create: () => Promise.reject(++tries < 100 ? errnoError(EEXIST) : new Error("for ever")),
+  };
+  await assert.rejects(ensure(volume, { parent: 1, name: "none" }, 0), { errno: EEXIST });
+});
