@@ -12,7 +12,7 @@ import { errnoOfFailure, printLine } from "./terminal/output.ts";
 type Counter = readonly [name: string, value: string];
 
 /** `DIRECTORY/counters/*`, by name. */
-function readCounters(directory: string): Counter[] {
+export function readCounters(directory: string): Counter[] {
   const dir = `${runtimePath(directory)}/counters`;
   const tried = <T>(path: string, fn: () => T): T => {
     try {

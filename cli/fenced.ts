@@ -8,6 +8,7 @@ import { FsError } from "../fs/io/errors.ts";
 import { exactCommand } from "../fs/sys/programs.ts";
 import { scanRequests } from "./fenced/scan.ts";
 import { runtimeDir, stateDir } from "./mount/paths.ts";
+import { MODULE_ROOT } from "../fs/live/module_mounts.ts";
 import { liveRecords } from "../fs/live/mount_records.ts";
 import { parseNumber } from "./terminal/parse.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
@@ -74,7 +75,7 @@ async function serveRequests(path: string, once: boolean): Promise<void> {
   Deno.addSignalListener("SIGHUP", () => reload = true);
   let config = await readConfig(path);
   const env = {
-    roots: [`${runtimeDir()}/fs/scoutfs`, "/sys/fs/scoutfs"],
+    roots: [`${runtimeDir()}/fs/scoutfs`, MODULE_ROOT],
     runner: new FenceRunner(log, "inherit"),
     serving: new Set<string>(),
     runsHere,

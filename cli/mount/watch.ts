@@ -30,6 +30,8 @@ export function watchedMounts(mountpoint: string | undefined): MountRecord[] {
   if (found.length === 0) {
     const why = record === undefined && mountAt(path)?.type.endsWith(".scoutfs")
       ? "its process has ended, or has another pid namespace or runtime directory"
+      : mountAt(path)?.type === "scoutfs"
+      ? "is a mount of the kernel module; scoutfs stats shows its counters"
       : "no ScoutFS volume is mounted there";
     throw new FsError(ENOENT, `${mountpoint}: ${why}`);
   }

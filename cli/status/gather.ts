@@ -4,6 +4,7 @@ import { ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { parseIpv4 } from "../../fs/io/networks.ts";
 import { WrappedDevice } from "../../fs/io/wrapped_device.ts";
+import { type ModuleMount, moduleMountAt, moduleMounts } from "../../fs/live/module_mounts.ts";
 import { allRecords, recordAt } from "../../fs/live/mount_records.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { openDevice } from "../../fs/sys/device.ts";
@@ -22,11 +23,12 @@ import { type NodeRecord, nodeRecords } from "../mount/node_record.ts";
 import { runtimeDir } from "../mount/paths.ts";
 import type { Facts, LocalMount } from "./verdict.ts";
 
-/** One of an older version has no record as a node. */
+/** One of an older version, or of the kernel module, has no record as a node. */
 export type Found =
   & LocalMount
   & Pick<NodeRecord, "meta">
-  & Partial<Pick<NodeRecord, "clusterKey" | "ownSlot" | "fencing">>;
+  & Partial<Pick<NodeRecord, "clusterKey" | "ownSlot" | "fencing">>
+  & Partial<Pick<ModuleMount, "controlDir">>;
 
 /** The mounts of this host, or the one at `mountpoint`; ENOENT when there is none. */
 export function localMounts(mountpoint: string | undefined): Found[] {
@@ -39,10 +41,13 @@ export function localMounts(mountpoint: string | undefined): Found[] {
     const phase = !isRunning(record.pid) ? "dead" : isServing ? "mounted" : "leaving";
     all.set(record.name, { serverTerm: null, ...all.get(record.name), ...record, phase });
   }
+  for (const mount of moduleMounts()) {
+    all.set(mount.name, { ...mount, phase: "mounted", serverTerm: null });
+  }
   let found = [...all.values()].sort((a, b) => a.mountpoint < b.mountpoint ? -1 : 1);
   if (mountpoint !== undefined) {
     const path = realPath(mountpoint.replace(/(?<=.)\/+$/, ""));
-    const serving = all.get(recordAt(runtimeDir(), path)?.name ?? "");
+    const serving = all.get((recordAt(runtimeDir(), path) ?? moduleMountAt(path))?.name ?? "");
     found = serving === undefined ? found.filter((m) => m.mountpoint === path) : [serving];
   }
   if (found.length > 0) return found;
@@ -59,7 +64,8 @@ export async function gather(mount: Found, onRead: () => void): Promise<Facts> {
   const { leader } = censusOf(mount, onRead);
   const report = leader === null ? null : await reportOf(mount, leader);
   // Again, since an answer that does not come takes its time.
-  const census = censusOf(mount, onRead), dir = controlDir(runtimeDir(), mount.name);
+  const census = censusOf(mount, onRead);
+  const dir = mount.controlDir ?? controlDir(runtimeDir(), mount.name);
   return {
     mount,
     census,
@@ -96,7 +102,7 @@ async function reportOf(mount: Found, leader: Leader): Promise<Report | null> {
   }
 }
 
-/** A leader of an older version on this host shows its fence requests as files (interfaces §4.5). */
+/** A leader on this host that does not report shows its fence requests as files (interfaces §4.5). */
 function publishedReport(dir: string): Report | null {
   if (readFile(`${dir}/quorum/is_leader`) !== "1") return null;
   const troubled = [...Deno.readDirSync(`${dir}/fence`)].flatMap(({ name }) => {
