@@ -27,7 +27,7 @@ import {
   O_NONBLOCK,
   O_RDONLY,
 } from "./libc.ts";
-import { exists } from "./paths.ts";
+import { exists, realPath } from "./paths.ts";
 
 const { symbols: { ioctl } } = Deno.dlopen("libc.so.6", {
   ioctl: { parameters: ["i32", "u32", "buffer"], result: "i32", nonblocking: true },
@@ -60,11 +60,10 @@ export function scsiDiskOf(device: BlockDevice): SharedDisk | null {
   return {
     name: device.name,
     paths() {
-      const dirs = pathsBelow(dir) ?? [];
-      if (dirs.length === 0) throw new DeviceError(device.name, "no SCSI path leads to it");
-      const isDown = (path: string) => Number(readFile(`${path}/device/state`) !== "running");
-      return dirs.sort((a, b) => isDown(a) - isDown(b))
-        .map((path) => new ScsiPath(`/dev/${path.split("/").at(-1)}`));
+      const dirs = pathsBelow(dir);
+      if (dirs === null) throw new DeviceError(device.name, "no SCSI path leads to it");
+      const { up = [], down = [] } = Object.groupBy(dirs, (path) => isUp(path) ? "up" : "down");
+      return [...up, ...down].map((path) => new ScsiPath(`/dev/${path.split("/").at(-1)}`));
     },
   };
 }
@@ -72,10 +71,20 @@ export function scsiDiskOf(device: BlockDevice): SharedDisk | null {
 /** The directories in sysfs of the SCSI disks that the block device of `dir` stands for. */
 export function pathsBelow(dir: string): string[] | null {
   const isScsiDisk = (path: string) => exists(`${path}/device/scsi_disk`);
-  if (isScsiDisk(dir)) return [Deno.realPathSync(dir)];
+  if (isScsiDisk(dir)) return [realPath(dir)];
   if (!readFile(`${dir}/dm/uuid`)?.startsWith("mpath-")) return null;
   const paths = [...Deno.readDirSync(`${dir}/slaves`)].map(({ name }) => `${dir}/slaves/${name}`);
-  return paths.every(isScsiDisk) ? paths.sort() : null;
+  // A path that the kernel has removed stays in the map for a while.
+  const present = paths.filter(isScsiDisk).sort();
+  return present.length > 0 ? present : null;
+}
+
+function isUp(path: string): boolean {
+  try {
+    return Deno.readTextFileSync(`${path}/device/state`) === "running\n";
+  } catch {
+    return false; // It is being removed.
+  }
 }
 
 class ScsiPath implements DiskPath {

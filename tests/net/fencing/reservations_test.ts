@@ -248,7 +248,7 @@ Deno.test("only whole SCSI disks and multipath maps of them get commands", () =>
   ) {
     Deno.mkdirSync(`${dir}/${sub}`, { recursive: true });
   }
-  make("map", "mpath-36001", ["sda", "sdb"]);
+  make("map", "mpath-36001", ["sda", "sdb", "removed"]);
   make("lvm", "LVM-abc", ["sda"]);
   make("part", "part1-mpath-36001", ["map"]);
   make("fabric", "mpath-eui.1", ["nvme0n1"]);
