@@ -185,6 +185,8 @@ export async function preempt(
   if (!isRegistering(victim)) {
     throw new FsError(EOPNOTSUPP, `mount ${ridText(victim)} was not mounted with fence=scsi`);
   }
+  // A server asks this when its own mount is slow to recover. It would lose all paths but one.
+  if (victim === own) throw new FsError(EBUSY, "a mount does not preempt its own key");
   // A path that the victim's host got after mounting may still have the idle key.
   const unwanted = [victim, IDLE_KEY];
   for (const disk of disks) {

@@ -7,6 +7,8 @@ import { freePort } from "../bench/beds.ts";
 import { Rack } from "./guests.ts";
 import type { Kernel } from "./system.ts";
 
+/** Four guests with two each would mostly wait for each other. */
+const ONE_PROCESSOR = ["-smp", "1"];
 const TARGET = "iqn.2026-01.invalid.scoutfs:array";
 const CORE = "/sys/kernel/config/target/core/iblock_0";
 
@@ -18,7 +20,6 @@ export const SCSI_MODULES = [
   ...["configfs", "target_core_mod", "target_core_iblock", "iscsi_target_mod"],
 ];
 
-/** A frozen host keeps its sessions: the array does not ask whether it is there. */
 const SET_UP = `ip addr add 10.0.2.15/24 dev eth1; ip link set eth1 up
 mkdir -p /var/target/pr; mount -t configfs configfs /sys/kernel/config
 group=/sys/kernel/config/target/iscsi/${TARGET}/tpgt_1
@@ -43,6 +44,7 @@ export class LioArray implements AsyncDisposable {
   constructor(dir: string, kernel: Kernel, diskBytes: number) {
     Deno.mkdirSync(dir);
     this.#rack = new Rack(dir, [kernel], diskBytes, () => [
+      ...ONE_PROCESSOR,
       ...["-netdev", `user,id=san,restrict=on,hostfwd=tcp:127.0.0.1:${this.#port}-:3260`],
       ...["-device", "virtio-net-pci,netdev=san,romfile="],
     ]);
@@ -77,7 +79,7 @@ export class LioArray implements AsyncDisposable {
       ];
     };
     const disks = Array.from({ length: paths }, (_, path) => [attach(path, 0), attach(path, 1)]);
-    return ["-device", "virtio-scsi-pci", ...disks.flat(2)];
+    return [...ONE_PROCESSOR, "-device", "virtio-scsi-pci", ...disks.flat(2)];
   }
 
   [Symbol.asyncDispose](): Promise<void> {

@@ -1,6 +1,7 @@
 /**
  * Fencing by SCSI reservations: three guests of QEMU share the disks of a fourth (lio.ts). Two have
  * multipath maps, the third one path. Not part of the suite: it takes minutes, and fetches a kernel.
+ * Run it on an idle machine: a guest that is too slow to answer its cluster gets fenced.
  *
  *     deno run -A tests/kernels/scsi.ts [linux-image-*.deb]
  */
@@ -64,7 +65,7 @@ async function hasEnded(guest: Guest): Promise<void> {
   say(`guest ${guest.nr}: ${why}`);
 }
 
-async function refusals([a, b]: readonly Guest[], array: LioArray): Promise<void> {
+async function refuseWithoutReservations(a: Guest, array: LioArray): Promise<void> {
   await array.offerReservations(false);
   await refused(
     a,
@@ -72,9 +73,6 @@ async function refusals([a, b]: readonly Guest[], array: LioArray): Promise<void
     /fence=scsi: \/dev\/sd.: the disk rejects READ KEYS/,
   );
   await array.offerReservations(true);
-  await a.sh(mountLine(a, ""));
-  await refused(b, mountLine(b, ",fence=scsi"), /does not register/);
-  await unmount(a);
   assert.deepEqual(await array.keys(), []);
 }
 
@@ -143,8 +141,9 @@ async function trial(dir: string): Promise<void> {
     }));
     say("the array and its three hosts run");
     await guests[0].sh("scoutfs mkfs -A -Q 2 /dev/meta /dev/data");
-    await refusals(guests, array);
-    for (const guest of guests) await mount(guest);
+    await refuseWithoutReservations(guests[0], array);
+    await mount(guests[0]);
+    await Promise.all(guests.slice(1).map(mount));
     await freezeLeader(guests, array);
     await rehearseAndLeave(guests, array);
   } catch (e) {

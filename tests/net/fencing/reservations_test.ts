@@ -95,9 +95,11 @@ Deno.test("in any order of commands, one of two rivals wins and the disks stay r
   }
 });
 
-Deno.test("only the disks' own word is proof", async () => {
+Deno.test("only the disks' own word is proof, and no mount fences itself", async () => {
   const { data, a, b } = san();
   for (const host of [a, b]) await host.mount();
+  await assert.rejects(a.fence(a), /does not preempt its own key/);
+  assert.equal(a.writes, 4);
   data.ignores.add("preempt");
   await assert.rejects(a.fence(b), /still has the key/);
   data.ignores.clear();
