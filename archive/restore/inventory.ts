@@ -44,15 +44,20 @@ function reverted(record: InodeRecord, earlier: InodeRecord): InodeRecord {
 }
 
 /**
- * Whether a manifest's entry can be of the same file as the record. Inode numbers and versions come a
- * second time after a snapshot was put back or fsck has made an inode anew; only the times tell then.
+ * The entries of manifests that can be of the same file as the record. Inode numbers and versions come
+ * a second time after a snapshot was put back or fsck has made an inode anew; only the times tell then.
  */
-function canBelongTo(record: InodeRecord, { time, record: packed }: PackedVersion): boolean {
-  if (packed.version === record.version && `${packed.mtime}` === `${record.mtime}`) return true;
-  const isEarlier = versionOf(packed) < versionOf(record);
-  // A record that was itself made from a manifest has no links, and no time of creation.
-  if (isEarlier && record.links.length === 0) return true;
-  return time >= millisecondsOf(timeOf(isEarlier ? record.crtime : record.ctime));
+function belongingTo(record: InodeRecord, all: readonly PackedVersion[]): PackedVersion[] {
+  const isOwn = ({ record: { version, mtime } }: PackedVersion) =>
+    version === record.version && `${mtime}` === `${record.mtime}`;
+  const isEarlier = (packed: PackedVersion) => versionOf(packed.record) < versionOf(record);
+  // A record that was itself made from a manifest has no links, and no times of creation and change.
+  const source = record.links.length === 0 ? all.find(isOwn) : undefined;
+  return all.filter((packed) => {
+    if (isOwn(packed)) return true;
+    if (source !== undefined) return isEarlier(packed) && packed.time <= source.time;
+    return packed.time >= millisecondsOf(timeOf(isEarlier(packed) ? record.crtime : record.ctime));
+  });
 }
 
 /** The stamp of the record's contents or of the last before them, among all records of its inode. */
@@ -155,8 +160,7 @@ export class Inventory implements Disposable {
   ): Promise<Item> {
     if (!isFile(record)) return { record, pieces: [] };
     let best = this.#stamped(era, record);
-    const versions = (await this.#packedVersions(era, record.ino, best))
-      .filter((version) => canBelongTo(record, version));
+    const versions = belongingTo(record, await this.#packedVersions(era, record.ino, best));
     const own = versionOf(record);
     const later = versions.filter((v) => versionOf(v.record) > own && accepts(v));
     const wanted = later.length === 0 ? record : updated(record, later[0].record);
