@@ -6,7 +6,7 @@ import type { ArchiveEnv } from "../base/env.ts";
 import { isTargetFailure } from "../base/errors.ts";
 import { trustClock } from "../state/clock.ts";
 import { type Archive, Home } from "../state/home.ts";
-import { claim, requireDistinct, requireOwned } from "../state/ownership.ts";
+import { claim, requireDistinct, requireOwnedByListing } from "../state/ownership.ts";
 import { isCovered } from "./coverage.ts";
 import type { Adoption } from "./results.ts";
 import { attach, findSources, type Source, type Sources } from "./sources.ts";
@@ -16,7 +16,7 @@ export async function foreignSources(env: ArchiveEnv, sources: Sources): Promise
   const home = await Home.find(env.volume), foreign: Source[] = [];
   if (home === null) return [...sources.usable];
   for (const source of sources.usable) {
-    await requireOwned({ ...env, home, id: sources.archive }, source.target.name).catch((e) => {
+    await requireOwnedByListing({ ...env, home, id: sources.archive }, source.target).catch((e) => {
       if (isTargetFailure(unreadable(e), "foreign")) foreign.push(source);
     });
   }

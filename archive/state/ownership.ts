@@ -32,6 +32,9 @@ const INHERITED = "inherited";
 const KEPT_ATTEMPTS = 16;
 const ADOPT = "if this volume is to replace it, run `scoutfs archive adopt`";
 
+const OTHER_WRITER =
+  `another copy of this volume has written to its catalog (is one a snapshot?): ${ADOPT}`;
+
 const foreign = (target: Target, why: string) => new TargetError(target.name, "foreign", why);
 
 /** The last first. */
@@ -80,8 +83,7 @@ async function requireOwnPoints(archive: Archive, target: Target, id: string): P
     const before = new Set(attempts.map(({ attribute }) => attribute));
     attempts = await attemptsOn(archive, id);
     if (attempts.some(({ attribute }) => !before.has(attribute))) continue;
-    const why = "another copy of this volume has written to its catalog (is one a snapshot?)";
-    throw foreign(target, `${why}: ${ADOPT}`);
+    throw foreign(target, OTHER_WRITER);
   }
 }
 
@@ -125,9 +127,22 @@ export async function requireOwned(archive: Archive, name: string): Promise<stri
   return label.target;
 }
 
-/** The number under which the point may be stored. Numbers leave no gaps. */
+/**
+ * As `requireOwned`, but it also lists the points. A target that has lost some has a gap in their
+ * numbers, and to a snapshot whose last point stands before that gap, its point seems to be the newest.
+ */
+export async function requireOwnedByListing(archive: Archive, target: Target): Promise<string> {
+  const id = await requireOwned(archive, target.name);
+  const newest = (await POINTS.numbers(target)).at(-1) ?? 0;
+  // After the listing, since another process of this volume may be writing a point.
+  const [last] = await attemptsOn(archive, id);
+  if (newest > (last?.nr ?? 0)) throw foreign(target, OTHER_WRITER);
+  return id;
+}
+
+/** The number under which the point may be stored. It leaves no gap, unless points were lost. */
 export async function beginPoint(archive: Archive, target: Target, point: string): Promise<number> {
-  const id = await requireOwned(archive, target.name), attempts = await attemptsOn(archive, id);
+  const id = await requireOwnedByListing(archive, target), attempts = await attemptsOn(archive, id);
   const { nr: last = 0, point: lastPoint = INHERITED } = attempts.at(0) ?? {};
   const nr = lastPoint === INHERITED || await hasObject(target, POINTS.key(last)) ? last + 1 : last;
   await archive.home.set(`begun.${id}.${nr}.${point}`, archive.clock.now());

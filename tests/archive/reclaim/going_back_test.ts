@@ -187,6 +187,38 @@ Deno.test("a snapshot too young to be noticed mixes up no files that have one in
   assert.equal((await y.texts()).theirs, "BBBB");
 });
 
+Deno.test("a file that only a pack has does not get the contents of a later one with its number", async () => {
+  const y = await Yard.begin();
+  await y.pack("x");
+  const snapshot = y.disk.snapshot(), ino = y.put("theirs", "AAAA");
+  await y.copy();
+  y.disk = snapshot;
+  y.now += 1000;
+  assert.equal(y.put("ours", "ours"), ino);
+  await y.run();
+  assert.deepEqual(await y.restore({ paths: ["theirs"] }), []);
+  assert.deepEqual(await y.texts(), { ...textsOf("x"), ours: "ours", theirs: "AAAA" });
+});
+
+Deno.test("a snapshot is noticed although the target has lost the point after its last", async () => {
+  const y = await Yard.begin(), { objects } = y.places.a;
+  await y.pack("x");
+  const snapshot = y.disk.snapshot(), backup = new Map(objects);
+  await y.pack("lost");
+  await y.pack("lost too");
+  objects.clear();
+  for (const [key, bytes] of backup) objects.set(key, bytes);
+  await y.pack("later");
+  y.disk = snapshot;
+  const points = y.keys("catalog/points/");
+  y.put("new", "new");
+  await assert.rejects(y.point(), /another copy of this volume/);
+  assert.deepEqual(y.keys("catalog/points/"), points);
+  assert.equal((await adopt(y.env())).needsRestore, true);
+  await y.restore();
+  assert.equal((await y.texts()).later, textOf("later"));
+});
+
 Deno.test("a restored volume has no record of a pack that was reclaimed, but of one that is lost", async () => {
   const [y] = await Yard.beforeRemoval();
   await y.reclaim();
