@@ -1,4 +1,4 @@
-/** Does what docs/archiving.md says after each mishap, and nothing that it does not say. */
+/** Does what docs/recovery.md says after each mishap, and nothing that it does not say. */
 
 import assert from "node:assert/strict";
 import { runOnce } from "../../../../archive/agent/agent.ts";
@@ -62,6 +62,7 @@ export class Administrator {
     await look();
     await runOnce(await openArchive(site.env()));
     await this.#replaceUnreadable();
+    this.claims.recovered();
     Object.assign(duties, noDuties());
   }
 
@@ -134,6 +135,7 @@ export class Administrator {
       assert.ok(!isRotten || !canStage, `${path} has a good copy, and was not repaired`);
       if (!isRotten && (canStage || offlineBlocks(node) === 0)) continue;
       disk.remove(disk.at(path));
+      this.claims.deleted(version);
       if (holdings.has(version)) await this.#restoreByName(path, version);
       else world.count("files that a mishap has destroyed", path);
     }

@@ -13,7 +13,7 @@ interface Owed {
   readonly version: Version;
   /**
    * When the volume went back, if no point was written since its snapshot. No target can tell that, so
-   * from the volume's next point on the file counts as deleted then (docs/archiving.md).
+   * from the volume's next point on the file counts as deleted then (docs/recovery.md).
    */
   readonly unnoticedAt: number | null;
 }
@@ -22,6 +22,8 @@ export class Claims {
   /** Versions on the volume that had a good copy at the last look. */
   #safe = new Set<Version>();
   #owed: Owed[] = [];
+  /** Files that users have deleted. A snapshot that has them is owed nothing until it has taken over. */
+  readonly #deleted = new Set<symbol>();
 
   constructor(private readonly world: World) {}
 
@@ -31,7 +33,15 @@ export class Claims {
   }
 
   deleted({ file }: Version): void {
+    this.#deleted.add(file);
     this.#settle((owed) => owed.version.file === file);
+  }
+
+  /** The volume owns the targets, and their newest point shows it. */
+  recovered(): void {
+    for (const [, node] of this.world.files()) {
+      this.#deleted.delete(this.world.versions.of(node).file);
+    }
   }
 
   /** Before another volume takes the place of this one. */
@@ -39,7 +49,8 @@ export class Claims {
     const { site, versions } = this.world, holdings = this.world.holdings();
     for (const [path, node] of filesOf(site.disk)) {
       const version = versions.of(node), unnoticedAt = isUnnoticed ? site.now : null;
-      if (holdings.canStage(node, version)) this.#owed.push({ path, version, unnoticedAt });
+      if (this.#deleted.has(version.file) || !holdings.canStage(node, version)) continue;
+      this.#owed.push({ path, version, unnoticedAt });
     }
   }
 
