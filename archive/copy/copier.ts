@@ -271,12 +271,12 @@ export class Copier implements AsyncDisposable {
 }
 
 function packedFile({ info, paths }: Subject): PackedFile {
-  const { ino, size, mode, uid, gid, mtime } = info, version = `${info.dataVersion}`;
+  const { ino, size, mode, uid, gid, mtime, crtime } = info, version = `${info.dataVersion}`;
   const visible = [...info.xattrs].filter(([name]) => !name.startsWith("scoutfs."));
   // Sorted, ACLs come before users' attributes, and so are not the ones left out.
   const xattrs = within(visible.sort(), ([name, value]) => name.length + value.length);
   const links = within(paths.slice(1), (path) => path.length);
-  return { path: paths[0], links, ino, version, size, mode, uid, gid, mtime, xattrs };
+  return { path: paths[0], links, ino, version, size, mode, uid, gid, mtime, crtime, xattrs };
 }
 
 function within<T>(all: T[], charsOf: (element: T) => number): T[] {

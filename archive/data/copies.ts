@@ -5,6 +5,7 @@ import type { Archive } from "../state/home.ts";
 import { millisecondsOf } from "../state/inodes.ts";
 import { type Copy, type PackRecord, PackRecords, storedAt } from "../state/pack_records.ts";
 import { currentStamp, type Stamp, trustedStamp } from "../state/stamp.ts";
+import { CreationTimes } from "./creation_times.ts";
 import { Editions } from "./editions.ts";
 import type { Subject } from "./survey.ts";
 
@@ -15,6 +16,7 @@ export class Copies {
     /** Of the targets that this volume has labelled. */
     readonly ids: ReadonlyMap<string, string>,
     readonly editions: Editions,
+    private readonly creationTimes: CreationTimes,
   ) {}
 
   static async of(archive: Archive): Promise<Copies> {
@@ -23,7 +25,12 @@ export class Copies {
       const id = await archive.home.get(`target.${name}`);
       if (id !== null) ids.set(name, id);
     }
-    return new Copies(new PackRecords(archive), ids, new Editions(archive.id));
+    return new Copies(
+      new PackRecords(archive),
+      ids,
+      new Editions(archive.id),
+      new CreationTimes(archive),
+    );
   }
 
   on(name: string, record: PackRecord | null): Copy | undefined {
@@ -52,9 +59,16 @@ export class Copies {
   async recordedStamp(info: InodeInfo): Promise<Stamp | null> {
     const stamp = currentStamp(info);
     if (stamp === null || trustedStamp(info) !== null) return stamp;
-    // If the copy is older than the inode, fsck has made the inode anew and the version is another one.
-    const copies = (await this.records.get(stamp.pieces[0].pack))?.copies.values() ?? [];
-    return [...copies].some((copy) => storedAt(copy) < millisecondsOf(info.crtime)) ? null : stamp;
+    return await this.#isOfEarlierInode(stamp, info) ? null : stamp;
+  }
+
+  /** Whether fsck has made the inode anew since the copy, so that the version is another one. */
+  async #isOfEarlierInode({ pieces: [piece] }: Stamp, { crtime }: InodeInfo): Promise<boolean> {
+    const copies = (await this.records.get(piece.pack))?.copies.values() ?? [];
+    if ([...copies].some((copy) => storedAt(copy) < millisecondsOf(crtime))) return true;
+    // The record may be lost too, or made anew, and a repaired copy is younger than its contents.
+    const { sec, nsec } = await this.creationTimes.of(piece) ?? crtime;
+    return sec !== crtime.sec || nsec !== crtime.nsec;
   }
 
   /**

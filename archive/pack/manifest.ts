@@ -59,6 +59,8 @@ export interface PackedFile {
   readonly uid: number;
   readonly gid: number;
   readonly mtime: Time;
+  /** It tells two files apart that have had one inode number. Older packs lack it. */
+  readonly crtime?: Time | undefined;
   readonly xattrs: readonly (readonly [name: string, value: string])[];
 }
 
@@ -100,6 +102,7 @@ export const manifestPath = (pack: string): string => `.archive/manifest-${pack}
 const isCount = (n: unknown): boolean => Number.isSafeInteger(n) && n as number >= 0;
 const isText = (s: unknown): s is string => typeof s === "string";
 const isTexts = (list: unknown): boolean => Array.isArray(list) && list.every(isText);
+const isTime = (t: Time): boolean => Number.isInteger(t?.sec) && isCount(t.nsec);
 const isSum = (s: unknown): boolean => isText(s) && /^[0-9a-f]{64}$/.test(s);
 
 const isHead = (h: PackHead): boolean =>
@@ -118,8 +121,8 @@ function isPiece({ offset, bytes, at, length, sha256, map }: Piece, size: number
 
 const isEntry = (e: ManifestEntry, pack: string): boolean =>
   isText(e.path) && isTexts(e.links) && isText(e.version) && /^\d{1,20}$/.test(e.version) &&
-  [e.ino, e.size, e.mode, e.uid, e.gid, e.mtime?.nsec].every(isCount) &&
-  Number.isInteger(e.mtime.sec) && Array.isArray(e.xattrs) &&
+  [e.ino, e.size, e.mode, e.uid, e.gid].every(isCount) && isTime(e.mtime) &&
+  (e.crtime === undefined || isTime(e.crtime)) && Array.isArray(e.xattrs) &&
   e.xattrs.every((pair) => isTexts(pair) && pair.length === 2) &&
   e.piece?.pack === pack && isPiece(e.piece, e.size);
 

@@ -10,9 +10,9 @@ import { ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { InodeInfo } from "../../fs/live/volume.ts";
 import { batchesOf } from "../catalog/inode_set.ts";
-import { inodeRecord, storedTime } from "../catalog/record.ts";
+import { type InodeRecord, inodeRecord, storedTime } from "../catalog/record.ts";
 import { type Subject, subjectsOf } from "../data/survey.ts";
-import { Inventory } from "../restore/inventory.ts";
+import { Inventory, isCopyOf } from "../restore/inventory.ts";
 import { findSources } from "../restore/sources.ts";
 import type { Archive } from "../state/home.ts";
 import { changeAll, millisecondsOf } from "../state/inodes.ts";
@@ -24,13 +24,29 @@ const BATCH = 1024;
 export const lacksStamp = (info: InodeInfo): boolean =>
   info.offlineBlocks > 0 && stampForStaging(info) === null;
 
-/** Null if the archive has nothing of the file that its attributes do not name already. */
+/** An inode as the archive knows it. */
+interface Identity {
+  readonly era: number;
+  readonly ino: number;
+}
+
+/** What points and manifests say of the inode. */
+const statesOf = ({ history, packed }: Inventory, { era, ino }: Identity): InodeRecord[] => [
+  ...packed.versions(era, ino).map(({ record }) => record),
+  ...history.recordsOf(era, ino),
+];
+
+/** After a snapshot, or for an inode that fsck has made anew, a version number alone says nothing. */
+const isSameState = (a: InodeRecord, b: InodeRecord): boolean =>
+  a.version === b.version && a.size === b.size && `${a.mtime}` === `${b.mtime}`;
+
+/** Null if the archive has nothing of the record that the file's attributes do not name already. */
 async function findStamp(
   inventory: Inventory,
   era: number,
+  record: InodeRecord,
   info: InodeInfo,
 ): Promise<Stamp | null> {
-  const record = inodeRecord(info);
   const { record: { version, size }, pieces, wanted } = await inventory.itemOf(
     era,
     record,
@@ -39,33 +55,55 @@ async function findStamp(
   if (!pieces?.length) return null;
   const stamp = { dataVersion: BigInt(version), size, pieces };
   if (wanted !== undefined) return newestStamp(info.xattrs) ? null : { ...stamp, dataSeq: 0 };
-  // An inode that fsck has made anew has a version that says nothing of its contents.
-  const isSameInode = inventory.history.recordsOf(era, info.ino)
+  const wasNeverRemade = inventory.history.recordsOf(era, record.ino)
     .every(({ crtime }) => `${crtime}` === `${record.crtime}`);
-  return isSameInode ? { ...stamp, dataSeq: info.dataSeq } : null;
+  const isCopyOfState = inventory.packed.versions(era, record.ino).some((packed) =>
+    isSameState(packed.record, record) && isCopyOf(packed, { record, pieces })
+  );
+  return wasNeverRemade || isCopyOfState ? { ...stamp, dataSeq: info.dataSeq } : null;
 }
 
-/** A snapshot keeps its inode numbers when it adopts the archive, so earlier eras may know the file. */
-async function findInAnyEra(inventory: Inventory, present: number, info: InodeInfo) {
-  const crtime = `${storedTime(info.crtime)}`;
-  const hasInode = (era: number) =>
-    inventory.history.recordsOf(era, info.ino).some((record) => `${record.crtime}` === crtime);
-  let earlier: Stamp | null = null;
-  for (const era of [present, ...inventory.eras.filter((era) => era < present && hasInode(era))]) {
-    const stamp = await findStamp(inventory, era, info);
-    if (stamp?.dataSeq === info.dataSeq && (era === present || hasState(inventory, era, info))) {
-      return stamp;
+/**
+ * Where else the archive may know the file. A snapshot keeps its inode numbers when it adopts the
+ * archive, and a restored file has its old path until a point has recorded its new inode.
+ */
+function* otherIdentities(
+  inventory: Inventory,
+  present: number,
+  file: Subject,
+): Iterable<Identity> {
+  const { history, packed } = inventory, crtime = `${storedTime(file.info.crtime)}`;
+  for (const era of inventory.eras.filter((era) => era <= present)) {
+    const inos = new Set(file.paths.flatMap((path) => [
+      ...history.sightings(era, path).map(({ record }) => record.ino),
+      ...packed.inodesAt(era, path),
+    ]));
+    if (era === present) inos.delete(file.info.ino);
+    else inos.add(file.info.ino);
+    for (const ino of inos) {
+      const states = statesOf(inventory, { era, ino });
+      if (states.some((state) => `${state.crtime}` === crtime)) yield { era, ino };
     }
+  }
+}
+
+/** The stamp of the file's version, or else one of earlier contents. */
+async function findAnywhere(inventory: Inventory, present: number, file: Subject) {
+  const { info } = file, record = inodeRecord(info);
+  let earlier = await findStamp(inventory, present, record, info);
+  if (earlier?.dataSeq === info.dataSeq) return earlier;
+  for (const identity of otherIdentities(inventory, present, file)) {
+    const state = statesOf(inventory, identity).findLast((other) => isSameState(other, record));
+    const stamp = await findStamp(
+      inventory,
+      identity.era,
+      state ?? { ...record, ino: identity.ino },
+      info,
+    );
+    if (stamp?.dataSeq === info.dataSeq && state !== undefined) return stamp;
     if (stamp?.dataSeq === 0) earlier ??= stamp;
   }
   return earlier;
-}
-
-/** After a snapshot, one version number can mean other contents in the era before it. */
-function hasState({ history }: Inventory, era: number, info: InodeInfo): boolean {
-  const { version, mtime } = inodeRecord(info);
-  const same = history.recordsOf(era, info.ino).filter((record) => record.version === version);
-  return same.some((record) => `${record.mtime}` === `${mtime}`);
 }
 
 /**
@@ -97,7 +135,7 @@ export async function restoreLostStamps(
   await inventory.packed.load(inventory.history.points.findLast((p) => p.time < written)?.nr ?? 0);
   const era = (await home.get("era"))!, results = [];
   for (const file of files) {
-    const { info } = file, stamp = await findInAnyEra(inventory, era, info);
+    const { info } = file, stamp = await findAnywhere(inventory, era, file);
     const { packs, history, packed } = inventory;
     const hasObstacle = !packs.isListComplete || history.hasObstacle || packed.unread.length > 0;
     results.push({ file, stamp, isUnknown: hasObstacle && stamp?.dataSeq !== info.dataSeq });

@@ -113,10 +113,11 @@ export class History {
     return row === undefined ? null : JSON.parse(row.line);
   }
 
-  /** Oldest first. */
-  recordsOf(era: number, ino: number): InodeRecord[] {
-    const sql = "SELECT line FROM records WHERE era = ? AND ino = ? ORDER BY until, id";
-    return this.tables.all<Row>(sql, era, ino).map(({ line }) => JSON.parse(line));
+  /** Those of the points up to `nr`, oldest first. */
+  recordsOf(era: number, ino: number, nr = STILL): InodeRecord[] {
+    const sql =
+      "SELECT line FROM records WHERE era = ? AND ino = ? AND since <= ? ORDER BY until, id";
+    return this.tables.all<Row>(sql, era, ino, nr).map(({ line }) => JSON.parse(line));
   }
 
   inodesAt({ era, nr }: Point): Iterable<{ ino: number }> {

@@ -6,6 +6,7 @@ import { type InodeRecord, isRecord, timeOf } from "../catalog/record.ts";
 import { BASES, slotsIn } from "../catalog/shelf.ts";
 import type { ArchiveEnv } from "../base/env.ts";
 import { Editions, SpooledManifests } from "../data/editions.ts";
+import { contentsOf } from "../pack/editions.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { isFile, millisecondsOf } from "../state/inodes.ts";
 import { newestStamp, type Stamp } from "../state/stamp.ts";
@@ -50,14 +51,24 @@ function reverted(record: InodeRecord, earlier: InodeRecord): InodeRecord {
 function belongingTo(record: InodeRecord, all: readonly PackedVersion[]): PackedVersion[] {
   const isOwn = ({ record: { version, mtime } }: PackedVersion) =>
     version === record.version && `${mtime}` === `${record.mtime}`;
-  const isEarlier = (packed: PackedVersion) => versionOf(packed.record) < versionOf(record);
-  // A record that was itself made from a manifest has no links, and no times of creation and change.
+  // A record that was itself made from a manifest has no links, and no time of its last change.
   const source = record.links.length === 0 ? all.find(isOwn) : undefined;
+  const [created, changed] = [record.crtime, record.ctime].map((t) => millisecondsOf(timeOf(t)));
   return all.filter((packed) => {
     if (isOwn(packed)) return true;
-    if (source !== undefined) return isEarlier(packed) && packed.time <= source.time;
-    return packed.time >= millisecondsOf(timeOf(isEarlier(packed) ? record.crtime : record.ctime));
+    const isEarlier = versionOf(packed.record) < versionOf(record);
+    const canCompare = packed.hasCrtime && (source?.hasCrtime ?? true);
+    if (canCompare && `${packed.record.crtime}` !== `${record.crtime}`) return false;
+    if (source !== undefined) return isEarlier && packed.time <= source.time;
+    return packed.time >= (isEarlier ? created : changed);
   });
+}
+
+/** Whether the manifests have the very contents of the item. */
+export function isCopyOf(packed: PackedVersion, { record, pieces }: Item): boolean {
+  const contents = new Set(packed.pieces.map(contentsOf));
+  return packed.record.version === record.version && pieces!.length > 0 &&
+    pieces!.every((piece) => contents.has(contentsOf(piece)));
 }
 
 /** The stamp of the record's contents or of the last before them, among all records of its inode. */
@@ -159,27 +170,38 @@ export class Inventory implements Disposable {
     accepts: (later: PackedVersion) => boolean,
   ): Promise<Item> {
     if (!isFile(record)) return { record, pieces: [] };
-    let best = this.#stamped(era, record);
-    const versions = belongingTo(record, await this.#packedVersions(era, record.ino, best));
-    const own = versionOf(record);
+    let best = await this.#inLatestEditions(this.#stamped(era, record));
+    const isListed = best?.pieces!.every(({ pack }) => this.packs.get(pack).locations.length > 0);
+    // The same contents may have been copied once more, as after a rename or a change of rules.
+    if (isListed === false && this.packs.isListComplete) await this.packed.load(0);
+    const packed = await this.#packedVersions(era, record.ino, best);
+    const versions = belongingTo(record, packed), own = versionOf(record);
     const later = versions.filter((v) => versionOf(v.record) > own && accepts(v));
     const wanted = later.length === 0 ? record : updated(record, later[0].record);
     for (const version of [...later, ...versions.filter((v) => versionOf(v.record) <= own)]) {
       // A stamp above the record's version is from before that version went back.
       const stamped = best === null ? null : versionOf(best.record);
-      if (stamped !== null && stamped <= own && versionOf(version.record) <= stamped) break;
+      const isBetter = stamped === null || stamped > own || versionOf(version.record) > stamped ||
+        !isListed && isCopyOf(version, best!);
+      if (!isBetter) continue;
       const pieces = await this.#soundPieces(version, versions);
       if (pieces === null) continue;
-      best = { record: version.record, pieces };
+      best = await this.#inLatestEditions({ record: version.record, pieces });
       break;
     }
     if (best === null) return { record: wanted, pieces: null };
-    const { version, size } = best.record, pieces: Piece[] = [];
-    for (const piece of best.pieces!) pieces.push(await this.#inLatestEdition(piece));
+    const { record: { version, size }, pieces } = best;
     if (version === wanted.version && size === wanted.size) return { record: wanted, pieces };
-    const earlier = [...versions.map((v) => v.record), ...this.history.recordsOf(era, record.ino)]
-      .find((r) => r.version === version && r.size === size);
+    const earlier = packed.find((v) => isCopyOf(v, best))?.record ??
+      [...versions.map((v) => v.record), ...this.history.recordsOf(era, record.ino)]
+        .find((r) => r.version === version && r.size === size);
     return { record: reverted(wanted, earlier ?? best.record), pieces, wanted };
+  }
+
+  async #inLatestEditions(item: Item | null): Promise<Item | null> {
+    const pieces: Piece[] = [];
+    for (const piece of item?.pieces ?? []) pieces.push(await this.#inLatestEdition(piece));
+    return item && { ...item, pieces };
   }
 
   /** Stamps in points go on naming a pack after it was repacked. */

@@ -23,6 +23,8 @@ export interface PackedVersion {
   /** A time at which it had been written. */
   readonly time: number;
   readonly record: InodeRecord;
+  /** Whether the record's `crtime` is the file's. Older packs do not have it. */
+  readonly hasCrtime: boolean;
   readonly paths: readonly string[];
   readonly pieces: Piece[];
 }
@@ -33,8 +35,8 @@ const MAX_OPEN_MS = 600_000;
 function recordOf(
   { ino, mode, uid, gid, size, version, xattrs, ...entry }: ManifestEntry,
 ): InodeRecord {
-  const mtime = storedTime(entry.mtime),
-    times = { atime: mtime, mtime, ctime: mtime, crtime: mtime };
+  const mtime = storedTime(entry.mtime), crtime = storedTime(entry.crtime ?? entry.mtime);
+  const times = { atime: mtime, mtime, ctime: mtime, crtime };
   return {
     ino,
     mode: S_IFREG | mode & 0o7777,
@@ -121,7 +123,7 @@ export class PackedFiles {
       // After a snapshot was put back, one inode number and version can mean two files.
       const key = [entry.version, entry.size, entry.mtime.sec, entry.mtime.nsec].join();
       const version = versions.get(key) ??
-        { time, record: recordOf(entry), paths, pieces: [] };
+        { time, record: recordOf(entry), hasCrtime: entry.crtime !== undefined, paths, pieces: [] };
       version.pieces.push(entry.piece);
       versions.set(key, version);
     }
@@ -129,6 +131,13 @@ export class PackedFiles {
       .sort((a, b) =>
         Number(BigInt(b.record.version) - BigInt(a.record.version)) || b.time - a.time
       );
+  }
+
+  /** The versions, newest first, of each file that has had the inode number. */
+  files(era: number, ino: number): PackedVersion[][] {
+    const versions = this.versions(era, ino);
+    if (!versions.every(({ hasCrtime }) => hasCrtime)) return [versions];
+    return [...Map.groupBy(versions, ({ record }) => `${record.crtime}`).values()];
   }
 
   inodesAt(era: number, path: string): number[] {

@@ -81,7 +81,7 @@ export class Plan {
     if (up === null) return false;
     if (isDir) this.depth = Math.max(this.depth, depth);
     for (const { pack } of item?.pieces ?? []) this.packs.add(pack);
-    const inode = item && `${era} ${item.record.ino} ${item.record.version}`;
+    const inode = item && `${era} ${item.record.ino} ${item.record.version} ${item.record.crtime}`;
     const fields = [
       +isDir,
       +isProvisional,

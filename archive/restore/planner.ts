@@ -117,21 +117,31 @@ class EraPlanner {
 
   /** `isAll`: no point has the path, so whatever was copied under it is its last state. */
   async #addPacked(isAll: boolean): Promise<void> {
-    const { inventory, at = Infinity, pause } = this.planning, { era } = this;
-    for (const { ino } of inventory.packed.inodesWithin(era, this.path)) {
+    const { inventory: { packed }, pause } = this.planning, { era } = this;
+    for (const { ino } of packed.inodesWithin(era, this.path)) {
       await pause();
-      if (!isAll && this.#history.knows(era, ino, this.point?.nr ?? -1)) continue;
-      const isOurs = (path: string) => isWithin(path, this.path);
-      const version = inventory.packed.versions(era, ino).find((v) =>
-        v.time <= at && v.paths.some(isOurs)
-      );
-      if (version === undefined || !isAll && !this.#isNew(version)) continue;
-      const item = await inventory.itemOf(era, version.record, () => false);
-      for (const path of version.paths.filter(isOurs)) {
-        // Half a copy must not displace the file that had the name before.
-        this.#place(path, item, item.pieces === null);
-      }
+      for (const versions of packed.files(era, ino)) await this.#addPackedFile(versions, isAll);
     }
+  }
+
+  async #addPackedFile(versions: readonly PackedVersion[], isAll: boolean): Promise<void> {
+    const { inventory, at = Infinity } = this.planning;
+    const isOurs = (path: string) => isWithin(path, this.path);
+    const version = versions.find((v) => v.time <= at && v.paths.some(isOurs));
+    if (version === undefined || !isAll && (!this.#isNew(version) || this.#isRecorded(version))) {
+      return;
+    }
+    const item = await inventory.itemOf(this.era, version.record, () => false);
+    for (const path of version.paths.filter(isOurs)) {
+      // Half a copy must not displace the file that had the name before.
+      this.#place(path, item, item.pieces === null);
+    }
+  }
+
+  /** Whether a point up to ours has this very file, and not only one with its inode number. */
+  #isRecorded({ record: { ino, crtime }, hasCrtime }: PackedVersion): boolean {
+    const records = this.#history.recordsOf(this.era, ino, this.point?.nr ?? -1);
+    return records.some((record) => !hasCrtime || `${record.crtime}` === `${crtime}`);
   }
 
   async #addTree(point: Point, record: InodeRecord, path: string): Promise<void> {

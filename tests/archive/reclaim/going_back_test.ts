@@ -1,6 +1,7 @@
 /** The volume, a target or an inode goes back in time or loses a piece: the targets say what exists. */
 
 import assert from "node:assert/strict";
+import { copyFiles } from "../../../archive/agent/commands.ts";
 import { archiveStatus } from "../../../archive/agent/status.ts";
 import { verdictOf } from "../../../archive/agent/verdict.ts";
 import { TargetError } from "../../../archive/base/errors.ts";
@@ -10,6 +11,7 @@ import { verify } from "../../../archive/reclaim/verify.ts";
 import { bytesOfText, textOfBytes } from "../../../format/text.ts";
 import { sha256Of } from "../../../archive/pack/manifest.ts";
 import { BLOCK } from "../model/disk.ts";
+import { rule } from "../model/site.ts";
 import { before, GRACE, KEEP, textOf, textsOf, Yard } from "./yard.ts";
 
 /** Long enough for all that nothing needs to go. */
@@ -200,6 +202,38 @@ Deno.test("a file that only a pack has does not get the contents of a later one 
   assert.deepEqual(await y.texts(), { ...textsOf("x"), ours: "ours", theirs: "AAAA" });
 });
 
+Deno.test("a lost volume gets both files that have had one inode number, and no link between them", async () => {
+  const y = await Yard.begin();
+  await y.pack("x");
+  const snapshot = y.disk.snapshot(), ino = y.put("theirs", "AAAA");
+  await y.copy();
+  y.disk = snapshot;
+  y.now += 1000;
+  assert.equal(y.put("ours", "ours"), ino);
+  await y.copy();
+  assert.deepEqual(await y.textsAt(), { ...textsOf("x"), ours: "ours", theirs: "AAAA" });
+});
+
+Deno.test("a file without a copy does not get the contents of a later one with its number", async () => {
+  const y = await Yard.begin();
+  const snapshot = y.disk.snapshot(), ino = y.put("theirs", "AAAA");
+  y.put("theirs", "BBBB");
+  await y.point();
+  // The snapshot's agent cannot see that point, as when the target with the catalog is away.
+  const { objects } = y.places.a,
+    point = y.keys("catalog/points/").at(-1)!,
+    head = objects.get(point)!;
+  objects.delete(point);
+  y.disk = snapshot;
+  y.now += 1000;
+  assert.equal(y.put("ours", "ours"), ino);
+  await y.copy();
+  objects.set(point, head);
+  y.lose();
+  assert.deepEqual(await y.restore(), ["no-copy theirs"]);
+  assert.deepEqual(await y.texts(), { ours: "ours" });
+});
+
 Deno.test("a snapshot is noticed although the target has lost the point after its last", async () => {
   const y = await Yard.begin(), { objects } = y.places.a;
   await y.pack("x");
@@ -276,6 +310,16 @@ Deno.test("a target that goes back to before a repacking serves from the earlier
   assert.deepEqual([await y.textsAt(), await y.fork().texts()], [textsOf("y"), textsOf("y")]);
 });
 
+Deno.test("a file whose pack is lost comes from a later pack of the same contents", async () => {
+  const y = await Yard.begin(["a", "b"]);
+  y.set({ rules: [rule("", ["b"])] });
+  const first = await y.pack("x");
+  y.set({ rules: [rule("", ["a"])] });
+  await copyFiles(await y.open(), [1], { wait: false, dryRun: false }, () => {});
+  y.places.b.objects.delete(y.keyOf(first, "b"));
+  assert.deepEqual(await y.textsAt(), textsOf("x"));
+});
+
 Deno.test("removing the newest pack is not taken for a target that went back", async () => {
   const y = await Yard.begin(), kept = await y.pack("kept"), newest = await y.pack("x");
   y.remove("x");
@@ -302,6 +346,43 @@ Deno.test("contents written after a version went back are kept, and restored as 
     await reclaimAll(y);
     assert.deepEqual(await y.texts(), text);
   }
+});
+
+Deno.test("an inode that was made anew is not called damaged when its pack's record is lost too", async () => {
+  const y = await Yard.begin(), after = "b".repeat(BLOCK);
+  y.put("f", "a".repeat(BLOCK));
+  await y.run();
+  const record = recordPath(y.packOf("f"));
+  y.put("f", after);
+  y.now += 1000;
+  recreate(y, "f");
+  dropXattrs(y, record, /archive/);
+  await y.run();
+  assert.deepEqual([await reasons(y), await y.textsAt()], [[], { f: after }]);
+});
+
+Deno.test("an inode that was made anew and copied again gets its lost stamp back", async () => {
+  const y = await Yard.begin(), text = "a".repeat(BLOCK);
+  y.put("f", text);
+  await y.run();
+  y.now += 1000;
+  recreate(y, "f");
+  await y.run();
+  await y.release();
+  dropXattrs(y, "f", /archive\./);
+  await y.verify();
+  assert.deepEqual([await y.texts(), await reasons(y)], [{ f: text }, []]);
+});
+
+Deno.test("a restored file that no point has yet gets its lost stamp back", async () => {
+  const y = await Yard.begin();
+  await y.pack("x");
+  y.remove("x");
+  await y.run();
+  await y.restore({ paths: ["x"] });
+  dropXattrs(y, "x", /archive\./);
+  await y.verify();
+  assert.deepEqual([await y.texts(), await reasons(y)], [textsOf("x"), []]);
 });
 
 Deno.test("every stamp on a file keeps its pack: a second one, and one that lacks a piece", async () => {
