@@ -102,6 +102,11 @@ export class ModelDisk {
     return node;
   }
 
+  /** The inode as the last commit left it, if that had it. */
+  committed(ino: number): Node | undefined {
+    return this.#before.has(ino) ? this.#before.get(ino) : this.nodes.get(ino);
+  }
+
   /** The inode, to be changed in the open transaction. */
   edit(ino: number): Node {
     const node = this.get(ino);

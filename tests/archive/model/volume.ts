@@ -201,14 +201,11 @@ export function modelVolume(
       call("metaSpace", () => ({ total: 2 ** 30, free: disk.isMetaFull ? 0 : 2 ** 29 })),
     sync: () => call("sync", () => disk.commit()),
     walk: (index, first, last) =>
-      walk(
-        first,
-        last,
-        (node) =>
-          (index === "meta_seq" ? [node.metaSeq] : isFile(node) ? [node.dataSeq] : []).filter((
-            seq,
-          ) => seq < disk.seq),
-      ),
+      walk(first, last, (node) => {
+        if (index !== "meta_seq" && !isFile(node)) return [];
+        if (index === "committed_data_seq") return [disk.committed(node.ino)?.dataSeq ?? []].flat();
+        return [index === "meta_seq" ? node.metaSeq : node.dataSeq].filter((seq) => seq < disk.seq);
+      }),
     walkXattrIndex(major, first, last) {
       const prefix = `scoutfs.hide.indx.archive.${major}.`;
       return walk(

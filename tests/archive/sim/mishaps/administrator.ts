@@ -89,12 +89,17 @@ export class Administrator {
   }
 
   async #restore(env: ArchiveEnv, request: RestoreRequest): Promise<void> {
-    const { world } = this;
+    const { world, world: { site, versions } } = this;
+    let outdated = 0;
+    site.disk.commit();
+    versions.untold.clear();
     world.note(`restore ${JSON.stringify(request)}`);
     await restore(env, request, ({ kind, path, message }) => {
       world.count(`restore: ${kind}`, `${path}: ${message}`);
       if (kind === "differs") this.claims.toldDifferent(path!);
+      if (kind === "outdated") outdated++;
     });
+    assert.ok(versions.untold.size <= outdated, "a restore has not said that contents are earlier");
   }
 
   async #restoreByName(path: string, version: Version): Promise<void> {
@@ -135,6 +140,11 @@ export class Administrator {
       assert.ok(!isRotten || !canStage, `${path} has a good copy, and was not repaired`);
       if (!isRotten && (canStage || offlineBlocks(node) === 0)) continue;
       disk.remove(disk.at(path));
+      // After a snapshot, a restore may have made a renamed file once more under its other name.
+      const twins = world.files().map(([, other]) => other).filter((n) =>
+        versions.of(n) === version
+      );
+      if (twins.some((twin) => holdings.canStage(twin, version))) continue;
       this.claims.deleted(version);
       if (holdings.has(version)) await this.#restoreByName(path, version);
       else world.count("files that a mishap has destroyed", path);

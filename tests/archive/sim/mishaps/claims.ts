@@ -80,6 +80,7 @@ export class Claims {
   toldDifferent(path: string): void {
     const node = this.world.site.disk.tree().get(path);
     if (node) this.deleted(this.world.versions.of(node));
+    this.#settle((owed) => owed.path === path);
   }
 
   /** After `restore --all`. Returns the files that count as deleted, for a restore by name. */

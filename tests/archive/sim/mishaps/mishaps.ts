@@ -171,7 +171,7 @@ export class Mishaps {
     const version = versions.of(node);
     disk.remakeInode(node.ino);
     if (offlineBlocks(node) > 0) versions.assign(disk.get(node.ino), version);
-    else versions.add(disk, node.ino, null);
+    else versions.remadeFrom.set(versions.add(disk, node.ino, null), version);
     this.duties.verify = true;
     return `inode ${node.ino}`;
   }

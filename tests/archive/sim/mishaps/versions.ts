@@ -9,7 +9,12 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { sha256Of } from "../../../../archive/pack/manifest.ts";
 import { isFile, millisecondsOf } from "../../../../archive/state/inodes.ts";
-import { newestStamp, trustedStamp } from "../../../../archive/state/stamp.ts";
+import {
+  currentStamp,
+  newestStamp,
+  type Stamp,
+  trustedStamp,
+} from "../../../../archive/state/stamp.ts";
 import { BLOCK, type ModelDisk, type Node, OFFLINE } from "../../model/disk.ts";
 import { infoOf } from "../../model/volume.ts";
 
@@ -27,8 +32,20 @@ export interface Version {
 export const filesOf = (disk: ModelDisk): [path: string, Node][] =>
   [...disk.tree()].filter(([, node]) => isFile(node));
 
+const isStampOf = ({ bytes }: Version, stamp: Stamp | null): boolean =>
+  stamp?.size === bytes.length &&
+  stamp.pieces.every((p) => p.sha256 === sha256Of(bytes.subarray(p.offset, p.offset + p.length)));
+
+const stateOf = ({ mtime, dataVersion }: Node): string => `${millisecondsOf(mtime)} ${dataVersion}`;
+
 export class Versions {
   readonly #byTime = new Map<number, Version>();
+  /** Earlier contents that a restore has given a later time, since it could not learn their own. */
+  readonly #reverted = new Map<string, Version>();
+  /** Their inodes, until the administrator has checked that the restore told of them. */
+  readonly untold = new Set<number>();
+  /** For each inode that fsck has made anew, what it had before. */
+  readonly remadeFrom = new Map<Version, Version>();
   /** Blocks that the data device has damaged. */
   readonly rotten = new WeakSet<Uint8Array>();
 
@@ -46,9 +63,20 @@ export class Versions {
     this.#byTime.set(millisecondsOf(mtime), version);
   }
 
-  of({ ino, mtime }: Node): Version {
-    return this.#byTime.get(millisecondsOf(mtime)) ??
-      assert.fail(`inode ${ino} has a time at which nothing was written`);
+  of(node: Node): Version {
+    return this.#reverted.get(stateOf(node)) ?? this.#byTime.get(millisecondsOf(node.mtime)) ??
+      assert.fail(`inode ${node.ino} has a time at which nothing was written`);
+  }
+
+  /** Looks at a file that a restore has made, which is offline. */
+  noteRestored(node: Node): void {
+    const stamp = currentStamp(node), last = this.of(node);
+    for (let old: Version | undefined = last; old; old = old.previous ?? this.remadeFrom.get(old)) {
+      if (!isStampOf(old, stamp)) continue;
+      if (old === last) return;
+      this.#reverted.set(stateOf(node), old);
+      return void this.untold.add(node.ino);
+    }
   }
 
   /** The numbers of the online blocks that are not as they were written. */
@@ -85,11 +113,7 @@ export class Versions {
     // A file that was written again while its pack was stored still gets the earlier version's stamp.
     const stamp = newestStamp(node.xattrs);
     for (let old = version.previous; old !== null && !old.wasCopied; old = old.previous) {
-      const { bytes } = old;
-      old.wasCopied = stamp?.size === bytes.length &&
-        stamp.pieces.every((p) =>
-          p.sha256 === sha256Of(bytes.subarray(p.offset, p.offset + p.length))
-        );
+      old.wasCopied = isStampOf(old, stamp);
     }
   }
 }

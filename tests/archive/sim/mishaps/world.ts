@@ -1,7 +1,7 @@
 /** What the parts of a life with mishaps share. */
 
 import { isFile } from "../../../../archive/state/inodes.ts";
-import type { ModelDisk, Node } from "../../model/disk.ts";
+import { type ModelDisk, type Node, offlineBlocks } from "../../model/disk.ts";
 import { rule, Site } from "../../model/site.ts";
 import { headIn } from "../audit.ts";
 import { Holdings } from "./holdings.ts";
@@ -43,7 +43,12 @@ export class World {
     disk.onCommit = (changed) => {
       const isUsers = ({ links: [{ parent, name }] }: Node): boolean =>
         parent === 1 ? name !== ".archive" : isUsers(disk.get(parent));
-      for (const node of changed) if (isFile(node) && isUsers(node)) this.versions.check(node);
+      for (const node of changed.filter((node) => isFile(node) && isUsers(node))) {
+        const before = disk.committed(node.ino);
+        const isNew = before === undefined || before.links[0].name !== node.links[0].name;
+        if (isNew && offlineBlocks(node) > 0) this.versions.noteRestored(node);
+        this.versions.check(node);
+      }
     };
   }
 
