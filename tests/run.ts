@@ -74,15 +74,18 @@ async function work(queue: string[], niceness: number): Promise<void> {
   }
 }
 
-// Tests of whole programs share the machine's devices and helpers, so they take turns, and their
-// row is the longest. Two of the others run beside them, on the processor time that they leave.
-const isProgram = (file: string) => /^tests\/(mount|cli|cluster)\//.test(file);
-const others = files.filter((file) => !isProgram(file));
-await Promise.all([
-  work(files.filter(isProgram), 0),
-  work(others, YIELDING),
-  work(others, YIELDING),
-]);
+// Tests of mounts and clusters share the machine's devices and helpers, so they take turns. Two of
+// the others run beside them, on the processor time that they leave. Whichever row ends first goes on
+// with the tests of commands, so that no processor idles at the end.
+const inFolders = (...names: string[]) =>
+  files.filter((file) => names.includes(file.split("/")[1]));
+const mounts = inFolders("mount", "cluster"), commands = inFolders("cli");
+const others = files.filter((file) => !mounts.includes(file) && !commands.includes(file));
+const rows = [[mounts, 0], [others, YIELDING], [others, YIELDING]] as const;
+await Promise.all(rows.map(async ([queue, niceness]) => {
+  await work(queue, niceness);
+  await work(commands, niceness);
+}));
 await shown;
 Deno.removeSync(golden, { recursive: true });
 
