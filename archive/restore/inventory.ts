@@ -171,7 +171,7 @@ export class Inventory implements Disposable {
   ): Promise<Item> {
     if (!isFile(record)) return { record, pieces: [] };
     let best = await this.#inLatestEditions(this.#stamped(era, record));
-    const isListed = best?.pieces!.every(({ pack }) => this.packs.get(pack).locations.length > 0);
+    const isListed = best?.pieces?.every(({ pack }) => this.packs.get(pack).locations.length > 0);
     // The same contents may have been copied once more, as after a rename or a change of rules.
     if (isListed === false && this.packs.isListComplete) await this.packed.load(0);
     const packed = await this.#packedVersions(era, record.ino, best);
