@@ -38,12 +38,14 @@ interface Total {
   input: XattrTotlVal;
   inputSeq: number;
   log: XattrTotlVal;
+  isLogged: boolean;
 }
 
 /** The trees that hold items, fs_root first. Roots are copies: good for the super's lifetime. */
 export class ItemTrees {
   readonly #t: Tree;
   readonly #trees: SourceTree[];
+  readonly #isMerging: boolean = false;
 
   /** `logTrees`: item trees to use instead of those that logs_root names; totals are left out. */
   constructor(cache: BlockCache, superBlock: SuperBlock, logTrees?: readonly BtreeRoot[]) {
@@ -54,6 +56,7 @@ export class ItemTrees {
       return;
     }
     const mergeSeq = this.#mergeSeq(superBlock.logMerge);
+    this.#isMerging = mergeSeq !== 0;
     forEachLogTree(this.#t, superBlock.logsRoot, (lt) => {
       if (lt.itemRoot.height === 0) return;
       const isInput = lt.isFinalized && (mergeSeq === 0 || lt.finalizeSeq < mergeSeq);
@@ -113,7 +116,7 @@ export class ItemTrees {
     items = items.filter((i) => (i.flags & ITEM_FLAG_DELETION) === 0 && inside(i.key));
     if (totals.size === 0) return items;
     for (const total of totals.values()) {
-      const item = inside(total.key) ? resolveTotal(total) : null;
+      const item = inside(total.key) ? resolveTotal(total, this.#isMerging) : null;
       if (item !== null) items.push(item);
     }
     return items.sort((a, b) => a.key.compare(b.key));
@@ -128,7 +131,16 @@ function addTotal(totals: Map<string, Total>, source: Source, item: TreeItem): v
   let t = totals.get(name);
   if (t === undefined) {
     const zero = () => XattrTotlVal.alloc();
-    t = { key: item.key, seq: 0, fs: null, fsSeq: 0, input: zero(), inputSeq: 0, log: zero() };
+    t = {
+      key: item.key,
+      seq: 0,
+      fs: null,
+      fsSeq: 0,
+      input: zero(),
+      inputSeq: 0,
+      log: zero(),
+      isLogged: false,
+    };
     totals.set(name, t);
   }
   t.seq = Math.max(t.seq, item.seq);
@@ -141,6 +153,7 @@ function addTotal(totals: Map<string, Total>, source: Source, item: TreeItem): v
     t.inputSeq = Math.max(t.inputSeq, item.seq);
   } else {
     add(t.log, val);
+    t.isLogged = true;
   }
 }
 
@@ -149,10 +162,12 @@ function add(to: XattrTotlVal, from: XattrTotlVal): void {
   to.count = BigInt.asIntN(64, to.count + from.count);
 }
 
-function resolveTotal(t: Total): TreeItem | null {
+function resolveTotal(t: Total, isMerging: boolean): TreeItem | null {
   const sum = XattrTotlVal.alloc();
   if (t.fs !== null) add(sum, t.fs);
-  const countsInput = t.fs !== null ? t.inputSeq > t.fsSeq : t.input.count > 0n;
+  // A mount that has left may have changed what another one still has in its open log tree.
+  const changesOpenTree = !isMerging && t.isLogged;
+  const countsInput = t.fs !== null ? t.inputSeq > t.fsSeq : t.input.count > 0n || changesOpenTree;
   if (countsInput) add(sum, t.input);
   add(sum, t.log);
   if (sum.total === 0n && sum.count === 0n) return null;

@@ -117,7 +117,7 @@ export function streamItems(
       same.push(live[i] as Cursor);
     }
     checkMerged(same, sink, merged);
-    resolve(same, sink);
+    resolve(same, sink, merged !== null);
     const rest = live.length - same.length;
     for (let i = 0; i < rest; i++) live[i] = live[i + same.length] as Cursor;
     live.length = rest;
@@ -184,7 +184,7 @@ function checkMerged(
   if (merged(input.v, input.item + KEY)) sink.unmerged?.(input.block, input.item);
 }
 
-function resolve(same: readonly Cursor[], sink: ItemSink): void {
+function resolve(same: readonly Cursor[], sink: ItemSink, isMerging: boolean): void {
   let newest = same[0] as Cursor, fs: Cursor | null = null, logged: Cursor | null = null;
   for (const c of same) {
     if (c !== newest && isNewer(c, newest)) newest = c;
@@ -193,15 +193,15 @@ function resolve(same: readonly Cursor[], sink: ItemSink): void {
   }
   if (fs !== null && logged !== null && isNewer(fs, logged)) sink.stale(fs.block, fs.item);
   if (newest.v.getUint8(newest.item + KEY + 25) === ZONE_XATTR_TOTL) {
-    resolveTotal(same, sink);
+    resolveTotal(same, sink, isMerging);
     return;
   }
   if (newest.v.getUint8(newest.item + FLAGS) === ITEM_FLAG_DELETION) return;
   sink.item(newest.block, newest.item);
 }
 
-/** The four steps of disk-format §12.2. */
-function resolveTotal(same: readonly Cursor[], sink: ItemSink): void {
+/** The four steps of disk-format §12.2, with the addition of items-and-operations §18.3. */
+function resolveTotal(same: readonly Cursor[], sink: ItemSink, isMerging: boolean): void {
   let total = 0n, count = 0n, fsSeq = -1n;
   let inTotal = 0n, inCount = 0n, inSeq = 0n, hasInput = false;
   for (const c of same) {
@@ -220,7 +220,10 @@ function resolveTotal(same: readonly Cursor[], sink: ItemSink): void {
       count += n;
     }
   }
-  const addInputs = fsSeq >= 0n ? inSeq > fsSeq : BigInt.asIntN(64, inCount) > 0n;
+  const changesOpenTree = !isMerging && same.some((c) => c.tree.cls !== "input");
+  const addInputs = fsSeq >= 0n
+    ? inSeq > fsSeq
+    : BigInt.asIntN(64, inCount) > 0n || changesOpenTree;
   if (hasInput && addInputs) {
     total += inTotal;
     count += inCount;

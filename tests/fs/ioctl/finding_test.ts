@@ -14,6 +14,7 @@ import {
   IocXattrIndexEntry,
   IocXattrTotal,
 } from "../../../format/ioctl.ts";
+import { checkVolume, isSound } from "../../../fs/check/check.ts";
 import type { IoctlRequest } from "../../../fs/ioctl/table.ts";
 import { removeXattr, setXattr } from "../../../fs/ops/xattr.ts";
 import {
@@ -109,6 +110,19 @@ async function totals(b: Bench, from = [0n, 0n, 0n], room = 1000): Promise<strin
     return `${t.name(0)}.${t.name(1)}.${t.name(2)} = ${total}, ${count}`;
   });
 }
+
+Deno.test("totals: what a mount changed of another's new attributes counts after it has left", async () => {
+  const b = await bench(), { cluster } = b.m, other = await anotherBench(cluster);
+  const ino = await make(b.m, 1, "a", S_IFREG);
+  for (const name of ["t.1.0.0", "u.1.0.0", "t.2.0.0"]) {
+    await set(b, ino, `scoutfs.totl.${name}`, "5");
+  }
+  await unset(other, ino, "scoutfs.totl.u.1.0.0");
+  await set(other, ino, "scoutfs.totl.t.2.0.0", "7");
+  await other.m.unmount();
+  assert.deepEqual(await totals(b), ["1.0.0 = 5, 1", "2.0.0 = 7, 1"]);
+  assert.ok(isSound(checkVolume(cluster.meta, cluster.data)));
+});
 
 Deno.test("totals: sums of all mounts, with what was injected, in order", async () => {
   const b = await bench();
