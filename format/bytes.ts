@@ -149,3 +149,8 @@ export function toHex(bytes: Uint8Array): string {
   for (const b of bytes) s += (b < 16 ? "0" : "") + b.toString(16);
   return s;
 }
+
+/** Whether two views are of the same bytes in memory. */
+export function sameView(a: View, b: View): boolean {
+  return a.v.buffer === b.v.buffer && a.v.byteOffset + a.o === b.v.byteOffset + b.o;
+}

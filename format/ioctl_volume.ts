@@ -355,6 +355,37 @@ export class IocResizeDevices extends View {
 checkSize(IocResizeDevices.SIZE, 8 + 8, "IocResizeDevices");
 
 /**
+ * FITRIM: Linux's `struct fstrim_range`, 24 bytes.
+ *
+ *      0 le64             start
+ *      8 le64             len
+ *     16 le64             minlen
+ */
+export class FstrimRange extends View {
+  static readonly SIZE = 24;
+  get start(): bigint {
+    return this.v.getBigUint64(this.o, true);
+  }
+  set start(n: bigint) {
+    this.v.setBigUint64(this.o, n, true);
+  }
+  /** In the reply: the bytes that were discarded. */
+  get len(): bigint {
+    return this.v.getBigUint64(this.o + 8, true);
+  }
+  set len(n: bigint) {
+    this.v.setBigUint64(this.o + 8, n, true);
+  }
+  get minlen(): bigint {
+    return this.v.getBigUint64(this.o + 16, true);
+  }
+  set minlen(n: bigint) {
+    this.v.setBigUint64(this.o + 16, n, true);
+  }
+}
+checkSize(FstrimRange.SIZE, 8 + 8 + 8, "FstrimRange");
+
+/**
  * READ_XATTR_TOTALS (interfaces §9.15), 40 bytes.
  *
  *      0 le64[3]          pos_name

@@ -33,6 +33,8 @@ export const CMD_FAREWELL = 19;
 export const CMD_NR = 20;
 /** Ours, only between peers that have shown each other GREETING_FLAG_FILE_LOCKS (cluster §32). */
 export const CMD_FILE_LOCK = 128;
+/** Ours, only to a server that has shown GREETING_FLAG_TRIM (cluster §32.5). */
+export const CMD_TRIM = 129;
 
 /** Command names by number, for messages. */
 export const CMD_NAMES: readonly string[] = [
@@ -58,6 +60,9 @@ export const CMD_NAMES: readonly string[] = [
   "FAREWELL",
 ];
 
+/** For messages about requests that can fail. */
+export const commandName = (cmd: number): string => cmd === CMD_TRIM ? "TRIM" : CMD_NAMES[cmd];
+
 /** Most payload bytes of a frame. */
 export const NET_MAX_DATA_LEN = 1100;
 /** `net_header.flags`: a response. */
@@ -70,6 +75,7 @@ export const GREETING_FLAG_FAREWELL = 1;
 export const GREETING_FLAG_QUORUM = 2;
 /** Ours; reserved to the reference, which ignores it (cluster §32). */
 export const GREETING_FLAG_FILE_LOCKS = 1 << 16;
+export const GREETING_FLAG_TRIM = 1 << 17;
 
 // Lock modes, cluster §19.7
 export const LOCK_NULL = 0;
@@ -411,6 +417,64 @@ export class NetResizeDevices extends View {
   }
 }
 checkSize(NetResizeDevices.SIZE, 8 + 8, "NetResizeDevices");
+
+/**
+ * Payload of TRIM, both ways (cluster §32.5), 40 bytes. It counts blocks of the device in question.
+ *
+ *      0 le64             start
+ *      8 le64             end
+ *     16 le64             min_blocks
+ *     24 le64             discarded_blocks
+ *     32 u8               is_meta
+ *     33 u8               is_unsupported
+ *     34 u8[6]            pad
+ */
+export class NetTrim extends View {
+  static readonly SIZE = 40;
+  /** In a response: where to go on. */
+  get start(): number {
+    return getU64(this.v, this.o);
+  }
+  set start(n: number) {
+    setU64(this.v, this.o, n);
+  }
+  /** The first block that is not meant. */
+  get end(): number {
+    return getU64(this.v, this.o + 8);
+  }
+  set end(n: number) {
+    setU64(this.v, this.o + 8, n);
+  }
+  /** Shorter free extents are left alone. */
+  get minBlocks(): number {
+    return getU64(this.v, this.o + 16);
+  }
+  set minBlocks(n: number) {
+    setU64(this.v, this.o + 16, n);
+  }
+  /** Of a response. */
+  get discardedBlocks(): number {
+    return getU64(this.v, this.o + 24);
+  }
+  set discardedBlocks(n: number) {
+    setU64(this.v, this.o + 24, n);
+  }
+  /** Of the metadata device, else of the data device. */
+  get isMeta(): boolean {
+    return this.v.getUint8(this.o + 32) !== 0;
+  }
+  set isMeta(is: boolean) {
+    this.v.setUint8(this.o + 32, Number(is));
+  }
+  /** Of a response: the server cannot discard on that device. */
+  get isUnsupported(): boolean {
+    return this.v.getUint8(this.o + 33) !== 0;
+  }
+  set isUnsupported(is: boolean) {
+    this.v.setUint8(this.o + 33, Number(is));
+  }
+}
+checkSize(NetTrim.SIZE, 8 + 8 + 8 + 8 + 1 + 1 + 6, "NetTrim");
 
 /**
  * Response of STATFS (cluster §19.14), 56 bytes.

@@ -15,16 +15,19 @@
 import { FormatError } from "../format/bytes.ts";
 import { ipv4Text } from "../format/block.ts";
 import { QUORUM_EVENT_ELECT } from "../format/constants.ts";
-import { ECONNREFUSED, EINVAL, EMSGSIZE, strerror } from "../format/errno.ts";
+import { ECONNREFUSED, EINVAL, EMSGSIZE, EOPNOTSUPP, strerror } from "../format/errno.ts";
 import {
   CMD_FAREWELL,
   CMD_FILE_LOCK,
   CMD_GREETING,
   CMD_NAMES,
+  CMD_TRIM,
+  commandName,
   Greeting,
   GREETING_FLAG_FAREWELL,
   GREETING_FLAG_FILE_LOCKS,
   GREETING_FLAG_QUORUM,
+  GREETING_FLAG_TRIM,
 } from "../format/wire.ts";
 import type { Counters } from "../fs/io/counters.ts";
 import type { Device } from "../fs/io/device.ts";
@@ -95,6 +98,8 @@ export class ClientConnection implements ServerLink {
   /** Term of the last server that accepted a greeting; 0: none yet. */
   #serverTerm = 0;
   #ownServer = false;
+  /** That server knows TRIM. */
+  #serverTrims = false;
   #delay = RETRY_DELAY_MS;
   #stream: Stream | null = null;
   #reader: FrameReader | null = null;
@@ -171,10 +176,12 @@ export class ClientConnection implements ServerLink {
     return new Promise((resolve, reject) => {
       this.submit(cmd, payload, (errno, response) => {
         const size = requestRule(cmd)?.response;
-        if (errno !== 0) {
-          reject(new FsError(errno, `${CMD_NAMES[cmd]} request failed`));
+        if (errno === EOPNOTSUPP) {
+          reject(new FsError(errno, "the leader is of the reference or of an older version"));
+        } else if (errno !== 0) {
+          reject(new FsError(errno, `${commandName(cmd)} request failed`));
         } else if (size !== undefined && response.length !== size) {
-          reject(new FsError(EMSGSIZE, `${CMD_NAMES[cmd]} response of ${response.length} bytes`));
+          reject(new FsError(EMSGSIZE, `${commandName(cmd)} response of ${response.length} bytes`));
         } else resolve(response.slice());
       });
     });
@@ -183,6 +190,7 @@ export class ClientConnection implements ServerLink {
   /** See ServerLink. Throws ENOLINK when the link was shut down. */
   submit(cmd: number, payload: Uint8Array, complete: Completion): void {
     this.#env.gate.check();
+    if (cmd === CMD_TRIM && !this.#serverTrims) return complete(EOPNOTSUPP, new Uint8Array(0));
     this.#env.counters?.add("net_send_messages");
     this.#connection.request(cmd, payload, complete);
   }
@@ -285,7 +293,7 @@ export class ClientConnection implements ServerLink {
     greeting.fmtVers = fmtVers;
     greeting.serverTerm = this.#serverTerm;
     greeting.rid = rid;
-    greeting.flags = (slot >= 0 ? GREETING_FLAG_QUORUM : 0) |
+    greeting.flags = GREETING_FLAG_TRIM | (slot >= 0 ? GREETING_FLAG_QUORUM : 0) |
       (this.#lockParty !== null ? GREETING_FLAG_FILE_LOCKS : 0) |
       (this.#farewell !== null ? GREETING_FLAG_FAREWELL : 0);
     this.#known = true;
@@ -369,6 +377,9 @@ export class ClientConnection implements ServerLink {
       }
       this.#connection.peerRestarted();
       this.#env.log(`accepted by the server of term ${g.serverTerm}`);
+      this.#serverTrims = (g.flags & GREETING_FLAG_TRIM) !== 0;
+      const unknown = this.#serverTrims ? [] : this.#connection.withdraw(CMD_TRIM);
+      for (const complete of unknown) complete(EOPNOTSUPP, new Uint8Array(0));
       this.#connection.withdraw(CMD_FILE_LOCK);
       this.#lockParty?.newServer((g.flags & GREETING_FLAG_FILE_LOCKS) !== 0);
     }

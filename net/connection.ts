@@ -162,13 +162,14 @@ export class Connection {
     this.#acked = 0;
   }
 
-  /** Forgets the unanswered requests of a command, without completing them. */
-  withdraw(cmd: number): void {
-    for (const message of this.#pending.values()) {
-      if (message.cmd !== cmd) continue;
+  /** Forgets the unanswered requests of a command; returns their completions, which have not run. */
+  withdraw(cmd: number): Completion[] {
+    const withdrawn = [...this.#pending.values()].filter((message) => message.cmd === cmd);
+    for (const message of withdrawn) {
       this.#pending.delete(message.id);
       this.#unlink(message);
     }
+    return withdrawn.map((message) => message.complete!);
   }
 
   /** Forgets everything and fails what is pending with ENOLINK; later submissions throw. */

@@ -5,7 +5,14 @@
  * out windows into the received bytes: valid only during the call.
  */
 
-import { CMD_FILE_LOCK, CMD_GREETING, CMD_NR, errnoToWire, wireToErrno } from "../format/wire.ts";
+import {
+  CMD_FILE_LOCK,
+  CMD_GREETING,
+  CMD_NR,
+  CMD_TRIM,
+  errnoToWire,
+  wireToErrno,
+} from "../format/wire.ts";
 
 export const HEADER_BYTES = 32;
 export const MAX_PAYLOAD = 1100;
@@ -211,7 +218,7 @@ export class FrameReader {
     const error = b[o + 28];
     h.response = (flags & FLAG_RESPONSE) !== 0;
     if (h.seq === 0 || h.id === 0) throw new ProtocolError("header with seq or id 0");
-    if (h.cmd >= CMD_NR && h.cmd !== CMD_FILE_LOCK) {
+    if (h.cmd >= CMD_NR && h.cmd !== CMD_FILE_LOCK && h.cmd !== CMD_TRIM) {
       throw new ProtocolError(`unknown command ${h.cmd}`);
     }
     if ((flags & ~FLAG_RESPONSE) !== 0) throw new ProtocolError(`unknown header flags ${flags}`);

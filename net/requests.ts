@@ -61,6 +61,7 @@ const REQUESTS = {
   [wire.CMD_CLEAR_VOLOPT]: { request: 520, response: 0, malformed: "einval", servedBy: "store" },
   [wire.CMD_RESIZE_DEVICES]: { request: 16, response: 0, malformed: "einval", servedBy: "store" },
   [wire.CMD_STATFS]: { request: 0, response: 56, malformed: "einval", servedBy: "store" },
+  [wire.CMD_TRIM]: { request: 40, response: 40, malformed: "einval", servedBy: "store" },
   [wire.CMD_FAREWELL]: { request: 0, response: 0, malformed: "close", servedBy: "farewells" },
 } as const satisfies Record<number, RequestRule>;
 

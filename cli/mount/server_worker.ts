@@ -22,8 +22,9 @@ import { openQueue } from "./queues.ts";
 runWorker<ToServer>((context) => {
   const { init, reactor, gate, counters, log, tell, knownDead } = context;
   const device = openDevice(init.metaPath, { write: true, gate });
-  const data: BlockDevice = openDevice(init.dataPath, { write: false });
+  const data: BlockDevice = openDevice(init.dataPath, { write: true, gate });
   const queue = openQueue(context, device, "server");
+  const dataQueue = openQueue(context, data, "discards");
   const random = new SystemRandom();
   const name = mountName(init.fsid, init.rid);
   const fenceAgents = fenceAgentsOf(context, [device, data]);
@@ -53,6 +54,7 @@ runWorker<ToServer>((context) => {
         onDamage: (e) => tell(failure(new FsError(e.errno, `${e.message}; run fsck`))),
         // By a timer, so that sockets are read between the turns of long work.
         schedule: (turn) => reactor.setTimer(0, turn),
+        discards: { clock: reactor, dataQueue },
         dataDeviceSize: () => data.sizeNow(),
       }),
     keyring: context.keyring,

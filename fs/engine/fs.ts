@@ -215,6 +215,7 @@ export abstract class Fs {
       cache: this.cache,
       meta,
       data,
+      dataQueue,
       dirtyData: this.dirtyData,
       deferred: this.deferred,
       clock: parts.clock,

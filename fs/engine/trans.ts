@@ -33,6 +33,7 @@ import { LogTrees } from "../../format/log_trees.ts";
 import { BlockWriter } from "../trees/block_cache.ts";
 import { DataAllocator, type DataPiece } from "../trees/data_alloc.ts";
 import type { Device } from "../io/device.ts";
+import type { DeviceQueue } from "../io/device_queue.ts";
 import { sleep, type TimerId } from "../io/env.ts";
 import {
   asCorrupt,
@@ -50,6 +51,7 @@ import type { Roots } from "./roots.ts";
 import { appendSrch } from "../trees/srch_file.ts";
 import { CommitData, type Freezing } from "./commit_data.ts";
 import { type CommitEnv, CommitSteps } from "./commit_steps.ts";
+import { PoolDiscards } from "./pool_discards.ts";
 import { Room } from "./trans_room.ts";
 import { DATA_REFILL_BLOCKS, type Opened, type SpaceEnv, TransSpace } from "./trans_space.ts";
 import { TransLock } from "./trans_lock.ts";
@@ -69,6 +71,7 @@ const NO_PAYLOAD = new Uint8Array(0);
 export interface TransEnv extends CommitEnv, SpaceEnv {
   readonly meta: Device;
   readonly data: Device;
+  readonly dataQueue: DeviceQueue;
   readonly deferred: DeferredWrites;
   readonly roots: Roots;
   readonly locks: LockClient;
@@ -123,6 +126,7 @@ export class Trans implements Transactions {
   /** Holds that were asked for: while it stays the same no operation changed an item. */
   holds = 0;
   readonly lock: TransLock;
+  readonly discards: PoolDiscards;
   #state: State = "none";
   #open: Opened | null = null;
   #seq = 0;
@@ -153,7 +157,9 @@ export class Trans implements Transactions {
   constructor(private readonly env: TransEnv) {
     this.#writer = new BlockWriter(env.cache);
     this.#steps = new CommitSteps(env, this);
-    this.#data = new CommitData(env, this.#steps);
+    const { clock, dataQueue, cache: { queue: metaQueue } } = env;
+    this.discards = new PoolDiscards({ clock, metaQueue, dataQueue, opened: () => this.#opened() });
+    this.#data = new CommitData(env, this.#steps, this.discards);
     this.#space = new TransSpace(env, {
       opened: () => this.#opened(),
       isEmpty: () => this.#isEmpty,
@@ -232,6 +238,9 @@ export class Trans implements Transactions {
   hold(op: Op, options: HoldOptions): number {
     this.holds++;
     const seq = this.openSeq(op);
+    if (options.dataBlocks && this.discards.inFlight !== null) {
+      op.waitPinned(this.discards.inFlight);
+    }
     this.#space.reserve(op, options, this.#srch.length);
     return seq;
   }
@@ -387,8 +396,7 @@ export class Trans implements Transactions {
       wanted: false,
     };
     this.#cycle = cycle;
-    const isQueued = this.#data.isPending && !this.env.dirtyData.writesDirectly;
-    this.#state = isQueued ? "draining" : "writing";
+    this.#state = this.#data.mayWait ? "draining" : "writing";
     this.#clearDeadline();
     this.#run(cycle).catch((e: unknown) => {
       if (this.#state === "dead" && e instanceof FsError) return;

@@ -23,6 +23,8 @@ export interface Device {
   writev(bufs: readonly Uint8Array[], off: number): void;
   /** Writes pieces that do not overlap, at the same time; throws DeviceError. See `writePieces`. */
   writeAtOnce?(pieces: readonly Piece[]): void;
+  /** As `DeviceQueue.discard`, for devices whose queue calls them directly. */
+  discard?(off: number, bytes: number): void;
   /** Makes all completed writes durable; throws DeviceError. */
   flush(): void;
   close(): void;

@@ -31,6 +31,9 @@ export interface DeviceQueue {
   /** Resolves when this piece is durable; other writes may still need a flush. */
   writeDurably(piece: Piece): Promise<void>;
   flush(): Promise<void>;
+  readonly canDiscard: boolean;
+  /** Lets the device forget these bytes. It counts as a write of anything, also for the gate. */
+  discard(off: number, bytes: number): Promise<void>;
 }
 
 /** Calls the device directly: for devices in memory, and for programs that serve nobody else. */
@@ -65,6 +68,14 @@ export class DirectQueue implements DeviceQueue {
 
   flush(): Promise<void> {
     return Promise.try(() => this.dev.flush());
+  }
+
+  get canDiscard(): boolean {
+    return this.dev.discard !== undefined;
+  }
+
+  discard(off: number, bytes: number): Promise<void> {
+    return Promise.try(() => this.dev.discard!(off, bytes));
   }
 }
 

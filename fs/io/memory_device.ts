@@ -7,11 +7,14 @@
  * flush covered, and any subset of the pages written after the last flush.
  */
 
-import type { Device } from "./device.ts";
+import { type Device, writePieces } from "./device.ts";
 import { assert, DeviceError } from "./errors.ts";
 
 /** The unit of offsets and lengths, and of what a crash keeps or loses. */
 export const MEM_PAGE = 4096;
+
+/** What a discarded page reads as: no structure, and not the zeros of a hole either. */
+const NOISE = Uint8Array.from({ length: MEM_PAGE }, (_, i) => i * 167 + (i >> 8) + 13);
 
 /** One recorded operation; `bytes` must not be changed. */
 export type DeviceRecord =
@@ -50,6 +53,8 @@ export class MemDevice implements Device {
   #recording: DeviceRecord[] | null;
   #base: Map<number, Uint8Array> = new Map();
   #pages: Map<number, Uint8Array> = new Map();
+  /** Pages that were discarded and not written since. */
+  readonly #discarded = new Set<number>();
   #faults: Fault[] = [];
   #closed = false;
   readonly #beforeWrite: (() => void) | undefined;
@@ -133,6 +138,23 @@ export class MemDevice implements Device {
     if (fault === "short") throw this.#error("write", len, off, `short write of ${MEM_PAGE} bytes`);
   }
 
+  /** Writes noise over the pages that hold anything else, so a crash may keep any part of it. */
+  discard(off: number, bytes: number): void {
+    this.#check("discard", bytes, off);
+    const first = off / MEM_PAGE, end = first + bytes / MEM_PAGE;
+    const candidates = end - first < this.#pages.size
+      ? Array.from({ length: end - first }, (_, i) => first + i)
+      : [...this.#pages.keys()].filter((page) => page >= first && page < end).sort((a, b) => a - b);
+    const pages = candidates.filter((page) => this.#pages.has(page) && !this.#discarded.has(page));
+    writePieces(this, pages.map((page) => ({ buf: NOISE, off: page * MEM_PAGE })));
+    for (const page of pages) this.#discarded.add(page);
+  }
+
+  /** Bytes that a thin array would hold for it. */
+  get mappedBytes(): number {
+    return (this.#pages.size - this.#discarded.size) * MEM_PAGE;
+  }
+
   flush(): void {
     assert(!this.#closed, `${this.name}: flush after close`);
     this.flushes++;
@@ -196,6 +218,7 @@ export class MemDevice implements Device {
   copyTo(other: MemDevice): void {
     assert(other.size === this.size, "devices of different sizes have no equal content");
     other.#pages = new Map(this.#pages);
+    other.#discarded.clear();
     if (other.#recording !== null) other.startRecording();
   }
 
@@ -222,6 +245,7 @@ export class MemDevice implements Device {
   #store(bytes: Uint8Array, off: number): void {
     for (let at = 0; at < bytes.length; at += MEM_PAGE) {
       this.#pages.set((off + at) / MEM_PAGE, bytes.subarray(at, at + MEM_PAGE));
+      this.#discarded.delete((off + at) / MEM_PAGE);
     }
   }
 

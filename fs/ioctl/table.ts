@@ -7,6 +7,7 @@
  */
 
 import {
+  FITRIM,
   IOC_ADD_QUOTA_RULE,
   IOC_ALLOC_DETAIL,
   IOC_CHANGE_INODES,
@@ -62,6 +63,7 @@ import {
 import { readXattrIndex, readXattrTotals, searchXattrsIoctl } from "./finding.ts";
 import { addQuotaRule, deleteQuotaRule, getQuotaRules } from "./quota.ts";
 import { readFiles } from "./read_files.ts";
+import { fitrim } from "./trim.ts";
 import {
   allocDetail,
   getAllocatedInos,
@@ -103,6 +105,7 @@ const HANDLERS: ReadonlyMap<number, Handler> = new Map<number, Handler>([
   [IOC_DEL_QUOTA_RULE, deleteQuotaRule],
   [IOC_RESIZE_DEVICES, resizeDevices],
   [IOC_INJECT_TOTL_DELTA, injectTotlDelta],
+  [FITRIM, fitrim],
   [IOC_DESCRIBE_INODES, describeInodes],
   [IOC_READ_FILES, readFiles],
   [IOC_CHANGE_INODES, changeInodes],

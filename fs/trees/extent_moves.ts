@@ -14,6 +14,7 @@ import {
   ORDERS,
   removeExtent,
 } from "./extent_alloc.ts";
+import type { BlockRange } from "./free_batch.ts";
 import type { Tree } from "./btree.ts";
 import type { AllocTree } from "./meta_alloc.ts";
 
@@ -43,6 +44,8 @@ export interface MoveOptions {
   readonly zones?: Zones;
   /** Metadata allocations, and frees, after which to stop with `budget`. */
   readonly budget?: number;
+  /** Blocks that must stay in `src`. */
+  readonly except?: BlockRange | null;
 }
 
 /**
@@ -57,7 +60,7 @@ export function moveExtents(
   total: number,
   options: MoveOptions = {},
 ): Moved {
-  const { zones, budget } = options;
+  const { zones, budget, except = null } = options;
   const before = t.alloc.remaining();
   const preferred = zones === undefined ? [] : [zones.exclusive, zones.vacant];
   let moved = 0;
@@ -65,9 +68,10 @@ export function moveExtents(
     let e: Extent | null = null;
     while (e === null && zones !== undefined && preferred.length > 0) {
       e = zoneSearch(t, src, zones.blocks, preferred[0]!, total - moved);
+      e &&= partOutside(e, except);
       if (e === null) preferred.shift();
     }
-    e ??= firstBySize(t, src, ORDER_START);
+    e ??= firstOutside(t, src, except);
     if (e === null) return { blocks: moved, why: "empty" };
     const len = Math.min(e.len, total - moved);
 
@@ -86,6 +90,25 @@ export function moveExtents(
     moved += len;
   }
   return { blocks: moved, why: "complete" };
+}
+
+/** The first extent by size that has blocks outside `range`, without those inside. */
+function firstOutside(t: Tree, root: AllocRoot, range: BlockRange | null): Extent | null {
+  for (let key = ORDER_START;;) {
+    const e = firstBySize(t, root, key);
+    if (e === null) return null;
+    const part = partOutside(e, range);
+    if (part !== null) return part;
+    key = freeExtentOrderKey(e.start, e.len).inc();
+  }
+}
+
+/** What `e` has behind `range`, or else before it. */
+function partOutside(e: Extent, range: BlockRange | null): Extent | null {
+  const end = e.start + e.len;
+  if (range === null || end <= range.start || e.start >= range.end) return e;
+  if (end > range.end) return { start: range.end, len: end - range.end };
+  return e.start < range.start ? { start: e.start, len: range.start - e.start } : null;
 }
 
 /** Sets the bits of all zones of `zoneBlocks` that a run of blocks intersects. */

@@ -13,6 +13,7 @@
 
 import { AllocListBlock, type AllocListHead, type AllocRoot } from "../../format/alloc.ts";
 import { BlockRef } from "../../format/block.ts";
+import { sameView } from "../../format/bytes.ts";
 import {
   ALLOC_LIST_MAX_BLOCKS,
   MAGIC_ALLOC_LIST,
@@ -508,8 +509,4 @@ function checkBlkno(blkno: number, deviceBlocks: number): void {
   if (blkno < META_DEV_START_BLKNO || blkno >= deviceBlocks) {
     throw new CorruptError(`metadata block ${blkno} is outside the device (${deviceBlocks})`);
   }
-}
-
-function sameView(a: AllocListHead, b: AllocListHead): boolean {
-  return a.v.buffer === b.v.buffer && a.v.byteOffset + a.o === b.v.byteOffset + b.o;
 }

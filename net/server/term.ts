@@ -17,10 +17,12 @@ import {
   CMD_FILE_LOCK,
   CMD_GET_LOG_MERGE,
   CMD_NAMES,
+  commandName,
   Greeting,
   GREETING_FLAG_FAREWELL,
   GREETING_FLAG_FILE_LOCKS,
   GREETING_FLAG_QUORUM,
+  GREETING_FLAG_TRIM,
 } from "../../format/wire.ts";
 import type { Ipv4Addr, Reactor, TimerId } from "../../fs/io/env.ts";
 import { errnoOf, FsError } from "../../fs/io/errors.ts";
@@ -75,6 +77,8 @@ interface GreetingRequest {
   readonly farewell: boolean;
   readonly quorum: boolean;
   readonly fileLocks: boolean;
+  /** The flags of our own additions that it has set; the response repeats them. */
+  readonly additions: number;
 }
 
 export class ServerTerm implements ClientEvents, SocketEvents {
@@ -230,6 +234,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
         farewell: (flags & GREETING_FLAG_FAREWELL) !== 0,
         quorum: (flags & GREETING_FLAG_QUORUM) !== 0,
         fileLocks: (flags & GREETING_FLAG_FILE_LOCKS) !== 0,
+        additions: flags & (GREETING_FLAG_FILE_LOCKS | GREETING_FLAG_TRIM),
       };
     } catch (e) {
       if (e instanceof FormatError) return e.message;
@@ -258,7 +263,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
       client.unused = g.serverTerm === 0;
       this.#clients.set(g.rid, client);
     }
-    this.#rebind(client, socket, id, g.fileLocks ? GREETING_FLAG_FILE_LOCKS : 0);
+    this.#rebind(client, socket, id, g.additions);
     this.recovery.clear(g.rid, PENDING_GREETING);
     if (firstContact) {
       if (this.recovery.hasLocksPending(g.rid) && !client.recovering) {
@@ -406,7 +411,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
       },
       (e) => {
         this.#requestDone();
-        const why = `${CMD_NAMES[cmd]} of client ${ridText(client.rid)} failed: ${reasonOf(e)}`;
+        const why = `${commandName(cmd)} of client ${ridText(client.rid)} failed: ${reasonOf(e)}`;
         const isNoWork = cmd === CMD_GET_LOG_MERGE && errnoOf(e) === ENOENT;
         const isLeftToNext = this.#stopping && errnoOf(e) === ENOLINK;
         if (!isNoWork && !isLeftToNext) this.#env.log(why);

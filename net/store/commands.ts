@@ -1,6 +1,6 @@
 /**
  * How the store answers each command of a client: one table, which lacks none of the commands that
- * net/requests.ts leaves to the store. Payloads have the sizes of that table.
+ * net/requests.ts leaves to the store, but for TRIM (discards.ts). Payloads have the sizes of that table.
  */
 
 import { EINVAL } from "../../format/errno.ts";
@@ -33,6 +33,8 @@ type Handler = (
   payload: Uint8Array,
 ) => Uint8Array | Promise<Uint8Array>;
 
+export type TableCommand = Exclude<StoreCommand, typeof wire.CMD_TRIM>;
+
 const EMPTY = new Uint8Array(0);
 
 const changeOptions = (set: boolean): Handler => async (core, _, payload) => {
@@ -40,7 +42,7 @@ const changeOptions = (set: boolean): Handler => async (core, _, payload) => {
   return EMPTY;
 };
 
-export const STORE_COMMANDS: Readonly<Record<StoreCommand, Handler>> = {
+export const STORE_COMMANDS: Readonly<Record<TableCommand, Handler>> = {
   [wire.CMD_GET_LOG_TREES]: async (core, rid) => {
     const answer = LogTrees.alloc();
     await core.run(getLogTrees(core, rid, answer));

@@ -11,6 +11,7 @@
  *   merge_end.ts        removing them when they are merged   §17.6
  *   trim.ts             freeing parts of log trees early, where space is short
  *   freeing.ts          freeing what was merged              §19
+ *   discards.ts         telling the devices what is free
  *   srch.ts             compaction of search files           §20
  *   mounted_clients.ts, reclaim.ts   mounts, and what is taken back from those that ended
  *   small_requests.ts   everything small                     §15
@@ -18,12 +19,14 @@
 
 import type { InetAddr } from "../../format/block.ts";
 import { EINVAL, EIO, ENOLINK } from "../../format/errno.ts";
+import { CMD_TRIM, NetTrim } from "../../format/wire.ts";
 import type { Device } from "../../fs/io/device.ts";
 import { asCorrupt, CorruptError, errnoOf, FsError } from "../../fs/io/errors.ts";
-import { requestRule, type StoreCommand } from "../requests.ts";
+import { requestRule } from "../requests.ts";
 import type { MountedClient, ServerStore } from "./interface.ts";
 import { StoreCore, type StoreOptions } from "./transaction.ts";
-import { STORE_COMMANDS } from "./commands.ts";
+import { STORE_COMMANDS, type TableCommand } from "./commands.ts";
+import { Discards } from "./discards.ts";
 import { freeMerged, hasMergedTrees } from "./freeing.ts";
 import { MergeStart } from "./merge_start.ts";
 import {
@@ -67,8 +70,10 @@ class Store implements ServerStore {
   /** Freeing of merged log trees is under way; `#freeAgain`: more came meanwhile. */
   #freeing = false;
   #freeAgain = false;
+  readonly #discards: Discards;
 
   constructor(private readonly core: StoreCore) {
+    this.#discards = new Discards(core);
     core.watcher = new MergeStart(core);
     core.mergeEnded = () => this.#free();
     const { dirty } = core;
@@ -111,8 +116,9 @@ class Store implements ServerStore {
     }
   }
 
-  stop(): Promise<void> {
-    return this.core.stop();
+  async stop(): Promise<void> {
+    await this.core.stop();
+    await this.#discards.idle();
   }
 
   counterNext(): number {
@@ -157,7 +163,8 @@ class Store implements ServerStore {
       throw new FsError(EINVAL, `payload of ${payload.length} bytes instead of ${rule.request}`);
     }
     try {
-      return await STORE_COMMANDS[cmd as StoreCommand](this.core, rid, payload.slice());
+      if (cmd === CMD_TRIM) return await this.#discards.serve(NetTrim.at(payload.slice()));
+      return await STORE_COMMANDS[cmd as TableCommand](this.core, rid, payload.slice());
     } catch (e) {
       throw asCorrupt(e, "the server's structures");
     }

@@ -25,6 +25,7 @@
 
 import type { AllocListHead, AllocRoot } from "../../format/alloc.ts";
 import type { BtreeRoot } from "../../format/btree.ts";
+import { sameView } from "../../format/bytes.ts";
 import { LG_SIZE, SM_SIZE, SUPER_BLKNO, ZONE_LOG_TREES } from "../../format/constants.ts";
 import { sealBlock } from "../../format/crc32c.ts";
 import { ENOLINK, ENOSPC } from "../../format/errno.ts";
@@ -35,9 +36,10 @@ import { BlockCache, BlockWriter } from "../../fs/trees/block_cache.ts";
 import { forEachItem, prev, type Tree } from "../../fs/trees/btree.ts";
 import type { Counters } from "../../fs/io/counters.ts";
 import type { Device } from "../../fs/io/device.ts";
-import type { Random } from "../../fs/io/env.ts";
+import type { Clock, Random } from "../../fs/io/env.ts";
 import { asCorrupt, assert, CorruptError, FsError, isDamage } from "../../fs/io/errors.ts";
 import { moveExtents, type Zones } from "../../fs/trees/extent_moves.ts";
+import type { BlockRange } from "../../fs/trees/free_batch.ts";
 import { extentCost } from "../../fs/trees/extent_alloc.ts";
 import {
   absorbList,
@@ -85,6 +87,8 @@ export interface StoreOptions {
   counters?: Counters;
   /** Bytes of the data device now, for resizing; without it the data device cannot grow. */
   dataDeviceSize?: () => number;
+  /** Without it nothing is discarded. */
+  discards?: { readonly clock: Pick<Clock, "now">; readonly dataQueue: DeviceQueue };
 }
 
 /**
@@ -105,6 +109,8 @@ interface Work {
   /** Run when the commit after the last step failed. */
   readonly undo: (() => void) | undefined;
   readonly resolve: () => void;
+  /** Run and waited for right after that commit has succeeded; never fails. */
+  readonly afterCommit?: () => Promise<void>;
   readonly reject: (e: unknown) => void;
 }
 
@@ -132,6 +138,8 @@ export class StoreCore {
   watcher: TransactionWatcher = { arrive() {}, opened() {} };
   /** Why nothing is merged any more; the next server tries again. */
   mergeDamage: FsError | null = null;
+  /** Free data blocks that nobody may get at present (discards.ts). */
+  dataBeingDiscarded: BlockRange | null = null;
   /** Merged log trees wait to be freed. */
   mergeEnded: () => void = () => {};
 
@@ -294,13 +302,8 @@ export class StoreCore {
     const { moveBudget, commitBudget } = this.metaPolicy;
     const one = extentCost(dst.root.height) + extentCost(src.root.height);
     const budget = Math.min(Math.max(moveBudget, one), this.#room() - commitBudget);
-    const r = moveExtents(
-      this.tree,
-      dst,
-      src,
-      total,
-      zones === undefined ? { budget } : { budget, zones },
-    );
+    const except = sameView(src, this.dirty.dataAlloc) ? this.dataBeingDiscarded : null;
+    const r = moveExtents(this.tree, dst, src, total, { budget, except, ...zones && { zones } });
     return r.why === "complete" || r.why === "empty";
   }
 
@@ -355,11 +358,21 @@ export class StoreCore {
    * (transactions-and-logs §15).
    */
   run(step: Step, undo?: () => void): Promise<void> {
-    if (this.#refusal !== null) return Promise.reject(this.#refusal);
+    return new Promise((resolve, reject) => this.#enqueue({ step, undo, resolve, reject }));
+  }
+
+  /** Commits, and then calls `use`. Until that ends no step runs: the dirty super is the stable one. */
+  whileStable<T>(use: () => T | Promise<T>): Promise<T> {
     return new Promise((resolve, reject) => {
-      this.#queue.push({ step, undo, resolve, reject });
-      this.#schedule();
+      const afterCommit = () => Promise.try(use).then(resolve, reject);
+      this.#enqueue({ step: () => true, undo: undefined, resolve() {}, afterCommit, reject });
     });
+  }
+
+  #enqueue(work: Work): void {
+    if (this.#refusal !== null) return work.reject(this.#refusal);
+    this.#queue.push(work);
+    this.#schedule();
   }
 
   /** Refuses everything from now on; resolves when no write is in flight. */
@@ -424,7 +437,8 @@ export class StoreCore {
       for (const work of unfinished.splice(0)) work.reject(error);
       return { error };
     }
-    for (const work of finished.splice(0)) work.resolve();
+    for (const work of finished) work.resolve();
+    for (const { afterCommit } of finished.splice(0)) if (afterCommit) await afterCommit();
     return null;
   }
 

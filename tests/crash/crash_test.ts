@@ -6,6 +6,8 @@
  * it crashes while it does; nothing that was acknowledged is missing; the volume mounts, works, and
  * unmounts clean.
  *
+ * Now and then fstrim runs beside the workload; what it discards becomes noise.
+ *
  * In four runs of five, requests go through queues that end them in any order.
  *
  * A sample of the points of a few runs is tried. SCOUTFS_CRASH_SEEDS is the number of runs,
@@ -16,6 +18,7 @@ import assert from "node:assert/strict";
 import { DATA_DEV_START_BLKNO, SM_SIZE } from "../../format/constants.ts";
 import { MemDevice } from "../../fs/io/memory_device.ts";
 import { makeFilesystem } from "../../fs/volume/mkfs.ts";
+import { trim } from "../../fs/ioctl/trim.ts";
 import { write } from "../../fs/ops/data.ts";
 import { create, rmdir, unlink } from "../../fs/ops/names.ts";
 import { statfs } from "../../fs/ops/statfs.ts";
@@ -35,6 +38,8 @@ const META_BYTES = 256 << 20;
 const DATA_BYTES = 2 ** 31;
 /** Data space that runs out, and by how much both devices can grow then. */
 const SCARCE_BYTES = 512 << 10, ROOM_BYTES = 4 << 20;
+
+const TRIM_EVERY = 60;
 
 /** What is mounted, and how much there is to write to. */
 interface Scenario {
@@ -97,12 +102,17 @@ async function record(seed: number, scenario: Scenario, steps: number): Promise<
   const started = [0];
   const acks: { point: number; state: number }[] = [];
   const acknowledge = (state: number) => void acks.push({ point: volume.length, state });
-  const syncs: Promise<void>[] = [];
+  const syncs: Promise<void>[] = [], trims: Promise<number>[] = [];
+  let trimming = 0;
   // Where space is to run out it does, sooner or later.
   const wanted = (i: number) => i <= steps || (scarce && work.refused === 0 && i <= 5 * steps);
   for (let i = 1; wanted(i); i++) {
     started.push(volume.length);
-    if (random.oneIn(4)) work.mount = mounted[random.below(mounts)]!;
+    const next = random.oneIn(4) ? mounted[random.below(mounts)]! : work.mount;
+    // fstrim commits at any moment, and could make the next operation durable before those that
+    // another mount has made: a sound state, but none that the model can name.
+    if (next !== work.mount && trimming > 0) await work.mount.sync();
+    work.mount = next;
     await work.step();
     if (scenario.merging === true && random.oneIn(4)) {
       cluster.mergeSoon = true;
@@ -114,7 +124,14 @@ async function record(seed: number, scenario: Scenario, steps: number): Promise<
       if (random.oneIn(2)) await done;
       else syncs.push(done);
     }
+    if (i % TRIM_EVERY === 0) {
+      const { fs } = mounted[random.below(mounts)]!,
+        all = { start: 0, length: Infinity, minLength: 0 };
+      trimming++;
+      trims.push(trim(fs, all).finally(() => trimming--));
+    }
     if (random.oneIn(40)) {
+      await Promise.all(trims);
       const at = mounted.indexOf(work.mount);
       work.release(work.mount);
       await work.mount.unmount();
@@ -123,6 +140,7 @@ async function record(seed: number, scenario: Scenario, steps: number): Promise<
     }
   }
   await Promise.all(syncs);
+  assert.ok((await Promise.all(trims)).some((bytes) => bytes > 0), "nothing was discarded");
   for (const m of mounted) {
     work.release(m);
     await m.unmount();

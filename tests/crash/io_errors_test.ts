@@ -10,6 +10,7 @@ import assert from "node:assert/strict";
 import { EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { Fault, MemDevice } from "../../fs/io/memory_device.ts";
+import { trim } from "../../fs/ioctl/trim.ts";
 import { checkVolume } from "../helpers/check_volume.ts";
 import { LocalCluster } from "../helpers/local_cluster.ts";
 import { LocalFs } from "../helpers/local_fs.ts";
@@ -64,6 +65,10 @@ async function run(
     if (merging && i % 4 === 0) {
       cluster.mergeSoon = true;
       await cluster.timers.advance(3000);
+    }
+    if (i === STEPS >> 2) {
+      const failed = await ended(cluster, trim(m.fs, { start: 0, length: Infinity, minLength: 0 }));
+      if (failed instanceof FsError) errors.push(failed);
     }
     if (i % syncEvery === 0) {
       assert.ok(!(await ended(cluster, m.sync()) instanceof FsError), "a sync");

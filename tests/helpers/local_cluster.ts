@@ -8,6 +8,7 @@ import { InetAddr } from "../../format/block.ts";
 import { SuperBlock } from "../../format/super.ts";
 import { SM_SIZE, SUPER_BLKNO } from "../../format/constants.ts";
 import { CMD_LOCK, CMD_NAMES, CMD_OPEN_INO_MAP, CMD_SYNC_LOG_TREES } from "../../format/wire.ts";
+import { DirectQueue } from "../../fs/io/device_queue.ts";
 import type { TimerId, Timers } from "../../fs/io/env.ts";
 import { assert, errnoOf, FsError } from "../../fs/io/errors.ts";
 import type { ServerLink } from "../../fs/io/link.ts";
@@ -214,6 +215,7 @@ export class LocalCluster {
   maps: OpenMaps;
   store: ServerStore;
   readonly serverQueue: ShuffledQueue | undefined;
+  readonly serverDataQueue: ShuffledQueue | undefined;
   #ticking: ReturnType<typeof setInterval> | undefined;
   readonly #links = new Map<bigint, LocalLink>();
   #nextRid = 1n;
@@ -225,7 +227,7 @@ export class LocalCluster {
     private readonly queued: boolean,
   ) {
     this.random = new SeededRandom(seed);
-    this.serverQueue = this.newQueues().metaQueue;
+    ({ metaQueue: this.serverQueue, dataQueue: this.serverDataQueue } = this.newQueues());
     this.store = this.#openStore();
     this.locks = this.#newLocks();
     this.maps = new OpenMaps(() => false);
@@ -286,6 +288,10 @@ export class LocalCluster {
       queue: this.serverQueue,
       random: this.random,
       onDamage: (e) => this.onDamage(e),
+      discards: {
+        clock: this.timers,
+        dataQueue: this.serverDataQueue ?? new DirectQueue(this.data),
+      },
       dataDeviceSize: () => this.data.size,
       sendSync: (rid) => this.#links.get(rid)?.sync(),
       mergeNow: () => {

@@ -82,7 +82,7 @@ export class LocalFs {
     this.fs.abort();
     // As its process would, it ends after its writes.
     const { metaQueue, dataQueue } = this.queues;
-    while (metaQueue?.writing.size || dataQueue?.writing.size) await null;
+    while ([metaQueue, dataQueue].some((q) => q?.writing.size || q?.discarding.size)) await null;
     await this.cluster.disconnect(this.link);
   }
 }

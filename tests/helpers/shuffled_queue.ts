@@ -11,7 +11,7 @@ import type { Device, Piece } from "../../fs/io/device.ts";
 import { allEnded, type DeviceQueue, writeAndFlush } from "../../fs/io/device_queue.ts";
 import type { Random } from "../../fs/io/env.ts";
 
-type Kind = "read" | "write" | "flush";
+type Kind = "read" | "write" | "flush" | "discard";
 
 export class ShuffledQueue implements DeviceQueue {
   readonly readsDirectly = false;
@@ -19,6 +19,7 @@ export class ShuffledQueue implements DeviceQueue {
   readonly writesDirectly = false;
   readonly reading = new Set<Piece>();
   readonly writing = new Set<Piece>();
+  readonly discarding = new Set<{ off: number; bytes: number }>();
   /** The most reads that were in flight together. */
   deepestReading = 0;
   readonly #flushes = new Set<Promise<void>>();
@@ -36,7 +37,7 @@ export class ShuffledQueue implements DeviceQueue {
   ) {}
 
   /** No request of these kinds ends until the returned function is called. */
-  stall(kinds: readonly Kind[] = ["read", "write", "flush"]): () => void {
+  stall(kinds: readonly Kind[] = ["read", "write", "flush", "discard"]): () => void {
     const { promise, resolve } = Promise.withResolvers<void>();
     for (const kind of kinds) this.#stalls.set(kind, promise);
     return resolve;
@@ -64,6 +65,19 @@ export class ShuffledQueue implements DeviceQueue {
     });
     this.#flushes.add(flush);
     return flush;
+  }
+
+  get canDiscard(): boolean {
+    return this.dev.discard !== undefined;
+  }
+
+  /** It takes effect as it ends, so it destroys whatever anybody has written there meanwhile. */
+  async discard(off: number, bytes: number): Promise<void> {
+    const range = { off, bytes };
+    this.discarding.add(range);
+    await this.#wait("discard");
+    this.discarding.delete(range);
+    this.dev.discard!(off, bytes);
   }
 
   async #read(piece: Piece): Promise<void> {

@@ -221,6 +221,10 @@ class NodeDevice implements Device {
     assert.ok(off >= 1 << 17, "vectored writes go to large blocks");
     this.inner.writev(bufs, off);
   }
+  discard(off: number, bytes: number): void {
+    this.node.gate.check();
+    this.inner.discard(off, bytes);
+  }
   flush(): void {
     this.inner.flush();
   }
@@ -348,6 +352,14 @@ export class SimNode {
           queue: this.newQueue(this.device, this.serverReactor),
           random: this.random,
           cacheBytes: 8 << 20,
+          discards: {
+            clock: this.serverReactor,
+            dataQueue: this.newQueue(
+              new NodeDevice(cluster.data, this),
+              this.serverReactor,
+              () => 20,
+            ),
+          },
           ...hooks,
           log,
         }));

@@ -6,6 +6,9 @@
  */
 
 import assert from "node:assert/strict";
+import { EOPNOTSUPP } from "../../format/errno.ts";
+import { CMD_TRIM, NetTrim } from "../../format/wire.ts";
+import { errnoOf } from "../../fs/io/errors.ts";
 import { Buffer } from "node:buffer";
 import { crc32c } from "../../format/crc32c.ts";
 import { askLeader } from "../../net/quorum/report.ts";
@@ -124,6 +127,27 @@ Deno.test("without a key nothing is sent that the reference would not accept", a
     .concat([1, 2, 3, 4, 6].map((kind) => `ignored ${kind}`));
   assert.deepEqual(expected.filter((kind) => !seen.has(kind)), []);
 });
+
+Deno.test("a TRIM that is unanswered when the reference comes to lead fails, and is not sent", () =>
+  recorded(async () => {
+    const c = new SimCluster(1, { slots: 2 }), first = c.node(1), client = c.node(null).client;
+    await c.world.until(20_000, () => client.state === "active", "mounted");
+    c.node(0);
+    await c.world.run(2_000);
+    const outcomes: unknown[] = [];
+    const ask = () =>
+      client.request(CMD_TRIM, NetTrim.alloc().bytes).then(() => 0, errnoOf).then((errno) =>
+        outcomes.push(errno)
+      );
+    void ask();
+    await c.world.run(1_000);
+    first.crash();
+    void ask();
+    await c.world.until(120_000, () => outcomes.length === 2, "the next leader");
+    void ask();
+    await c.world.run(1_000);
+    assert.deepEqual(outcomes, [0, EOPNOTSUPP, EOPNOTSUPP]);
+  }).then(() => {}));
 
 Deno.test("what a mount with a key sends is not for the reference", async () => {
   for (const slot of [1, null]) {

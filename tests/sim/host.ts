@@ -42,6 +42,10 @@ class HostDevice implements Device {
     this.#pass("write");
     this.inner.writev(bufs, off);
   }
+  discard(off: number, bytes: number): void {
+    this.#pass("discard");
+    this.inner.discard!(off, bytes);
+  }
   flush(): void {
     this.#pass("flush");
     this.inner.flush();

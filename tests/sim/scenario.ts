@@ -5,6 +5,8 @@
  */
 
 import { sleep } from "../../fs/io/env.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { trim } from "../../fs/ioctl/trim.ts";
 import { checkVolume } from "../helpers/check_volume.ts";
 import { SimCluster, slotAddr } from "../helpers/sim_cluster.ts";
 import { SeededRandom } from "../helpers/sim_reactor.ts";
@@ -25,6 +27,9 @@ export const FAULTS = [
   "failing disk",
   "unmount",
 ] as const;
+
+/** Of the pauses of a host, one in so many ends with fstrim. */
+const TRIM_ONE_IN = 60;
 
 /** Null: the newest. */
 const KERNELS = [null, null, "6.12", "5.14", "4.18"];
@@ -131,6 +136,8 @@ class Run {
   readonly running = new Set<Process | Locker>();
   /** Hosts whose agents are at work. */
   readonly recalling = new Set<SimHost>();
+  /** Hosts on which fstrim runs: they are busy, and cannot be unmounted. */
+  readonly trimming = new Set<SimHost>();
   stopping = false;
   dirs: number[] = [];
   #lives = 0;
@@ -222,6 +229,7 @@ class Run {
           return guard(p.run()).finally(() => this.running.delete(p));
         });
         seat.ended.push(guard(this.#recall(host, id, seat.processes)));
+        seat.ended.push(guard(this.#trim(seat, host)));
       }),
     );
   }
@@ -252,6 +260,24 @@ class Run {
         );
       }
       await sleep(host.node.reactor, this.random.below(this.plan.pauseMs));
+    }
+  }
+
+  /** Runs fstrim now and then, for as long as the host has processes. */
+  async #trim(seat: Seat, host: SimHost): Promise<void> {
+    const { processes } = seat, { reactor, random } = host.node;
+    while (processes.some((p) => this.running.has(p))) {
+      await sleep(reactor, random.below(this.plan.pauseMs));
+      if (!random.oneIn(TRIM_ONE_IN)) continue;
+      this.trimming.add(host);
+      const trimmed = await trim(host.fs, { start: 0, length: Infinity, minLength: 0 }).catch(
+        (e) => {
+          if (!(e instanceof FsError)) throw e;
+          return e.message;
+        },
+      );
+      this.trimming.delete(host);
+      this.note(seat.nr, `fstrim: ${trimmed}`);
     }
   }
 
@@ -342,7 +368,9 @@ class Run {
       // Fencing may still end hosts, and without a majority of its members no cluster goes on.
       for (const seat of this.seats) if (seat.host === null) this.mount(seat);
       return world.now >= quietAt && this.running.size === 0 &&
-        this.seats.every(({ host }) => host?.mounted && !this.recalling.has(host));
+        this.seats.every(({ host }) =>
+          host?.mounted && !this.recalling.has(host) && !this.trimming.has(host)
+        );
     };
     if (!await world.run(CALM_MS, calm)) return this.#stuck();
     const problems = this.history.check();

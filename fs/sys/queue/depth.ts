@@ -37,6 +37,10 @@ export function depthOf(dev: BlockDevice, share: number): Depth {
 export const placesOf = (depth: Depth, bytes: number): number =>
   Math.max(1, Math.ceil(bytes / depth.scatteredBytes));
 
+/** An image counts as able: only trying shows whether its filesystem punches holes. */
+export const takesDiscards = (dev: BlockDevice): boolean =>
+  !dev.isBlockDevice || queueSetting(dev, "discard_max_bytes") > 0;
+
 /** 0: unknown. A partition has the queue of its disk. */
 function queueSetting(dev: BlockDevice, name: string): number {
   const rdev = Deno.statSync(`/proc/self/fd/${dev.fd}`).rdev ?? 0;

@@ -15,8 +15,9 @@ import { DeviceError } from "../../io/errors.ts";
 import type { BlockDevice } from "../device.ts";
 import { POLLIN } from "../libc.ts";
 import type { SystemReactor } from "../reactor.ts";
-import { type Depth, depthOf, placesOf } from "./depth.ts";
+import { type Depth, depthOf, placesOf, takesDiscards } from "./depth.ts";
 import { answersInMicroseconds, DirectCalls } from "./direct_calls.ts";
+import { discardOnThread } from "./discards.ts";
 import { THREAD_DEPTH, transferOnThread } from "./threads.ts";
 import { KernelTransfers, MAX_BUFFERS, type TransferKind } from "./transfers.ts";
 
@@ -157,6 +158,23 @@ export class SystemQueue implements DeviceQueue {
     const began = this.#reactor.now();
     this.dev.flush();
     this.#direct.flush.returned(began, 0);
+  }
+
+  get canDiscard(): boolean {
+    return takesDiscards(this.dev);
+  }
+
+  async discard(off: number, bytes: number): Promise<void> {
+    const { dev } = this;
+    dev.checkRange("discard", bytes, off);
+    dev.gate?.beginWrite();
+    try {
+      if (await discardOnThread(this.#reactor, dev, off, bytes)) return;
+    } finally {
+      dev.gate?.endWrite();
+    }
+    const hint = dev.isBlockDevice ? "" : "; can its filesystem punch holes?";
+    throw new DeviceError(dev.name, `discard of ${bytes} bytes at offset ${off} failed${hint}`);
   }
 
   #enqueue(lane: Lane, kind: TransferKind, runs: Run[]): Promise<void> {

@@ -1,0 +1,65 @@
+/**
+ * Discards the free blocks that the server has handed out to this mount: its pool of data space and
+ * its two lists of metadata blocks. Only the mount knows which of them it has not used yet.
+ *
+ * Invariants:
+ * - A batch is chosen under a hold, from what is free both in the open transaction and in the last
+ *   commit. What the transaction frees reaches none of these trees and lists before its commit.
+ * - While a batch is in flight no hold gets data blocks (trans.ts), and no commit writes metadata or
+ *   lets the server take blocks back (commit_data.ts).
+ */
+
+import { LG_SIZE, SM_SIZE } from "../../format/constants.ts";
+import type { DeviceQueue } from "../io/device_queue.ts";
+import type { Clock } from "../io/env.ts";
+import {
+  discardBatch,
+  findFreeBatch,
+  type TrimProgress,
+  type TrimRange,
+} from "../trees/free_batch.ts";
+import type { Op } from "./op.ts";
+import type { Opened } from "./trans_space.ts";
+
+/** How long a batch holds up writers and commits, beyond one request to the device. */
+const BATCH_MS = 20;
+
+export interface PoolDiscardsEnv {
+  readonly clock: Pick<Clock, "now">;
+  readonly metaQueue: DeviceQueue;
+  readonly dataQueue: DeviceQueue;
+  readonly opened: () => Opened;
+}
+
+export class PoolDiscards {
+  #inFlight: Promise<void> | null = null;
+
+  constructor(private readonly env: PoolDiscardsEnv) {}
+
+  /** Resolves when the batch has ended, however; null when there is none. */
+  get inFlight(): Promise<void> | null {
+    return this.#inFlight;
+  }
+
+  canDiscard(isMeta: boolean): boolean {
+    return (isMeta ? this.env.metaQueue : this.env.dataQueue).canDiscard;
+  }
+
+  /** A whole operation, which begins the first batch of `range`; `done` tells of its end. */
+  begin(op: Op, isMeta: boolean, range: TrimRange): { done: Promise<TrimProgress> } {
+    const { clock, metaQueue, dataQueue, opened } = this.env;
+    if (this.#inFlight !== null) op.wait(this.#inFlight);
+    op.hold({ allocating: false, items: 0 });
+    const { lt, tree } = opened();
+    const space = isMeta
+      ? { trees: [], lists: [lt.metaAvail, lt.metaFreed] }
+      : { trees: [lt.dataAvail], lists: [] };
+    const batch = findFreeBatch(tree, space, range);
+    op.apply();
+    const [queue, blockBytes] = isMeta ? [metaQueue, LG_SIZE] : [dataQueue, SM_SIZE];
+    const done = discardBatch(batch, { queue, blockBytes, clock, forMs: BATCH_MS });
+    const ended = () => void (this.#inFlight = null);
+    this.#inFlight = done.then(ended, ended);
+    return { done };
+  }
+}

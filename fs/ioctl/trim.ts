@@ -1,0 +1,126 @@
+/**
+ * FITRIM, the ioctl of fstrim(8). Its range counts the bytes of the data device, followed by those
+ * of the metadata device. The server discards what it holds (net/store/discards.ts), then this mount
+ * its own pools (fs/engine/pool_discards.ts); the pools of other mounts are left to them.
+ */
+
+import {
+  DATA_DEV_START_BLKNO,
+  LG_SIZE,
+  META_DEV_START_BLKNO,
+  SM_SIZE,
+} from "../../format/constants.ts";
+import { EINVAL, EOPNOTSUPP } from "../../format/errno.ts";
+import { FstrimRange } from "../../format/ioctl.ts";
+import { CMD_STATFS, CMD_TRIM, NetStatfs, NetTrim } from "../../format/wire.ts";
+import { CAP_SYS_ADMIN } from "../engine/caller.ts";
+import type { Fs } from "../engine/fs.ts";
+import type { Cancel } from "../engine/op.ts";
+import { sleep } from "../io/env.ts";
+import { errnoError, errnoOf, FsError } from "../io/errors.ts";
+import type { TrimProgress, TrimRange } from "../trees/free_batch.ts";
+import {
+  argument,
+  clampU64,
+  type IoctlReply,
+  type IoctlRequest,
+  requireCapability,
+  requireWritableMount,
+  returnsStruct,
+} from "./request.ts";
+
+/** How long deletions are waited for, so that `rm` followed by `fstrim` frees the space. */
+const DELETIONS_MS = 60_000;
+
+/** In bytes. */
+export interface TrimRequest {
+  readonly start: number;
+  readonly length: number;
+  readonly minLength: number;
+}
+
+export async function fitrim(fs: Fs, rq: IoctlRequest): Promise<IoctlReply> {
+  requireCapability(fs, rq, CAP_SYS_ADMIN);
+  requireWritableMount(rq);
+  const arg = argument(rq, FstrimRange), answer = FstrimRange.alloc();
+  const [start, length, minLength] = [arg.start, arg.len, arg.minlen].map(clampU64);
+  answer.copyFrom(arg);
+  try {
+    answer.len = BigInt(await trim(fs, { start, length, minLength }, rq.cancel));
+  } catch (e) {
+    // fstrim can only say that it is not supported.
+    if (e instanceof FsError && errnoOf(e) === EOPNOTSUPP) fs.log(`fstrim: ${e.message}`);
+    throw e;
+  }
+  return returnsStruct(answer.bytes);
+}
+
+/** Returns the bytes that were discarded. */
+export async function trim(fs: Fs, asked: TrimRequest, cancel?: Cancel): Promise<number> {
+  const volume = NetStatfs.at(await fs.link.request(CMD_STATFS, new Uint8Array(0)));
+  const dataBytes = volume.totalDataBlocks * SM_SIZE, metaBytes = volume.totalMetaBlocks * LG_SIZE;
+  if (asked.length < SM_SIZE || asked.start >= dataBytes + metaBytes) throw errnoError(EINVAL);
+  const devices = [
+    {
+      isMeta: false,
+      at: 0,
+      blockBytes: SM_SIZE,
+      first: DATA_DEV_START_BLKNO,
+      blocks: volume.totalDataBlocks,
+    },
+    {
+      isMeta: true,
+      at: dataBytes,
+      blockBytes: LG_SIZE,
+      first: META_DEV_START_BLKNO,
+      blocks: volume.totalMetaBlocks,
+    },
+  ].filter(({ isMeta }) => fs.trans.discards.canDiscard(isMeta));
+  if (devices.length === 0) throw new FsError(EOPNOTSUPP, "neither device can discard");
+  await returnFreedBlocks(fs, cancel);
+  let discarded = 0;
+  for (const { isMeta, at, blockBytes, first, blocks } of devices) {
+    const range = {
+      start: Math.max(first, Math.ceil((asked.start - at) / blockBytes)),
+      end: Math.min(blocks, Math.floor((asked.start - at + asked.length) / blockBytes)),
+      minBlocks: Math.ceil(asked.minLength / blockBytes),
+    };
+    // In this order, what the server hands to this mount meanwhile is not missed.
+    for (const batch of [byServer, ofOwnPools]) {
+      for (let { start } = range; start < range.end;) {
+        if (cancel?.error) throw cancel.error;
+        const { next, discardedBlocks } = await batch(fs, isMeta, { ...range, start });
+        discarded += discardedBlocks * blockBytes;
+        start = next;
+      }
+    }
+  }
+  return discarded;
+}
+
+/** The server gets what a transaction has freed when it opens the next one. */
+async function returnFreedBlocks({ clock, orphans, trans }: Fs, cancel?: Cancel): Promise<void> {
+  // The kernel lets go of an unlinked inode after it has answered the unlink.
+  await sleep(clock, 0);
+  const drained = orphans.drainFor(DELETIONS_MS);
+  await (cancel?.unless(drained) ?? drained);
+  await trans.sync();
+  await trans.commit();
+}
+
+async function byServer(fs: Fs, isMeta: boolean, range: TrimRange): Promise<TrimProgress> {
+  const asked = Object.assign(NetTrim.alloc(), range, { isMeta });
+  const answer = NetTrim.at(await fs.link.request(CMD_TRIM, asked.bytes));
+  if (answer.isUnsupported) {
+    const device = isMeta ? "metadata" : "data";
+    throw new FsError(EOPNOTSUPP, `the leader's path to the ${device} device cannot discard`);
+  }
+  return { next: answer.start, discardedBlocks: answer.discardedBlocks };
+}
+
+async function ofOwnPools(fs: Fs, isMeta: boolean, range: TrimRange): Promise<TrimProgress> {
+  // Writers who waited for the last batch go first.
+  await sleep(fs.clock, 0);
+  const { done } = await fs.runner.run((op) => fs.trans.discards.begin(op, isMeta, range), null);
+  return await done;
+}

@@ -1,0 +1,122 @@
+/**
+ * Discarding free blocks, a batch at a time: finding the next ones in extent trees and block lists,
+ * and sending them to the device. Whoever calls this keeps the batch from being written meanwhile
+ * (net/store/discards.ts, fs/engine/pool_discards.ts).
+ */
+
+import type { AllocListHead, AllocRoot, Extent } from "../../format/alloc.ts";
+import type { DeviceQueue } from "../io/device_queue.ts";
+import type { Clock } from "../io/env.ts";
+import type { Tree } from "./btree.ts";
+import { extentFrom } from "./extent_alloc.ts";
+import { walkList } from "./meta_alloc.ts";
+
+const BATCH_EXTENTS = 256;
+/**
+ * The most that one request discards, since nothing can end it early. Longer extents are cut at
+ * multiples of this, so that no allocation unit of a thin array is split.
+ */
+const REQUEST_BYTES = 256 << 20;
+
+/** Blocks from `start` up to, but without, `end`. */
+export interface BlockRange {
+  readonly start: number;
+  readonly end: number;
+}
+
+/** Free extents of at least `minBlocks` within the range are to be discarded. */
+export interface TrimRange extends BlockRange {
+  readonly minBlocks: number;
+}
+
+export interface FreeSpace {
+  readonly trees: readonly AllocRoot[];
+  readonly lists: readonly AllocListHead[];
+}
+
+/** All that is to be discarded from `start` to `end`, in ascending order. */
+export interface FreeBatch extends BlockRange {
+  readonly extents: readonly Extent[];
+}
+
+export interface TrimProgress {
+  /** Where the next batch begins. */
+  readonly next: number;
+  readonly discardedBlocks: number;
+}
+
+/** The first free blocks of `range`, about `mostBlocks` at most. Changes nothing. */
+export function findFreeBatch(
+  t: Tree,
+  space: FreeSpace,
+  range: TrimRange,
+  mostBlocks = Infinity,
+): FreeBatch {
+  const found: Extent[] = [];
+  let end = range.end;
+  for (const root of space.trees) {
+    for (let from = range.start, count = 0; from < end; count++) {
+      const e = extentFrom(t, root, from);
+      if (e === null) break;
+      // The batch ends where this tree is not known any more.
+      if (count === BATCH_EXTENTS) end = Math.min(end, e.start);
+      found.push(e);
+      from = e.start + e.len;
+    }
+  }
+  for (const head of space.lists) {
+    walkList(t.cache, head, (_, list) => {
+      for (let i = 0; i < list.nr; i++) found.push({ start: list.entry(list.start + i), len: 1 });
+    });
+  }
+  const extents: Extent[] = [];
+  let left = mostBlocks;
+  for (const run of joined(found)) {
+    // An extent that an earlier batch has begun is judged by its whole length.
+    if (run.len < range.minBlocks) continue;
+    const start = Math.max(run.start, range.start),
+      wanted = Math.min(run.start + run.len, end) - start;
+    if (wanted <= 0) continue;
+    const len = Math.min(wanted, left);
+    extents.push({ start, len });
+    left -= len;
+    if (left === 0) return { start: range.start, end: start + len, extents };
+  }
+  return { start: range.start, end, extents };
+}
+
+/** Sorted, with neighbours made one. */
+function joined(extents: readonly Extent[]): Extent[] {
+  const runs: Extent[] = [];
+  for (const { start, len } of extents.toSorted((a, b) => a.start - b.start)) {
+    const last = runs.at(-1);
+    if (last === undefined || last.start + last.len !== start) runs.push({ start, len });
+    else runs[runs.length - 1] = { start: last.start, len: last.len + len };
+  }
+  return runs;
+}
+
+export interface DiscardTarget {
+  readonly queue: DeviceQueue;
+  readonly blockBytes: number;
+  readonly clock: Pick<Clock, "now">;
+  /** No further request begins after so long. */
+  readonly forMs: number;
+}
+
+/** Discards the batch, or its beginning. No request is in flight when it ends, however it does. */
+export async function discardBatch(batch: FreeBatch, target: DiscardTarget): Promise<TrimProgress> {
+  const { queue, blockBytes, clock, forMs } = target;
+  const step = REQUEST_BYTES / blockBytes, until = clock.now() + forMs;
+  let discardedBlocks = 0;
+  for (const { start, len } of batch.extents) {
+    for (let next = start; next < start + len;) {
+      if (discardedBlocks > 0 && clock.now() >= until) return { next, discardedBlocks };
+      const blocks = Math.min(start + len - next, step - next % step);
+      await queue.discard(next * blockBytes, blocks * blockBytes);
+      discardedBlocks += blocks;
+      next += blocks;
+    }
+  }
+  return { next: batch.end, discardedBlocks };
+}
