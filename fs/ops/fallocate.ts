@@ -33,6 +33,8 @@ import { lossByChange } from "./privileges.ts";
 
 /** fallocate(2): the size of the file does not change. */
 export const FALLOC_FL_KEEP_SIZE = 1;
+/** The mode of punch.ts: FALLOC_FL_PUNCH_HOLE, which Linux takes only with KEEP_SIZE. */
+export const PUNCH_MODE = 2 | FALLOC_FL_KEEP_SIZE;
 
 /**
  * Allocations of one hold (items-and-operations §16.3), and the item changes they cause at most.

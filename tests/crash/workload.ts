@@ -18,6 +18,7 @@ import { getattr, setattr } from "../../fs/ops/attr.ts";
 import { write } from "../../fs/ops/data.ts";
 import { FALLOC_FL_KEEP_SIZE, fallocate } from "../../fs/ops/fallocate.ts";
 import { create, link, rmdir, symlink, tmpfile, unlink } from "../../fs/ops/names.ts";
+import { punchHole } from "../../fs/ops/punch.ts";
 import { rename } from "../../fs/ops/rename.ts";
 import { truncate } from "../../fs/ops/truncate.ts";
 import { removeXattr, setXattr } from "../../fs/ops/xattr.ts";
@@ -175,6 +176,7 @@ export class Workload {
     if (dice < 55) return await this.#xattr();
     if (dice < 60) return await this.#truncate();
     if (dice < 64) return await this.#fallocate();
+    if (dice < 68) return await this.#punch();
     return await this.#write();
   }
 
@@ -336,6 +338,14 @@ export class Workload {
     } else if (!keep && offset + length > node.bytes.length) {
       this.#change(node.ino, { bytes: resized(node.bytes, offset + length) });
     }
+  }
+
+  async #punch(): Promise<void> {
+    const node = this.#pick(this.#nodes("file"));
+    if (node === undefined) return;
+    const offset = this.#place(), length = 1 + this.random.below(30_000);
+    await punchHole(this.mount.fs, { ino: node.ino, offset, length, caller });
+    this.#change(node.ino, { bytes: node.bytes.slice().fill(0, offset, offset + length) });
   }
 
   #preallocate(ino: number, mode: number, offset: number, length: number): Promise<void> {

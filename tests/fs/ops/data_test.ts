@@ -20,6 +20,7 @@ import { write, type WriteRequest } from "../../../fs/ops/data.ts";
 import { decodeExtent, FileExtents } from "../../../fs/ops/extent_items.ts";
 import { type Extent, isOffline, isOnline, removeExtents } from "../../../fs/ops/extents.ts";
 import { FALLOC_FL_KEEP_SIZE, fallocate } from "../../../fs/ops/fallocate.ts";
+import { punchHole } from "../../../fs/ops/punch.ts";
 import { create, unlink } from "../../../fs/ops/names.ts";
 import { fiemap, lseek } from "../../../fs/ops/seek.ts";
 import { SEEK_DATA, SEEK_HOLE } from "../../../format/linux.ts";
@@ -232,6 +233,11 @@ async function trial({ seed, steps, contigOnly, preallocBlocks, paranoid }: Tria
         touch(i, model.bytes.length, offset + len);
         model.resize(offset + len);
       }
+    } else if (dice < 72) {
+      const offset = place(), len = length();
+      await punchHole(m.fs, { ino, offset, length: len, caller });
+      touch(i, offset, offset + len);
+      model.bytes.fill(0, offset, offset + len);
     } else if (dice < 90) {
       const offset = place();
       const len = length();
