@@ -71,6 +71,12 @@ export const RENAME_LOCK_RANGE: LockRange = {
   end: Key.of(ZONE_LOCK, 0, TYPE_RENAME),
 };
 
+/** Covers no items; `type` is TYPE_GROUP_SIZES or TYPE_FILE_SIZE (cluster §32). */
+export function sizeLockRange(type: number, ino: number): LockRange {
+  const key = Key.of(ZONE_LOCK, ino, type);
+  return { start: key, end: key };
+}
+
 /** The range of the lock that covers the item `key`; undefined when no lock does. */
 export function lockRangeOfItem(key: Key): LockRange | undefined {
   switch (key.zone) {

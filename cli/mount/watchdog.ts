@@ -2,10 +2,11 @@
  * What makes a mount's process end, and the kernel's connection with it, however it dies.
  *
  * The kernel ends a connection when the last thread of its server is gone. But a thread that drops
- * cached pages (fs/fuse/notify.ts), or copies memory in which a caller has mapped one of our files,
- * may be waiting for a READ, and no signal ends that wait: after `kill -9` thread and connection
- * would keep each other alive, and every sync(2) of the host would hang. FUSE has no other way to do
- * these two things, so a shell beside the mount aborts the connection when a pipe from us closes.
+ * cached pages (fs/fuse/notify.ts), lowers a size (fs/fuse/size_probes.ts), or copies memory in which
+ * a caller has mapped one of our files, may be waiting for our reply, and no signal ends that wait:
+ * after `kill -9` thread and connection would keep each other alive, and every sync(2) of the host
+ * would hang. FUSE has no other way to do these things, so a shell beside the mount aborts the
+ * connection when a pipe from us closes.
  *
  * Threads share their descriptors, so that one which is stuck would keep that pipe open too: its
  * end belongs to one thread alone (lifeline_worker.ts). The shell has that pipe and the abort file,

@@ -23,6 +23,7 @@ export const RANK_ORPHAN = 3;
 export const RANK_TOTL = 4;
 export const RANK_INDX = 5;
 export const RANK_INDEX = 6;
+export const RANK_SIZE = 7;
 
 export interface Waiter {
   readonly mode: number;

@@ -1,6 +1,6 @@
 /**
  * The flock and fcntl locks of this mount, and its part in making them hold on all (cluster §32).
- * They have nothing to do with cluster locks: no operation, commit or cache waits for one.
+ * They are apart from cluster locks: no operation, commit or cache waits for one.
  *
  * Invariants:
  * - A lock is taken only where `LockedFile.allows` it, in the very call that brings the server's
@@ -40,6 +40,8 @@ export interface LockHolders {
   catchUp(): Promise<void>;
   /** False only if the process is known not to have the file open. */
   hasOpen(pid: number, ino: number): Promise<boolean>;
+  /** Has the kernel learn what other mounts may have changed under a lock; null if nothing. */
+  refresh(): Promise<unknown> | null;
 }
 
 export interface LockRequest {
@@ -71,6 +73,8 @@ class File extends LockedFile {
   wanted: Span | null = null;
   recent = true;
   sweeping = false;
+  /** The `refresh` that followed the server's last leave, until it has ended. */
+  refreshing: Promise<unknown> | null = null;
 
   constructor(readonly id: number) {
     super();
@@ -92,7 +96,11 @@ export interface FileLocksParts {
 export class FileLocks {
   readonly scope: FileLockScope;
   /** The front sets its own. */
-  holders: LockHolders = { catchUp: () => Promise.resolve(), hasOpen: () => Promise.resolve(true) };
+  holders: LockHolders = {
+    catchUp: () => Promise.resolve(),
+    hasOpen: () => Promise.resolve(true),
+    refresh: () => null,
+  };
   readonly #files = new Map<number, File>();
   /** Waiting requests of processes, by owner. */
   readonly #waits = new Map<bigint, Set<Pending>>();
@@ -116,6 +124,11 @@ export class FileLocks {
   /** Whether a file is locked here, or was a while ago. */
   knows(id: number): boolean {
     return this.#files.has(id);
+  }
+
+  /** What a caller that has just taken a lock on the file must wait for before it goes on. */
+  refreshOf(id: number): Promise<unknown> | null {
+    return this.#files.get(id)?.refreshing ?? null;
   }
 
   locksOf(id: number): readonly FileLock[] {
@@ -328,7 +341,16 @@ export class FileLocks {
     file.listed = true;
     file.alone = answer.op === wire.ALONE;
     file.claim(lock);
+    this.#refresh(file);
     this.#settle(file);
+  }
+
+  /** Only now can another mount have had the lock before: a claim shows that none has since. */
+  #refresh(file: File): void {
+    const refreshing = file.refreshing = this.holders.refresh();
+    void refreshing?.then(() => {
+      if (file.refreshing === refreshing) file.refreshing = null;
+    });
   }
 
   #tell(records: readonly FileLockRecord[]): void {

@@ -15,7 +15,7 @@ import { CommittedItems } from "../trees/committed.ts";
 import { SrchFilters } from "../trees/srch_filter.ts";
 import { type CallerFiles, noCallerFiles } from "../io/caller_files.ts";
 import { type CallerMemory, noCallerMemory } from "../io/caller_memory.ts";
-import { type Credentials, plainCredentials } from "./caller.ts";
+import { type Caller, type Credentials, plainCredentials } from "./caller.ts";
 import { Claims } from "./claims.ts";
 import { DataCache } from "./data_cache.ts";
 import { Counters } from "../io/counters.ts";
@@ -141,6 +141,8 @@ export abstract class Fs {
   onOrphanInUse: (ino: number) => void = () => {};
   /** A change of contents took set-id bits that the kernel still believes in; set by the front. */
   onSetIdLost: (ino: number) => void = () => {};
+  /** A regular file's size is changing, in apply; set by the front. */
+  onResize: (ino: number, oldSize: number, caller: Caller | null) => void = () => {};
   /** Makes the last changes of an unmount; set by the front. */
   beforeStop: () => void | Promise<void> = () => {};
   /** Messages of I/O errors that the log has. */

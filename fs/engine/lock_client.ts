@@ -15,6 +15,8 @@
 
 import {
   INODE_GROUP_SIZE,
+  TYPE_FILE_SIZE,
+  TYPE_GROUP_SIZES,
   TYPE_INODE_INDEX_DATA_SEQ,
   TYPE_INODE_INDEX_META_SEQ,
   ZONE_FS,
@@ -29,6 +31,7 @@ import { ENOLINK } from "../../format/errno.ts";
 import { Key } from "../../format/key.ts";
 import { FormatError } from "../../format/bytes.ts";
 import {
+  groupStart,
   indexLockRange,
   INDX_LOCK_RANGE,
   inodeLockRange,
@@ -36,6 +39,7 @@ import {
   ORPHAN_LOCK_RANGE,
   QUOTA_LOCK_RANGE,
   RENAME_LOCK_RANGE,
+  sizeLockRange,
   TOTL_LOCK_RANGE,
   TRANS_LOCK_SEQ,
 } from "../../format/lock_ranges.ts";
@@ -63,6 +67,7 @@ import {
   RANK_ORPHAN,
   RANK_QUOTA,
   RANK_RENAME,
+  RANK_SIZE,
   RANK_TOTL,
   readable,
   satisfies,
@@ -106,6 +111,14 @@ export interface LockHooks {
   recallNames(firstIno: number): Promise<void> | null;
 }
 
+/** What size locks ask of size_locks.ts. */
+export interface SizeHooks {
+  /** Whether the lock stands for a file that is open here. */
+  isNeeded(lock: ClusterLock): boolean;
+  /** The lock is to go, which it does when `release` is called. */
+  lose(lock: ClusterLock, release: () => void): Promise<void> | void;
+}
+
 const MAX_RECOVER_LOCKS = 22;
 /** Inode groups of which is remembered that reading is followed by writing. */
 const MAX_WRITTEN_GROUPS = 1024;
@@ -116,6 +129,8 @@ export class LockClient {
   #lastInode: ClusterLock | null = null;
   readonly #metaIndex = new Map<number, ClusterLock>();
   readonly #dataIndex = new Map<number, ClusterLock>();
+  readonly #groupSizes = new Map<number, ClusterLock>();
+  readonly #fileSizes = new Map<number, ClusterLock>();
   readonly #single = new Map<number, ClusterLock>();
   /** All locks, in no order; the hand goes round to find idle ones. */
   readonly #ring: ClusterLock[] = [];
@@ -135,6 +150,7 @@ export class LockClient {
   tick = 0;
   /** The lock of open transactions is to go: commits, and calls `release` before the next opens. */
   onLoseTransactions: (release: () => void) => Promise<void> | void = (release) => release();
+  sizeHooks: SizeHooks = { isNeeded: () => false, lose: (_, release) => release() };
 
   constructor(
     private readonly link: ServerLink,
@@ -188,6 +204,26 @@ export class LockClient {
     return this.index(TYPE_INODE_INDEX_META_SEQ, TRANS_LOCK_SEQ);
   }
 
+  /** The size lock of the inode group that contains `ino` (size_locks.ts). */
+  groupSizes(ino: number): ClusterLock {
+    return this.#size(TYPE_GROUP_SIZES, groupStart(ino));
+  }
+
+  /** The size lock of one file. */
+  fileSize(ino: number): ClusterLock {
+    return this.#size(TYPE_FILE_SIZE, ino);
+  }
+
+  #size(type: number, ino: number): ClusterLock {
+    const map = this.#sizes(type);
+    return map.get(ino) ??
+      this.#add(map, ino, new ClusterLock(RANK_SIZE, sizeLockRange(type, ino), -1));
+  }
+
+  #sizes(type: number): Map<number, ClusterLock> {
+    return type === TYPE_GROUP_SIZES ? this.#groupSizes : this.#fileSizes;
+  }
+
   /** WRITE_ONLY only. */
   orphan(): ClusterLock {
     return this.#one(ZONE_ORPHAN, RANK_ORPHAN, ORPHAN_LOCK_RANGE);
@@ -238,6 +274,7 @@ export class LockClient {
   #map(lock: ClusterLock): [Map<number, ClusterLock>, number] {
     const { start } = lock;
     if (lock.rank === RANK_INODE) return [this.#inodes, lock.firstIno / INODE_GROUP_SIZE];
+    if (lock.rank === RANK_SIZE) return [this.#sizes(start.type), start.first];
     if (lock.rank !== RANK_INDEX) return [this.#single, start.zone];
     const map = start.type === TYPE_INODE_INDEX_META_SEQ ? this.#metaIndex : this.#dataIndex;
     return [map, start.second / INODE_GROUP_SIZE];
@@ -252,6 +289,8 @@ export class LockClient {
     } else if (zone === ZONE_INODE_INDEX) {
       const map = type === TYPE_INODE_INDEX_META_SEQ ? this.#metaIndex : this.#dataIndex;
       lock = map.get(Math.floor(key.second / INODE_GROUP_SIZE));
+    } else if (zone === ZONE_LOCK && (type === TYPE_GROUP_SIZES || type === TYPE_FILE_SIZE)) {
+      lock = this.#sizes(type).get(key.first);
     } else {
       lock = this.#single.get(zone);
     }
@@ -332,6 +371,13 @@ export class LockClient {
     }
     this.#shrink();
     return taken;
+  }
+
+  /** Resolves once `lock` was had in `mode`; for locks whose revocation elsewhere is the purpose. */
+  async obtain(lock: ClusterLock, mode: number): Promise<void> {
+    const wanted = new LockSet();
+    wanted.add(lock, mode);
+    this.unpin(await this.acquireAll(wanted, false));
   }
 
   /** `lock`, or what replaced it since it was freed. */
@@ -439,6 +485,8 @@ export class LockClient {
       } else if (lock.recent) {
         lock.recent = false;
         this.#hand++;
+      } else if (lock.rank === RANK_SIZE && this.sizeHooks.isNeeded(lock)) {
+        this.#hand++;
       } else {
         this.#ask(lock, LOCK_NULL);
         return;
@@ -466,7 +514,8 @@ export class LockClient {
 
   /** An invalidation has become the first: the lock stays open for what is to be waited out. */
   #defer(lock: ClusterLock): void {
-    if (this.#stopped || isOfTransactions(lock)) return this.#advance(lock);
+    const coversNothing = isOfTransactions(lock) || lock.rank === RANK_SIZE;
+    if (this.#stopped || coversNothing) return this.#advance(lock);
     const tenure = lock.tenure.keep(this.clock, lock);
     const losesInodes = lock.firstIno >= 0 && lock.invalidations[0]!.next === LOCK_NULL;
     const names = losesInodes ? this.hooks.recallNames(lock.firstIno) : null;
@@ -548,9 +597,10 @@ export class LockClient {
     }
     if (next !== LOCK_READ) this.hooks.dropItems(lock);
     const release = () => this.#finish(lock, inv, closedAt);
-    if (next === LOCK_NULL && !this.#stopped && isOfTransactions(lock)) {
-      await this.onLoseTransactions(release);
-    } else release();
+    if (next !== LOCK_NULL || this.#stopped) release();
+    else if (isOfTransactions(lock)) await this.onLoseTransactions(release);
+    else if (lock.rank === RANK_SIZE) await this.sizeHooks.lose(lock, release);
+    else release();
   }
 
   #finish(lock: ClusterLock, inv: Invalidation, closedAt: number): void {

@@ -4,7 +4,9 @@
  */
 
 import { getattr } from "../ops/attr.ts";
-import { fallocate } from "../ops/fallocate.ts";
+import { fallocate, PUNCH_MODE } from "../ops/fallocate.ts";
+import { MAX_FILE_SIZE } from "../ops/file.ts";
+import { punchHole } from "../ops/punch.ts";
 import { checkOpen } from "../ops/retention.ts";
 import { lseek } from "../ops/seek.ts";
 import { setattrJob } from "../ops/setattr.ts";
@@ -18,7 +20,7 @@ import { writeHandler } from "./write_handler.ts";
 import { O_TRUNC } from "../../format/linux.ts";
 
 export function fileHandlers(context: ServeContext, table: HandlerTable): void {
-  const { fs, cache, times } = context;
+  const { fs, cache, sizes, times } = context;
 
   const open = (req: FuseRequest, flags: number): Answer => {
     const ino = req.ino;
@@ -40,7 +42,10 @@ export function fileHandlers(context: ServeContext, table: HandlerTable): void {
     });
     const ready = (length: number): Answer => {
       const dropped = cache.writing(ino, flags);
-      return dropped === null ? length : dropped.then(() => length);
+      // The kernel empties a file after the reply, and an alias has a size of its own.
+      const needsSize = (flags & O_TRUNC) === 0 && req.node === ino;
+      const learnt = needsSize ? sizes.learn(ino) : sizes.opened(ino);
+      return dropped || learnt ? Promise.all([dropped, learnt]).then(() => length) : length;
     };
     return opened instanceof Promise ? opened.then(ready) : ready(opened);
   };
@@ -56,29 +61,15 @@ export function fileHandlers(context: ServeContext, table: HandlerTable): void {
   table[abi.RELEASE] = (req) => {
     cache.released(req.ino, req.u32(8));
     fs.refs.release(req.ino);
+    sizes.closed(req.ino);
     return 0;
   };
 
   table[abi.READ] = readHandler(context);
   table[abi.WRITE] = writeHandler(context);
 
-  table[abi.FALLOCATE] = (req) => {
-    const done = fallocate(fs, {
-      ino: req.ino,
-      offset: req.u64(8),
-      length: req.u64(16),
-      mode: req.u32(24),
-      id: req.unique,
-      caller: req,
-    });
-    const ino = req.ino;
-    const put = (): Answer => {
-      context.notifier.invalidateAttributes(ino);
-      const dropped = cache.changed(ino);
-      return dropped === null ? 0 : dropped.then(() => 0);
-    };
-    return done instanceof Promise ? done.then(put) : put();
-  };
+  table[abi.FALLOCATE] = (req) =>
+    req.u32(24) === PUNCH_MODE ? punch(context, req) : preallocate(context, req);
   table[abi.LSEEK] = (req) => {
     const ino = req.ino, offset = req.position(8), whence = req.u32(16);
     return run(fs, req, (op) => {
@@ -86,4 +77,35 @@ export function fileHandlers(context: ServeContext, table: HandlerTable): void {
       return abi.LSEEK_OUT;
     });
   };
+}
+
+async function preallocate(context: ServeContext, req: FuseRequest): Promise<number> {
+  const { fs, cache, sizes, notifier } = context, { ino, unique: id } = req;
+  const range = { offset: req.u64(8), length: req.u64(16) };
+  const done = fallocate(fs, { ino, ...range, mode: req.u32(24), id, caller: req });
+  try {
+    await done;
+  } catch (e) {
+    // The file may have grown before space ran out, which the kernel does not expect of an error.
+    sizes.doubt(ino, 0);
+    await sizes.learn(ino);
+    throw e;
+  } finally {
+    notifier.invalidateAttributes(ino);
+  }
+  await cache.changed(ino);
+  return 0;
+}
+
+async function punch({ fs, cache, notifier }: ServeContext, req: FuseRequest): Promise<number> {
+  const { ino, unique: id } = req, offset = req.position(8), length = req.position(16);
+  const range = { from: offset, to: Math.min(offset + length, MAX_FILE_SIZE) };
+  if (range.from === range.to) return 0;
+  const change = () => punchHole(fs, { ino, offset, length, id, caller: req });
+  try {
+    await cache.withoutPages(ino, change, range);
+  } finally {
+    notifier.invalidateAttributes(ino);
+  }
+  return 0;
 }

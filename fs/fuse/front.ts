@@ -19,6 +19,7 @@ import { addHiddenTree, type HiddenDirectory } from "./hidden_tree.ts";
 import { InodesInUse, type Refresher } from "./in_use.ts";
 import { IoctlMemory } from "./ioctl_memory.ts";
 import { KernelCache } from "./kernel_cache.ts";
+import { KernelSizes } from "./kernel_sizes.ts";
 import { Listers } from "./listers.ts";
 import { LockHandlers, type LockParts } from "./lock_handlers.ts";
 import { LeaseExpiries } from "./name_leases.ts";
@@ -26,6 +27,7 @@ import { PageFills } from "./page_fills.ts";
 import type { Remounts } from "./remounts.ts";
 import type { FuseRequest } from "./request.ts";
 import type { Handler } from "./session.ts";
+import { SizeProbes } from "./size_probes.ts";
 import { WaitBudget } from "./wait_budget.ts";
 import { WaitingCallers } from "./waiting_callers.ts";
 
@@ -41,8 +43,7 @@ export interface FrontParts
   /** What `.scoutfs` has besides inodes by number. */
   readonly hiddenFiles: HiddenDirectory;
   readonly copyMemory: CopyMemory;
-  /** None for a kernel that asks for whatever it uses. */
-  readonly refresher?: Refresher;
+  readonly refresher: Refresher;
   /** So many requests wait for offline data now. */
   readonly onWaiters: (count: number) => void;
 }
@@ -55,16 +56,17 @@ export interface Front {
 }
 
 export function assembleFront(parts: FrontParts): Front {
-  const { fs, threads } = parts, context = contextOf(parts);
-  const handlers = requestHandlers(context);
-  if (parts.refresher !== undefined) new InodesInUse(context, parts.refresher).begin(handlers);
+  const { fs, threads, refresher } = parts, probes = new SizeProbes(fs, refresher);
+  const context = contextOf(parts, probes), handlers = requestHandlers(context);
+  new InodesInUse(context, refresher).begin(handlers);
   const memory = fs.callerMemory = new IoctlMemory(context, parts.copyMemory);
   handlers[abi.IOCTL] = memory.around(withoutPages(context, handlers[abi.IOCTL]!));
   const rules = new AliasRules(fs, threads);
   outlastKeptNames(context, rules, handlers);
-  const agentDir = addHiddenTree(context, handlers, parts.hiddenFiles);
+  const agentDir = addHiddenTree(context, handlers, parts.hiddenFiles, probes);
   rules.begin(handlers);
-  if (!fs.options.localLocks) new LockHandlers(context, parts).begin(handlers);
+  const locks = fs.options.localLocks ? null : new LockHandlers(context, parts);
+  locks?.begin(handlers);
   new NodeAliases(context, rules, agentDir).begin(handlers);
   handlers[abi.IOCTL] = noTerminal(handlers[abi.IOCTL]!);
   const callers = watchWaiters(parts, context.fills);
@@ -72,18 +74,22 @@ export function assembleFront(parts: FrontParts): Front {
   fs.refs.addLookup(abi.ROOT_NODE);
   // The kernel restarts a wait for a file lock where the signal's handler asks for that.
   const onInterrupt = (req: FuseRequest) =>
-    req.opcode === abi.SETLKW ? req.cancel.cancel() : callers.watch(req, true);
+    req.opcode === abi.SETLKW && !locks?.isGranted(req)
+      ? req.cancel.cancel()
+      : callers.watch(req, true);
   return { handlers, onInterrupt };
 }
 
-function contextOf(parts: FrontParts): ServeContext {
+function contextOf(parts: FrontParts, probes: SizeProbes): ServeContext {
   const { fs, kernel, notifier, remounts } = parts, { clock, refs } = fs;
   const reopenLock = (ino: number) => fs.locks.reopen(ino);
+  const cache = new KernelCache({ notifier, kernel, clock, refs, reopenLock });
   return {
     fs,
     kernel,
     notifier,
-    cache: new KernelCache({ notifier, kernel, clock, refs, reopenLock }),
+    cache,
+    sizes: new KernelSizes(fs, cache, parts.refresher, probes),
     leases: parts.leases,
     freshOffline: new LeaseExpiries(parts.leases),
     listers: new Listers(),

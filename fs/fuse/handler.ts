@@ -5,6 +5,7 @@ import type { Op } from "../engine/op.ts";
 import type { AccessTimes } from "./access_times.ts";
 import type { KernelFeatures } from "./init.ts";
 import type { KernelCache } from "./kernel_cache.ts";
+import type { KernelSizes } from "./kernel_sizes.ts";
 import type { LeaseExpiries, NameLeases } from "./name_leases.ts";
 import type { KernelNotifier, NameNotifier } from "./notify.ts";
 import type { PageFills } from "./page_fills.ts";
@@ -16,6 +17,7 @@ import type { Listers } from "./listers.ts";
 export interface ServeContext {
   readonly fs: Fs;
   readonly cache: KernelCache;
+  readonly sizes: KernelSizes;
   readonly leases: NameLeases;
   readonly freshOffline: LeaseExpiries;
   readonly listers: Listers;

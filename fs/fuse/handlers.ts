@@ -17,6 +17,7 @@ import { orphanEvictor } from "./kept_orphans.ts";
 import { KnownNames } from "./known_names.ts";
 import { listingHandlers } from "./listing_handlers.ts";
 import { nameHandlers } from "./name_handlers.ts";
+import type { FuseRequest } from "./request.ts";
 import { type Handler, NO_ANSWER } from "./session.ts";
 
 const FSYNC_FDATASYNC = 1;
@@ -50,11 +51,10 @@ export function requestHandlers(context: ServeContext): HandlerTable {
   handlers[abi.STATFS] = (req) => statfs(fs).then((s) => abi.putStatfs(req.out.view, 0, s));
   // While a device fails, commits take as long as that lasts; a killed process need not wait for
   // it.
-  const synced: Handler = (req) =>
-    Promise.race([fs.sync(req.opcode === abi.SYNCFS ? null : req.ino), req.cancel.promise]).then(
-      () => 0,
-    );
-  handlers[abi.FSYNC] = synced;
+  const until = (req: FuseRequest, done: Promise<void>) =>
+    Promise.race([done, req.cancel.promise]).then(() => 0);
+  const synced: Handler = (req) => until(req, fs.sync(req.opcode === abi.SYNCFS ? null : req.ino));
+  handlers[abi.FSYNC] = (req) => until(req, context.sizes.announce(req.ino, fs.sync(req.ino)));
   const syncedAll: Handler = (req) => context.times.flush().then(() => synced(req));
   // fsync(2) of the root stands in where sync(2) does not arrive; fdatasync(2) asks for no times.
   handlers[abi.FSYNCDIR] = (req) =>

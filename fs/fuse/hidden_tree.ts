@@ -3,6 +3,7 @@
  *
  *     .scoutfs/ino/NUMBER   the inode with that number: a file as itself, a directory as a link to it
  *     .scoutfs/agent/NUMBER the same, but a file as an alias (aliases.ts), which no waiter blocks
+ *     .scoutfs/size/NAME    a file whose size the kernel is to learn (size_probes.ts)
  *     .scoutfs/…            the files of a `HiddenDirectory`, read and written while mounted
  *
  * Agents trust this name as root: it never leads to an entry of the volume, and none can be given it.
@@ -34,6 +35,7 @@ import { type HandlerTable, run, type ServeContext } from "./handler.ts";
 import { NumberedFiles } from "./numbered_files.ts";
 import type { FuseRequest } from "./request.ts";
 import type { Answer, Handler } from "./session.ts";
+import { PROBES, type SizeProbes } from "./size_probes.ts";
 import { S_IFDIR, S_IFLNK, S_IFREG } from "../../format/linux.ts";
 
 /** A file whose content is made when it is opened. */
@@ -83,8 +85,9 @@ export function addHiddenTree(
   context: ServeContext,
   table: HandlerTable,
   files: HiddenDirectory,
+  probes: SizeProbes,
 ): number {
-  const tree = new HiddenTree(context, files);
+  const tree = new HiddenTree(context, files, probes);
   for (const [opcode, handle] of tree.handlers()) {
     const visible = table[opcode]!;
     table[opcode] = (req) => req.ino < FIRST_NODE ? visible(req) : handle(req);
@@ -112,18 +115,20 @@ class HiddenTree {
   /** Inodes by number. */
   readonly #numbers: Node;
   readonly agent: Node;
+  readonly #probed: Node;
   readonly #link = attributes(S_IFLNK | 0o777, 0);
   /** Contents by file handle. */
   readonly #opened = new Map<number, Uint8Array>();
   #handles = 0;
   readonly #numbered: NumberedFiles;
 
-  constructor(context: ServeContext, files: HiddenDirectory) {
+  constructor(context: ServeContext, files: HiddenDirectory, private readonly probes: SizeProbes) {
     this.#context = context;
     const root = this.#add("", files, FIRST_FIXED);
     // Who may come in here passes all directories' permissions.
     this.#numbers = this.#add(NUMBERS, new Map(), root.id, 0o700);
     this.agent = this.#add(AGENT, new Map(), root.id, 0o700);
+    this.#probed = this.#add(PROBES, new Map(), root.id);
     this.#numbered = new NumberedFiles(context, this.#numbers.id);
   }
 
@@ -217,6 +222,7 @@ class HiddenTree {
     if (name === ".") return this.#entry(req, id);
     if (name === "..") return this.#entry(req, parent);
     if (id === this.#numbers.id || id === this.agent.id) return this.#byNumber(req, name);
+    if (id === this.#probed.id) return this.probes.lookUp(req, name);
     const found = this.#nodes.find((node) =>
       node.parent === req.ino && node.name === name && node.id !== FIRST_FIXED
     );

@@ -1,6 +1,7 @@
 /** IOCTL, and what ioctls need done about the kernel's caches. */
 
 import { ENOTTY } from "../../format/errno.ts";
+import { IOC_MOVE_BLOCKS } from "../../format/ioctl.ts";
 import { assert, errnoError } from "../io/errors.ts";
 import type { IoctlReply, IoctlRequest, UnopenedInodes } from "../ioctl/request.ts";
 import { ioctl } from "../ioctl/table.ts";
@@ -16,9 +17,10 @@ export function ioctlHandler(context: ServeContext): Handler {
     if ((flags & abi.IOCTL_COMPAT) !== 0 || outSize > OUT_BYTES - abi.IOCTL_OUT) {
       throw errnoError(ENOTTY);
     }
+    const cmd = req.u32(12);
     const answer = ioctl(context.fs, {
       ino: req.ino,
-      cmd: req.u32(12),
+      cmd,
       arg: req.big(16),
       input: req.window(abi.IOCTL_IN, inSize).slice(),
       syncArrives: context.syncArrives,
@@ -33,6 +35,10 @@ export function ioctlHandler(context: ServeContext): Handler {
       inodes,
     });
     const put = (reply: IoctlReply) => putReply(req, outSize, reply);
+    if (cmd === IOC_MOVE_BLOCKS) {
+      // It may have made the file longer, even if it failed later.
+      return Promise.resolve(answer).finally(() => context.sizes.learn(req.ino)).then(put);
+    }
     return answer instanceof Promise ? answer.then(put) : put(answer);
   };
 }

@@ -16,6 +16,7 @@ import * as wire from "../../format/file_lock_wire.ts";
 import { O_ACCMODE, O_RDWR } from "../../format/linux.ts";
 import type { Blocker, FileLocks } from "../engine/file_locks.ts";
 import { type FileLock, overlap } from "../engine/locked_file.ts";
+import { Cancel } from "../engine/op.ts";
 import { type CallerThreads, type Purpose, settledPurpose } from "../io/caller_threads.ts";
 import { O_EXCL } from "../sys/libc.ts";
 import * as abi from "./abi.ts";
@@ -73,12 +74,12 @@ function putBlocker({ out: { view } }: FuseRequest, blocker: Blocker | null): nu
   return abi.LK_OUT;
 }
 
-const taken = (blocker: Blocker | null): number => blocker === null ? 0 : -EAGAIN;
-
 export class LockHandlers {
   readonly #locks: FileLocks;
   /** By the number of the open. */
   readonly #lockers = new Map<number, Locker>();
+  /** Requests that have their lock, and wait for the kernel to learn sizes. */
+  readonly #granted = new Set<FuseRequest>();
   #opens = 0;
 
   constructor(private readonly context: ServeContext, private readonly parts: LockParts) {
@@ -86,7 +87,13 @@ export class LockHandlers {
     this.#locks.holders = {
       catchUp: () => context.notifier.answered().then(parts.receive),
       hasOpen: (pid, ino) => parts.threads.hasOpen(pid, ino),
+      refresh: () => context.sizes.learnAll(),
     };
+  }
+
+  /** Whether a parked request has its lock already, so that a signal can no longer undo it. */
+  isGranted(req: FuseRequest): boolean {
+    return this.#granted.has(req);
   }
 
   /** Puts itself before the handlers of `table`. */
@@ -173,6 +180,7 @@ export class LockHandlers {
     if (locker === undefined) this.#lockers.set(handle, locker = { owner: null, ofProcess: false });
     const take = (unflushed: boolean): Answer => {
       const blocker = this.#request(req, question, file, { ...lock, unflushed });
+      const taken = (found: Blocker | null) => found === null ? this.#grant(req, file) : -EAGAIN;
       return blocker instanceof Promise ? blocker.then(taken) : taken(blocker);
     };
     if (file < 0 || handle < 0 || (handle & UNFLUSHED) === 0) return take(false);
@@ -180,6 +188,20 @@ export class LockHandlers {
     return this.#purposeOf(req).then((call) => {
       locker.owner = owner;
       return take(locker.ofProcess = call === "process lock" && lock.pid !== 0);
+    });
+  }
+
+  /** The lock is taken. Its holder goes on when the kernel knows the sizes of the open files. */
+  #grant(req: FuseRequest, file: number): Answer {
+    const others = this.#locks.refreshOf(file), own = this.context.sizes.learn(req.ino);
+    if (others === null && own === null) return 0;
+    this.#granted.add(req);
+    // From here on only a caller that is being killed is cancelled, and its close frees the lock.
+    req.cancel = new Cancel();
+    const killed = req.cancel.promise.catch(() => {});
+    return Promise.race([Promise.all([others, own]), killed]).then(() => {
+      this.#granted.delete(req);
+      return 0;
     });
   }
 

@@ -157,7 +157,7 @@ export function nameHandlers(context: ServeContext, known: KnownNames, table: Ha
 
 /** What OPEN would have done for a file that CREATE found there; renews the answer's entry. */
 async function finishOpen(
-  { fs, cache }: ServeContext,
+  { fs, cache, sizes }: ServeContext,
   req: FuseRequest,
   ino: number,
   flags: number,
@@ -167,7 +167,8 @@ async function finishOpen(
     if ((flags & O_TRUNC) !== 0) {
       await setattrJob(fs, ino, { size: 0 }, req, req.unique);
       await cache.changed(ino);
-    }
+      sizes.opened(ino);
+    } else await sizes.learn(ino);
     await run(fs, req, (op) => abi.putEntry(req.out.view, 0, ino, readInode(op, fs, ino).inode));
   } catch (e) {
     req.undo?.();

@@ -1,18 +1,23 @@
 /** How Linux is told what it does not ask for (in_use.ts). */
 
 import { textOfBytes } from "../../format/text.ts";
+import type { BlockingCalls } from "../sys/blocking_calls.ts";
+import { cachedSize } from "../sys/file_identity.ts";
 import { runTool } from "../sys/programs.ts";
 import type { SystemReactor } from "../sys/reactor.ts";
+import { HIDDEN_NAME } from "./hidden_tree.ts";
 import type { Refresher } from "./in_use.ts";
 import type { Notifier } from "./notify.ts";
 import type { Remounts } from "./remounts.ts";
+import { PROBES } from "./size_probes.ts";
 
-/** By a process of its own: no thread of ours may wait for our filesystem. */
+/** By a process of its own, as these lookups may wait for any directory's lock. */
 const LOOK_UP = 'for path do [ -h "$path" ]; done; :';
 
 export function systemRefresher(
   notifier: Notifier,
-  { reactor, remounts, log }: {
+  { reactor, calls, remounts, log }: {
+    calls: BlockingCalls;
     reactor: SystemReactor;
     remounts: Remounts;
     log: (line: string) => void;
@@ -20,6 +25,13 @@ export function systemRefresher(
 ): Refresher {
   return {
     growTo: (ino, size) => notifier.growTo(ino, size),
+    // By a thread, as a process would take many times as long. If we are killed while that thread
+    // waits for us, cli/mount/watchdog.ts ends the wait.
+    async sizeAt(name) {
+      const { target } = remounts;
+      if (target === undefined) return null;
+      return await cachedSize(calls, `${target}/${HIDDEN_NAME}/${PROBES}/${name}`);
+    },
     async lookUp(paths) {
       const { target } = remounts;
       if (target === undefined) return;

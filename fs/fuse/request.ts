@@ -51,6 +51,8 @@ export class FuseRequest implements Caller {
   unique = 0;
   /** The inode. */
   ino = 0;
+  /** The kernel's number for it, which differs for an alias (aliases.ts). */
+  node = 0;
   uid = 0;
   gid = 0;
   pid = 0;
@@ -89,7 +91,7 @@ export class FuseRequest implements Caller {
     this.length = v.getUint32(0, true);
     this.opcode = v.getUint32(4, true);
     this.unique = getU64(v, 8);
-    this.ino = getU64(v, 16);
+    this.ino = this.node = getU64(v, 16);
     this.uid = v.getUint32(24, true);
     this.gid = v.getUint32(28, true);
     this.pid = v.getUint32(32, true);

@@ -51,11 +51,18 @@ function putWritten(req: FuseRequest, bytes: number): number {
   return abi.WRITE_OUT;
 }
 
-function writeDirectly({ fs, cache }: ServeContext, req: FuseRequest, w: Write): Answer {
+function writeDirectly({ fs, cache, sizes }: ServeContext, req: FuseRequest, w: Write): Answer {
   const put = (bytes: number): number => putWritten(req, bytes);
   // The kernel's offset of an append is the size that it knew last.
   const range = w.append ? undefined : { from: w.offset, to: w.offset + w.data.length };
   const written = cache.withoutPages(w.ino, () => write(fs, w), range);
+  // With O_SYNC the kernel sends no FSYNC after a direct write.
+  if (w.sync) {
+    return Promise.resolve(written).then(async (bytes) => {
+      await req.cancel.unless(sizes.announce(w.ino, Promise.resolve()));
+      return put(bytes);
+    });
+  }
   return written instanceof Promise ? written.then(put) : put(written);
 }
 

@@ -360,7 +360,7 @@ function writePiece(op: Op, fs: Fs, rq: WriteRequest, progress: Progress): Piece
   const endBlkno = pos - pos % SM_SIZE > oldSize ? readEnd(op, fs, h, oldSize) : 0;
   if (mayDefer && wanted === rq.data.length && loss?.items === 0) {
     const deferred = foresee(fs, h, placement, pos, pos + wanted);
-    if (deferred !== null) return progress.done = defer(op, fs, rq, pos, deferred);
+    if (deferred !== null) return progress.done = defer(op, fs, rq, h, pos, deferred);
   }
   const hold = placement.hold(!isAnswered, loss?.items ?? 0);
   const seq = gatherUpdate(op, fs, [{ h, dataSeq: true }], hold);
@@ -382,8 +382,17 @@ function writePiece(op: Op, fs: Fs, rq: WriteRequest, progress: Progress): Piece
 }
 
 /** Applied later without a claim: whoever has one by then waits for this write before anything. */
-function defer(op: Op, fs: Fs, rq: WriteRequest, offset: number, deferred: DeferredWrite): number {
+function defer(
+  op: Op,
+  fs: Fs,
+  rq: WriteRequest,
+  h: InodeHandle,
+  offset: number,
+  deferred: DeferredWrite,
+): number {
   op.apply();
+  const oldSize = (fs.deferred.lastOf(rq.ino) ?? h.inode).size;
+  if (deferred.size !== oldSize) fs.onResize(rq.ino, oldSize, rq.caller);
   const later = { ...rq, offset, deferred, append: false, caller: ROOT_CALLER, cancel: undefined };
   fs.deferred.add(deferred, rq.data, async (data) => {
     assert(await writePieces(fs, { ...later, data }) === data.length, "a deferred write is short");

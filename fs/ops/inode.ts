@@ -49,6 +49,8 @@ export class InodeHandle {
   /** What its index items say now; -1 while `isNew`. */
   declare metaSeq: number;
   declare dataSeq: number;
+  /** What its item says now. */
+  declare size: number;
 
   private constructor(op: Op, ino: number, lock: ClusterLock, item: Item | null, inode: Inode) {
     this.op = op;
@@ -59,6 +61,7 @@ export class InodeHandle {
     this.inode = inode;
     this.metaSeq = item === null ? -1 : inode.metaSeq;
     this.dataSeq = item === null ? -1 : inode.dataSeq;
+    this.size = inode.size;
   }
 
   /** An inode over its item's value; CorruptError for fields that no inode has. */
@@ -203,6 +206,8 @@ export function writeInode(op: Op, fs: Fs, h: InodeHandle, t: number): void {
     }
     h.dataSeq = dataSeq;
   }
+  if (h.size !== inode.size && h.isReg) fs.onResize(h.ino, h.size, op.caller);
+  h.size = inode.size;
   const length = Inode.sizeOf(fs.fmtVers);
   if (h.item !== null) {
     fs.items.updateAt(op, h.lock, h.item, inode.v, inode.o, length);

@@ -1,10 +1,14 @@
-/** What the real kernel caches on one host while another changes it: the cases of coherence.py. */
+/**
+ * What the real kernel caches on one host while another changes it: the cases of coherence.py, every
+ * use of the kernel's own size (sizes.py), and random calls against a model (random_calls.py).
+ */
 
 import assert from "node:assert/strict";
 import { hostsTest, leaveClean } from "../helpers/hosts.ts";
 import { run } from "../helpers/volume.ts";
 
-const SCRIPT = new URL("coherence.py", import.meta.url).pathname;
+const here = (name: string) => new URL(name, import.meta.url).pathname;
+const SCRIPT = here("coherence.py");
 /** Its functions without parameters. */
 const CASES = [...Deno.readTextFileSync(SCRIPT).matchAll(/^def (\w+)\(\):/gm)].map((m) => m[1]);
 
@@ -16,15 +20,20 @@ for (const kernel of [null, "6.12", "5.15"]) {
       await host.mount(`quorum_slot_nr=${host.nr},orphan_scan_delay_ms=300`);
     }
     assert.ok(CASES.length > 0);
-    for (const name of CASES) {
-      await t.step(name.replaceAll("_", " "), async () => {
+    const step = (name: string, args: (dirs: string[]) => string[]) =>
+      t.step(name.replaceAll("_", " "), async () => {
         const dirs = hosts.map((host) => `${host.mnt}/${name}`);
         await Deno.mkdir(dirs[0]);
-        const ran = await run("timeout", ["90", "python3", SCRIPT, name, ...dirs]);
+        const ran = await run("timeout", ["90", "python3", "-B", ...args(dirs)]);
         assert.equal(ran.code, 0, ran.err);
       });
+    for (const name of CASES) await step(name, (dirs) => [SCRIPT, name, ...dirs]);
+    // Linux 6.12 differs from the newest in nothing that these depend on.
+    if (kernel !== "6.12") {
+      await step("every_use_of_the_size", (dirs) => [here("sizes.py"), ...dirs]);
+      await step("random_calls", (dirs) => [here("random_calls.py"), ...dirs, "500", "2", "1"]);
     }
-    for (const host of hosts) assert.doesNotMatch(await host.log(), /defect/);
+    for (const host of hosts) assert.doesNotMatch(await host.log(), /defect|become shorter/);
     await leaveClean(hosts);
   });
 }

@@ -135,6 +135,7 @@ CALLS = {
     "truncate": lambda f: checked(libc.truncate(f.name.encode(), AT)),
     "ftruncate": lambda f: checked(libc.ftruncate(f.open(W | os.O_CREAT), AT)),
     "fallocate": lambda f: checked(libc.fallocate(f.open(W | os.O_CREAT), 0, len(DATA), AT)),
+    "punch": lambda f: checked(libc.fallocate(f.open(W | os.O_CREAT), 3, 0, AT)),
     "aio read": aio,
     "aio write": lambda f: aio(f, write=True),
     "ioctl": ioctl_into_mapping,

@@ -94,6 +94,8 @@ CALLS = {
     "fallocate": lambda: os.posix_fallocate(writing(), 0, 2 * BLOCK),
     "fallocate, KEEP_SIZE": lambda: checked(
         libc.fallocate(writing(), 1, ctypes.c_long(0), ctypes.c_long(2 * BLOCK))),
+    "punch a hole": lambda: checked(
+        libc.fallocate(writing(), 3, ctypes.c_long(0), ctypes.c_long(BLOCK))),
     "chmod": lambda: os.chmod("f", 0o777),
     "chown": lambda: os.chown("f", 77, -1),
     "set times": lambda: os.utime("f", (1, 1)),

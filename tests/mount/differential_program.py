@@ -180,7 +180,7 @@ class Generator:
             (3, lambda: ("lseek", s(), at(), of([os.SEEK_DATA, os.SEEK_HOLE, 9]))),
             (4, lambda: ("ftruncate", s(), at())),
             (3, lambda: ("truncate", p(), at())),
-            (3, lambda: ("fallocate", s(), of([0, 1]), at() % (1 << 24), length())),
+            (3, lambda: ("fallocate", s(), of([0, 1, 3]), at() % (1 << 24), length())),
             (3, lambda: ("copy_range", s(), s(), at(), at(), size())),
             (2, lambda: ("sendfile", s(), s(), at(), size())),
             (2, lambda: ("splice", s(), s(), size())),

@@ -158,7 +158,10 @@ def sparse_files():
     os.posix_fallocate(fd, 0, 65536)
     assert os.fstat(fd).st_size == 4 << 20
     length, zero = ctypes.c_long(4096), ctypes.c_long(0)
-    fails(errno.EOPNOTSUPP, lambda: checked(libc.fallocate(fd, 3, zero, length)))
+    fails(errno.EOPNOTSUPP, lambda: checked(libc.fallocate(fd, 16, zero, length)))
+    checked(libc.fallocate(fd, 3, zero, ctypes.c_long(2 ** 63 - 1)))
+    fails(errno.ENXIO, os.lseek, fd, 0, os.SEEK_DATA)
+    assert (os.fstat(fd).st_size, os.fstat(fd).st_blocks) == (4 << 20, 0)
     os.close(fd)
     make("tr", b"q" * 10000)
     os.truncate("tr", 5000)

@@ -80,7 +80,8 @@ mountTest("sparse files, holes, preallocation, O_DIRECT, append, truncation", {}
     head -c 10485760 sparse | cmp - /dev/zero -n 10485760
     fallocate -l 5M pre; test $(stat -c %s:%b pre) = 5242880:0; cmp -n 5242880 pre /dev/zero
     fallocate -n -o 5M -l 1M pre; test $(stat -c %s pre) = 5242880
-    if fallocate -p -l 4096 pre 2>/dev/null; then exit 1; fi
+    if fallocate -z -l 4096 pre 2>/dev/null; then exit 1; fi
+    head -c 1M /dev/zero >dug; fallocate -d dug; test $(stat -c %s:%b dug) = 1048576:0
     head -c 3000000 /dev/urandom > ../random
     for bs in 100 4096 5000 65536 1M; do dd if=../random of=copy-$bs bs=$bs status=none; cmp ../random copy-$bs; done
     head -c 2097152 ../random > ../aligned

@@ -127,6 +127,7 @@ export class SimHost {
       fs,
       kernel: kernel.features,
       notifier: kernel,
+      refresher: kernel,
       // Short pauses, or nodes that share everything would never keep a name.
       leases: new NameLeases(fs.clock, fs.refs, kernel.names, { sharedMs: 20, recalledMs: 100 }),
       remounts: { readOnly: false, options: () => [] },

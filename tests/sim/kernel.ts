@@ -8,6 +8,8 @@
  * - During a change of size no page is written out; the change waits for those under way.
  * - Direct writes and changes of size of one file exclude each other; so do changes of a directory.
  * - Attributes of an answer count only if none were taken back since the request was made.
+ * - A file's size changes only by such attributes, by writes and short reads, and by a notification
+ *   that raises it. RWF_APPEND and asynchronous reads use it without asking.
  * - Read-ahead that fails is followed by a READ of the one page that is wanted.
  * - Before Linux 6.6 direct I/O ignores the pages, and other writes go through them. Before 6.18
  *   inodes are not pruned.
@@ -17,10 +19,14 @@ import { setU64 } from "../../format/bytes.ts";
 import { EINVAL, ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import * as abi from "../../fs/fuse/abi.ts";
+import { HIDDEN_NAME } from "../../fs/fuse/hidden_tree.ts";
+import type { Refresher } from "../../fs/fuse/in_use.ts";
 import { answerInit, type KernelFeatures, newestKernel } from "../../fs/fuse/init.ts";
 import { offerOf } from "../../fs/fuse/kernels.ts";
 import { bufferOf, FuseRequest } from "../../fs/fuse/request.ts";
 import type { KernelNotifier } from "../../fs/fuse/notify.ts";
+import { PROBES } from "../../fs/fuse/size_probes.ts";
+import { PUNCH_MODE } from "../../fs/ops/fallocate.ts";
 import type { SimReactor } from "../helpers/sim_reactor.ts";
 import { Dentries } from "./dentries.ts";
 import { Aborted, type Answer, FuseChannel } from "./fuse_channel.ts";
@@ -28,6 +34,7 @@ import { Threads } from "./threads.ts";
 
 export const PAGE = 4096;
 const O_RDWR = 2;
+const F_WRLCK = 1, F_UNLCK = 2;
 const FATTR_UID = 1 << 1;
 const FATTR_SIZE = 1 << 3;
 
@@ -121,7 +128,7 @@ function featuresOf(release: string | null): KernelFeatures {
   return features;
 }
 
-export class Kernel implements KernelNotifier {
+export class Kernel implements KernelNotifier, Refresher {
   readonly channel: FuseChannel;
   readonly names: Dentries<Node>;
   readonly features: KernelFeatures;
@@ -319,23 +326,58 @@ export class Kernel implements KernelNotifier {
   }
 
   /** write(2) of one page. */
-  async write(file: OpenFile, page: number, value: number, thread = 0): Promise<void> {
-    const { node, direct } = file;
+  write(file: OpenFile, page: number, value: number, thread = 0): Promise<void> {
+    return file.node.exclusive(() => this.#write(file, page, value, thread));
+  }
+
+  /** pwritev2(2) of one page with RWF_APPEND, of which the request tells nothing. */
+  appendAtOwnSize(file: OpenFile, value: number): Promise<void> {
+    return file.node.exclusive(() => this.#write(file, file.node.size / PAGE, value, 0));
+  }
+
+  /** A read by AIO or io_uring, or the source of copy_file_range(2). */
+  async readAsynchronously(file: OpenFile, page: number): Promise<number> {
+    return page * PAGE >= file.node.size ? 0 : await this.read(file, page);
+  }
+
+  /** fallocate(2) with FALLOC_FL_PUNCH_HOLE, of one page. */
+  async punch({ node }: OpenFile, page: number, thread = 0): Promise<void> {
+    const { args, view } = fields(32);
+    setU64(view, 8, page * PAGE);
+    setU64(view, 16, PAGE);
+    view.setUint32(24, PUNCH_MODE, true);
     await node.exclusive(async () => {
-      if (!direct) await this.#copyToPage(node, page, value);
-      else if (this.features.mapsDirectIo) await this.#drop(node, page, page + 1);
-      const args = writeArgs(
-        file.flags,
-        page * PAGE,
-        PAGE,
-        value,
-        direct ? abi.WRITE_LOCKOWNER : 0,
-      );
-      await this.channel.call(abi.WRITE, node.ino, args, (a) => {
-        check(a);
-        node.size = Math.max(node.size, (page + 1) * PAGE);
-      }, thread);
+      await this.writeOut(node);
+      await this.channel.call(abi.FALLOCATE, node.ino, args, check, thread);
     });
+  }
+
+  /** flock(2): takes the exclusive lock, or frees it. */
+  async flock(file: OpenFile, owner: number, takes: boolean): Promise<void> {
+    const { args, view } = fields(48);
+    view.setUint32(4, file.nr, true);
+    view.setUint32(8, owner, true);
+    view.setBigUint64(24, 2n ** 63n - 1n, true);
+    view.setUint32(32, takes ? F_WRLCK : F_UNLCK, true);
+    view.setUint32(40, abi.LK_FLOCK, true);
+    await this.channel.call(abi.SETLKW, file.node.ino, args, check, owner);
+  }
+
+  /** For judges: what the mount says, of which the kernel learns nothing. */
+  trueSize(node: Node): Promise<number> {
+    const sizeIn = (a: Answer) => check(a).view.getUint32(16 + 8, true);
+    return this.channel.call(abi.GETATTR, node.ino, fields(16).args, sizeIn);
+  }
+
+  async #write(file: OpenFile, page: number, value: number, thread: number): Promise<void> {
+    const { node, direct } = file;
+    if (!direct) await this.#copyToPage(node, page, value);
+    else if (this.features.mapsDirectIo) await this.#drop(node, page, page + 1);
+    const args = writeArgs(file.flags, page * PAGE, PAGE, value, direct ? abi.WRITE_LOCKOWNER : 0);
+    await this.channel.call(abi.WRITE, node.ino, args, (a) => {
+      check(a);
+      node.size = Math.max(node.size, (page + 1) * PAGE);
+    }, thread);
   }
 
   async #copyToPage(node: Node, index: number, value: number): Promise<void> {
@@ -412,7 +454,6 @@ export class Kernel implements KernelNotifier {
       this.#attributes(node, check(a), 16, asked);
       // The caller gets what was answered, whether it is kept or not.
       node.uid = a.view.getUint32(16 + 68, true);
-      node.size = a.view.getUint32(16 + 8, true);
     });
   }
 
@@ -561,6 +602,41 @@ export class Kernel implements KernelNotifier {
       if (!(e instanceof Aborted)) throw e;
     }
     await this.#anotherThread();
+  }
+
+  async growTo(ino: number, size: number): Promise<void> {
+    await this.#anotherThread();
+    const node = this.#nodes.get(ino);
+    if (node === undefined) return;
+    if (size > node.size) {
+      node.size = size;
+      this.invalidateAttributes(ino);
+    }
+    await node.until(() => !node.pages.get(Math.ceil(size / PAGE) - 1)?.locked);
+    await this.#anotherThread();
+  }
+
+  async sizeAt(name: string): Promise<number | null> {
+    await this.#anotherThread();
+    let node: Node | null = this.node(abi.ROOT_NODE);
+    try {
+      for (const part of [HIDDEN_NAME, PROBES, name]) {
+        node = await this.lookupAs(0, node.ino, part);
+        if (node === null) return null;
+        this.put(node);
+      }
+    } catch (e) {
+      if (e instanceof Aborted || e instanceof FsError) return null;
+      throw e;
+    }
+    const { size } = node;
+    await this.#anotherThread();
+    return size;
+  }
+
+  /** The simulated processes move no directories. */
+  lookUp(): Promise<void> {
+    throw new Error("a directory has moved");
   }
 
   async prune(inos: readonly number[]): Promise<void> {

@@ -71,7 +71,7 @@ export class Process {
     if (file === null || random.oneIn(12)) return await this.#open();
     const page = random.below(PAGES);
     this.#thread = file.direct && random.oneIn(4) ? DOOMED : 0;
-    switch (random.below(this.#writable ? 13 : 5)) {
+    switch (random.below(this.#writable ? 14 : 5)) {
       case 0:
       case 1:
         return await this.#read("read", page, () => this.#kernel.read(file, page, this.#thread));
@@ -100,6 +100,13 @@ export class Process {
       case 12:
         this.#env.note(this.doing = `stage ${file.node.ino}:${page}`);
         return await this.#env.archive.stage(this.#kernel, file.node, page);
+      case 13:
+        return await this.#change(
+          "punch",
+          `${file.node.ino}:${page}`,
+          0,
+          () => this.#kernel.punch(file, page, this.#thread),
+        );
     }
   }
 

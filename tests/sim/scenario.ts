@@ -16,6 +16,7 @@ import { Aborted } from "./fuse_channel.ts";
 import { History } from "./history.ts";
 import { SimHost } from "./host.ts";
 import { Process } from "./process.ts";
+import { Appender, LOG_FILES, SizeJudge } from "./sizes.ts";
 
 export const FAULTS = [
   "crash",
@@ -67,6 +68,7 @@ export interface Outcome {
   readonly calls: number;
   readonly archived: Archive["counts"];
   readonly locks: LockJudge["counts"];
+  readonly sizes: SizeJudge["counts"];
 }
 
 export interface PlanOptions {
@@ -112,7 +114,7 @@ interface Seat {
   readonly slot: number | null;
   readonly addr: number;
   host: SimHost | null;
-  processes: (Process | Locker)[];
+  processes: (Process | Locker | Appender)[];
   /** Their ends. */
   ended: Promise<void>[];
 }
@@ -129,11 +131,12 @@ class Run {
   readonly history: History;
   readonly archive = new Archive();
   readonly locks = new LockJudge();
+  readonly sizes = new SizeJudge();
   readonly timeline: string[] = [];
   readonly seats: Seat[] = [];
   readonly random: SeededRandom;
   /** Processes that have not ended, on hosts that live. */
-  readonly running = new Set<Process | Locker>();
+  readonly running = new Set<Process | Locker | Appender>();
   /** Hosts whose agents are at work. */
   readonly recalling = new Set<SimHost>();
   /** Hosts on which fstrim runs: they are busy, and cannot be unmounted. */
@@ -224,6 +227,8 @@ class Run {
             note: (line) => this.note(seat.nr, `${nr}: ${line}`),
           }));
         seat.processes.push(...this.#lockers(seat, host));
+        // Only in a third of the lives, as it makes them take much longer.
+        if (plan.seed % 3 === 0) seat.processes.push(this.#appender(seat, host));
         seat.ended = seat.processes.map((p) => {
           this.running.add(p);
           return guard(p.run()).finally(() => this.running.delete(p));
@@ -248,6 +253,18 @@ class Run {
         stopped: () => this.stopping || !host.ready,
         note: (line) => this.note(seat.nr, `locker ${nr}: ${line}`),
       }));
+  }
+
+  #appender(seat: Seat, host: SimHost): Appender {
+    return new Appender({
+      host,
+      owner: FIRST_LOCKER + this.plan.processes,
+      random: new SeededRandom(this.random.u32()),
+      judge: this.sizes,
+      pauseMs: this.plan.pauseMs,
+      stopped: () => this.stopping || !host.ready,
+      note: (line) => this.note(seat.nr, `appender: ${line}`),
+    });
   }
 
   /** The host's agent, for as long as it has processes. */
@@ -283,7 +300,7 @@ class Run {
 
   async #prepare({ kernel }: SimHost): Promise<void> {
     const a = await kernel.create(1, "a", true), b = await kernel.create(1, "b", true);
-    for (const name of LOCK_FILES) kernel.put(await kernel.create(1, name));
+    for (const name of [...LOCK_FILES, ...LOG_FILES]) kernel.put(await kernel.create(1, name));
     this.dirs = [a.ino, b.ino];
   }
 
@@ -414,5 +431,12 @@ export async function simulate(plan: Plan): Promise<Outcome> {
   }
   const calls = run.history.reads + run.history.writes;
   const { archive, locks } = run;
-  return { problems, timeline: run.story(), calls, archived: archive.counts, locks: locks.counts };
+  return {
+    problems,
+    timeline: run.story(),
+    calls,
+    archived: archive.counts,
+    locks: locks.counts,
+    sizes: run.sizes.counts,
+  };
 }

@@ -10,14 +10,15 @@ async function all(from: number, to: number, ms: number, faultEveryMs: number, p
   const seen = new Set<string>();
   for (let seed = from; seed <= to; seed++) {
     const plan = makePlan(seed, { minNodes: 3, maxNodes: 4, ms, pauseMs, faultEveryMs });
-    const { problems, timeline, archived, locks } = await simulate(plan);
+    const { problems, timeline, archived, locks, sizes } = await simulate(plan);
     assert.deepEqual(problems, [], `seed ${seed}:\n${timeline.slice(-60).join("\n")}`);
     if (timeline.some((line) => /fstrim: \d/.test(line))) seen.add("trimmed");
-    for (const [what, count] of Object.entries({ ...archived, ...locks })) {
+    for (const [what, count] of Object.entries({ ...archived, ...locks, ...sizes })) {
       if (count > 0) seen.add(what);
     }
   }
   const expected = ["aliases", "killed", "released", "staged", "trimmed"]
+    .concat("appended", "shortened", "announced")
     .concat(
       "locked",
       "refused",

@@ -7,22 +7,9 @@ import { CMD_LOCK } from "../../format/wire.ts";
 import { isHiddenNode } from "../../fs/fuse/hidden_tree.ts";
 import { sleep } from "../../fs/io/env.ts";
 import { create } from "../../fs/ops/names.ts";
-import { SimCluster } from "../helpers/sim_cluster.ts";
 import { Archive } from "./archive.ts";
-import { SimHost } from "./host.ts";
-
-async function withTwoHosts(body: (a: SimHost, b: SimHost) => Promise<void>): Promise<void> {
-  const cluster = new SimCluster(1, { slots: 1, dataBytes: 2 ** 34 }), { world } = cluster;
-  const [a, b] = [cluster.node(0), cluster.node(null, { addr: 0x0a000101 })]
-    .map((node) => new SimHost(cluster, node, () => {}, 0));
-  let done = false;
-  Promise.all([a.start(), b.start()]).then(() => body(a, b))
-    .then(() => done = true, (e) => world.failure ??= e);
-  await world.until(600_000, () => done, "the end of the test");
-}
-
-const open = async ({ kernel }: SimHost, name: string) =>
-  kernel.open(await kernel.lookup(1, name) ?? await kernel.create(1, name), true);
+import type { SimHost } from "./host.ts";
+import { open, withTwoHosts } from "./two_hosts.ts";
 
 /** Counts a host's requests for locks from now on. */
 function lockRequests({ fs: { link } }: SimHost): () => number {

@@ -1,0 +1,108 @@
+/**
+ * Size locks, by which fsync(2) has every mount that has the file open tell its kernel the size
+ * (cluster §32). They cover no items. Each file has one, and so has each group of inodes.
+ *
+ * A mount that gives up an inode lock asks for the size locks of the group and of its open files in
+ * READ. An fsync takes one of them in WRITE, and the others answer that revocation when their kernels
+ * know the size. It takes the group's, which then stays here and serves all later calls without a
+ * message. Only where it has that one in READ, because files of the group are open elsewhere, does it
+ * take the file's own.
+ *
+ * Invariants:
+ * - While a file is open here, this mount has its inode lock, or has asked for both size locks before
+ *   it gave that up. The server grants in order, so whoever changes the size later finds them taken.
+ * - Nobody waits for a size lock while holding another lock.
+ */
+
+import { INODE_GROUP_SIZE, TYPE_GROUP_SIZES } from "../../format/constants.ts";
+import { CMD_GET_ROOTS, LOCK_READ, LOCK_WRITE } from "../../format/wire.ts";
+import { FsError } from "../io/errors.ts";
+import { type ClusterLock, readable } from "./cluster_lock.ts";
+import type { Fs } from "./fs.ts";
+
+/** Calls `release` while it has the inode lock and the kernel knows the sizes of the `files`. */
+export type LearnSizes = (files: () => number[], release: () => void) => Promise<void>;
+
+/** A mount that is ending gets no locks, which its callers learn by other means. */
+function unlessEnding(e: unknown): void {
+  if (!(e instanceof FsError)) throw e;
+}
+
+export class SizeLocks {
+  /** Requests for WRITE, until a revocation that followed their grant would have arrived. */
+  readonly #requests = new Map<ClusterLock, Promise<void>>();
+  /** Of open files that had to be announced, and cannot have been resized since. */
+  readonly #announced = new Map<number, Promise<void>>();
+
+  constructor(private readonly fs: Fs, learn: LearnSizes) {
+    fs.locks.sizeHooks = {
+      isNeeded: (lock) => this.#openFiles(lock).length > 0,
+      lose: (lock, release) => learn(() => this.#openFiles(lock), release),
+    };
+  }
+
+  /** Before the inode lock of an open file is given up. */
+  watch(ino: number): void {
+    const { locks } = this.fs;
+    this.forget(ino);
+    for (const lock of [locks.groupSizes(ino), locks.fileSize(ino)]) {
+      if (!readable(lock.openMode)) locks.obtain(lock, LOCK_READ).catch(unlessEnding);
+    }
+  }
+
+  /** The next fsync of the file has to announce its size again. */
+  forget(ino: number): void {
+    this.#announced.delete(ino);
+  }
+
+  /** Resolves when `commit` has, and the other mounts that have the file open know its size. */
+  async announce(ino: number, commit: Promise<void>): Promise<void> {
+    let announced = this.#announced.get(ino);
+    if (announced === undefined) {
+      // A revocation may still be on its way. The server's reply to the commit comes behind it.
+      if (this.#isOurs(ino)) await commit;
+      if (this.#isOurs(ino)) return await commit;
+      announced = this.#take(ino);
+      const { refs, locks } = this.fs;
+      if (refs.openCount(ino) > 0 && locks.readableInode(ino)) this.#announced.set(ino, announced);
+      announced.catch(() => this.forget(ino));
+    }
+    await Promise.all([announced, commit]);
+  }
+
+  #lockOf(ino: number): ClusterLock {
+    const { locks } = this.fs, group = locks.groupSizes(ino);
+    return group.openMode === LOCK_READ ? locks.fileSize(ino) : group;
+  }
+
+  #isOurs(ino: number): boolean {
+    const lock = this.#lockOf(ino);
+    return lock.openMode === LOCK_WRITE && !this.#requests.has(lock);
+  }
+
+  /** A request that is under way does not count: it may be older than the change of size. */
+  async #take(ino: number): Promise<void> {
+    while (!this.#isOurs(ino)) {
+      const lock = this.#lockOf(ino), earlier = this.#requests.get(lock);
+      if (earlier === undefined) return await this.#request(lock);
+      await earlier;
+    }
+  }
+
+  #request(lock: ClusterLock): Promise<void> {
+    const { locks, link } = this.fs, granted = locks.obtain(lock, LOCK_WRITE);
+    // If a mount had queued behind us, the revocation arrives before the reply to any later request.
+    const settled = granted.then(() => link.request(CMD_GET_ROOTS, new Uint8Array(0)))
+      .catch(unlessEnding).then(() => void this.#requests.delete(lock));
+    this.#requests.set(lock, settled);
+    return granted;
+  }
+
+  #openFiles({ start }: ClusterLock): number[] {
+    const count = start.type === TYPE_GROUP_SIZES ? INODE_GROUP_SIZE : 1, open = [];
+    for (let ino = Math.max(start.first, 1); ino < start.first + count; ino++) {
+      if (this.fs.refs.openCount(ino) > 0) open.push(ino);
+    }
+    return open;
+  }
+}

@@ -1,0 +1,101 @@
+/**
+ * Lookups by which the kernel learns that a file has become shorter. No notification can lower its
+ * size; only the attributes in a reply do. So another thread of ours calls statx(2) on a name in
+ * `.scoutfs/size` that leads to the file, and thereby also reads the size that the kernel has then.
+ *
+ * Invariant: a name is random and leads to its file once, so it gives nobody else access.
+ */
+
+import { ENOENT } from "../../format/errno.ts";
+import { LOCK_READ } from "../../format/wire.ts";
+import type { Fs } from "../engine/fs.ts";
+import { waitAtMost } from "../io/env.ts";
+import { findInode } from "../ops/inode.ts";
+import * as abi from "./abi.ts";
+import type { FuseRequest } from "./request.ts";
+import type { Answer } from "./session.ts";
+
+/** The directory's name in `.scoutfs`. */
+export const PROBES = "size";
+/** The way there may lead through a directory that is locked by a call which waits for us. */
+const ARRIVAL_MS = 5000;
+/** That time is counted in steps, so that a host which stalls does not use it up. */
+const STEP_MS = 100;
+
+export interface SizeReader {
+  /** Looks `name` up in `.scoutfs/size`, and gives the kernel's size of what it finds, or null. */
+  sizeAt(name: string): Promise<number | null>;
+}
+
+interface Probe {
+  readonly ino: number;
+  /** Its LOOKUP has come, and is answered when `answer` settles. */
+  readonly arrived: (answer: Answer) => void;
+}
+
+export class SizeProbes {
+  readonly #probes = new Map<string, Probe>();
+  readonly #warnings = new Set<string>();
+
+  constructor(private readonly fs: Fs, private readonly kernel: SizeReader) {}
+
+  /**
+   * Resolves when the kernel has had our reply, with the size that it will report. Null if the lookup
+   * did not reach us.
+   */
+  async start(ino: number): Promise<{ size: Promise<number | null> } | null> {
+    const { random, clock } = this.fs, name = `${random.u64()}-${random.u64()}`;
+    const arrival = Promise.withResolvers<void>();
+    let answer = null as Answer | null;
+    this.#probes.set(name, {
+      ino,
+      arrived: (given) => {
+        answer = given;
+        arrival.resolve();
+      },
+    });
+    const size = this.kernel.sizeAt(name);
+    let hasEnded = false;
+    void size.then(async () => {
+      hasEnded = true;
+      this.#probes.delete(name);
+      arrival.resolve();
+      // The kernel's name would keep a removed file from being deleted. A lookup that fails drops it.
+      if (answer !== null) await this.kernel.sizeAt(name);
+    });
+    for (let waited = 0; answer === null && !hasEnded && waited < ARRIVAL_MS; waited += STEP_MS) {
+      await waitAtMost(clock, STEP_MS, arrival.promise);
+    }
+    if (answer === null) {
+      this.warn(ino, "this process cannot reach the root of its own mount");
+      return null;
+    }
+    await Promise.allSettled([answer]);
+    return { size };
+  }
+
+  /** Answers the LOOKUP of `name` in the directory. */
+  lookUp(req: FuseRequest, name: string): Answer {
+    const { fs } = this, probe = this.#probes.get(name);
+    if (probe === undefined) return -ENOENT;
+    this.#probes.delete(name);
+    const { ino } = probe;
+    const answer = fs.runner.run((op) => {
+      const found = findInode(op, fs, ino, LOCK_READ);
+      if (found === null) return -ENOENT;
+      op.apply();
+      fs.refs.addLookup(ino);
+      req.undo = () => fs.refs.forget(ino, 1);
+      return abi.putEntry(req.out.view, 0, ino, found.inode);
+    }, req);
+    probe.arrived(answer);
+    return answer;
+  }
+
+  /** Logs each reason once. */
+  warn(ino: number, why: string): void {
+    if (this.#warnings.has(why)) return;
+    this.#warnings.add(why);
+    this.fs.log(`warning: cannot tell the kernel that inode ${ino} has become shorter: ${why}`);
+  }
+}
