@@ -125,7 +125,7 @@ export async function register(
       await registerPaths(disk, rid);
       // IDLE_KEY also where it is absent: that shows now whether the disk knows the command.
       for (const stale of [IDLE_KEY, ...found[i].mounts.filter(knownDead)]) {
-        await onAnyPath(disk, (path) => path.preempt(rid, stale));
+        await removeKey(disk, rid, stale);
       }
     }
     for (const disk of disks) {
@@ -139,6 +139,18 @@ export async function register(
     await Promise.allSettled(disks.map((disk) => unregister(disk, rid)));
     throw e;
   }
+}
+
+/** Removes a stale key, if the disk has it. */
+function removeKey(disk: SharedDisk, own: bigint, stale: bigint): Promise<void> {
+  return onAnyPath(disk, async (path) => {
+    // Twice, since a mount that leaves may register the idle key between our two commands.
+    for (let tries = 0; tries < 2; tries++) {
+      if (await path.preempt(own, stale) || !(await path.readKeys()).includes(stale)) return;
+    }
+    const why = `does not let this host remove the stale key ${ridText(stale)}`;
+    throw new DeviceError(path.name, `${why}: mount on another host first`, EBUSY);
+  });
 }
 
 async function registerPaths(disk: SharedDisk, key: bigint): Promise<void> {
@@ -206,7 +218,7 @@ export async function preempt(
  */
 export async function admitHost(disk: SharedDisk, dead: readonly bigint[]): Promise<void> {
   await registerPaths(disk, IDLE_KEY);
-  for (const rid of dead) await onAnyPath(disk, (path) => path.preempt(IDLE_KEY, rid));
+  for (const rid of dead) await removeKey(disk, IDLE_KEY, rid);
 }
 
 /** Removes all keys and the reservation. */

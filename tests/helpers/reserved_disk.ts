@@ -16,6 +16,8 @@ export class ModelDisk {
   /** Commands that it rejects, and those that it answers with success without doing them. */
   readonly rejects = new Set<keyof DiskPath>();
   readonly ignores = new Set<keyof DiskPath>();
+  /** Paths whose preemptions get a conflict although they are registered, as LIO's can. */
+  readonly barred = new Set<string>();
   /** Awaited before each command: for other orders of the hosts' commands. */
   delay: () => Promise<void> = () => Promise.resolve();
 
@@ -64,7 +66,9 @@ export class ModelDisk {
         change(
           "preempt",
           own,
-          () => remove([...keys.keys()].filter((p) => keys.get(p) === victim)),
+          () =>
+            !this.barred.has(name) &&
+            remove([...keys.keys()].filter((p) => keys.get(p) === victim)),
         ),
       clear: (own) => change("clear", own, () => remove([...keys.keys()])),
     };

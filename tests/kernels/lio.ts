@@ -10,6 +10,7 @@ import type { Kernel } from "./system.ts";
 /** Four guests with two each would mostly wait for each other. */
 const ONE_PROCESSOR = ["-smp", "1"];
 const TARGET = "iqn.2026-01.invalid.scoutfs:array";
+const INITIATOR = "iqn.2026-01.invalid.scoutfs:";
 const CORE = "/sys/kernel/config/target/core/iblock_0";
 
 /** Of the array and of its hosts, each after what it needs. */
@@ -20,6 +21,10 @@ export const SCSI_MODULES = [
   ...["configfs", "target_core_mod", "target_core_iblock", "iscsi_target_mod"],
 ];
 
+/**
+ * The array never asks whether a host is there, so a frozen one keeps its sessions. QEMU would come
+ * back with new ones, which have no key even if nobody has fenced it.
+ */
 const SET_UP = `ip addr add 10.0.2.15/24 dev eth1; ip link set eth1 up
 mkdir -p /var/target/pr; mount -t configfs configfs /sys/kernel/config
 group=/sys/kernel/config/target/iscsi/${TARGET}/tpgt_1
@@ -33,8 +38,12 @@ for disk in vda vdb; do
   lun=$((lun + 1))
 done
 cd $group; mkdir np/0.0.0.0:3260
-for on in generate_node_acls cache_dynamic_acls; do echo 1 >attrib/$on; done
-for off in authentication demo_mode_write_protect; do echo 0 >attrib/$off; done
+for name in host0 host1 host2; do for path in 0 1; do for lun in 0 1; do
+  acl=acls/${INITIATOR}$name-path\${path}lun$lun
+  mkdir -p $acl/lun_$lun; ln -s $group/lun/lun_$lun $acl/lun_$lun/disk
+  echo 0 >$acl/attrib/nopin_timeout
+done; done; done
+echo 0 >attrib/authentication
 echo 1 >enable`;
 
 export class LioArray implements AsyncDisposable {
@@ -74,7 +83,7 @@ export class LioArray implements AsyncDisposable {
       return [
         "-blockdev",
         `iscsi,node-name=${id},transport=tcp,portal=127.0.0.1:${this.#port},target=${TARGET},` +
-        `lun=${lun},initiator-name=iqn.2026-01.invalid.scoutfs:host${host}-${id}`,
+        `lun=${lun},initiator-name=${INITIATOR}host${host}-${id}`,
         ...["-device", `scsi-block,drive=${id},scsi-id=${path},lun=${lun}`],
       ];
     };

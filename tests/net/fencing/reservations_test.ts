@@ -135,6 +135,18 @@ Deno.test("stale keys go: a host's own, those of dead mounts, and the idle key",
   assert.equal(a.writes, 0);
 });
 
+Deno.test("a stale key that the disk keeps is an error", async () => {
+  const { meta, a, b, keys } = san();
+  await a.mount();
+  meta.barred.add("b1").add("b2");
+  const why = /b1: does not let this host remove the stale key/;
+  await assert.rejects(b.mount({ knownDead: () => true }), why);
+  await assert.rejects(admitHost(b.disks[0], [a.rid]), why);
+  meta.barred.delete("b2");
+  await b.mount({ knownDead: () => true });
+  assert.deepEqual(keys(), [b.rid]);
+});
+
 Deno.test("a mount that is refused leaves the disks as they were", async () => {
   const cases: [RegExp, (s: ReturnType<typeof san>) => unknown, Partial<Joining>?][] = [
     [/rejects readKeys/, ({ data }) => data.rejects.add("readKeys")],
