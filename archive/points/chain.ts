@@ -6,6 +6,7 @@
  */
 
 import { DamageError } from "../base/errors.ts";
+import { unreadable } from "../base/first_readable.ts";
 import { readInodes } from "../catalog/reader.ts";
 import type { Archive } from "../state/home.ts";
 import type { Tip } from "../state/home_values.ts";
@@ -14,6 +15,7 @@ import { beginPoint, requireOwned } from "../state/ownership.ts";
 import type { Target } from "../base/target.ts";
 import { type PointHead, POINTS } from "../catalog/documents.ts";
 import type { Fence } from "./fence.ts";
+import { storeVoidMark } from "./heads.ts";
 import { InodeSet } from "../catalog/inode_set.ts";
 import { hasObject, isLost, readSegment } from "../catalog/objects.ts";
 import { BASES, comparePoints, readHead, slotsIn, voidKey } from "../catalog/shelf.ts";
@@ -77,9 +79,21 @@ export class Chain {
   async append(head: Omit<PointHead, "previous">, fence: Fence): Promise<void> {
     const previous = this.tip && { nr: this.tip.nr, id: this.tip.id };
     const nr = await beginPoint(this.archive, this.target, head.id);
-    await fence.pass(this.target, nr, () => POINTS.store(this.target, nr, { ...head, previous }));
+    await fence.pass(this.target, nr, () => this.#store(nr, { ...head, previous }));
     const { era, id, seq, serial, partial } = head;
     await this.#setTip({ nr, era, id, seq, serial, partial });
+  }
+
+  /** A head that arrives damaged has never counted. Without a mark it could be taken for a lost point. */
+  async #store(nr: number, head: PointHead): Promise<void> {
+    try {
+      await POINTS.store(this.target, nr, head);
+    } catch (e) {
+      if (e instanceof DamageError) {
+        await storeVoidMark(this.archive, this.target, nr).catch(unreadable);
+      }
+      throw e;
+    }
   }
 
   /** An interrupted attempt may have left a head behind the tip, which only a new point overrules. */

@@ -6,6 +6,7 @@
 
 import type { ArchiveEnv } from "../base/env.ts";
 import { isTargetFailure, survivable } from "../base/errors.ts";
+import type { Target } from "../base/target.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
 import { type PointHead, segmentKey } from "../catalog/documents.ts";
@@ -103,6 +104,10 @@ async function copyPoint(env: ArchiveEnv, from: Shelf, head: PointHead, to: Shel
 
 export async function markVoid(archive: Archive, { target }: Shelf, nr: number) {
   await requireOwned(archive, target.name);
+  await storeVoidMark(archive, target, nr);
+}
+
+export async function storeVoidMark(archive: Archive, target: Target, nr: number): Promise<void> {
   await storeVerified(target, voidKey(nr), encodeDocument({ time: archive.clock.now() })).catch(
     (e) => {
       if (!isTargetFailure(e, "exists")) throw e;

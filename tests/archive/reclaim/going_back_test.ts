@@ -5,6 +5,7 @@ import { copyFiles } from "../../../archive/agent/commands.ts";
 import { archiveStatus } from "../../../archive/agent/status.ts";
 import { verdictOf } from "../../../archive/agent/verdict.ts";
 import { TargetError } from "../../../archive/base/errors.ts";
+import { writePoint } from "../../../archive/points/point.ts";
 import { drain } from "../../../archive/reclaim/drain.ts";
 import { adopt } from "../../../archive/restore/adopt.ts";
 import { verify } from "../../../archive/reclaim/verify.ts";
@@ -540,4 +541,15 @@ Deno.test("keys that the archive did not make are never removed", async () => {
   for (const key of keys) y.places.a.objects.set(key, new Uint8Array(1));
   await reclaimAll(y);
   assert.deepEqual(keys.filter((key) => !y.places.a.objects.has(key)), []);
+});
+
+Deno.test("a first point that arrived damaged is not taken for a lost one", async () => {
+  const y = await Yard.begin(), { a } = y.places;
+  y.put("x", textOf("x"));
+  const step = before(/^a: store catalog\/points\/\d+$/, () => a.fault = "spoils");
+  await assert.rejects(writePoint(await y.open({ step })), /points.*does not read back/);
+  a.fault = null;
+  await y.run();
+  await y.reclaim();
+  assert.deepEqual([y.alerts, await reasons(y), await y.textsAt()], ["", [], textsOf("x")]);
 });
