@@ -10,7 +10,7 @@ import type { Piece } from "../pack/manifest.ts";
 import { type Health, healthOf } from "../reclaim/health.ts";
 import type { Archive } from "../state/home.ts";
 import { LastStored, type TargetState } from "../state/last_stored.ts";
-import { requireOwned } from "../state/ownership.ts";
+import { requireOwnedByListing } from "../state/ownership.ts";
 import { recordOf } from "../state/pack_records.ts";
 import { CHANGED, FOREVER, INCOMPLETE, TO_COPY, TO_STAGE } from "../state/queues.ts";
 import { stampForStaging } from "../state/stamp.ts";
@@ -143,7 +143,7 @@ export async function archiveStatus(archive: Archive, host?: string): Promise<Ar
   const targets = await Promise.all(
     archive.targets.entries().map(async ([name, target]) => {
       if (target instanceof ElsewhereTarget) return { name, problem: null, host: target.host };
-      const state = await requireOwned(archive, name)
+      const state = await requireOwnedByListing(archive, target)
         .then((id) => new LastStored(archive, target, id).state()).catch(survivable);
       return state instanceof FsError
         ? { name, problem: state.message }

@@ -5,7 +5,7 @@ import type { Archive } from "../state/home.ts";
 import { millisecondsOf } from "../state/inodes.ts";
 import { type Copy, type PackRecord, PackRecords, storedAt } from "../state/pack_records.ts";
 import { currentStamp, type Stamp, trustedStamp } from "../state/stamp.ts";
-import { CreationTimes } from "./creation_times.ts";
+import { EarlierInodes } from "./earlier_inodes.ts";
 import { Editions } from "./editions.ts";
 import type { Subject } from "./survey.ts";
 
@@ -16,7 +16,7 @@ export class Copies {
     /** Of the targets that this volume has labelled. */
     readonly ids: ReadonlyMap<string, string>,
     readonly editions: Editions,
-    private readonly creationTimes: CreationTimes,
+    private readonly earlierInodes: EarlierInodes,
   ) {}
 
   static async of(archive: Archive): Promise<Copies> {
@@ -29,7 +29,7 @@ export class Copies {
       new PackRecords(archive),
       ids,
       new Editions(archive.id),
-      new CreationTimes(archive),
+      new EarlierInodes(archive),
     );
   }
 
@@ -63,12 +63,11 @@ export class Copies {
   }
 
   /** Whether fsck has made the inode anew since the copy, so that the version is another one. */
-  async #isOfEarlierInode({ pieces: [piece] }: Stamp, { crtime }: InodeInfo): Promise<boolean> {
+  async #isOfEarlierInode({ pieces: [piece] }: Stamp, info: InodeInfo): Promise<boolean> {
     const copies = (await this.records.get(piece.pack))?.copies.values() ?? [];
-    if ([...copies].some((copy) => storedAt(copy) < millisecondsOf(crtime))) return true;
+    if ([...copies].some((copy) => storedAt(copy) < millisecondsOf(info.crtime))) return true;
     // The record may be lost too, or made anew, and a repaired copy is younger than its contents.
-    const { sec, nsec } = await this.creationTimes.of(piece) ?? crtime;
-    return sec !== crtime.sec || nsec !== crtime.nsec;
+    return await this.earlierInodes.hasPiece(info, piece);
   }
 
   /**

@@ -21,8 +21,9 @@ import { DamageError, SpoolError } from "../base/errors.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { endOf } from "../pack/sparse_map.ts";
 import type { Archive } from "../state/home.ts";
-import { describeOne } from "../state/inodes.ts";
-import { RELEASABLE } from "../state/queues.ts";
+import { isDamaged, unmarkingDamaged } from "../state/damage.ts";
+import { changeAll, describeOne } from "../state/inodes.ts";
+import { DAMAGED, RELEASABLE } from "../state/queues.ts";
 import { type Stamp, stampForStaging } from "../state/stamp.ts";
 import { blocksOf } from "./compare.ts";
 import { Copies } from "./copies.ts";
@@ -73,6 +74,10 @@ export async function stageFile(
   // From tape each piece is a call of its own, and `info` is older than the earlier ones.
   const current = stamp.pieces.length > 1 ? await describeOne(agent.volume, ino) : info;
   using room = await roomFor(agent, ino, bytesLacking(current, stamp), bytesNow);
+  // The damage went with the data that was released, and its mark would count again from now on.
+  if (DAMAGED.has(current) && !isDamaged(current)) {
+    await changeAll(agent.volume, [unmarkingDamaged(current)]).catch(nullFor(ENOSPC));
+  }
   if (await stageInOneCall(agent, info, stamp, fetcher)) room.bytes = 0;
   else {
     const first = indexAt(stamp, wanted), { pieces } = stamp;

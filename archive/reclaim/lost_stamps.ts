@@ -93,7 +93,9 @@ async function findAnywhere(inventory: Inventory, present: number, file: Subject
   let earlier = await findStamp(inventory, present, record, info);
   if (earlier?.dataSeq === info.dataSeq) return earlier;
   for (const identity of otherIdentities(inventory, present, file)) {
-    const state = statesOf(inventory, identity).findLast((other) => isSameState(other, record));
+    const state = statesOf(inventory, identity).findLast((other) =>
+      isSameState(other, record) && `${other.crtime}` === `${record.crtime}`
+    );
     const stamp = await findStamp(
       inventory,
       identity.era,

@@ -49,16 +49,18 @@ function reverted(record: InodeRecord, earlier: InodeRecord): InodeRecord {
  * a second time after a snapshot was put back or fsck has made an inode anew; only the times tell then.
  */
 function belongingTo(record: InodeRecord, all: readonly PackedVersion[]): PackedVersion[] {
-  const isOwn = ({ record: { version, mtime } }: PackedVersion) =>
-    version === record.version && `${mtime}` === `${record.mtime}`;
+  const hasOtherCrtime = (packed: PackedVersion) =>
+    packed.hasCrtime && `${packed.record.crtime}` !== `${record.crtime}`;
+  const isOwn = (packed: PackedVersion) =>
+    packed.record.version === record.version && `${packed.record.mtime}` === `${record.mtime}` &&
+    !hasOtherCrtime(packed);
   // A record that was itself made from a manifest has no links, and no time of its last change.
   const source = record.links.length === 0 ? all.find(isOwn) : undefined;
   const [created, changed] = [record.crtime, record.ctime].map((t) => millisecondsOf(timeOf(t)));
   return all.filter((packed) => {
     if (isOwn(packed)) return true;
     const isEarlier = versionOf(packed.record) < versionOf(record);
-    const canCompare = packed.hasCrtime && (source?.hasCrtime ?? true);
-    if (canCompare && `${packed.record.crtime}` !== `${record.crtime}`) return false;
+    if (hasOtherCrtime(packed) && source?.hasCrtime !== false) return false;
     if (source !== undefined) return isEarlier && packed.time <= source.time;
     return packed.time >= (isEarlier ? created : changed);
   });

@@ -71,6 +71,7 @@ export class PackedFiles {
   /** The packs whose manifests could not be read, and may be at another try. */
   readonly unread: KnownPack[] = [];
   readonly #loaded = new Set<KnownPack>();
+  #loadedSince: number | null = null;
 
   constructor(
     private readonly tables: Tables,
@@ -90,6 +91,7 @@ export class PackedFiles {
 
   /** Adds the manifests of the packs that no point before `since` has a record of. */
   async load(since: number): Promise<void> {
+    if (this.#loadedSince !== null && since >= this.#loadedSince) return;
     const isDue = (pack: KnownPack) =>
       pack.since >= since && pack.locations.length > 0 && !this.#loaded.has(pack);
     await inFlight(4, this.packs.all().filter(isDue), async (pack) => {
@@ -112,6 +114,7 @@ export class PackedFiles {
         this.tell({ kind: isUnrecorded ? "damage" : "note", path: null, message });
       }
     });
+    this.#loadedSince = since;
   }
 
   /** Newest first. */
@@ -121,7 +124,7 @@ export class PackedFiles {
     for (const { time, line } of this.tables.all<{ time: number; line: string }>(sql, era, ino)) {
       const entry: ManifestEntry = JSON.parse(line), paths = [entry.path, ...entry.links];
       // After a snapshot was put back, one inode number and version can mean two files.
-      const key = [entry.version, entry.size, entry.mtime.sec, entry.mtime.nsec].join();
+      const key = JSON.stringify([entry.version, entry.size, entry.mtime, entry.crtime]);
       const version = versions.get(key) ??
         { time, record: recordOf(entry), hasCrtime: entry.crtime !== undefined, paths, pieces: [] };
       version.pieces.push(entry.piece);

@@ -3,14 +3,15 @@
 import assert from "node:assert/strict";
 import { archiveStatus } from "../../../archive/agent/status.ts";
 import { verdictOf } from "../../../archive/agent/verdict.ts";
-import { rescan } from "../../../archive/agent/commands.ts";
+import { rescan, stageFiles } from "../../../archive/agent/commands.ts";
 import { verify } from "../../../archive/reclaim/verify.ts";
 import { type FileFinding, verifyOnline } from "../../../archive/reclaim/verify_online.ts";
 import { restore } from "../../../archive/restore/restore.ts";
 import { contentsOf } from "../../../archive/pack/editions.ts";
 import { Rig } from "../agent/rig.ts";
-import { BLOCK } from "../model/disk.ts";
+import { BLOCK, OFFLINE } from "../model/disk.ts";
 import { KILLED, rule } from "../model/site.ts";
+import { textOf, Yard } from "./yard.ts";
 
 /** Changes a bit on the device, and nothing in the inode. */
 function rot({ disk }: Rig, ino: number, nr = 0): void {
@@ -199,4 +200,32 @@ Deno.test("verify of a path reads the packs of that file, and no others", async 
   await verify(await rig.archive(), { dryRun: false, roots }, ({ pack }) => packs.push(pack));
   assert.deepEqual(packs, [f.stamp()!.pieces[0].pack]);
   assert.deepEqual(steps.filter((s) => /list packs\/$|segments/.test(s)), []);
+});
+
+Deno.test("a damaged file that was released by hand and staged is damaged no more", async () => {
+  const { rig, f } = await copied("small");
+  rot(rig, f.ino);
+  await online(rig);
+  const { blocks } = rig.disk.edit(f.ino);
+  for (const nr of blocks.keys()) blocks.set(nr, OFFLINE);
+  await stageFiles(await rig.archive(), [f.ino], { wait: false, dryRun: false }, () => {});
+  assert.deepEqual(await reasons(rig), []);
+});
+
+Deno.test("rot is found in files whose equal contents were repacked", async () => {
+  const y = await Yard.begin(), twins = ["twin 1", "twin 2"];
+  for (const name of twins) y.now++, y.put(name, textOf("t"));
+  const pack = await y.pack("w", "x", "y", "z");
+  y.remove("w", "x", "y", "z");
+  await y.until(({ repack }) => repack.length > 0);
+  await y.reclaim();
+  assert.notEqual(y.packOf(twins[0]), pack);
+  for (const name of twins) {
+    const node = y.edit(name), block = node.blocks.get(0)!;
+    node.dataSeq = y.disk.seq;
+    node.blocks.set(0, block.with(7, block[7] ^ 1));
+  }
+  const found: FileFinding[] = [];
+  await verifyOnline(await y.open(), [1], { repair: false, dryRun: true }, (f) => found.push(f));
+  assert.equal(results(found), "twin 1 damaged, twin 2 damaged");
 });

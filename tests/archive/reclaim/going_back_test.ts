@@ -206,11 +206,12 @@ Deno.test("a file that only a pack has does not get the contents of a later one 
 Deno.test("a lost volume gets both files that have had one inode number, and no link between them", async () => {
   const y = await Yard.begin();
   await y.pack("x");
-  const snapshot = y.disk.snapshot(), ino = y.put("theirs", "AAAA");
+  const snapshot = y.disk.snapshot(), ino = y.put("theirs", "AAAA"), { mtime } = y.disk.get(ino);
   await y.copy();
   y.disk = snapshot;
   y.now += 1000;
   assert.equal(y.put("ours", "ours"), ino);
+  y.edit("ours").mtime = mtime;
   await y.copy();
   assert.deepEqual(await y.textsAt(), { ...textsOf("x"), ours: "ours", theirs: "AAAA" });
 });
@@ -245,6 +246,7 @@ Deno.test("a snapshot is noticed although the target has lost the point after it
   for (const [key, bytes] of backup) objects.set(key, bytes);
   await y.pack("later");
   y.disk = snapshot;
+  assert.deepEqual(await reasons(y), ["target_failing"]);
   const points = y.keys("catalog/points/");
   y.put("new", "new");
   await assert.rejects(y.point(), /another copy of this volume/);

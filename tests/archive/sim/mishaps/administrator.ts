@@ -90,16 +90,19 @@ export class Administrator {
 
   async #restore(env: ArchiveEnv, request: RestoreRequest): Promise<void> {
     const { world, world: { site, versions } } = this;
-    let outdated = 0;
+    const outdated: (number | undefined)[] = [];
     site.disk.commit();
     versions.untold.clear();
     world.note(`restore ${JSON.stringify(request)}`);
     await restore(env, request, ({ kind, path, message }) => {
       world.count(`restore: ${kind}`, `${path}: ${message}`);
       if (kind === "differs") this.claims.toldDifferent(path!);
-      if (kind === "outdated") outdated++;
+      if (kind === "outdated") outdated.push(site.disk.tree().get(path!)?.ino);
     });
-    assert.ok(versions.untold.size <= outdated, "a restore has not said that contents are earlier");
+    // A user may have renamed a file before the restore told of it.
+    const untold = versions.untold.difference(new Set(outdated));
+    const renamed = outdated.filter((ino) => ino === undefined);
+    assert.ok(untold.size <= renamed.length, "a restore has not said that contents are earlier");
   }
 
   async #restoreByName(path: string, version: Version): Promise<void> {

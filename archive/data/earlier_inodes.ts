@@ -1,0 +1,43 @@
+/**
+ * Tells from a manifest that a stamp is of an earlier inode. `fsck -y` can make an inode anew, with its
+ * old stamp and with versions that count from 1 again; only its time of creation differs for certain.
+ */
+
+import { FsError } from "../../fs/io/errors.ts";
+import type { InodeInfo } from "../../fs/live/volume.ts";
+import { unreadable } from "../base/first_readable.ts";
+import { contentsOf } from "../pack/editions.ts";
+import type { ManifestEntry, Piece } from "../pack/manifest.ts";
+import type { Archive } from "../state/home.ts";
+import { PackListing, readListedManifest } from "./listing.ts";
+
+/** Keeps only the last manifest: files that are copied together mostly come from one pack. */
+export class EarlierInodes {
+  #last: { pack: string; byInode: Map<number, ManifestEntry[]> } | null = null;
+
+  constructor(private readonly archive: Archive) {}
+
+  /** False also if the manifest does not say, or cannot be read now. */
+  async hasPiece({ ino, crtime }: InodeInfo, piece: Piece): Promise<boolean> {
+    if (this.#last?.pack !== piece.pack) {
+      const entries = await this.#entriesOf(piece.pack);
+      this.#last = { pack: piece.pack, byInode: Map.groupBy(entries, (entry) => entry.ino) };
+    }
+    // Not by its place in the pack: after repacking, a stamp may name another file's equal contents.
+    const own =
+      this.#last.byInode.get(ino)?.filter((e) => contentsOf(e.piece) === contentsOf(piece)) ?? [];
+    const isEarlier = ({ crtime: other = crtime }: ManifestEntry) =>
+      other.sec !== crtime.sec || other.nsec !== crtime.nsec;
+    return own.length > 0 && own.every(isEarlier);
+  }
+
+  async #entriesOf(id: string): Promise<readonly ManifestEntry[]> {
+    const listing = new PackListing((pack) => pack);
+    for (const target of this.archive.targets.values()) {
+      await listing.list(target, id).catch(unreadable);
+    }
+    if (listing.get(id).locations.length === 0) return [];
+    const read = await readListedManifest(listing.get(id), this.archive.id).catch(unreadable);
+    return read instanceof FsError ? [] : read.manifest.entries;
+  }
+}
