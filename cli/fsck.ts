@@ -40,7 +40,7 @@ import { printLine } from "./terminal/output.ts";
 import { parseQuorumSlot, parseSize } from "./terminal/parse.ts";
 import { formatSize } from "./terminal/sizes.ts";
 import { createFile, removeFile, resolvePath, runtimePath } from "../fs/sys/paths.ts";
-import { passReservation } from "./terminal/devices.ts";
+import { passReservationsOfUnused } from "./terminal/devices.ts";
 
 const CREW_WORKER = new URL("./fsck/crew_worker.ts", import.meta.url);
 
@@ -287,12 +287,9 @@ function checkUnmounted(
   return withDevices({ ...pair, write, exclusive: true }, async (meta, data) => {
     // First: what is written from here on is seen.
     const fixed = new FixedArea(meta);
-    const passReservations = async () => {
-      for (const device of [meta, data]) await passReservation(device, { isUnused: true });
-    };
     if (undoApply !== undefined) {
       if (!mayUse(meta, o, show, "restores it")) return EXIT_FAILED;
-      await passReservations();
+      await passReservationsOfUnused(meta, data);
       interrupt.undoing();
       return undo(undoApply, meta, data, fixed, o, show);
     }
@@ -300,7 +297,7 @@ function checkUnmounted(
     if (wrong !== null) throw new FsError(EINVAL, wrong);
     const forced = o.mode === "report" ? "checks it as it is" : "recovers and repairs it";
     if (!mayUse(meta, o, show, forced)) return EXIT_FAILED;
-    if (write) await passReservations();
+    if (write) await passReservationsOfUnused(meta, data);
     return withHelp(
       meta,
       o,

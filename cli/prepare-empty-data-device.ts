@@ -53,7 +53,9 @@ export const command: CommandSpec = {
           throw new UsageError("no data device argument given");
         }
         const meta = openDevice(metaPath, { write: true, exclusive: true });
-        const data = dataPath === undefined ? null : await openToChange(dataPath);
+        const data = dataPath === undefined
+          ? null
+          : await openToChange(dataPath, { isCheck: check });
         const { superBlock, usedBlocks } = checkEmptyData(meta, new SystemRandom());
         const found = obstacles(usedBlocks, superBlock.totalDataBlocks, data);
         if (found.length > 0 && check) {

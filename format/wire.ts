@@ -33,7 +33,7 @@ export const CMD_FAREWELL = 19;
 export const CMD_NR = 20;
 /** Ours, only between peers that have shown each other GREETING_FLAG_FILE_LOCKS (cluster §32). */
 export const CMD_FILE_LOCK = 128;
-/** Ours, only to a server that has shown GREETING_FLAG_TRIM (cluster §32.5). */
+/** Ours, only to a server that has shown GREETING_FLAG_TRIM (cluster §32.6). */
 export const CMD_TRIM = 129;
 
 /** Command names by number, for messages. */
@@ -419,7 +419,7 @@ export class NetResizeDevices extends View {
 checkSize(NetResizeDevices.SIZE, 8 + 8, "NetResizeDevices");
 
 /**
- * Payload of TRIM, both ways (cluster §32.5), 40 bytes. It counts blocks of the device in question.
+ * Payload of TRIM, both ways (cluster §32.6), 40 bytes. It counts blocks of the device in question.
  *
  *      0 le64             start
  *      8 le64             end

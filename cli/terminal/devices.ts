@@ -15,15 +15,15 @@ export function refuseReadOnly(device: BlockDevice): void {
   if (device.isReadOnly()) throw new FsError(EROFS, `${device.name}: is read-only`);
 }
 
-/** Opens it exclusively and for writing. */
+/** Opens it exclusively and for writing. `isCheck`: nothing will be written, and no key is registered. */
 export async function openToChange(
   path: string,
-  least: { minBytes?: number } = {},
+  { isCheck, ...least }: { minBytes?: number; isCheck?: boolean | undefined } = {},
 ): Promise<BlockDevice> {
   const device = openDevice(path, { write: true, exclusive: true, ...least });
   try {
     refuseReadOnly(device);
-    await passReservation(device);
+    if (!isCheck) await passReservation(device);
     return device;
   } catch (e) {
     device.close();
@@ -49,18 +49,28 @@ export async function ourReservation(
   }
 }
 
-/**
- * Lets this host write to a device that it has opened exclusively, if `fence=scsi` has reserved it.
- * `isUnused`: the caller knows that no mount runs anywhere; the keys of all mounts are removed.
- */
-export async function passReservation(
-  device: BlockDevice,
-  { isUnused = false } = {},
-): Promise<void> {
+/** Lets this host write to a device that it has opened exclusively, if `fence=scsi` has reserved it. */
+export async function passReservation(device: BlockDevice): Promise<void> {
   const found = await ourReservation(device);
   if (found === null) return;
-  if (!isUnused) refuseRegistered(device.name, found.mounts);
+  refuseRegistered(device.name, found.mounts);
   await admitHost(found.disk, found.mounts);
+}
+
+/**
+ * The same for a volume whose metadata shows that no mount runs anywhere: the keys of its mounts are
+ * removed. Any other key on `data` is refused, since that disk may be another volume's by mistake.
+ */
+export async function passReservationsOfUnused(
+  meta: BlockDevice,
+  data: BlockDevice,
+): Promise<void> {
+  const [onMeta, onData] = [await ourReservation(meta), await ourReservation(data)];
+  refuseRegistered(data.name, onData?.mounts.filter((rid) => !onMeta?.mounts.includes(rid)) ?? []);
+  // The data disk first: an interruption must not leave keys that only it has.
+  for (const found of [onData, onMeta]) {
+    if (found !== null) await admitHost(found.disk, found.mounts);
+  }
 }
 
 /** Throws unless all these mounts ran on this host and are dead. */

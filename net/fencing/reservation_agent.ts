@@ -5,6 +5,7 @@ import { sleep, type Timers } from "../../fs/io/env.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { type Log, withoutRepeats } from "../log.ts";
 import type { FenceAgent, FenceRequest } from "./requests.ts";
+import { isSelfFenced } from "./reservations.ts";
 
 /** How often a mount looks whether the disks still have its key. */
 export const KEY_WATCH_MS = 1_000;
@@ -44,7 +45,8 @@ export class ReservationAgent implements FenceAgent {
       } catch (e) {
         if (!(e instanceof FsError)) throw e;
         logFailure(`fence=scsi cannot fence ${ridText(request.rid)}: ${e.message}`);
-        if (fallback === null) continue;
+        // Of two mounts that fence each other, the loser must not switch the winner off.
+        if (fallback === null || isSelfFenced(e)) continue;
         if (isWanted()) fallback.publish(request, answer);
         return;
       }

@@ -11,7 +11,7 @@
  *   mount to leave keeps its paths registered with IDLE_KEY. Mounting and fencing remove that key.
  */
 
-import { EBUSY, EIO, EOPNOTSUPP } from "../../format/errno.ts";
+import { EBUSY, EIO, ENOLINK, EOPNOTSUPP } from "../../format/errno.ts";
 import { ridText } from "../../format/mount_name.ts";
 import { DeviceError, FsError } from "../../fs/io/errors.ts";
 import {
@@ -32,7 +32,10 @@ export const isRegistering = (rid: bigint): boolean =>
 
 export const withMark = (random: bigint): bigint => random & ~MARK_MASK | MARK;
 
-/** Runs `work` on one path after the other until it succeeds; else throws the first failure. */
+/** Whether a command has failed because the mount that sent it was fenced itself. */
+export const isSelfFenced = (e: unknown): boolean => e instanceof FsError && e.errno === ENOLINK;
+
+/** Runs `work` on one path after the other until it succeeds; else throws the gravest failure. */
 export async function onAnyPath<T>(
   disk: SharedDisk,
   work: (path: DiskPath) => Promise<T>,
@@ -50,7 +53,9 @@ export async function onAnyPath<T>(
     await settledOrSilent(Promise.race([ended, succeeded.promise]));
     if (isDone) break;
   }
-  return await Promise.any(attempts).catch((e: AggregateError) => Promise.reject(e.errors[0]));
+  return await Promise.any(attempts).catch(({ errors }: AggregateError) =>
+    Promise.reject(errors.find(isSelfFenced) ?? errors[0])
+  );
 }
 
 async function settledOrSilent(work: Promise<unknown>): Promise<void> {
@@ -161,7 +166,7 @@ async function registerPaths(disk: SharedDisk, key: bigint): Promise<void> {
 async function requireReservation(path: DiskPath, own: bigint): Promise<bigint[]> {
   const keys = await path.readKeys();
   if (!keys.includes(own)) {
-    throw new DeviceError(path.name, `does not have this mount's own key ${ridText(own)}`);
+    throw new DeviceError(path.name, `does not have this mount's own key ${ridText(own)}`, ENOLINK);
   }
   if (await path.readReservation() !== WRITE_EXCLUSIVE_ALL_REGISTRANTS) {
     throw new DeviceError(path.name, "is not reserved, so hosts without a key can write to it");

@@ -1,5 +1,5 @@
 /**
- * TRIM (cluster §32.5): the server discards what it has not handed out to any mount, a batch for
+ * TRIM (cluster §32.6): the server discards what it has not handed out to any mount, a batch for
  * each request.
  *
  * Invariants:

@@ -5,7 +5,11 @@ import { newRid, Registration } from "../../../cli/mount/registration.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { SystemRandom } from "../../../fs/sys/clock.ts";
 import { pathsBelow } from "../../../fs/sys/scsi.ts";
-import { type FenceAgent, FenceRequests } from "../../../net/fencing/requests.ts";
+import {
+  type FenceAgent,
+  type FenceRequest,
+  FenceRequests,
+} from "../../../net/fencing/requests.ts";
 import { ReservationAgent } from "../../../net/fencing/reservation_agent.ts";
 import {
   admitHost,
@@ -272,4 +276,22 @@ Deno.test("only whole SCSI disks and multipath maps of them get commands", () =>
     assert.equal(paths(name), undefined);
   }
   Deno.removeSync(dir, { recursive: true });
+});
+
+Deno.test("a mount that was fenced first does not run the fence command on the winner", async () => {
+  const { a, b } = san(), commanded: bigint[] = [], log: string[] = [];
+  for (const host of [a, b]) await host.mount();
+  await a.fence(b);
+  const timers = new SimWorld(1).process(1);
+  const agent = new ReservationAgent({
+    timers,
+    preempt: () => b.fence(a),
+    fallback: { publish: ({ rid }) => commanded.push(rid), withdraw() {} },
+    log: (line) => log.push(line),
+  });
+  const request = { rid: a.rid, state: "pending" } as FenceRequest;
+  agent.publish(request, () => assert.fail("it has answered"));
+  await until(() => log.length > 0, "the failure");
+  assert.deepEqual([commanded, a.writes], [[], 4]);
+  assert.match(log[0], /own key/);
 });
