@@ -25,8 +25,10 @@ export interface ModuleMount {
 
 /** Those that are in our mount namespace. One that is just being unmounted may be left out. */
 export function moduleMounts(): ModuleMount[] {
+  // First, since reading the table of mounts takes all of Deno's permissions.
+  if (!exists(MODULE_ROOT)) return [];
   const entries = mountTable().filter(({ type }) => type === "scoutfs");
-  if (entries.length === 0 || !exists(MODULE_ROOT)) return [];
+  if (entries.length === 0) return [];
   return [...Deno.readDirSync(MODULE_ROOT)].flatMap(({ name }) => {
     const controlDir = `${MODULE_ROOT}/${name}`;
     const [fsid, rid, device, meta] = [

@@ -247,12 +247,16 @@ function checkParams(params: MkfsParams, totalData: number): void {
   if (params.slots.length === 0 && params.openSlots === undefined) {
     throw refuse("at least one quorum slot is needed");
   }
-  const problem = slotConflict(params.slots);
+  // As the reference's mkfs, whose volumes must be reproducible. The commands refuse port 65535.
+  const problem = slotConflict(params.slots, 65535);
   if (problem !== undefined) throw refuse(problem);
 }
 
 /** What is wrong with a set of quorum slots (cluster §3), undefined for one that members accept. */
-export function slotConflict(slots: readonly QuorumSlotSetting[]): string | undefined {
+export function slotConflict(
+  slots: readonly QuorumSlotSetting[],
+  maxPort = 65534,
+): string | undefined {
   const sorted = [...slots].sort((a, b) => a.nr - b.nr);
   for (const [i, a] of sorted.entries()) {
     if (!Number.isInteger(a.nr) || a.nr < 0 || a.nr >= QUORUM_MAX_SLOTS) {
@@ -261,7 +265,9 @@ export function slotConflict(slots: readonly QuorumSlotSetting[]): string | unde
     if (!isUnicast(a.addr)) {
       return `quorum slot nr ${a.nr} has no usable address`;
     }
-    if (a.port < 1 || a.port > 65534) return `quorum slot nr ${a.nr} has an invalid port ${a.port}`;
+    if (a.port < 1 || a.port > maxPort) {
+      return `quorum slot nr ${a.nr} has an invalid port ${a.port}`;
+    }
     for (const b of sorted.slice(i + 1)) {
       if (a.nr === b.nr) return `quorum slot nr ${a.nr} is given twice`;
       if (a.addr === b.addr && a.port === b.port) {

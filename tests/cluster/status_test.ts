@@ -93,7 +93,9 @@ hostsTest(
     Deno.writeTextFileSync(`${dir}/off`, "");
     await says(client, 1, /^warning: the member at \S+ is not mounted$/);
     await mount(leader);
-    await rehearse(hosts, dir);
+    // It connects from the first member's address, and a host with two mounts is not fenced on trial.
+    await client.umount();
+    await rehearse([a, b, c], dir);
     await leaveClean(hosts.toReversed());
   },
 );

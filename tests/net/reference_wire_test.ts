@@ -16,6 +16,7 @@ import { FSID, SimCluster, slotAddr } from "../helpers/sim_cluster.ts";
 import { type Sent, SimStream, SimWorld } from "../helpers/sim_reactor.ts";
 import { LockJudge } from "../sim/file_locks.ts";
 import { makePlan, simulate } from "../sim/scenario.ts";
+import { Appender } from "../sim/sizes.ts";
 
 const REFERENCE = slotAddr(0);
 const GREETING = 0, LOCK = 7, KNOWN_FLAGS = 3n;
@@ -111,6 +112,8 @@ Deno.test("without a key nothing is sent that the reference would not accept", a
     const options = { minNodes: 3, maxNodes: 4, ms: 12_000, pauseMs: 600, faultEveryMs: 3_000 };
     // Beside the reference, file locks do not exclude each other.
     LockJudge.prototype.clear = () => {};
+    // So nothing orders the appenders either. Other processes still open, write and sync shared files.
+    Appender.prototype.run = () => Promise.resolve();
     for (let seed = 1; seed <= 12; seed++) {
       assert.deepEqual((await simulate(makePlan(seed, options))).problems, [], `seed ${seed}`);
     }

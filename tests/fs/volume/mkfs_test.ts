@@ -11,6 +11,7 @@ import {
   MIN_DATA_BLOCKS,
   MIN_META_BLOCKS,
   type MkfsParams,
+  slotConflict,
 } from "../../../fs/volume/mkfs.ts";
 import { create, unlink } from "../../../fs/ops/names.ts";
 import { LocalCluster } from "../../helpers/local_cluster.ts";
@@ -174,12 +175,12 @@ Deno.test("refused parameters leave the devices untouched", () => {
     { slots: [{ ...slot, addr: 0xffff_ffff }] },
     { slots: [{ ...slot, port: 0 }] },
     // No member would mount with these.
-    { slots: [{ ...slot, port: 65535 }] },
     { slots: [{ ...slot, addr: 0xe000_0001 }] },
     { slots: [slot, { nr: 1, addr: 0x0000_0001, port: 7 }] },
     { dataAllocZoneBlocks: 1048575 },
     { dataAllocZoneBlocks: 1048576 }, // more than the 64 MiB device has
   ];
+  assert.match(slotConflict([{ ...slot, port: 65535 }])!, /invalid port/);
   for (const change of wrong) {
     const meta = new MemDevice(EXAMPLE.metaBytes), data = new MemDevice(EXAMPLE.dataBytes);
     assert.throws(() => makeFilesystem(meta, data, { ...EXAMPLE, ...change }), FsError);
