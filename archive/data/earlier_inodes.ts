@@ -3,8 +3,9 @@
  * old stamp and with versions that count from 1 again; only its time of creation differs for certain.
  */
 
-import { FsError } from "../../fs/io/errors.ts";
+import type { FsError } from "../../fs/io/errors.ts";
 import type { InodeInfo } from "../../fs/live/volume.ts";
+import { isObstacle } from "../base/errors.ts";
 import { unreadable } from "../base/first_readable.ts";
 import { contentsOf } from "../pack/editions.ts";
 import type { ManifestEntry, Piece } from "../pack/manifest.ts";
@@ -17,7 +18,10 @@ export class EarlierInodes {
 
   constructor(private readonly archive: Archive) {}
 
-  /** False also if the manifest does not say, or cannot be read now. */
+  /**
+   * False also if the manifest does not say, or is lost. Throws a TargetError while it may be on a
+   * target that cannot be read: a wrong "no" would call the file's new contents damaged.
+   */
   async hasPiece({ ino, crtime }: InodeInfo, piece: Piece): Promise<boolean> {
     if (this.#last?.pack !== piece.pack) {
       const entries = await this.#entriesOf(piece.pack);
@@ -32,12 +36,13 @@ export class EarlierInodes {
   }
 
   async #entriesOf(id: string): Promise<readonly ManifestEntry[]> {
-    const listing = new PackListing((pack) => pack);
-    for (const target of this.archive.targets.values()) {
-      await listing.list(target, id).catch(unreadable);
-    }
-    if (listing.get(id).locations.length === 0) return [];
-    const read = await readListedManifest(listing.get(id), this.archive.id).catch(unreadable);
-    return read instanceof FsError ? [] : read.manifest.entries;
+    const listing = new PackListing((pack) => pack), failures: FsError[] = [];
+    const note = (e: unknown) => void failures.push(unreadable(e));
+    for (const target of this.archive.targets.values()) await listing.list(target, id).catch(note);
+    const read = await readListedManifest(listing.get(id), this.archive.id).catch(note);
+    if (read !== undefined) return read.manifest.entries;
+    const obstacle = failures.find(isObstacle);
+    if (obstacle !== undefined) throw obstacle;
+    return [];
   }
 }

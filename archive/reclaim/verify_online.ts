@@ -110,13 +110,14 @@ async function examine(
   file: Subject,
   { repair, dryRun }: OnlineOptions,
 ): Promise<Result> {
-  const { info, verdict } = file, stamp = await copies.recordedStamp(info);
-  if (stamp === null) return { result: "unchecked", reason: "it has no copy yet" };
+  const { info, verdict } = file;
   const fetcher = new Fetcher(agent, copies, verdict?.copies);
   const compare = (file: InodeInfo, pieces: readonly Piece[]) =>
     compareOnline(agent.volume, file, pieces, (piece) => fetcher.rangesOf(piece));
   let reason: string | null = null;
   try {
+    const stamp = await copies.recordedStamp(info);
+    if (stamp === null) return { result: "unchecked", reason: "it has no copy yet" };
     const { damaged, doubt } = await compare(info, stamp.pieces), pieces = [...damaged.keys()];
     if (pieces.length === 0) {
       return doubt === null ? GOOD : { result: "unchecked", reason: doubt, isFailure: true };

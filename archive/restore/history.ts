@@ -125,12 +125,6 @@ export class History {
     return this.tables.paged<Row>(sql, "id", era, nr, nr);
   }
 
-  /** Whether a point up to `nr` has recorded the inode. */
-  knows(era: number, ino: number, nr = STILL): boolean {
-    const sql = "SELECT 1 FROM records WHERE era = ? AND ino = ? AND since <= ? LIMIT 1";
-    return this.tables.one(sql, era, ino, nr) !== undefined;
-  }
-
   /** The ids of the packs that the stamps of any record name. It reads all records. */
   namedPacks(): Set<string> {
     const packs = new Set<string>();

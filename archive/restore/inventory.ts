@@ -66,7 +66,7 @@ function belongingTo(record: InodeRecord, all: readonly PackedVersion[]): Packed
   });
 }
 
-/** Whether the manifests have the very contents of the item. */
+/** Whether a version in the manifests has the item's version number and checksums. */
 export function isCopyOf(packed: PackedVersion, { record, pieces }: Item): boolean {
   const contents = new Set(packed.pieces.map(contentsOf));
   return packed.record.version === record.version && pieces!.length > 0 &&

@@ -84,7 +84,7 @@ export function victimAt(ip: string, status: Status): Victim {
     throw new FsError(EINVAL, `${ip}: is this host; run the test on another one`);
   }
   if (status.health === "critical" || there.length > 1 || there[0].state !== "mounted") {
-    const why = status.problems[0] ?? `${ip} has several mounts`;
+    const why = there.length > 1 ? `${ip} has several mounts` : status.problems[0];
     throw new FsError(EBUSY, `nothing was fenced, since ${why}`);
   }
   const [{ rid, slot }] = there, { mounted, needed } = status.quorum;

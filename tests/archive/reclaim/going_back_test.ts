@@ -9,6 +9,7 @@ import { writePoint } from "../../../archive/points/point.ts";
 import { drain } from "../../../archive/reclaim/drain.ts";
 import { adopt } from "../../../archive/restore/adopt.ts";
 import { verify } from "../../../archive/reclaim/verify.ts";
+import { verifyOnline } from "../../../archive/reclaim/verify_online.ts";
 import { bytesOfText, textOfBytes } from "../../../format/text.ts";
 import { sha256Of } from "../../../archive/pack/manifest.ts";
 import { BLOCK } from "../model/disk.ts";
@@ -360,6 +361,24 @@ Deno.test("an inode that was made anew is not called damaged when its pack's rec
   y.now += 1000;
   recreate(y, "f");
   dropXattrs(y, record, /archive/);
+  await y.run();
+  assert.deepEqual([await reasons(y), await y.textsAt()], [[], { f: after }]);
+});
+
+Deno.test("an inode that was made anew is not called damaged while its pack cannot be read", async () => {
+  const y = await Yard.begin(), after = "b".repeat(BLOCK);
+  y.put("f", "a".repeat(BLOCK));
+  await y.run();
+  const record = recordPath(y.packOf("f"));
+  y.put("f", after);
+  y.now += 1000;
+  recreate(y, "f");
+  dropXattrs(y, record, /archive/);
+  y.places.a.fault = "away";
+  const found: string[] = [], options = { repair: false, dryRun: false };
+  await verifyOnline(await y.open(), [1], options, ({ result }) => void found.push(result));
+  assert.deepEqual(found, ["unchecked"]);
+  y.places.a.fault = null;
   await y.run();
   assert.deepEqual([await reasons(y), await y.textsAt()], [[], { f: after }]);
 });

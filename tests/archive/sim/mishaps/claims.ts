@@ -79,8 +79,11 @@ export class Claims {
   /** A restore replaces nothing. It has done its part when it has named a file as different. */
   toldDifferent(path: string): void {
     const node = this.world.site.disk.tree().get(path);
-    if (node) this.deleted(this.world.versions.of(node));
-    this.#settle((owed) => owed.path === path);
+    if (node === undefined) return;
+    const { versions } = this.world, first = versions.firstOf(versions.of(node));
+    this.deleted(versions.of(node));
+    // Its later contents count as another file's if fsck has made the inode anew since.
+    this.#settle((owed) => versions.firstOf(owed.version) === first);
   }
 
   /** After `restore --all`. Returns the files that count as deleted, for a restore by name. */

@@ -68,6 +68,12 @@ export class Versions {
       assert.fail(`inode ${node.ino} has a time at which nothing was written`);
   }
 
+  /** The file's first version, also from before its inode was made anew. */
+  firstOf(version: Version): Version {
+    const earlier = version.previous ?? this.remadeFrom.get(version);
+    return earlier === undefined ? version : this.firstOf(earlier);
+  }
+
   /** Looks at a file that a restore has made, which is offline. */
   noteRestored(node: Node): void {
     const stamp = currentStamp(node), last = this.of(node);
