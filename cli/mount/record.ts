@@ -20,6 +20,7 @@ import { pause } from "../../fs/sys/pause.ts";
 const ENDING_MS = 60_000;
 /** After this one that waits for the cluster is asked to make room. */
 const PATIENCE_MS = 1_000;
+const REMOVAL_TRIES = 10;
 
 export function writeRecord(runtimeDir: string, record: MountRecord): void {
   writeJsonFile(recordsDir(runtimeDir), record.name, record);
@@ -29,9 +30,18 @@ export function removeRecord(runtimeDir: string, name: string): void {
   removeIfThere(`${recordsDir(runtimeDir)}/${name}.json`);
 }
 
-/** The mount's directory of control files (interfaces §4), fence requests among them. */
+/**
+ * The mount's directory of control files (interfaces §4), fence requests among them. A thread that
+ * was just terminated may still finish writing one.
+ */
 export function removeControlTree(runtimeDir: string, name: string): void {
-  removeIfThere(controlDir(runtimeDir, name));
+  for (let tries = 1;; tries++) {
+    try {
+      return removeIfThere(controlDir(runtimeDir, name));
+    } catch (e) {
+      if ((e as { code?: string }).code !== "ENOTEMPTY" || tries === REMOVAL_TRIES) throw e;
+    }
+  }
 }
 
 /** Removes what mounts that were killed left in the runtime directory. */
