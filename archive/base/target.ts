@@ -51,8 +51,8 @@ export interface Target extends Disposable {
   read(key: string, options?: ReadOptions): AsyncIterable<Uint8Array>;
   /** Orders the thaw of an object that `read` found cold. It is billed: see data/thaw.ts. */
   thaw(key: string): Promise<void>;
-  /** The keys that begin with `prefix`, sorted. */
-  list(prefix: string): AsyncIterable<string>;
+  /** The keys that begin with `prefix`, sorted; with `after`, only those that sort behind it. */
+  list(prefix: string, after?: string): AsyncIterable<string>;
   /** Afterwards the object is gone; it is no failure if it was before. A tape only forgets it. */
   remove(key: string): Promise<void>;
 }

@@ -133,9 +133,10 @@ export class Series<T> {
     return `${this.folder}${`${nr}`.padStart(10, "0")}`;
   }
 
-  /** Ascending. */
-  async numbers(target: Target): Promise<number[]> {
-    return this.numbersIn(await Array.fromAsync(target.list(this.folder)));
+  /** Ascending: all, or those above `after`. */
+  async numbers(target: Target, after = 0): Promise<number[]> {
+    const keys = target.list(this.folder, after > 0 ? this.key(after) : "");
+    return this.numbersIn(await Array.fromAsync(keys));
   }
 
   /** Of the keys in its folder. */

@@ -13,7 +13,7 @@ import { batchesOf } from "../catalog/inode_set.ts";
 import { type InodeRecord, inodeRecord, storedTime } from "../catalog/record.ts";
 import { type Subject, subjectsOf } from "../data/survey.ts";
 import { Inventory, isCopyOf } from "../restore/inventory.ts";
-import { findSources } from "../restore/sources.ts";
+import { findSources } from "../state/sources.ts";
 import type { Archive } from "../state/home.ts";
 import { changeAll, millisecondsOf } from "../state/inodes.ts";
 import { UNSTAMPED } from "../state/queues.ts";

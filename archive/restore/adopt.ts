@@ -9,7 +9,7 @@ import { type Archive, Home } from "../state/home.ts";
 import { claim, requireDistinct, requireOwnedByListing } from "../state/ownership.ts";
 import { isCovered } from "./coverage.ts";
 import type { Adoption } from "./results.ts";
-import { attach, findSources, type Source, type Sources } from "./sources.ts";
+import { attach, findSources, type Source, type Sources } from "../state/sources.ts";
 
 /** Those of the usable targets that refuse this volume. */
 export async function foreignSources(env: ArchiveEnv, sources: Sources): Promise<Source[]> {

@@ -9,7 +9,7 @@ import { unreadable } from "../base/first_readable.ts";
 import { POINTS } from "../catalog/documents.ts";
 import { type Archive, Home } from "../state/home.ts";
 import { hasWrittenLast } from "../state/ownership.ts";
-import type { Source } from "./sources.ts";
+import type { Source } from "../state/sources.ts";
 
 async function digestOf({ target }: Source): Promise<string> {
   const hash = createHash("sha256");

@@ -21,7 +21,7 @@ import { stampedPieces } from "../state/stamp.ts";
 import type { KnownPacks } from "./known_packs.ts";
 import { namesOf } from "./paths.ts";
 import type { Tell } from "./results.ts";
-import { type Sources } from "./sources.ts";
+import { type Sources } from "../state/sources.ts";
 import { escaped, type Tables, unescaped } from "../base/tables.ts";
 
 /** The attribute of an inode that a restore has put in its place and not finished. */

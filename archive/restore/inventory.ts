@@ -14,7 +14,7 @@ import { History } from "./history.ts";
 import { KnownPacks } from "./known_packs.ts";
 import { joined, PackedFiles, type PackedVersion } from "./packed_files.ts";
 import type { RestoreEvent, Tell } from "./results.ts";
-import { type Sources } from "./sources.ts";
+import { type Sources } from "../state/sources.ts";
 import { Tables } from "../base/tables.ts";
 
 /** An inode as it can be restored. */

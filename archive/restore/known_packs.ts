@@ -11,7 +11,7 @@ import { packOfKey } from "../pack/manifest.ts";
 import type { Archive } from "../state/home.ts";
 import { type Copy, type PackRecord, PackRecords, recordOf } from "../state/pack_records.ts";
 import type { Tell } from "./results.ts";
-import { type Source } from "./sources.ts";
+import { type Source } from "../state/sources.ts";
 
 export interface KnownPack extends ListedPack {
   /** The first point with its record. */

@@ -21,7 +21,7 @@ import { normalized } from "./paths.ts";
 import { Plan } from "./plan.ts";
 import { type Planning, planPath } from "./planner.ts";
 import type { RestoreRequest, RestoreResult, Tell } from "./results.ts";
-import { attach, findSources, learnTarget } from "./sources.ts";
+import { attach, findSources, learnTarget } from "../state/sources.ts";
 import { Workshop } from "./workshop.ts";
 
 const STEPS_PER_PAUSE = 4096;

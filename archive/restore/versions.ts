@@ -7,7 +7,7 @@ import { isDirectory, isFile, millisecondsOf } from "../state/inodes.ts";
 import { Inventory } from "./inventory.ts";
 import { normalized } from "./paths.ts";
 import type { Tell, Version } from "./results.ts";
-import { findSources } from "./sources.ts";
+import { findSources } from "../state/sources.ts";
 
 interface Found extends Pick<Version, "time" | "until"> {
   readonly record: InodeRecord;

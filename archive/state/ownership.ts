@@ -72,7 +72,7 @@ async function isNewest(
   if (await hasObject(target, POINTS.key(nr + 1))) return false;
   const head = attempts.length === 0 ? null : await POINTS.find(target, nr);
   if (head !== null) return attempts.some(({ point }) => point === head.id);
-  return ((await POINTS.numbers(target)).at(-1) ?? 0) <= nr;
+  return (await POINTS.numbers(target, nr)).length === 0;
 }
 
 async function requireOwnPoints(archive: Archive, target: Target, id: string): Promise<void> {
@@ -128,12 +128,13 @@ export async function requireOwned(archive: Archive, name: string): Promise<stri
 }
 
 /**
- * As `requireOwned`, but it also lists the points. A target that has lost some has a gap in their
+ * As `requireOwned`, but it also lists the later points. A target that has lost some has a gap in their
  * numbers, and to a snapshot whose last point stands before that gap, its point seems to be the newest.
  */
 export async function requireOwnedByListing(archive: Archive, target: Target): Promise<string> {
   const id = await requireOwned(archive, target.name);
-  const newest = (await POINTS.numbers(target)).at(-1) ?? 0;
+  const [known] = await attemptsOn(archive, id);
+  const newest = (await POINTS.numbers(target, known?.nr)).at(-1) ?? 0;
   // After the listing, since another process of this volume may be writing a point.
   const [last] = await attemptsOn(archive, id);
   if (newest > (last?.nr ?? 0)) throw foreign(target, OTHER_WRITER);

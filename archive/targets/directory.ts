@@ -242,14 +242,22 @@ export class DirectoryTarget implements Target {
     return Promise.resolve();
   }
 
-  async *list(prefix: string, folder = ""): AsyncIterable<string> {
+  list(prefix: string, after = ""): AsyncIterable<string> {
+    return this.#listFolder("", prefix, after);
+  }
+
+  async *#listFolder(folder: string, prefix: string, after: string): AsyncIterable<string> {
     const entries = await this.#find(`${this.root}/${folder}`, entriesOf);
     const keys = (entries ?? []).filter(({ name }) => isKey(name))
-      .map(({ name, isDirectory }) => folder + name + (isDirectory ? "/" : ""));
+      .map(({ name, isDirectory }) => folder + name + (isDirectory ? "/" : ""))
+      .filter((key) =>
+        key.endsWith("/")
+          ? key.startsWith(prefix) || prefix.startsWith(key)
+          : key.startsWith(prefix) && key > after
+      );
     for (const key of keys.sort()) {
-      const isFolder = key.endsWith("/"), isWanted = key.startsWith(prefix);
-      if (isFolder && (isWanted || prefix.startsWith(key))) yield* this.list(prefix, key);
-      else if (isWanted) yield key;
+      if (key.endsWith("/")) yield* this.#listFolder(key, prefix, after);
+      else yield key;
     }
   }
 

@@ -49,8 +49,8 @@ function lazyS3(name: string, settings: S3Settings, env: Surroundings): Target {
       yield* (await loaded()).read(key, options);
     },
     thaw: async (key) => (await loaded()).thaw(key),
-    async *list(prefix) {
-      yield* (await loaded()).list(prefix);
+    async *list(prefix, after) {
+      yield* (await loaded()).list(prefix, after);
     },
     remove: async (key) => (await loaded()).remove(key),
     [Symbol.dispose]: () => target?.[Symbol.dispose](),

@@ -105,19 +105,23 @@ export class S3Target implements Target {
   }
 
   /** Gathers all pages first: rclone sorts by time, and may give a key twice. */
-  async *list(wanted: string): AsyncIterable<string> {
+  async *list(wanted: string, after = ""): AsyncIterable<string> {
     const { bucket: Bucket, prefix } = this.#connection.address;
     const keys = new Set<string>();
     let ContinuationToken: string | undefined;
     for (;;) {
-      const input = { Bucket, Prefix: prefix + wanted, ContinuationToken };
+      const StartAfter = after === "" || ContinuationToken ? undefined : prefix + after;
+      const input = { Bucket, Prefix: prefix + wanted, StartAfter, ContinuationToken };
       const page = await this.#connection.request("list", wanted, async (s3) => {
         const page = await s3.listObjectsV2(input), next = page.NextContinuationToken;
         if (page.IsTruncated === false || (next && next !== ContinuationToken)) return page;
         throw new Error("the reply is not a whole list");
       });
       for (const { Key = "" } of page.Contents ?? []) keys.add(Key.slice(prefix.length));
-      if (page.IsTruncated === false) return yield* [...keys].filter(isKey).sort();
+      if (page.IsTruncated === false) {
+        // Some servers ignore `StartAfter`.
+        return yield* [...keys].filter((key) => isKey(key) && key > after).sort();
+      }
       ContinuationToken = page.NextContinuationToken;
     }
   }

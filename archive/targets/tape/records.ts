@@ -253,7 +253,7 @@ export class Records implements Disposable {
       `SELECT * FROM (SELECT key FROM ${table} WHERE key >= ?1 AND key < ?2
         ORDER BY key LIMIT ${PAGE_ROWS})`;
     const sql = `${page("packs")} UNION ALL ${page("held")} ORDER BY key LIMIT ${PAGE_ROWS}`;
-    const first = after === "" ? prefix : `${after} `;
+    const first = after < prefix ? prefix : `${after} `;
     return this.all<{ key: string }>(sql, first, `${prefix}~`).map(({ key }) => key);
   }
 

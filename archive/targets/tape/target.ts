@@ -152,8 +152,8 @@ export class TapeTarget implements Target, Tapes {
     return Promise.resolve();
   }
 
-  async *list(prefix: string): AsyncIterable<string> {
-    for (let after = "";;) {
+  async *list(prefix: string, after = ""): AsyncIterable<string> {
+    for (;;) {
       const keys = await this.attempt(() => this.shelf.requireRecords().keys(prefix, after));
       yield* keys;
       if (keys.length < PAGE_ROWS) return;

@@ -87,9 +87,9 @@ export function modelTarget(name: string, place: ModelPlace, step: Step): Target
       await get("thaw", key);
       if (!place.thawed.has(key)) place.thawed.set(key, false);
     },
-    async *list(prefix) {
-      yield* [...(await objects(`list ${prefix}`)).keys()].filter((k) => k.startsWith(prefix))
-        .sort();
+    async *list(prefix, after = "") {
+      const keys = [...(await objects(`list ${prefix}`)).keys()];
+      yield* keys.filter((key) => key.startsWith(prefix) && key > after).sort();
     },
     async remove(key) {
       (await objects(`remove ${key}`)).delete(key);

@@ -88,6 +88,10 @@ const STEPS: Record<string, (target: Target) => Promise<void>> = {
     for (const key of keys.toReversed()) await target.store(key, sourceOf(SMALL));
     for (const prefix of ["l", "l/", "l/a", "l/a/", "l/a/b/1", "none/"]) {
       assert.deepEqual(await keysOf(target, prefix), keys.filter((key) => key.startsWith(prefix)));
+      for (const after of ["l/a.1", "l/a/2", "l/b"]) {
+        const later = keys.filter((key) => key.startsWith(prefix) && key > after);
+        assert.deepEqual(await Array.fromAsync(target.list(prefix, after)), later);
+      }
     }
   },
   async "what is removed is gone, and nothing else"(target) {

@@ -7,7 +7,7 @@ import { isLost } from "../catalog/objects.ts";
 import type { ArchiveEnv } from "../base/env.ts";
 import { TargetError } from "../base/errors.ts";
 import { packOfKey, readManifest } from "../pack/manifest.ts";
-import { type Archive, Home, setRootOnly } from "../state/home.ts";
+import { type Archive, Home, setRootOnly } from "./home.ts";
 import type { Target } from "../base/target.ts";
 
 export interface Source {
