@@ -24,6 +24,8 @@ export type TargetSettings = DirectorySettings | S3Settings | TapeSettings;
 export interface Config {
   readonly mount: string;
   readonly spool: string;
+  /** The directory that has the index of the catalog. */
+  readonly index: string;
   /** `ADDR:PORT` */
   readonly metrics: string | null;
   readonly targets: ReadonlyMap<string, TargetSettings>;
@@ -35,6 +37,7 @@ export type UserLookup = (name: string) => number | null;
 
 const TAPE_KEYS = ["changer", "drives", "barcodes"];
 /** From `above` to a `down_to` that is not given. */
+const CHEAP_AUDIT_INODES = 10_000;
 const WATERMARK_GAP = 0.15;
 export const IN_THE_VOLUME = "must not be inside the volume that is archived";
 
@@ -165,8 +168,10 @@ function ruleOf(context: Context, rule: RuleSettings, nr: number): Rule {
 /** Throws EINVAL for the first mistake, as `NAME:LINE: KEY: what is wrong`. */
 export function parseConfig(name: string, bytes: Uint8Array, uidOf: UserLookup): Config {
   const file = new TomlDocument(name, bytes), given = checked(file, [], FILE, file.value);
-  const { mount, spool, catalog } = given;
+  const { mount, spool, index = spool, catalog } = given;
   if (isWithin(spool, mount)) refuse(file, ["spool"], IN_THE_VOLUME);
+  if (isWithin(index, mount)) refuse(file, ["index"], IN_THE_VOLUME);
+  if (given.audit.share === 0) refuse(file, ["audit", "share"], "must be more than 0%");
   const { above, down_to: downTo = Math.max(0, above - WATERMARK_GAP) } = given.release;
   if (downTo > above) refuse(file, ["release", "down_to"], "must not be more than release.above");
   const targets = targetsOf(file, given.target, mount), context = { file, mount, targets, uidOf };
@@ -192,10 +197,15 @@ export function parseConfig(name: string, bytes: Uint8Array, uidOf: UserLookup):
       paidMs: new Map([...targets].map(([name, t]) => [name, "s3" in t ? paidMsOf(t) : 0])),
     },
     verify: { everyMs: given.verify.every, bytesPerSecond: given.verify.rate },
+    audit: {
+      everyMs: given.audit.every,
+      share: given.audit.share,
+      cheapInodes: CHEAP_AUDIT_INODES,
+    },
     rules: rules.map((rule, nr) => ruleOf(context, rule, nr)),
   };
   if (policy.rules.every(({ copies }) => copies.length === 0)) {
     refuse(file, ["rule", rules.length - 1], "no file would be copied: add a last, empty [[rule]]");
   }
-  return { mount, spool, metrics: given.metrics ?? null, targets, policy };
+  return { mount, spool, index, metrics: given.metrics ?? null, targets, policy };
 }

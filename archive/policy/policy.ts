@@ -38,6 +38,14 @@ export interface Policy {
   };
   /** At a rate of 0 the agent verifies nothing. */
   readonly verify: { readonly everyMs: number; readonly bytesPerSecond: number };
+  /** Work that looks at all files or packs, and that nobody has asked for. */
+  readonly audit: {
+    readonly everyMs: number;
+    /** Of the keeper's time, above 0 and up to 1. */
+    readonly share: number;
+    /** Up to so many inodes an audit takes about a second, and is part of each pass of reclaiming. */
+    readonly cheapInodes: number;
+  };
   /** A pack is closed at this size. */
   readonly packBytes: number;
   /** The hosts whose agents may be the keeper; null: all. */

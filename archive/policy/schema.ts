@@ -157,6 +157,7 @@ export const DEFAULT_SPOOL = "/var/spool/scoutfs";
 export const FILE = table({
   mount: path,
   spool: v.optional(path, DEFAULT_SPOOL),
+  index: v.optional(path),
   settle: v.optional(duration, "10m"),
   pack_size: v.optional(
     scalar("a size from 1 MiB to 4 GiB", within(2 ** 20, 2 ** 32, parseBytes)),
@@ -200,6 +201,10 @@ export const FILE = table({
       every: v.optional(interval, "90d"),
       rate: v.optional(scalar('a rate such as "10 MiB/s"', parseRate), "10 MiB"),
     }),
+    {},
+  ),
+  audit: v.optional(
+    table({ every: v.optional(interval, "7d"), share: v.optional(share, "10%") }),
     {},
   ),
   target: v.optional(anyTable, {}),

@@ -15,7 +15,7 @@ import { parseJson } from "../base/json.ts";
 import type { PackHead } from "../pack/manifest.ts";
 import { ensureRecordFile, type Home, PREFIX, PRIVATE_DIRECTORY } from "./home.ts";
 import { changeAll, changeOne, ensure } from "./inodes.ts";
-import { INCOMPLETE } from "./queues.ts";
+import { INCOMPLETE, NEW_PACKS } from "./queues.ts";
 
 export interface PackFacts {
   readonly id: string;
@@ -153,7 +153,10 @@ export class PackRecords {
       parent = await ensure(this.#volume, { parent, name }, PRIVATE_DIRECTORY);
     }
     const ino = await ensureRecordFile(this.#volume, { parent, name: id });
-    await changeOne(this.#volume, { ino, set: [QUEUED, [FACTS, JSON.stringify(facts)]] });
+    await changeOne(this.#volume, {
+      ino,
+      set: [QUEUED, NEW_PACKS.entry(0), [FACTS, JSON.stringify(facts)]],
+    });
     this.#known.delete(id);
     return { ...facts, ino, copies: new Map() };
   }

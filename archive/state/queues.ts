@@ -75,3 +75,5 @@ export const UNSTAMPED = new Queue(165);
 export const CHANGED = new Queue(166);
 /** Files whose online data does not have its checksum, by their data_version. */
 export const DAMAGED = new Queue(167);
+/** Records of packs that may be in no point yet. */
+export const NEW_PACKS = new Queue(168);

@@ -117,7 +117,8 @@ export class FaultyS3 implements AsyncDisposable {
   }
 
   #list(query: URLSearchParams): Response {
-    const prefix = query.get("prefix") ?? "", after = query.get("continuation-token") ?? query.get("start-after") ?? "";
+    const prefix = query.get("prefix") ?? "",
+      after = query.get("continuation-token") ?? query.get("start-after") ?? "";
     const keys = [...this.objects.keys()].filter((k) => k.startsWith(prefix) && k > after).sort();
     const page = keys.slice(0, this.pageKeys).map((Key) => tags({ Contents: tags({ Key }) })).join(
       "",

@@ -15,6 +15,7 @@ import {
   EPERM,
 } from "../../../format/errno.ts";
 import { S_IFDIR, S_IFREG } from "../../../format/linux.ts";
+import { bytesOfText } from "../../../format/text.ts";
 import { errnoError } from "../../../fs/io/errors.ts";
 import type { InodeInfo, Link, NewInode, Time } from "../../../fs/live/volume.ts";
 import { isDirectory, isFile } from "../../../archive/state/inodes.ts";
@@ -184,13 +185,19 @@ export class ModelDisk {
     this.requireMetaRoom();
     const node = this.editUnretained(ino);
     node.links = [...node.links, { parent, name }];
-    Object.assign(this.edit(parent), { mtime: this.time }).entries.set(name, ino);
+    this.#editDirectory(parent, bytesOfText(name).length).entries.set(name, ino);
+  }
+
+  /** A directory's size is the sum of its names' lengths. */
+  #editDirectory(ino: number, growth: number): Node {
+    const node = this.edit(ino);
+    return Object.assign(node, { mtime: this.time, size: node.size + growth });
   }
 
   #unlink(ino: number, { parent, name }: Link): void {
     const node = this.editUnretained(ino);
     node.links = node.links.filter((link) => link.parent !== parent || link.name !== name);
-    Object.assign(this.edit(parent), { mtime: this.time }).entries.delete(name);
+    this.#editDirectory(parent, -bytesOfText(name).length).entries.delete(name);
     if (node.links.length === 0) this.nodes.delete(ino);
   }
 
