@@ -2,7 +2,7 @@
 
 import * as v from "valibot";
 import { type Place, suggestion, TomlDocument } from "./document.ts";
-import { globMatcher } from "./globs.ts";
+import { globAlikeBelow, globMatcher } from "./globs.ts";
 import type { Policy, Rule } from "./policy.ts";
 import {
   bucketAddress,
@@ -150,6 +150,7 @@ function ruleOf(context: Context, rule: RuleSettings, nr: number): Rule {
       ? refuse(file, ["rule", nr, "path", i], "'!' does not negate; use an earlier rule")
       : globMatcher(pattern, mount)
   );
+  const comparisons = rule.path?.map((pattern) => globAlikeBelow(pattern, mount)) ?? [];
   const uids = rule.user?.map((user, i) =>
     (/^\d+$/.test(user) ? Number(user) : uidOf(user)) ??
       refuse(file, ["rule", nr, "user", i], `unknown user '${user}'`)
@@ -158,6 +159,7 @@ function ruleOf(context: Context, rule: RuleSettings, nr: number): Rule {
     copies: targetNames(context, ["rule", nr, "copies"], rule.copies),
     release: rule.release,
     usesPath: globs !== undefined,
+    isAlikeBelow: (a, b) => comparisons.every((isAlike) => isAlike(a, b)),
     matches: ({ path, size, uid, project }) =>
       (uids?.includes(uid) ?? true) && (rule.project?.includes(project) ?? true) &&
       (rule.size?.every((holds) => holds(size)) ?? true) &&

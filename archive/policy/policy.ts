@@ -11,6 +11,8 @@ export interface RuleSubject {
 export interface Rule {
   matches(file: RuleSubject): boolean;
   readonly usesPath: boolean;
+  /** Whether it is sure to match the same files below two directories. Absent: that is not known. */
+  readonly isAlikeBelow?: (a: string, b: string) => boolean;
   /** Names of targets, in the order in which they are read. */
   readonly copies: readonly string[];
   /** False: watermarks leave such files online. */
@@ -85,3 +87,7 @@ export function judge(
   }
   return { rules, copies, release };
 }
+
+/** Whether every file is sure to keep its rule when its directory moves from one path to the other. */
+export const areRulesAlikeBelow = ({ rules }: Policy, a: string, b: string): boolean =>
+  rules.every((rule) => !rule.usesPath || rule.isAlikeBelow?.(a, b) === true);
