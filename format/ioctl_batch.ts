@@ -14,13 +14,28 @@
  *                               with STAGES u64 data_version and bytes data, u32 attributes to set,
  *                               their bytes name and bytes value, u32 attributes to remove, their bytes name
  *                      output:  a u32 errno for each
+ *     LOOKUP_NAMES     request: u64 directory, bytes name
+ *                      output:  a u32 errno for each, then a u64 ino for each; 0: there is no such name
+ *     MAKE_INODES      request: u64 directory, bytes name, u32 RETAINED or 0, u32 mode, uid, gid, rdev
+ *                               (as stat(2) gives it), u64 project, offline size, data_version,
+ *                               the times atime, mtime, ctime, crtime, bytes link target, u32 attributes
+ *                      time:    s64 seconds, u32 nanoseconds
+ *                      attribute: bytes name, bytes value, u32 NO_DATA_SEQ or the place in the value at
+ *                               which the new inode's data_seq is inserted in decimal
+ *                      output:  a u32 errno for each, then a u64 ino for each
  */
 
-import { FormatError, getU64, setU64 } from "./bytes.ts";
+import { FormatError, getI64, getU64, setI64, setU64 } from "./bytes.ts";
 import { bytesOfText, textOfBytes } from "./text.ts";
 
 /** Flags of a change. */
 export const RELEASES = 1, STAGES = 2;
+
+/** Flag of a new inode. */
+export const RETAINED = 1;
+export const NO_DATA_SEQ = 0xffff_ffff;
+/** The attributes of a new inode are stored in one step, which has to be short. Bytes are of input. */
+export const MAX_MADE_XATTRS = 32, MAX_MADE_XATTR_BYTES = 32 << 10;
 
 export const MAX_BATCH_COUNT = 1024;
 /** Of input, and of output. */
@@ -80,6 +95,9 @@ export class BatchReader extends Packed {
     const length = this.u32();
     return length === 0 ? "" : textOfBytes(this.bytes(length));
   }
+  time(): { sec: number; nsec: number } {
+    return { sec: getI64(this.view, this.skip(8)), nsec: this.u32() };
+  }
   cursor(): Cursor {
     return { list: this.u32(), major: this.u64(), minor: this.u64() };
   }
@@ -115,6 +133,10 @@ export class BatchWriter extends Packed {
     const { written } = encoder.encodeInto(text, this.buffer.subarray(this.at + 4));
     this.u32(written).skip(written);
     return this;
+  }
+  time({ sec, nsec }: { sec: number; nsec: number }): this {
+    setI64(this.view, this.skip(8), sec);
+    return this.u32(nsec);
   }
   cursor({ list, major, minor }: Cursor): this {
     return this.u32(list).u64(major).u64(minor);

@@ -28,6 +28,8 @@ const SPLIT_BYTES = 15616;
 const BASE_BLOCKS = 16;
 /** Places in the key space that one operation changes. */
 const OP_PLACES = 8;
+/** For so many items of a hold, one more place is counted. */
+export const ITEMS_PER_PLACE = 32;
 /** Least children of a parent, on average: it joins below a quarter. */
 const PARENT_CHILDREN = 200;
 const SRCH_ENTRIES_PER_BLOCK = 2000;
@@ -59,7 +61,7 @@ export class Room {
     const room = Math.min(avail, freed) - BASE_BLOCKS - other -
       (srchEntries > 0 ? 4 + Math.ceil(srchEntries / SRCH_ENTRIES_PER_BLOCK) : 0);
     const { changed } = this.items;
-    const places = Math.min(more, OP_PLACES + Math.ceil(more / 32));
+    const places = Math.min(more, OP_PLACES + Math.ceil(more / ITEMS_PER_PLACE));
     const uncounted = changed.added - this.#countedAt;
     if (this.#need(this.#leaves.size + uncounted + places, more) <= room) return true;
     if (uncounted < COUNT_AT_LEAST || this.lt.itemRoot.height === 0) return false;

@@ -22,6 +22,8 @@ import {
   IOC_INJECT_TOTL_DELTA,
   IOC_INO_PATH,
   IOC_LISTXATTR_HIDDEN,
+  IOC_LOOKUP_NAMES,
+  IOC_MAKE_INODES,
   IOC_MOVE_BLOCKS,
   IOC_PRIVATE_FIEMAP,
   IOC_PUNCH_OFFLINE,
@@ -61,6 +63,7 @@ import {
   statMore,
 } from "./file.ts";
 import { readXattrIndex, readXattrTotals, searchXattrsIoctl } from "./finding.ts";
+import { lookupNames, makeInodes } from "./make_inodes.ts";
 import { addQuotaRule, deleteQuotaRule, getQuotaRules } from "./quota.ts";
 import { readFiles } from "./read_files.ts";
 import { fitrim } from "./trim.ts";
@@ -109,13 +112,21 @@ const HANDLERS: ReadonlyMap<number, Handler> = new Map<number, Handler>([
   [IOC_DESCRIBE_INODES, describeInodes],
   [IOC_READ_FILES, readFiles],
   [IOC_CHANGE_INODES, changeInodes],
+  [IOC_LOOKUP_NAMES, lookupNames],
+  [IOC_MAKE_INODES, makeInodes],
 ]);
 
 /**
  * What the kernel module lacks. IOC_PRIVATE_FIEMAP is not among them: it stands in for the module's
  * FS_IOC_FIEMAP, which FUSE does not pass on.
  */
-const OUR_OWN = [IOC_DESCRIBE_INODES, IOC_READ_FILES, IOC_CHANGE_INODES];
+const OUR_OWN = [
+  IOC_DESCRIBE_INODES,
+  IOC_READ_FILES,
+  IOC_CHANGE_INODES,
+  IOC_LOOKUP_NAMES,
+  IOC_MAKE_INODES,
+];
 
 /** Carries out one ioctl; throws or rejects FsError, ENOTTY for what is not known. */
 export function ioctl(fs: Fs, rq: IoctlRequest): IoctlReply | Promise<IoctlReply> {

@@ -47,16 +47,19 @@ export async function batchCalls(
     readWhole: (files) =>
       inBatches(files, bytesToRead, (some) => read(root, some), singles.readWhole),
     async change(changes) {
-      // The filesystem does not learn that a bind mount is read-only.
-      const access = await root.call("faccessat", root.fd, ".", W_OK).catch(nullFor(EROFS));
-      if (access === null) return singles.change(changes);
+      if (await isReadOnly(root)) return singles.change(changes);
       return inBatches(changes, bytesOfChange, (some) => change(root, some), singles.change);
     },
   };
 }
 
+/** The filesystem does not learn that a bind mount is read-only. */
+export async function isReadOnly(root: Descriptor): Promise<boolean> {
+  return await root.call("faccessat", root.fd, ".", W_OK).catch(nullFor(EROFS)) === null;
+}
+
 /** In order. An item whose bytes fit no batch is done `alone`. */
-async function inBatches<T, R>(
+export async function inBatches<T, R>(
   items: readonly T[],
   bytesOf: (item: T) => number,
   together: (items: T[]) => Promise<R[]>,
@@ -74,9 +77,9 @@ async function inBatches<T, R>(
   return results;
 }
 
-const writer = (bytes: number): BatchWriter => new BatchWriter(new Uint8Array(bytes));
+export const writer = (bytes: number): BatchWriter => new BatchWriter(new Uint8Array(bytes));
 
-async function call(
+export async function call(
   root: Descriptor,
   command: number,
   count: number,

@@ -11,9 +11,10 @@ import { isByteLocked, lockByte, locksHoldEverywhere } from "./byte_locks.ts";
 import { IoctlError, nullFor, U64_MAX } from "./descriptor.ts";
 import { openFile } from "./file.ts";
 import { walk, type WalkIndex } from "./finding.ts";
+import { batchMakingCalls, type MakingCalls } from "./making_calls.ts";
 import { type LiveMount, openMount } from "./mount.ts";
 import { VolumeNames } from "./names.ts";
-import { type InodeCalls, setFields, singleCalls } from "./single_calls.ts";
+import { each, type InodeCalls, setFields, singleCalls } from "./single_calls.ts";
 import {
   EVERYWHERE,
   type InodeFields,
@@ -46,7 +47,8 @@ export async function openMountedVolume(
     const batches = referenceCalls || inodes.way === "handle"
       ? null
       : await batchCalls(mount, singles);
-    return new MountedVolume(mount, inodes, fsid, version, batches);
+    const making = batches && await batchMakingCalls(mount);
+    return new MountedVolume(mount, inodes, fsid, version, batches, making);
   } catch (e) {
     await mount.close();
     throw e;
@@ -69,6 +71,8 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
   readonly describe: Volume["describe"];
   readonly readWhole: Volume["readWhole"];
   readonly change: Volume["change"];
+  readonly lookupAll: Volume["lookupAll"];
+  readonly make: Volume["make"];
 
   constructor(
     readonly mount: LiveMount,
@@ -76,6 +80,7 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
     readonly fsid: string,
     readonly formatVersion: number,
     batches: InodeCalls | null,
+    making: MakingCalls | null,
   ) {
     super(inodes);
     const calls = batches ?? singleCalls(inodes, formatVersion);
@@ -83,6 +88,8 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
     this.describe = calls.describe;
     this.readWhole = calls.readWhole;
     this.change = calls.change;
+    this.lookupAll = making?.lookupAll ?? ((links) => each(links, 1, (link) => this.lookup(link)));
+    this.make = making?.make ?? ((inodes) => Promise.resolve(inodes.map(() => null)));
   }
 
   /** A symbolic link at the end of `path` is not followed. */

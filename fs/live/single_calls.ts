@@ -50,7 +50,7 @@ const exact = ({ sec, nsec }: Time): ExactTime => ({ sec: BigInt.asUintN(64, Big
 
 export type InodeCalls = Pick<Volume, "describe" | "readWhole" | "change">;
 
-async function each<T, R>(
+export async function each<T, R>(
   items: readonly T[],
   width: number,
   work: (item: T) => Promise<R>,

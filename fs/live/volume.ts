@@ -101,6 +101,25 @@ export interface NewInode {
   readonly target?: string;
 }
 
+/** An attribute of a new inode. With `rest`, its value goes on with the inode's data_seq and `rest`. */
+export type NewXattr = readonly [name: string, value: string, rest?: string];
+
+export const valueOf = ([, value, rest]: NewXattr, dataSeq: number): string =>
+  rest === undefined ? value : `${value}${dataSeq}${rest}`;
+
+/** An inode with all that it is to have. */
+export interface WholeInode extends
+  NewInode,
+  Pick<
+    InodeInfo,
+    "uid" | "gid" | "atime" | "mtime" | "ctime" | "crtime" | "project" | "retention"
+  > {
+  readonly link: Link;
+  readonly offline: InodeFields["offline"];
+  /** Each name once. */
+  readonly xattrs: readonly NewXattr[];
+}
+
 /** A place in an index: `seq` is a sequence number, or the minor number of an `indx` attribute. */
 export interface Position {
   readonly seq: number;
@@ -173,6 +192,13 @@ export interface Volume {
   readWhole(files: readonly FileVersion[]): Promise<(Uint8Array | FsError)[]>;
   /** Null: done. Hidden attributes leave ctime alone where the mount can do that. */
   change(changes: readonly InodeChange[]): Promise<(FsError | null)[]>;
+  /** Null: there is no such name. */
+  lookupAll(links: readonly Link[]): Promise<(number | null | FsError)[]>;
+  /**
+   * Makes each inode and its name in one step, inheriting nothing and replacing nothing (EEXIST).
+   * Null: nothing was done, since the mount cannot do that, or not with so many attributes.
+   */
+  make(inodes: readonly WholeInode[]): Promise<(number | null | FsError)[]>;
 
   open(ino: number): Promise<VolumeFile>;
   scratchFile(dir: number): Promise<ScratchFile>;

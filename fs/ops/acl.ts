@@ -73,7 +73,7 @@ export function storedAcl(op: Op, fs: Fs, h: InodeHandle, name: Uint8Array): Acl
 }
 
 /** A list that a caller gave; EINVAL, or EOPNOTSUPP for another version. */
-function givenAcl(value: Uint8Array): Acl | null {
+export function givenAcl(value: Uint8Array): Acl | null {
   try {
     return parseAcl(value);
   } catch (e) {

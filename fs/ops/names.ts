@@ -75,7 +75,7 @@ const EMPTY = new Uint8Array(0);
 
 // Upper bounds of the items that an operation changes: an inode's own and its index items are five,
 // a link is three, a symlink's target at most five.
-const CREATE_ITEMS = 20;
+export const CREATE_ITEMS = 20;
 const LINK_ITEMS = 14;
 
 const isDot = (name: Uint8Array): boolean => name.length === 1 && name[0] === DOT;
@@ -155,9 +155,24 @@ interface NewInode {
 }
 
 /**
+ * Gather: an empty inode with the number that `fs.inos.take` will use up. EIO when the number is in
+ * use, which is the case where the volume counts them wrongly; the next one may not be.
+ */
+export function nextInode(op: Op, fs: Fs, directory: boolean): InodeHandle {
+  const ino = fs.inos.peek(op, directory);
+  const lock = fs.locks.inode(ino);
+  op.lock(lock, LOCK_WRITE);
+  const used = fs.items.next(op, lock, firstItemKey(ino), lastInodeKey(ino, 255));
+  if (used !== null) {
+    fs.inos.take(directory);
+    throw new CorruptError(`${ino} was given out as a new inode's number, but has items`);
+  }
+  return InodeHandle.fresh(op, fs, ino, lock);
+}
+
+/**
  * items-and-operations §5.2 up to the hold: number, lock, all fields. `parent` is the directory,
- * locked WRITE. EIO when the number is in use, which is the case where the volume counts them
- * wrongly; the next one may not be.
+ * locked WRITE.
  */
 function prepareInode(
   op: Op,
@@ -169,14 +184,7 @@ function prepareInode(
 ): NewInode {
   const caller = op.caller ?? ROOT_CALLER;
   const directory = isDir(mode);
-  const ino = fs.inos.peek(op, directory);
-  const lock = fs.locks.inode(ino);
-  op.lock(lock, LOCK_WRITE);
-  const used = fs.items.next(op, lock, firstItemKey(ino), lastInodeKey(ino, 255));
-  if (used !== null) {
-    fs.inos.take(directory);
-    throw new CorruptError(`${ino} was given out as a new inode's number, but has items`);
-  }
+  const h = nextInode(op, fs, directory);
 
   const from = parent.inode;
   const setgid = (from.mode & S_ISGID) !== 0;
@@ -187,7 +195,6 @@ function prepareInode(
   if (setgid && directory) mode |= S_ISGID;
   const acl = isLnk(mode) ? noAcl(mode) : inheritAcl(op, fs, parent, mode, gid, caller);
 
-  const h = InodeHandle.fresh(op, fs, ino, lock);
   const inode = h.edit();
   const { sec, nsec } = fs.clock.realtime();
   inode.nextReaddirPos = DIRENT_FIRST_POS;
@@ -230,12 +237,17 @@ function storeNewInode(op: Op, fs: Fs, made: NewInode, t: number): void {
 const firstItemKey = (ino: number): Key => Key.of(ZONE_FS, ino, 0);
 
 /** The parent's side of a new entry: position, size, times, and a subdirectory's link. */
-function growParent(parent: InodeHandle, name: Uint8Array, made: NewInode, subdir: boolean): void {
+export function growParent(
+  parent: InodeHandle,
+  name: Uint8Array,
+  now: { sec: number; nsec: number },
+  subdir: boolean,
+): void {
   const p = parent.edit();
   p.nextReaddirPos += 1;
   p.size += name.length;
-  p.setTime(Inode.MTIME, made.sec, made.nsec);
-  p.setTime(Inode.CTIME, made.sec, made.nsec);
+  p.setTime(Inode.MTIME, now.sec, now.nsec);
+  p.setTime(Inode.CTIME, now.sec, now.nsec);
   p.bumpVersion();
   if (subdir) p.nlink += 1;
 }
@@ -320,7 +332,7 @@ function createEntry(
   return h.ino;
 }
 
-function storeTarget(op: Op, fs: Fs, h: InodeHandle, target: Uint8Array): void {
+export function storeTarget(op: Op, fs: Fs, h: InodeHandle, target: Uint8Array): void {
   const stored = new Uint8Array(target.length + 1);
   stored.set(target);
   for (let nr = 0, at = 0; at < stored.length; nr++, at += XATTR_PART_SIZE) {

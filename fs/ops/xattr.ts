@@ -12,6 +12,7 @@ import {
   TYPE_XATTR,
   XATTR_MAX_NAME_LEN,
   XATTR_MAX_VAL_LEN,
+  XATTR_PART_SIZE,
 } from "../../format/constants.ts";
 import { E2BIG, EEXIST, EINVAL, ENODATA, EOPNOTSUPP, EPERM, ERANGE } from "../../format/errno.ts";
 import { srchNameHash, xattrNameHash } from "../../format/hash.ts";
@@ -24,6 +25,7 @@ import { CorruptError, errnoError } from "../io/errors.ts";
 import type { Fs } from "../engine/fs.ts";
 import { gatherUpdate, type InodeHandle, lockInode, writeInode } from "./inode.ts";
 import type { Op } from "../engine/op.ts";
+import { ITEMS_PER_PLACE } from "../engine/trans_room.ts";
 import { getAcl, setAcl } from "./acl.ts";
 import {
   isAclXattr,
@@ -46,8 +48,10 @@ import {
   type FoundXattr,
   getRawXattr,
   LAST_PART,
+  partsOf,
   readHead,
   readValue,
+  sameBytes,
   XattrItems,
 } from "./xattr_items.ts";
 import { requireAdminIfRetained } from "./retention.ts";
@@ -242,6 +246,75 @@ function changeXattr(
     }
   }
   writeInode(op, fs, h, t);
+}
+
+export interface NamedValue {
+  readonly name: Uint8Array;
+  readonly value: Uint8Array;
+}
+
+/** Gather: checks and locks for one attribute of a new inode. Returns what stores it in apply. */
+function gatherFirstXattr(
+  op: Op,
+  fs: Fs,
+  h: InodeHandle,
+  { name, value }: NamedValue,
+  id: number,
+): { items: number; apply(): void } {
+  const tags = parseTags(name), totl = (tags & TAG_TOTL) !== 0, indx = (tags & TAG_INDX) !== 0;
+  if (!isSupportedXattr(name)) throw errnoError(EOPNOTSUPP);
+  if (tags < 0 || (totl && indx) || name.includes(0)) throw errnoError(EINVAL);
+  if (name.length > XATTR_MAX_NAME_LEN) throw errnoError(ERANGE);
+  if (value.length > XATTR_MAX_VAL_LEN) throw errnoError(E2BIG);
+  if (indx && fs.fmtVers < 2) throw errnoError(EOPNOTSUPP);
+  const total = totl ? parseTotlName(name) : null, number = totl ? parseNumber(value) : 0n;
+  const position = indx && value.length === 0 ? parseIndxName(name) : null;
+  if (number === null || (totl && total === null) || (indx && position === null)) {
+    throw errnoError(EINVAL);
+  }
+  if (totl) op.lock(fs.locks.totl(), LOCK_WRITE_ONLY);
+  if (indx) op.lock(fs.locks.indx(), LOCK_WRITE_ONLY);
+  const whole = encodeXattr(name, value), parts = partsOf(whole.length), hash = xattrNameHash(name);
+  return {
+    // Each total and index entry can lie in another leaf.
+    items: parts + (totl || indx ? ITEMS_PER_PLACE : 0),
+    apply() {
+      for (let part = 0; part < parts; part++) {
+        const val = whole.subarray(part * XATTR_PART_SIZE, (part + 1) * XATTR_PART_SIZE);
+        fs.items.create(op, h.lock, xattrKey(h.ino, hash, id, part), val);
+      }
+      if (total !== null) addToTotal(op, fs, xattrTotlKey(total.a, total.b, total.c), number, 1n);
+      if (position !== null) {
+        const key = xattrIndxKey(position.major, position.minor, h.ino, id);
+        fs.items.createForce(op, fs.locks.indx(), key, EMPTY, h.lock);
+      }
+      if ((tags & TAG_SRCH) !== 0) fs.trans.appendSrch(op, srchNameHash(name), h.ino, id);
+    },
+  };
+}
+
+/**
+ * Gather: all attributes of an inode that is not stored yet. The caller has checked ACLs and
+ * capabilities. Errors are those of `setXattr`, and EINVAL for a name that comes twice.
+ */
+export function gatherFirstXattrs(
+  op: Op,
+  fs: Fs,
+  h: InodeHandle,
+  xattrs: readonly NamedValue[],
+): { items: number; apply(): void } {
+  const gathered = xattrs.map((xattr, id) => {
+    const first = xattrs.findIndex(({ name }) => sameBytes(name, xattr.name));
+    if (first < id) throw errnoError(EINVAL);
+    return gatherFirstXattr(op, fs, h, xattr, id);
+  });
+  return {
+    items: gathered.reduce((sum, { items }) => sum + items, 0),
+    apply() {
+      for (const xattr of gathered) xattr.apply();
+      h.edit().nextXattrId = gathered.length;
+    },
+  };
 }
 
 /**

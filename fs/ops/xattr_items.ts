@@ -22,7 +22,7 @@ const U32_MAX = 0xffff_ffff;
 export const LAST_PART = 255;
 
 /** How many parts an attribute of `bytes` (header, name and value) has. */
-const partsOf = (bytes: number): number => Math.ceil(bytes / XATTR_PART_SIZE);
+export const partsOf = (bytes: number): number => Math.ceil(bytes / XATTR_PART_SIZE);
 
 /** The greatest key of any attribute of `ino` with that name hash. */
 function lastOfHash(ino: number, hash: number): Key {
@@ -66,7 +66,7 @@ export function readHead(item: Item): FoundXattr {
   };
 }
 
-function sameBytes(a: Uint8Array, b: Uint8Array): boolean {
+export function sameBytes(a: Uint8Array, b: Uint8Array): boolean {
   if (a.length !== b.length) return false;
   for (let i = 0; i < a.length; i++) if (a[i] !== b[i]) return false;
   return true;
@@ -137,7 +137,7 @@ export function getRawXattr(op: Op, fs: Fs, ino: number, name: Uint8Array): Uint
 let slab = EMPTY;
 const SLAB_BYTES = 16384;
 
-function zeroedBytes(length: number): Uint8Array {
+export function zeroedBytes(length: number): Uint8Array {
   if (slab.length < length) slab = new Uint8Array(Math.max(length, SLAB_BYTES));
   const bytes = slab.subarray(0, length);
   slab = slab.subarray(length);

@@ -159,6 +159,8 @@ OURS = {
     "DESCRIBE_INODES": lambda: ioctl(0x4020E881, fd=reading(top)),
     "READ_FILES": lambda: ioctl(0x4020E882, fd=reading(top)),
     "CHANGE_INODES": lambda: ioctl(0x4020E883, fd=reading(top)),
+    "LOOKUP_NAMES": lambda: ioctl(0x4020E884, fd=reading(top)),
+    "MAKE_INODES": lambda: ioctl(0x4020E885, fd=reading(top)),
 }
 # Who asks, who owns the file and its directory, and the file's mode.
 SITUATIONS = {

@@ -3,12 +3,14 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { isDeepStrictEqual } from "node:util";
+import * as A from "../../format/acl.ts";
 import * as E from "../../format/errno.ts";
 import * as L from "../../format/linux.ts";
+import { textOfBytes } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { collect } from "../../fs/live/finding.ts";
 import { type MountedVolume, openMountedVolume } from "../../fs/live/mounted_volume.ts";
-import { type InodeInfo, isMountLost } from "../../fs/live/volume.ts";
+import { type InodeInfo, isMountLost, type WholeInode } from "../../fs/live/volume.ts";
 import { pause } from "../../fs/sys/pause.ts";
 import { mountTest, run, type TestVolume } from "../helpers/volume.ts";
 
@@ -41,6 +43,28 @@ async function released(m: MountedVolume, name: string, data: Uint8Array): Promi
 async function untilWaiting(m: MountedVolume, ino: number): Promise<void> {
   while (!(await m.waiters()).some((waiter) => waiter.ino === ino)) await pause(10);
 }
+
+const whole = (link: WholeInode["link"], more: Partial<WholeInode> = {}): WholeInode => ({
+  link,
+  mode: L.S_IFREG | 0o644,
+  uid: 2 ** 32 - 2,
+  gid: 7,
+  atime: { sec: 2 ** 33, nsec: 1 },
+  mtime: { sec: -5, nsec: 999_999_999 },
+  ctime: { sec: 3, nsec: 3 },
+  crtime: { sec: 4, nsec: 4 },
+  project: 0n,
+  retention: false,
+  offline: undefined,
+  xattrs: [],
+  ...more,
+});
+
+/** It lets user 5 read, as `user::rw-,user:5:r--,group::---,mask::r--,other::---`. */
+const ACL = textOfBytes(A.encodeAcl(
+  [[A.ACL_USER_OBJ, 6], [A.ACL_USER, 4], [A.ACL_GROUP_OBJ, 0], [A.ACL_MASK, 4], [A.ACL_OTHER, 0]]
+    .map(([tag, perm]) => ({ tag, perm, id: tag === A.ACL_USER ? 5 : 2 ** 32 - 1 })),
+));
 
 const CASES: Record<string, (m: MountedVolume, v: TestVolume) => Promise<void>> = {
   async "all types of inodes, with odd names"(m) {
@@ -265,6 +289,89 @@ print(flush=True); sys.stdin.read()`;
     assert.equal(await file.version(), 7n);
   },
 
+  async "names are looked up together"(m) {
+    const ino = await m.create(top(`found${ODD}`), { mode: L.S_IFREG | 0o600 });
+    assert.deepEqual(await m.lookupAll([top(`found${ODD}`), top("absent")]), [ino, null]);
+    const bad = [top(".."), top("a/b"), { parent: ino, name: "x" }, { parent: NONE, name: "x" }];
+    assert.deepEqual(errnos(await m.lookupAll(bad)), [E.EINVAL, E.EINVAL, E.ENOTDIR, E.ENOENT]);
+  },
+
+  async "whole inodes are made in one step, and inherit nothing"(m, v) {
+    if (m.referenceCalls) return assert.deepEqual(await m.make([whole(top("whole"))]), [null]);
+    const parent = await m.create(top("whole"), { mode: L.S_IFDIR | 0o755 });
+    await m.change([{ ino: parent, set: [["system.posix_acl_default", ACL]] }]);
+    await m.setFields(parent, { owner: { uid: 9, gid: 9 }, mode: 0o2755, project: 9n });
+    assert.equal(await v.sh("stat -c '%h %s' whole"), "2 0\n");
+    const tag = "scoutfs.hide.srch.totl.made.77.88.0", long = ODD.repeat(300);
+    const inodes = [
+      whole({ parent, name: "d" }, { mode: L.S_IFDIR | 0o711 }),
+      whole({ parent, name: "l" }, { mode: L.S_IFLNK | 0o777, target: long }),
+      whole({ parent, name: "c" }, { mode: L.S_IFCHR | 0o600, rdev: 0xfedcba98 }),
+      whole({ parent, name: "f" }, {
+        mode: L.S_IFREG | 0o6640,
+        project: 2n ** 64n - 1n,
+        retention: true,
+        offline: { size: 5000, dataVersion: 2n ** 63n },
+        xattrs: [[tag, "12"], ["scoutfs.hide.indx.made.19.3", ""], [HIDDEN, ODD, long], [
+          "system.posix_acl_access",
+          ACL,
+        ]],
+      }),
+    ];
+    const inos = await m.make(inodes) as number[];
+    for (const [i, { link, offline, xattrs, ...fields }] of inodes.entries()) {
+      const info = await describe(m, inos[i]);
+      assert.deepEqual(info, {
+        ...info,
+        ...fields,
+        ...offline && { ...offline, offlineBlocks: 2 },
+        links: [link],
+        xattrs: new Map(
+          xattrs.map(([name, value, rest]) => [name, rest ? value + info.dataSeq + rest : value]),
+        ),
+      });
+    }
+    assert.equal(await v.sh("stat -c '%h %s' whole; ls -U whole"), "3 4\nd\nl\nc\nf\n");
+    await m.sync();
+    assert.deepEqual(await collect(m.search(tag)), [inos[3]]);
+    assert.deepEqual(await collect(m.totalsUnder(77n)), [88n]);
+    assert.deepEqual(await collect(m.walkXattrIndex(19, { seq: 3, ino: inos[3] }, 3)), [{
+      seq: 3,
+      ino: inos[3],
+    }]);
+  },
+
+  async "a whole inode that is refused leaves nothing"(m) {
+    if (m.referenceCalls) return;
+    const link = top("refused"), fifo = L.S_IFIFO | 0o600;
+    const refused: [Partial<WholeInode>, number][] = [
+      [{ link: top("whole") }, E.EEXIST],
+      ...["", ".", "..", "a/b", "a\0"].map((
+        name,
+      ): [Partial<WholeInode>, number] => [{ link: top(name) }, E.EINVAL]),
+      [{ link: top("x".repeat(256)) }, E.ENAMETOOLONG],
+      [{ link: { parent: NONE, name: "x" } }, E.ENOENT],
+      [{ mode: 0o644 }, E.EINVAL],
+      [{ mode: L.S_IFLNK }, E.EINVAL],
+      [{ mode: L.S_IFLNK, target: "x".repeat(4096) }, E.ENAMETOOLONG],
+      [{ uid: 2 ** 32 - 1 }, E.EINVAL],
+      [{ rdev: 1 }, E.EINVAL],
+      [{ offline: { size: 1, dataVersion: 0n } }, E.EINVAL],
+      [{ mode: fifo, offline: { size: 1, dataVersion: 1n } }, E.EINVAL],
+      [{ mode: fifo, retention: true }, E.EINVAL],
+      [{ mode: fifo, xattrs: [["user.a", ""]] }, E.EPERM],
+      [{ xattrs: [["user.a", ""], ["user.a", ""]] }, E.EINVAL],
+      [{ xattrs: [["other.a", ""]] }, E.EOPNOTSUPP],
+      [{ xattrs: [["scoutfs.totl.a.1.2.3", "many"]] }, E.EINVAL],
+      [{ xattrs: [["system.posix_acl_access", "no"]] }, E.EINVAL],
+      [{ xattrs: [["system.posix_acl_default", ACL]] }, E.EINVAL],
+    ];
+    const results = await m.make(refused.map(([more]) => whole(link, more)));
+    assert.deepEqual(errnos(results), refused.map(([, errno]) => errno));
+    const large = whole(link, { xattrs: [["user.a", "x".repeat(40_000)]] });
+    assert.deepEqual([await m.make([large]), await m.lookup(link)], [[null], null]);
+  },
+
   async "a read-only bind mount changes nothing"(m, v) {
     const { ino, dataVersion } = await written(m, "kept", random(9));
     await v.sh("mkdir ../ro; mount --bind -o ro . ../ro");
@@ -272,6 +379,7 @@ print(flush=True); sys.stdin.read()`;
     await v.sh("umount -l ../ro");
     const results = await ro.change([{ ino, release: dataVersion }, { ino, set: [[HIDDEN, ""]] }]);
     assert.deepEqual(errnos(results), [E.EROFS, E.EROFS]);
+    if (!m.referenceCalls) assert.deepEqual(errnos(await ro.make([whole(top("ro"))])), [E.EROFS]);
   },
 
   async "a killed mount stays dead"(m, v) {
@@ -360,7 +468,8 @@ def call(command, data, count=1, room=1 << 17, flags=0, path="."):
     except OSError as e: return errno.errorcode[e.errno]
 def removal(name): return struct.pack("<QIQIII", 1, 0, 0, 0, 1, len(name)) + name
 good = {0x4020e881: struct.pack("<QIQQ", 1, 1, 0, 0), 0x4020e882: struct.pack("<QQI", 1, 0, 0),
-        0x4020e883: removal(b"scoutfs.hide.a")}
+        0x4020e883: removal(b"scoutfs.hide.a"), 0x4020e884: struct.pack("<QI", 1, 1) + b"n",
+        0x4020e885: struct.pack("<QIcII", 1, 1, b"n", 0, 0o100600) + bytes(92)}
 print(*(call(*one) for one in good.items()))
 if sys.argv[1:]:
     for c, data in good.items():
@@ -379,12 +488,15 @@ mountTest(
     await Deno.writeTextFile(`${v.dir}/raw.py`, RAW);
     assert.equal(
       await v.sh("mkdir d; python3 ../raw.py all"),
-      "1 1 1\nEINVAL\nEINVAL\nEINVAL\nEPERM EPERM EPERM\n",
+      `1 1 1 1 1\n${"EINVAL\n".repeat(5)}EPERM EPERM EPERM EPERM EPERM\n`,
     );
     assert.equal(
       await v.sh("setpriv --bounding-set=-sys_admin python3 ../raw.py"),
-      "EPERM EPERM EPERM\n",
+      "EPERM EPERM EPERM EPERM EPERM\n",
     );
-    assert.equal(await v.sh(`mount -i -o remount,ro ${v.mnt}; python3 ../raw.py`), "1 1 EROFS\n");
+    assert.equal(
+      await v.sh(`mount -i -o remount,ro ${v.mnt}; python3 ../raw.py`),
+      "1 1 EROFS 1 EROFS\n",
+    );
   },
 );

@@ -4,6 +4,7 @@
  */
 
 import { EINVAL, ENOTCONN, EPERM, ESTALE, ETXTBSY } from "../../../format/errno.ts";
+import { MAX_MADE_XATTRS } from "../../../format/ioctl_batch.ts";
 import { S_IFMT } from "../../../format/linux.ts";
 import { errnoError } from "../../../fs/io/errors.ts";
 import type {
@@ -15,8 +16,9 @@ import type {
   ScratchFile,
   Volume,
   VolumeFile,
+  WholeInode,
 } from "../../../fs/live/volume.ts";
-import { EVERYWHERE } from "../../../fs/live/volume.ts";
+import { EVERYWHERE, valueOf } from "../../../fs/live/volume.ts";
 import { survivable } from "../../../archive/base/errors.ts";
 import { isFile } from "../../../archive/state/inodes.ts";
 import {
@@ -156,8 +158,22 @@ function setFields(disk: ModelDisk, ino: number, fields: InodeFields): void {
   Object.assign(node, owner, times, rest);
 }
 
-/** What is a mount's own. Without `scope` its locks hold everywhere. */
-export type ModelMount = Pick<ModelDisk, "waiting" | "failed"> & { readonly scope?: string };
+function make(disk: ModelDisk, inode: WholeInode): number {
+  const { link, uid, gid, atime, mtime, ctime, crtime, project, retention, offline } = inode;
+  const ino = disk.create(link, inode), node = disk.edit(ino);
+  if (offline) setFields(disk, ino, { offline });
+  for (const xattr of inode.xattrs) node.xattrs.set(xattr[0], valueOf(xattr, node.dataSeq));
+  Object.assign(node, { uid, gid, atime, mtime, ctime, crtime, project, retention });
+  return ino;
+}
+
+/** What is a mount's own. */
+export interface ModelMount extends Pick<ModelDisk, "waiting" | "failed"> {
+  /** Without it, its locks hold everywhere. */
+  readonly scope?: string;
+  /** It cannot make an inode in one step, like a mount of the kernel module. */
+  readonly lacksMake?: boolean;
+}
 
 export function modelVolume(
   disk: ModelDisk,
@@ -238,6 +254,15 @@ export function modelVolume(
           call("readWhole", () => disk.read(ofVersion(disk, file.ino, file.dataVersion).ino)),
       ),
     change: (changes) => each(changes, (one) => change(disk, call, one)),
+    lookupAll: (links) => each(links, (link) => call("lookup", () => disk.lookup(link))),
+    make: (inodes) =>
+      each(
+        inodes,
+        async (inode) =>
+          mount.lacksMake || inode.xattrs.length > MAX_MADE_XATTRS
+            ? null
+            : await call("make", () => make(disk, inode)),
+      ),
     open: (ino) => call("open", () => fileOf(disk, call, disk.get(ino).ino)),
     scratchFile: () =>
       call("scratchFile", (): Scratch => {

@@ -1,0 +1,119 @@
+/** LOOKUP_NAMES and MAKE_INODES, by which a restore finds what is missing and makes it. */
+
+import { setU64 } from "../../format/bytes.ts";
+import { EINVAL, ENOSPC, ENOTDIR } from "../../format/errno.ts";
+import { direntHash } from "../../format/hash.ts";
+import {
+  type BatchReader,
+  MAX_MADE_XATTR_BYTES,
+  MAX_MADE_XATTRS,
+  NO_DATA_SEQ,
+  RETAINED,
+} from "../../format/ioctl_batch.ts";
+import { decodeRdev } from "../../format/linux.ts";
+import { LOCK_READ } from "../../format/wire.ts";
+import { CAP_DAC_OVERRIDE, ROOT_CALLER } from "../engine/caller.ts";
+import type { Fs } from "../engine/fs.ts";
+import type { Op } from "../engine/op.ts";
+import { errnoError } from "../io/errors.ts";
+import { findEntry } from "../ops/entries.ts";
+import { inLanes } from "../ops/lanes.ts";
+import {
+  checkGivenName,
+  type GivenInode,
+  type GivenXattr,
+  makeWholeInode,
+} from "../ops/whole_inode.ts";
+import { attempt, type Batch, errnoTable, numberedInode, receiveBatch } from "./batch.ts";
+import {
+  type IoctlReply,
+  type IoctlRequest,
+  requireCapability,
+  requireWritableMount,
+} from "./request.ts";
+
+/** Fills the output with an errno and an inode number for each request. */
+function numberEach<T>(
+  fs: Fs,
+  rq: IoctlRequest,
+  batch: Batch<T>,
+  work: (op: Op, request: T) => number,
+  lanes?: number,
+): Promise<void> {
+  const { requests, out } = batch, errnos = errnoTable(batch, 8 * requests.length);
+  const first = out.skip(8 * requests.length);
+  out.buffer.fill(0, first, out.at);
+  const run = (i: number) =>
+    fs.runner.run(
+      (op) => setU64(out.view, first + 8 * i, work(op, requests[i])),
+      ROOT_CALLER,
+      rq.cancel,
+    );
+  const fail = (i: number, errno: number) => {
+    // Each further request would wait for a commit before it failed in the same way.
+    errnos.fill(errno, i, errno === ENOSPC ? requests.length : i + 1);
+  };
+  const step = (i: number) => errnos[i] === 0 && attempt(() => run(i), (errno) => fail(i, errno));
+  return inLanes(fs.clock, requests.length, step, lanes);
+}
+
+export async function lookupNames(fs: Fs, rq: IoctlRequest): Promise<IoctlReply> {
+  const batch = await receiveBatch(fs, rq, (input) => ({ dir: input.u64(), name: input.bytes() }));
+  await numberEach(fs, rq, batch, (op, { dir, name }) => {
+    checkGivenName(name);
+    const parent = numberedInode(op, fs, dir, LOCK_READ);
+    if (!parent.isDir) throw errnoError(ENOTDIR);
+    return findEntry(op, fs, parent.lock, dir, name, direntHash(name))?.ino ?? 0;
+  });
+  return batch.reply(batch.requests.length);
+}
+
+function decodeXattrs(input: BatchReader): GivenXattr[] {
+  const count = input.u32(), start = input.at;
+  if (count > MAX_MADE_XATTRS) throw errnoError(EINVAL);
+  const xattrs = input.list(() => {
+    const name = input.bytes(), value = input.bytes(), at = input.u32();
+    if (at !== NO_DATA_SEQ && at > value.length) throw errnoError(EINVAL);
+    return { name, value, dataSeqAt: at === NO_DATA_SEQ ? null : at };
+  }, count);
+  if (input.at - start > MAX_MADE_XATTR_BYTES) throw errnoError(EINVAL);
+  return xattrs;
+}
+
+function decodeInode(input: BatchReader): GivenInode {
+  const dir = input.u64(), name = input.bytes(), flags = input.u32();
+  if (flags > RETAINED) throw errnoError(EINVAL);
+  return {
+    dir,
+    name,
+    retention: flags === RETAINED,
+    mode: input.u32(),
+    uid: input.u32(),
+    gid: input.u32(),
+    rdev: decodeRdev(input.u32()),
+    project: input.big(),
+    size: input.u64(),
+    dataVersion: input.big(),
+    atime: input.time(),
+    mtime: input.time(),
+    ctime: input.time(),
+    crtime: input.time(),
+    target: input.bytes(),
+    xattrs: decodeXattrs(input),
+  };
+}
+
+export async function makeInodes(fs: Fs, rq: IoctlRequest): Promise<IoctlReply> {
+  requireCapability(fs, rq, CAP_DAC_OVERRIDE);
+  requireWritableMount(rq);
+  const batch = await receiveBatch(fs, rq, decodeInode);
+  try {
+    // One lane keeps the order of the input, in which the names will be listed.
+    await numberEach(fs, rq, batch, (op, inode) => makeWholeInode(op, fs, inode), 1);
+  } finally {
+    // The kernel keeps the sizes, link counts and times of directories, but no absent name.
+    const dirs = [...new Set(batch.requests.map(({ dir }) => dir))];
+    await rq.dropCached(dirs.map((ino) => ({ ino, from: 0, to: 0 })));
+  }
+  return batch.reply(batch.requests.length);
+}

@@ -1,0 +1,89 @@
+/** A `Volume`'s calls for a restore by our ioctls, many names in one trip (format/ioctl_batch.ts). */
+
+import { ENAMETOOLONG, ENOTTY, EROFS, errnoText } from "../../format/errno.ts";
+import { IOC_LOOKUP_NAMES, IOC_MAKE_INODES } from "../../format/ioctl.ts";
+import {
+  type BatchWriter,
+  MAX_MADE_XATTR_BYTES,
+  MAX_MADE_XATTRS,
+  NO_DATA_SEQ,
+  RETAINED,
+} from "../../format/ioctl_batch.ts";
+import { bytesOfText, printable } from "../../format/text.ts";
+import { errnoError, FsError } from "../io/errors.ts";
+import { call, inBatches, isReadOnly, writer } from "./batch_calls.ts";
+import { type Descriptor, nullFor } from "./descriptor.ts";
+import type { Link, Volume, WholeInode } from "./volume.ts";
+
+export type MakingCalls = Pick<Volume, "lookupAll" | "make">;
+type Results = (number | null | FsError)[];
+
+/** Of a request, without its name, target and attributes. */
+const INODE_BYTES = 100;
+
+/** Null where the mount lacks them, as those of earlier releases do. */
+export async function batchMakingCalls(root: Descriptor): Promise<MakingCalls | null> {
+  const lookup = (links: Link[]) => {
+    const input = writer(links.reduce((sum, link) => sum + bytesOfLink(link), 0));
+    for (const { parent, name } of links) input.u64(parent).text(name);
+    return numbers(root, IOC_LOOKUP_NAMES, "look up", links, input);
+  };
+  const make = (inodes: WholeInode[]) => {
+    const input = writer(inodes.reduce((sum, inode) => sum + bytesOfInode(inode), 0));
+    for (const inode of inodes) putInode(input, inode);
+    return numbers(root, IOC_MAKE_INODES, "make", inodes.map(({ link }) => link), input);
+  };
+  if (await lookup([]).catch(nullFor(ENOTTY)) === null) return null;
+  return {
+    lookupAll: (links) =>
+      inBatches(links, bytesOfLink, lookup, () => Promise.resolve([errnoError(ENAMETOOLONG)])),
+    async make(inodes) {
+      if (inodes.length > 0 && await isReadOnly(root)) return inodes.map(() => errnoError(EROFS));
+      return inBatches(inodes, bytesOfInode, make, () => Promise.resolve([null]));
+    },
+  };
+}
+
+async function numbers(
+  root: Descriptor,
+  command: number,
+  verb: string,
+  links: readonly Link[],
+  input: BatchWriter,
+): Promise<Results> {
+  const { out } = await call(root, command, links.length, input, 12 * links.length);
+  const errnos = links.map(() => out.u32());
+  return links.map(({ name }, i) => {
+    const ino = out.u64(), errno = errnos[i];
+    if (errno === 0) return ino === 0 ? null : ino;
+    return new FsError(errno, `cannot ${verb} '${printable(name)}': ${errnoText(errno)}`);
+  });
+}
+
+/** At most: a unit of a string takes up to three bytes. */
+const bytesOfLink = ({ name }: Link): number => 12 + 3 * name.length;
+
+/** At most; infinite for an inode that the call does not take. */
+function bytesOfInode(inode: WholeInode): number {
+  const { link, target = "", xattrs, offline, atime, mtime, ctime, crtime } = inode;
+  let bytes = 0;
+  for (const [name, value, rest = ""] of xattrs) {
+    bytes += 12 + 3 * (name.length + value.length + rest.length);
+  }
+  const fits = xattrs.length <= MAX_MADE_XATTRS && bytes <= MAX_MADE_XATTR_BYTES &&
+    [offline?.size ?? 0, atime.sec, mtime.sec, ctime.sec, crtime.sec].every(Number.isSafeInteger);
+  return fits ? bytesOfLink(link) + INODE_BYTES + 3 * target.length + bytes : Infinity;
+}
+
+function putInode(input: BatchWriter, inode: WholeInode): void {
+  const { link, offline, xattrs } = inode;
+  input.u64(link.parent).text(link.name).u32(inode.retention ? RETAINED : 0);
+  input.u32(inode.mode).u32(inode.uid).u32(inode.gid).u32(inode.rdev ?? 0).big(inode.project);
+  input.u64(offline?.size ?? 0).big(offline?.dataVersion ?? 0n);
+  input.time(inode.atime).time(inode.mtime).time(inode.ctime).time(inode.crtime);
+  input.text(inode.target ?? "").u32(xattrs.length);
+  for (const [name, value, rest] of xattrs) {
+    input.text(name).text(value + (rest ?? ""));
+    input.u32(rest === undefined ? NO_DATA_SEQ : bytesOfText(value).length);
+  }
+}

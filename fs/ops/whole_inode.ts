@@ -1,0 +1,186 @@
+/**
+ * Makes an inode with its name, fields, offline size and attributes in one operation, for a restore.
+ *
+ * Invariants:
+ * - All of it is in one transaction, so no crash and no other node sees a part of it.
+ * - Nothing comes from the directory or the caller: no default ACL, group, project or umask. No quota
+ *   is asked, since the inode existed before.
+ */
+
+import { encodeAcl, equivalentMode, isMinimal } from "../../format/acl.ts";
+import {
+  DIRENT_FIRST_POS,
+  INODE_FLAG_RETENTION,
+  LINK_MAX,
+  SEF_OFFLINE,
+  SM_SIZE,
+  SYMLINK_MAX_SIZE,
+} from "../../format/constants.ts";
+import { EEXIST, EINVAL, EMLINK, ENAMETOOLONG, EOPNOTSUPP, EPERM } from "../../format/errno.ts";
+import { direntHash } from "../../format/hash.ts";
+import { Inode } from "../../format/items.ts";
+import * as linux from "../../format/linux.ts";
+import {
+  isAclXattr,
+  isUserXattr,
+  startsWith,
+  XATTR_NAME_ACL_ACCESS,
+} from "../../format/xattr_tags.ts";
+import type { Fs } from "../engine/fs.ts";
+import type { Op } from "../engine/op.ts";
+import { errnoError } from "../io/errors.ts";
+import { givenAcl } from "./acl.ts";
+import { addLink, checkName, findEntry, gatherAddLink } from "./entries.ts";
+import { FileExtents } from "./extent_items.ts";
+import { direntType, gatherUpdate, isDir, isLnk, isReg, writeInode } from "./inode.ts";
+import {
+  CREATE_ITEMS,
+  growParent,
+  lockDirectory,
+  newLink,
+  nextInode,
+  storeTarget,
+} from "./names.ts";
+import { gatherFirstXattrs, type NamedValue } from "./xattr.ts";
+import { zeroedBytes } from "./xattr_items.ts";
+
+type Time = { readonly sec: number; readonly nsec: number };
+
+export interface GivenXattr extends NamedValue {
+  /** The place in `value` at which the inode's data_seq is inserted, in decimal; null: nowhere. */
+  readonly dataSeqAt: number | null;
+}
+
+export interface GivenInode {
+  readonly dir: number;
+  readonly name: Uint8Array;
+  readonly mode: number;
+  readonly uid: number;
+  readonly gid: number;
+  /** As it is stored. */
+  readonly rdev: number;
+  readonly retention: boolean;
+  readonly project: bigint;
+  /** All of it is offline. */
+  readonly size: number;
+  readonly dataVersion: bigint;
+  readonly atime: Time;
+  readonly mtime: Time;
+  readonly ctime: Time;
+  readonly crtime: Time;
+  /** Empty unless it is a symbolic link. */
+  readonly target: Uint8Array;
+  readonly xattrs: readonly GivenXattr[];
+}
+
+const DEVICES = [linux.S_IFCHR, linux.S_IFBLK];
+const TYPES = [linux.S_IFREG, linux.S_IFDIR, linux.S_IFLNK, linux.S_IFIFO, linux.S_IFSOCK];
+const NO_ID = 0xffff_ffff;
+const DOT = 0x2e, SLASH = 0x2f;
+
+/** Also refuses what the kernel keeps from other operations. */
+export function checkGivenName(name: Uint8Array): void {
+  checkName(name);
+  const isDots = name.length <= 2 && name[0] === DOT && name.at(-1) === DOT;
+  if (isDots || name.includes(SLASH) || name.includes(0)) throw errnoError(EINVAL);
+}
+
+function check(fs: Fs, given: GivenInode): void {
+  const { mode, size, dataVersion, retention, target } = given, type = mode & ~0o7777;
+  checkGivenName(given.name);
+  if (
+    !(DEVICES.includes(type) || TYPES.includes(type) && given.rdev === 0) ||
+    given.uid === NO_ID || given.gid === NO_ID ||
+    (isReg(mode) ? size > 0 && dataVersion === 0n : size > 0 || dataVersion > 0n || retention) ||
+    isLnk(mode) !== target.length > 0 || target.includes(0)
+  ) throw errnoError(EINVAL);
+  if (target.length + 1 > SYMLINK_MAX_SIZE) throw errnoError(ENAMETOOLONG);
+  if (fs.fmtVers < 2 && (retention || given.project !== 0n)) throw errnoError(EOPNOTSUPP);
+}
+
+function withDataSeq(value: Uint8Array, at: number, dataSeq: number): Uint8Array {
+  const digits = `${dataSeq}`, whole = zeroedBytes(value.length + digits.length);
+  whole.set(value.subarray(0, at));
+  for (let i = 0; i < digits.length; i++) whole[at + i] = digits.charCodeAt(i);
+  whole.set(value.subarray(at), at + digits.length);
+  return whole;
+}
+
+/** The attributes as they are stored, and the mode that agrees with the access ACL. */
+function storedForm(
+  fs: Fs,
+  given: GivenInode,
+  dataSeq: number,
+): { mode: number; xattrs: NamedValue[] } {
+  let mode = isLnk(given.mode) ? given.mode | 0o777 : given.mode;
+  const xattrs: NamedValue[] = [];
+  for (const { name, value, dataSeqAt } of given.xattrs) {
+    if (isUserXattr(name) && !isReg(mode) && !isDir(mode)) throw errnoError(EPERM);
+    if (!isAclXattr(name)) {
+      const stored = dataSeqAt === null ? value : withDataSeq(value, dataSeqAt, dataSeq);
+      xattrs.push({ name, value: stored });
+      continue;
+    }
+    if (!fs.options.acl || isLnk(mode)) throw errnoError(EOPNOTSUPP);
+    const acl = givenAcl(value), isAccess = startsWith(name, XATTR_NAME_ACL_ACCESS);
+    if (acl === null) continue;
+    if (!isAccess && !isDir(mode)) throw errnoError(EINVAL);
+    if (isAccess) mode = mode & ~0o777 | equivalentMode(acl);
+    if (!isAccess || !isMinimal(acl)) xattrs.push({ name, value: encodeAcl(acl) });
+  }
+  return { mode, xattrs };
+}
+
+function setFields(inode: Inode, given: GivenInode, mode: number): void {
+  inode.mode = mode;
+  inode.uid = given.uid;
+  inode.gid = given.gid;
+  inode.rdev = given.rdev;
+  inode.nlink = isDir(mode) ? 2 : 1;
+  inode.flags = given.retention ? INODE_FLAG_RETENTION : 0;
+  inode.proj = given.project;
+  inode.size = isLnk(mode) ? given.target.length + 1 : given.size;
+  inode.dataVersionBig = given.dataVersion;
+  inode.nextReaddirPos = DIRENT_FIRST_POS;
+  inode.version = 1;
+  inode.setTime(Inode.ATIME, given.atime.sec, given.atime.nsec);
+  inode.setTime(Inode.MTIME, given.mtime.sec, given.mtime.nsec);
+  inode.setTime(Inode.CTIME, given.ctime.sec, given.ctime.nsec);
+  inode.setTime(Inode.CRTIME, given.crtime.sec, given.crtime.nsec);
+}
+
+/** Returns the inode's number, and counts no lookup. EEXIST if the name is taken. */
+export function makeWholeInode(op: Op, fs: Fs, given: GivenInode): number {
+  check(fs, given);
+  const { dir, name } = given, isSubdir = isDir(given.mode);
+  const parent = lockDirectory(op, fs, dir), hash = direntHash(name);
+  if (findEntry(op, fs, parent.lock, dir, name, hash) !== null) throw errnoError(EEXIST);
+  if (isSubdir && parent.inode.nlink >= LINK_MAX) throw errnoError(EMLINK);
+  const h = nextInode(op, fs, isSubdir), link = newLink(parent, hash, h);
+  gatherAddLink(op, fs, link, true);
+  const blocks = Math.ceil(given.size / SM_SIZE);
+  const extents = blocks === 0 ? null : new FileExtents(op, fs, h, 0, blocks);
+  const stored = storedForm(fs, given, op.transSeq());
+  const xattrs = gatherFirstXattrs(op, fs, h, stored.xattrs);
+  setFields(h.edit(), given, stored.mode);
+  // The kernel has no earlier size of this inode that would have to be corrected.
+  h.size = h.inode.size;
+  const t = gatherUpdate(op, fs, [{ h: parent, dataSeq: false }, { h, dataSeq: true }], {
+    allocating: true,
+    items: CREATE_ITEMS + xattrs.items,
+  });
+
+  op.apply();
+  fs.inos.take(isSubdir);
+  h.inode.dataSeq = t;
+  extents?.set(0, blocks, 0, SEF_OFFLINE);
+  extents?.account();
+  xattrs.apply();
+  writeInode(op, fs, h, t);
+  fs.trans.addInodes(op, 1);
+  if (isLnk(given.mode)) storeTarget(op, fs, h, given.target);
+  growParent(parent, name, fs.clock.realtime(), isSubdir);
+  addLink(op, fs, link, direntType(given.mode), name);
+  writeInode(op, fs, parent, t);
+  return h.ino;
+}
