@@ -1,226 +1,180 @@
 /**
- * Compares a plan with the volume and makes what is missing: directories from the top, then files,
- * then the directories' own fields from the bottom.
+ * Compares a plan with the volume and makes what is missing, depth first. A directory gets its own
+ * fields, which open it to its users, as soon as all below it is there.
  *
  * Invariants:
  * - Nothing that is there is changed, unless a restore has left it unfinished.
  * - Each step takes one name in a directory that is known by its inode, so none follows a link.
+ * - Nothing is added below a directory once this restore has finished it.
  */
 
 import { ROOT_INO } from "../../format/constants.ts";
-import { EIO, ENOSPC, ENOTDIR, EROFS } from "../../format/errno.ts";
+import { EEXIST, ENOTDIR } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import type { InodeInfo, Link } from "../../fs/live/volume.ts";
+import type { InodeInfo, WholeInode } from "../../fs/live/volume.ts";
 import type { InodeRecord } from "../catalog/record.ts";
 import type { ArchiveEnv } from "../base/env.ts";
-import { SpoolError, survivable } from "../base/errors.ts";
-import type { Piece } from "../pack/manifest.ts";
-import { markingDamaged } from "../state/damage.ts";
-import { changeAll, describeOne, isDirectory } from "../state/inodes.ts";
-import { compareExisting, differenceOf } from "./existing.ts";
+import { survivable } from "../base/errors.ts";
+import { isDirectory } from "../state/inodes.ts";
+import { Building, type Found, IMAGINED, linkOf, type Orders, type Place } from "./building.ts";
+import { differenceOf } from "./existing.ts";
+import { FileBuilder, type PlacedFile } from "./file_builder.ts";
 import { UNFINISHED } from "./history.ts";
-import { inFlight } from "../base/in_flight.ts";
-import type { Item } from "./inventory.ts";
-import type { KnownPacks } from "./known_packs.ts";
-import type { Pardon } from "./pardon.ts";
-import { isWithin, join, nameOf, namesOf } from "./paths.ts";
-import { bytesOf, type Place, type Plan, type PlannedDirectory, type PlannedFile } from "./plan.ts";
-import type { Outcome, Tell } from "./results.ts";
-import type { Workshop } from "./workshop.ts";
+import { newDirectory } from "./new_inodes.ts";
+import { isWithin, namesOf, parentOf } from "./paths.ts";
+import type { Plan, PlannedDirectory, PlannedFile } from "./plan.ts";
 
-export interface Building {
-  readonly plan: Plan;
-  readonly packs: KnownPacks;
-  /** Null in a dry run. */
-  readonly workshop: Workshop | null;
-  readonly pardon: Pardon | null;
-  /** What was asked for. The plan also has the directories above. */
-  readonly paths: readonly string[];
-  readonly to: string;
-  /** Whether the root gets the archive's fields although it exists. */
-  readonly isNewVolume: boolean;
-  readonly tell: Tell;
-}
+/** The inode of a directory that was made, or what has its name. */
+type Ensured = number | Exclude<Found, null>;
 
-const IN_FLIGHT = 16;
-/** The inode of what a dry run would have made. */
-const IMAGINED = 0;
-
-const linkOf = ({ parent, path }: Place): Link => ({ parent: parent!, name: nameOf(path) });
 /** Whoever took the name of a private directory must not be handed its files. */
 const wouldExpose = (info: InodeInfo, record: InodeRecord): boolean =>
   info.uid !== record.uid && info.uid !== 0 && (record.mode & 0o001) === 0;
 
 export class Builder {
-  readonly counts = { restored: 0, bytes: 0, present: 0, uncompared: 0 };
   /** Whether something else had the name of a directory, so that all below it was left out. */
   hasSkippedTree = false;
+  readonly #building: Building;
+  readonly #files: FileBuilder;
+  readonly #plan: Plan;
 
-  constructor(private readonly env: ArchiveEnv, private readonly building: Building) {}
-
-  async run(): Promise<void> {
-    const { plan, workshop } = this.building;
-    for (const root of plan.directories(0, false)) await this.#root(root);
-    for (let depth = 1; depth <= plan.depth; depth++) {
-      await this.#each(
-        plan.directories(depth, false),
-        (dir) => dir.path,
-        (dir) => this.#directory(dir),
-      );
-    }
-    await this.#each(plan.files(), (file) => file.places[0].path, (file) => this.#file(file));
-    if (workshop === null) return;
-    const finish = (dir: PlannedDirectory) => workshop.finishDirectory(dir.ino!, dir.item!.record);
-    for (let depth = plan.depth; depth >= 0; depth--) {
-      await this.#each(plan.directories(depth, true), (dir) => dir.path, finish);
-    }
+  constructor(private readonly env: ArchiveEnv, private readonly orders: Orders) {
+    this.#building = new Building(env, orders);
+    this.#files = new FileBuilder(this.#building);
+    this.#plan = orders.plan;
   }
 
-  #each<T>(items: Iterable<T>, pathOf: (item: T) => string, work: (item: T) => Promise<void>) {
-    return inFlight(IN_FLIGHT, items, async (item) => {
-      this.env.signal.throwIfAborted();
-      // Calls to the mount may block the event loop. A request to a target takes many of its turns,
-      // and has a deadline.
-      await this.env.clock.sleep(0);
-      try {
-        await work(item);
-      } catch (e) {
-        const { errno, message } = survivable(e);
-        if (e instanceof SpoolError || errno === ENOSPC || errno === EROFS) throw e;
-        this.#tell("failed", pathOf(item), message);
+  get counts(): Building["counts"] {
+    return this.#building.counts;
+  }
+
+  /** Does the work of one share, beginning with the paths `first`, which the plan must have. */
+  async run(share: number, first: readonly string[]): Promise<void> {
+    const plan = this.#plan;
+    if (plan.typeAt("") === null) return;
+    if (!plan.directoryAt("").isTaken) await this.#root(plan.directoryAt(""));
+    for (const path of [...first, ""]) {
+      if (plan.typeAt(path) === "other") await this.#build(plan.takeFileAt(path, share), null);
+      else if (plan.beginTree(plan.directoryAt(path), share)) {
+        await this.#tree(await this.#reach(path), share);
       }
-    });
+    }
   }
 
-  async #root({ item }: PlannedDirectory): Promise<void> {
-    const { plan, workshop, to } = this.building, names = namesOf(to);
-    let ino = ROOT_INO, isUnfinished = this.building.isNewVolume;
-    for (const [i, name] of names.entries()) {
-      const link = { parent: ino, name }, info = await this.#find(link);
-      if (info !== null && !isDirectory(info)) throw new FsError(ENOTDIR, `${to}: not a directory`);
-      isUnfinished = item !== null && i === names.length - 1 &&
-        (info?.xattrs.has(UNFINISHED) ?? true);
-      ino = info?.ino ?? await workshop?.makeDirectory(link, isUnfinished) ?? IMAGINED;
+  async #tree(dir: PlannedDirectory, share: number): Promise<void> {
+    const plan = this.#plan, { workshop } = this.orders;
+    for (const files of plan.takeFilesIn(dir, share)) await this.#build(files, dir);
+    for (const batch of plan.directoriesIn(dir, share)) {
+      await this.#directories(batch.filter(({ isTaken }) => !isTaken), dir.ino);
+      for (const below of batch) {
+        if (plan.beginTree(below, share)) await this.#tree(plan.directoryAt(below.path), share);
+      }
     }
-    plan.setDirectory("", ino, isUnfinished && item !== null);
+    if (workshop === null || !dir.isUnfinished || dir.share !== share) return;
+    const finish = () => workshop.finishDirectory(dir.ino!, dir.item!.record);
+    await this.#building.each([dir], ({ path }) => path, finish);
   }
 
-  async #directory(dir: PlannedDirectory): Promise<void> {
-    const { plan, workshop } = this.building, { path, item } = dir;
-    if (dir.parent === null) return this.#forgo(item);
-    const info = await this.#find(linkOf(dir));
-    if (info === null) {
-      const ino = await workshop?.makeDirectory(linkOf(dir), item !== null) ?? IMAGINED;
-      plan.setDirectory(path, ino, item !== null);
-      if (item === null) this.#tell("note", path, "its owner is not known: only root can enter it");
-      return this.#count(path, 0);
+  /** `dir` is where most of their names are. The directories of the others are made on the way. */
+  async #build(files: readonly PlannedFile[], dir: PlannedDirectory | null): Promise<void> {
+    const placed: PlacedFile[] = [];
+    for (const { item, paths } of files) {
+      const places: Place[] = [];
+      for (const path of paths) {
+        const above = parentOf(path);
+        places.push({ path, parent: (above === dir?.path ? dir : await this.#reach(above)).ino });
+      }
+      placed.push({ item, places });
     }
-    this.#forgo(item);
+    await this.#files.build(placed);
+  }
+
+  /** The directory at `path`, after those that lead to it were made. */
+  async #reach(path: string): Promise<PlannedDirectory> {
+    const way: PlannedDirectory[] = [];
+    let dir = this.#plan.directoryAt(path);
+    for (; !dir.isTaken; dir = this.#plan.directoryAt(parentOf(dir.path))) way.push(dir);
+    for (const next of way.toReversed()) {
+      await this.#directories([next], dir.ino);
+      dir = this.#plan.directoryAt(next.path);
+    }
+    return dir;
+  }
+
+  async #root(root: PlannedDirectory): Promise<void> {
+    const { to } = this.orders, names = namesOf(to);
+    let ino = ROOT_INO, isUnfinished = this.orders.isNewVolume;
+    for (const [i, path] of names.entries()) {
+      const record = i === names.length - 1 ? root.item?.record ?? null : null;
+      const [found] = await this.#ensure([{ parent: ino, path, record }]);
+      if (found instanceof FsError) throw found;
+      if (typeof found !== "number" && (found === "unreachable" || !isDirectory(found))) {
+        throw new FsError(ENOTDIR, `${to}: not a directory`);
+      }
+      isUnfinished = typeof found === "number" || found.xattrs.has(UNFINISHED);
+      ino = typeof found === "number" ? found : found.ino;
+    }
+    this.#plan.setDirectory(root, ino, isUnfinished && root.item !== null);
+  }
+
+  async #directories(dirs: readonly PlannedDirectory[], parent: number | null): Promise<void> {
+    const building = this.#building;
+    const ensured = await this.#ensure(
+      dirs.map(({ path, item }) => ({ parent, path, record: item?.record ?? null })),
+    );
+    for (const [i, dir] of dirs.entries()) {
+      const found = ensured[i], { path, item } = dir;
+      if (typeof found === "number") {
+        this.#plan.setDirectory(dir, found, item !== null);
+        if (item === null) {
+          building.tell("note", path, "its owner is not known: only root can enter it");
+        }
+        building.countRestored(path, 0);
+        continue;
+      }
+      building.forgo(item);
+      this.#plan.setDirectory(dir, null, false);
+      if (found instanceof FsError) building.fail(path, found);
+      else if (found !== "unreachable") this.#useExisting(dir, found);
+    }
+  }
+
+  #useExisting(dir: PlannedDirectory, info: InodeInfo): void {
+    const building = this.#building, { path, item } = dir;
     if (!isDirectory(info) || item !== null && wouldExpose(info, item.record)) {
       this.hasSkippedTree = true;
       const what = isDirectory(info) ? "another owner" : "another type";
-      return this.#tell("differs", path, `exists with ${what}: nothing below it was restored`);
+      return building.tell("differs", path, `exists with ${what}: nothing below it was restored`);
     }
     const isUnfinished = item !== null && info.xattrs.has(UNFINISHED);
     const difference = item === null || isUnfinished ? null : differenceOf(info, item.record);
-    if (difference !== null) this.#tell("note", path, `exists with ${difference}`);
-    plan.setDirectory(path, info.ino, isUnfinished);
-    if (this.building.paths.some((asked) => isWithin(path, asked))) this.counts.present++;
+    if (difference !== null) building.tell("note", path, `exists with ${difference}`);
+    this.#plan.setDirectory(dir, info.ino, isUnfinished);
+    if (this.orders.paths.some((asked) => isWithin(path, asked))) this.counts.present++;
   }
 
-  async #file({ item, places }: PlannedFile): Promise<void> {
-    const { workshop } = this.building, missing: Place[] = [];
-    let same: InodeInfo | undefined;
-    for (const place of places) {
-      const info = place.parent === null ? undefined : await this.#find(linkOf(place));
-      if (info === null && item.pieces !== null) {
-        missing.push(place);
-        continue;
-      }
-      this.#forgo(item);
-      if (info === null) this.#tell("no-copy", place.path, "not restored: it has no copy");
-      else if (info !== undefined && await this.#compare(place.path, info, item)) same ??= info;
+  /** Makes the directories whose names are free. */
+  async #ensure(wanted: readonly (Place & { record: InodeRecord | null })[]): Promise<Ensured[]> {
+    const found = await this.#building.find(wanted), now = this.env.clock.now();
+    const inodes = wanted.filter((_, i) => found[i] === null)
+      .map((place) => newDirectory(linkOf(place), place.record, now));
+    const made = (await this.#make(inodes)).values(), ensured: Ensured[] = [];
+    for (const [i, place] of wanted.entries()) {
+      const one = found[i] ?? made.next().value!;
+      // Another node may have made it since it was looked up.
+      const isTaken = one instanceof FsError && one.errno === EEXIST;
+      ensured.push(isTaken ? (await this.#building.find([place]))[0] ?? one : one);
     }
-    let ino = same?.ino;
-    if (ino === undefined && missing.length > 0) await this.#requirePacks(item.pieces!);
-    for (const place of missing) {
-      if (ino === undefined) ino = await workshop?.makeFile(linkOf(place), item) ?? IMAGINED;
-      else if (workshop !== null) await this.env.volume.link(ino, linkOf(place));
-      this.#count(place.path, bytesOf(item));
-      this.#tellFlaws(place.path, item);
+    return ensured;
+  }
+
+  async #make(inodes: readonly WholeInode[]): Promise<(number | FsError)[]> {
+    const { workshop } = this.orders, made: (number | FsError)[] = [];
+    if (workshop === null) return inodes.map(() => IMAGINED);
+    for (const [i, result] of (await this.env.volume.make(inodes)).entries()) {
+      if (result === null) await this.#building.pause();
+      made.push(result ?? await workshop.makeInSteps(inodes[i]).catch(survivable));
     }
-    if (ino !== undefined && (same?.xattrs.has(UNFINISHED) ?? true)) {
-      await workshop?.finishFile(ino, item.record);
-    }
-  }
-
-  async #requirePacks(pieces: readonly Piece[]): Promise<void> {
-    const { packs, pardon } = this.building,
-      stranded = pieces.find((p) => packs.get(p.pack).isStranded);
-    if (stranded === undefined) return await pardon?.require(pieces);
-    const advice = "restore it when and where all targets can be read";
-    throw new FsError(
-      EIO,
-      `pack ${stranded.pack} was repacked, and the new one cannot be read: ${advice}`,
-    );
-  }
-
-  /** Whether the inode is the item, so that its other names can be links to it. */
-  async #compare(path: string, info: InodeInfo, item: Item): Promise<boolean> {
-    const likeness = await compareExisting(this.env.volume, this.building.packs, info, item);
-    if (likeness.is === "different") {
-      this.#tell("differs", path, likeness.why);
-      if (likeness.isDamaged && this.building.workshop !== null) {
-        await changeAll(this.env.volume, [markingDamaged(info)]);
-      }
-    } else if (likeness.is === "uncompared") {
-      this.counts.uncompared++;
-      this.#tell("note", path, `exists, and was not compared: ${likeness.why}`);
-    } else {
-      this.counts.present++;
-      if (item.wanted || info.offlineBlocks > 0) this.#tellFlaws(path, item);
-    }
-    return likeness.is !== "different";
-  }
-
-  #tellFlaws(path: string, { wanted, pieces }: Item): void {
-    const { packs } = this.building;
-    const lost = packs.isListComplete &&
-      pieces?.find(({ pack }) => packs.get(pack).locations.length === 0);
-    if (lost) this.#tell("damage", path, `it cannot be read: no target has pack ${lost.pack}`);
-    const isBad = ({ pack }: Piece) => packs.get(pack).copies.size > 0 && !packs.wasVerified(pack);
-    const bad = !lost && pieces?.find(isBad);
-    if (bad) this.#tell("damage", path, `it may be unreadable: pack ${bad.pack} has no good copy`);
-    if (wanted) this.#tell("outdated", path, "has earlier contents: the last ones have no copy");
-  }
-
-  async #find(link: Link): Promise<InodeInfo | null> {
-    const ino = link.parent === IMAGINED ? null : await this.env.volume.lookup(link);
-    return ino === null ? null : await describeOne(this.env.volume, ino);
-  }
-
-  #count(path: string, bytes: number): void {
-    const { restored } = this.env.monitor.done;
-    this.counts.restored++;
-    this.counts.bytes += bytes;
-    restored.files++;
-    restored.bytes += bytes;
-    this.#tell(
-      "restored",
-      path,
-      this.building.workshop === null ? "would be restored" : "restored",
-    );
-  }
-
-  /** It is no longer part of the work ahead. */
-  #forgo(item: Item | null): void {
-    const { expected } = this.env.monitor;
-    if (expected === null) return;
-    expected.files--;
-    expected.bytes -= item === null ? 0 : bytesOf(item);
-  }
-
-  #tell(kind: Outcome, path: string, message: string): void {
-    this.building.tell({ kind, path: join(this.building.to, path), message });
+    return made;
   }
 }

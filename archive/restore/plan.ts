@@ -1,61 +1,86 @@
 /**
- * The tree that a restore is to make.
+ * The tree that a restore is to make, and how far it has come.
  *
  * Invariants:
  * - The parent of each path is a directory of the plan.
  * - What claims a path first keeps it, unless it is provisional. Directories with one path merge.
+ * - Below a directory that is not joint, everything has that directory's share.
  */
 
+import { createHash } from "node:crypto";
 import { isDirectory } from "../state/inodes.ts";
 import type { Item } from "./inventory.ts";
-import { namesOf, parentOf } from "./paths.ts";
+import { parentOf } from "./paths.ts";
+import { PlannedPacks } from "./planned_packs.ts";
 import { escaped, type Tables, unescaped } from "../base/tables.ts";
 
-export interface Place {
-  readonly path: string;
-  /** The inode of its directory; null if that is not there. */
-  readonly parent: number | null;
-}
+/** The share of all that no single node can finish, and of everything when the work is not divided. */
+export const JOINT = 0;
 
-export interface PlannedDirectory extends Place {
+export interface PlannedDirectory {
+  readonly id: number;
+  readonly path: string;
   /** Null: only the paths of files tell of it. */
   readonly item: Item | null;
+  readonly share: number;
+  /** Whether it was looked for in the volume, and made if it was missing. */
+  readonly isTaken: boolean;
+  /** Null if it is not there. */
   readonly ino: number | null;
+  readonly isUnfinished: boolean;
 }
 
+/** An inode that is no directory, with all of its names. */
 export interface PlannedFile {
   readonly item: Item;
-  readonly places: readonly Place[];
+  readonly paths: readonly string[];
 }
 
 interface Row {
   id: number;
   path: string;
   item: string | null;
+  inode: string | null;
   isDir: number;
   provisional: number;
+  share: number;
+  taken: number;
   ino: number | null;
-  parent: number | null;
+  unfinished: number;
 }
 
-const WITH_PARENT = "FROM plan LEFT JOIN plan AS up ON up.id = plan.up";
+const PAGE_ROWS = 512;
+
+const directoryOf = (row: Row): PlannedDirectory => ({
+  id: row.id,
+  path: unescaped(row.path),
+  item: row.item && JSON.parse(row.item),
+  share: row.share,
+  isTaken: row.taken === 1,
+  ino: row.ino,
+  isUnfinished: row.unfinished === 1,
+});
 
 export class Plan {
-  /** Of the deepest directory; the root has 0. */
-  depth = 0;
-  readonly packs = new Set<string>();
+  readonly packs: PlannedPacks;
+  /** The directory that the last path was added to: most paths follow a sibling. */
+  #last: { path: string; id: number } | null = null;
 
   constructor(private readonly tables: Tables) {
+    this.packs = new PlannedPacks(tables);
     tables.define(`
-      CREATE TABLE plan (id INTEGER PRIMARY KEY, path TEXT UNIQUE, up INT, depth INT, isDir INT,
-        provisional INT, inode TEXT, bytes REAL, item TEXT, ino INT, unfinished INT);
+      CREATE TABLE plan (id INTEGER PRIMARY KEY, path TEXT UNIQUE, up INT, isDir INT,
+        provisional INT, inode TEXT, bytes REAL, share INT DEFAULT ${JOINT}, taken INT DEFAULT 0,
+        walkedFor INT, ino INT, unfinished INT DEFAULT 0, item TEXT);
       CREATE INDEX plan_by_inode ON plan (inode);
-      CREATE INDEX plan_by_depth ON plan (isDir, depth)`);
+      CREATE INDEX plan_by_parent ON plan (up, isDir)`);
   }
 
-  get amount(): { files: number; bytes: number } {
-    const sql = "SELECT count(*) AS files, total(bytes) AS bytes FROM plan WHERE path != ''";
-    return { ...this.tables.one<{ files: number; bytes: number }>(sql)! };
+  /** What is left to do for a share. */
+  amount(share: number): { files: number; bytes: number } {
+    const sql = `SELECT count(*) AS files, total(bytes) AS bytes FROM plan
+      WHERE path != '' AND NOT taken AND (share = ? OR isDir AND share = ${JOINT})`;
+    return { ...this.tables.one<{ files: number; bytes: number }>(sql, share)! };
   }
 
   typeAt(path: string): "directory" | "other" | null {
@@ -77,9 +102,8 @@ export class Plan {
       const { record, pieces }: Item = JSON.parse(had.item);
       if (pieces === null) item = { ...item, wanted: record };
     }
-    const up = path === "" ? 0 : this.#directory(parentOf(path)), depth = namesOf(path).length;
+    const up = path === "" ? 0 : this.#directory(parentOf(path));
     if (up === null) return false;
-    if (isDir) this.depth = Math.max(this.depth, depth);
     for (const { pack } of item?.pieces ?? []) this.packs.add(pack);
     const inode = item && `${era} ${item.record.ino} ${item.record.version} ${item.record.crtime}`;
     const fields = [
@@ -89,42 +113,103 @@ export class Plan {
       item && bytesOf(item),
       item && JSON.stringify(item),
     ];
-    const sql = "INSERT OR REPLACE INTO plan VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, NULL, 0)";
-    this.tables.run(sql, had?.id ?? null, escaped(path), up, depth, ...fields);
+    const sql = `INSERT OR REPLACE INTO plan (id, path, up, isDir, provisional, inode, bytes, item)
+      VALUES (?, ?, ?, ?, ?, ?, ?, ?)`;
+    this.tables.run(sql, had?.id ?? null, escaped(path), up, ...fields);
     return true;
   }
 
-  *directories(depth: number, unfinished: boolean): Generator<PlannedDirectory> {
-    const sql = `SELECT plan.*, up.ino AS parent ${WITH_PARENT}
-      WHERE plan.isDir = 1 AND plan.depth = ? AND plan.unfinished = ?`;
-    for (
-      const { path, item, ino, parent } of this.tables.paged<Row>(
-        sql,
-        "plan.id",
-        depth,
-        +unfinished,
-      )
-    ) {
-      yield { path: unescaped(path), item: item && JSON.parse(item), ino, parent };
+  /**
+   * Divides the paths, in their order, into the shares 1 to `count` of equal size, so that whole trees
+   * go to one node. Files with names in several shares are joint, and so is each directory that has
+   * more than one share below it. Returns a checksum, which nodes with the same plan agree on.
+   */
+  divide(count: number): string {
+    const { tables } = this, hash = createHash("sha256");
+    tables.run(
+      `UPDATE plan SET share = ranked.share
+        FROM (SELECT id, ntile(?) OVER (ORDER BY path) AS share FROM plan) AS ranked
+        WHERE ranked.id = plan.id`,
+      count,
+    );
+    tables.define(`
+      UPDATE plan SET share = ${JOINT} WHERE path = '' OR NOT isDir AND inode IN
+        (SELECT inode FROM plan WHERE NOT isDir GROUP BY inode HAVING min(share) != max(share));
+      WITH RECURSIVE above (id) AS (
+        SELECT up.id FROM plan JOIN plan AS up ON up.id = plan.up WHERE up.share != plan.share
+        UNION SELECT up FROM plan JOIN above USING (id))
+      UPDATE plan SET share = ${JOINT} WHERE id IN above`);
+    const sql = "SELECT path, inode, share FROM plan WHERE path > ? ORDER BY path LIMIT ?";
+    for (let rows: Row[], after = ""; (rows = tables.all(sql, after, PAGE_ROWS)).length > 0;) {
+      hash.update(JSON.stringify(rows));
+      after = rows.at(-1)!.path;
+    }
+    return hash.digest("hex");
+  }
+
+  /** `path` must be a directory of the plan. */
+  directoryAt(path: string): PlannedDirectory {
+    return directoryOf(this.#find(path)!);
+  }
+
+  setDirectory({ id }: PlannedDirectory, ino: number | null, isUnfinished: boolean): void {
+    const sql = "UPDATE plan SET taken = 1, ino = ?, unfinished = ? WHERE id = ?";
+    this.tables.run(sql, ino, +isUnfinished, id);
+  }
+
+  /** Notes that the share's work below it begins. False if it has none there, or has done it. */
+  beginTree({ id }: PlannedDirectory, share: number): boolean {
+    const sql = `UPDATE plan SET walkedFor = ?1
+      WHERE id = ?2 AND share IN (?1, ${JOINT}) AND walkedFor IS NOT ?1 RETURNING id`;
+    return this.tables.one(sql, share, id) !== undefined;
+  }
+
+  /** Batches of the directories in `dir` below which a share may have work. */
+  *directoriesIn(dir: PlannedDirectory, share: number): Generator<PlannedDirectory[]> {
+    const sql = `SELECT * FROM plan WHERE up = ? AND isDir = 1 AND share IN (?, ${JOINT})`;
+    for (const rows of this.#pages<Row>(sql, dir.id, share)) yield rows.map(directoryOf);
+  }
+
+  /** Batches of the share's files with a name in `dir`, without those that were taken before. */
+  *takeFilesIn(dir: PlannedDirectory, share: number): Generator<PlannedFile[]> {
+    const sql = `SELECT id, path, item,
+        (SELECT inode FROM plan AS same WHERE same.inode = plan.inode AND same.id != plan.id) AS inode
+      FROM plan WHERE up = ? AND isDir = 0 AND share = ? AND NOT taken`;
+    // A file with one name is met only once, so that it needs no mark.
+    for (const rows of this.#pages<Row>(sql, dir.id, share)) {
+      yield rows.flatMap(({ path, item, inode }) =>
+        inode === null ? { item: JSON.parse(item!), paths: [unescaped(path)] } : this.#take(inode)
+      );
     }
   }
 
-  setDirectory(path: string, ino: number, unfinished: boolean): void {
-    const sql = "UPDATE plan SET ino = ?, unfinished = ? WHERE path = ?";
-    this.tables.run(sql, ino, +unfinished, escaped(path));
+  /** The file at `path`, unless it is another share's or was taken before. */
+  takeFileAt(path: string, share: number): PlannedFile[] {
+    const row = this.#find(path)!, isMet = this.#wasWalked(parentOf(path), share);
+    return row.share === share && !isMet ? this.#take(row.inode!) : [];
   }
 
-  /** All that is no directory: each inode once, with its names. */
-  *files(): Generator<PlannedFile> {
-    const firsts = `SELECT id, inode, item FROM plan NOT INDEXED WHERE isDir = 0
-      AND id = (SELECT min(id) FROM plan AS same WHERE same.inode = plan.inode)`;
-    const names = `SELECT plan.path, up.ino AS parent ${WITH_PARENT} WHERE plan.inode = ?`;
-    for (
-      const { inode, item } of this.tables.paged<{ inode: string; item: string }>(firsts, "id")
-    ) {
-      const rows = this.tables.all<Row>(names, inode);
-      const places = rows.map(({ path, parent }) => ({ path: unescaped(path), parent }));
-      yield { item: JSON.parse(item), places };
+  #wasWalked(path: string, share: number): boolean {
+    const sql = "SELECT id FROM plan WHERE path = ? AND walkedFor = ?";
+    return this.tables.one(sql, escaped(path), share) !== undefined;
+  }
+
+  #take(inode: string): PlannedFile[] {
+    const sql = "SELECT path, item FROM plan WHERE inode = ? AND NOT taken ORDER BY id";
+    const rows = this.tables.all<Row>(sql, inode);
+    if (rows.length === 0) return [];
+    this.tables.run("UPDATE plan SET taken = 1 WHERE inode = ?", inode);
+    return [{ item: JSON.parse(rows[0].item!), paths: rows.map(({ path }) => unescaped(path)) }];
+  }
+
+  /** Each page is read only when the one before has been dealt with. */
+  *#pages<R extends { id: number }>(sql: string, ...values: number[]): Generator<R[]> {
+    const page = `${sql} AND id > ? ORDER BY id LIMIT ${PAGE_ROWS}`;
+    for (let after = 0;;) {
+      const rows = this.tables.all<R>(page, ...values, after);
+      if (rows.length > 0) yield rows;
+      if (rows.length < PAGE_ROWS) return;
+      after = rows.at(-1)!.id;
     }
   }
 
@@ -134,6 +219,7 @@ export class Plan {
 
   /** Its row, added with those above it if need be. */
   #directory(path: string): number | null {
+    if (this.#last?.path === path) return this.#last.id;
     const missing: string[] = [];
     let row: Row | undefined;
     for (let dir = path; (row = this.#find(dir)) === undefined; dir = parentOf(dir)) {
@@ -142,7 +228,8 @@ export class Plan {
     }
     if (row?.isDir === 0) return null;
     for (const dir of missing.toReversed()) this.add(dir, 0, null, true);
-    return missing.length === 0 ? row!.id : this.#find(path)!.id;
+    this.#last = { path, id: missing.length === 0 ? row!.id : this.#find(path)!.id };
+    return this.#last.id;
   }
 }
 

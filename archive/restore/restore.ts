@@ -18,7 +18,7 @@ import { Inventory } from "./inventory.ts";
 import { type KnownPack, KnownPacks } from "./known_packs.ts";
 import { Pardon } from "./pardon.ts";
 import { normalized } from "./paths.ts";
-import { Plan } from "./plan.ts";
+import { JOINT, Plan } from "./plan.ts";
 import { type Planning, planPath } from "./planner.ts";
 import type { RestoreRequest, RestoreResult, Tell } from "./results.ts";
 import { attach, findSources, learnTarget } from "../state/sources.ts";
@@ -158,7 +158,7 @@ export async function restore(
     paths,
     env.zone,
   );
-  env.monitor.expected = plan.amount;
+  env.monitor.expected = plan.amount(JOINT);
 
   const archive = request.dryRun || plan.typeAt("") === null ? null : await attach(env, sources);
   const isNewVolume = isAll &&
@@ -175,7 +175,7 @@ export async function restore(
     isNewVolume,
     tell,
   });
-  await builder.run();
+  await builder.run(JOINT, []);
   await pardon?.finish(tell);
   await workshop?.sweep();
   const left = leftOut(inventory, builder);

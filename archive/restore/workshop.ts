@@ -1,36 +1,30 @@
 /**
- * Makes inodes in `.archive/restore`, where only root can look and nothing is inherited.
+ * The steps of a restore that take several calls: finishing inodes, and making those that the mount
+ * cannot make in one. These are built in the staging directory `.archive/restore`, where only root can
+ * look and nothing is inherited.
  *
- * Invariant: an inode gets its name only when it is whole, or has the attribute `UNFINISHED`, by which
- * the next restore knows that it may finish it. An unfinished directory is root's alone.
+ * Invariants:
+ * - An inode gets its name only when it is whole, or has the attribute `UNFINISHED`, by which the next
+ *   restore knows that it may finish it.
+ * - Any restore may sweep the staging directory at any time: whoever loses an inode there begins again.
  */
 
+import { ENOENT } from "../../format/errno.ts";
 import { S_IFLNK, S_IFMT } from "../../format/linux.ts";
-import type { InodeFields, Link, Volume } from "../../fs/live/volume.ts";
+import { errnoOf } from "../../fs/io/errors.ts";
+import { valueOf, type Volume, type WholeInode } from "../../fs/live/volume.ts";
 import { punchHoles } from "../data/stage_file.ts";
 import { type InodeRecord, timeOf } from "../catalog/record.ts";
 import { newId } from "../base/env.ts";
 import { type Archive, PRIVATE_DIRECTORY } from "../state/home.ts";
-import { changeOne, describeOne, ensure } from "../state/inodes.ts";
-import { currentStamp, isArchiveXattr, stamping } from "../state/stamp.ts";
+import { changeOne, describeOne, ensure, unlessRetained } from "../state/inodes.ts";
+import { currentStamp } from "../state/stamp.ts";
 import { UNFINISHED } from "./history.ts";
-import type { Item } from "./inventory.ts";
+import { usersXattrs } from "./new_inodes.ts";
 
-const MARK = [UNFINISHED, ""] as const;
 const DEFAULT_ACL = "system.posix_acl_default";
-
-const usersXattrs = ({ xattrs }: InodeRecord) => xattrs.filter(([name]) => !isArchiveXattr(name));
-
-function fieldsOf(record: InodeRecord): InodeFields {
-  const { uid, gid, mode } = record;
-  return {
-    owner: { uid, gid },
-    ...(mode & S_IFMT) !== S_IFLNK && { mode: mode & 0o7777 },
-    times: { atime: timeOf(record.atime), mtime: timeOf(record.mtime) },
-    project: BigInt(record.project ?? 0),
-    crtime: timeOf(record.crtime),
-  };
-}
+/** Each restore sweeps once, so only a directory that is gone fails again and again. */
+const TRIES = 10;
 
 export class Workshop {
   readonly #volume: Volume;
@@ -50,65 +44,77 @@ export class Workshop {
   /** Removes what failures and interruptions have left. */
   async sweep(): Promise<void> {
     for await (const entries of this.#volume.list(this.dir)) {
-      for (const { name } of entries) await this.#volume.remove({ parent: this.dir, name });
+      for (const { name } of entries) {
+        await this.#volume.remove({ parent: this.dir, name }).catch((e: unknown) => {
+          if (errnoOf(e) !== ENOENT) throw e;
+        });
+      }
     }
   }
 
-  async makeDirectory(to: Link, isUnfinished: boolean): Promise<number> {
-    const link = this.#newLink(),
-      ino = await this.#volume.create(link, { mode: PRIVATE_DIRECTORY });
-    if (isUnfinished) await changeOne(this.#volume, { ino, set: [MARK] });
-    await this.#volume.rename(link, to);
+  /** As `Volume.make`, but without ctime and retention, which `finishFile` sets. */
+  async makeInSteps(inode: WholeInode): Promise<number> {
+    for (let tries = 1;; tries++) {
+      try {
+        return await this.#build(inode);
+      } catch (e) {
+        if (errnoOf(e) !== ENOENT || tries === TRIES) throw e;
+      }
+    }
+  }
+
+  async #build(inode: WholeInode): Promise<number> {
+    const { mode, uid, gid, atime, mtime, crtime, project, offline, xattrs } = inode;
+    const volume = this.#volume, link = { parent: this.dir, name: newId(this.archive.random) };
+    const isLink = (mode & S_IFMT) === S_IFLNK;
+    const ino = await volume.create(link, {
+      ...inode,
+      mode: mode & S_IFMT | (isLink ? 0o777 : 0o600),
+    });
+    await volume.setFields(ino, {
+      ...offline && { offline },
+      owner: { uid, gid },
+      ...!isLink && { mode: mode & 0o7777 },
+      times: { atime, mtime },
+      project,
+      crtime,
+    });
+    // Attributes follow the owner, whose change would remove capabilities.
+    const dataSeq = offline ? (await describeOne(volume, ino)).dataSeq : 0;
+    const set = xattrs.map((xattr) => [xattr[0], valueOf(xattr, dataSeq)] as const);
+    if (set.length > 0) await changeOne(volume, { ino, set });
+    await volume.rename(link, inode.link);
     return ino;
   }
 
   async finishDirectory(ino: number, record: InodeRecord): Promise<void> {
+    const volume = this.#volume, { uid, gid, mode } = record;
     // The ACL comes first: without it the mode would give the group what is meant as a mask.
     const set = usersXattrs(record);
-    if (set.length > 0) await changeOne(this.#volume, { ino, set });
-    await this.#volume.setFields(ino, fieldsOf(record));
-    await changeOne(this.#volume, { ino, remove: [UNFINISHED] });
-    await this.#volume.setFields(ino, { ctime: timeOf(record.ctime) });
-  }
-
-  /** Anything but a directory. A file is offline. */
-  async makeFile(to: Link, { record, pieces }: Item): Promise<number> {
-    const volume = this.#volume, link = this.#newLink(), { size, rdev, target } = record;
-    const mode = record.mode & S_IFMT | (target === undefined ? 0o600 : 0o777);
-    const ino = await volume.create(link, {
-      mode,
-      rdev: rdev ?? 0,
-      ...target !== undefined && { target },
-    });
-    const set = usersXattrs(record), offline = { size, dataVersion: BigInt(record.version) || 1n };
-    // Attributes follow the owner, whose change would remove capabilities.
-    await volume.setFields(
-      ino,
-      pieces?.length ? { offline, ...fieldsOf(record) } : fieldsOf(record),
-    );
-    if (pieces?.length) {
-      const { dataSeq } = await describeOne(volume, ino);
-      set.push(...stamping({ ...offline, dataSeq, pieces }, []).set);
-    }
-    if (record.retention) set.push(MARK);
     if (set.length > 0) await changeOne(volume, { ino, set });
-    await volume.rename(link, to);
-    return ino;
+    await volume.setFields(ino, {
+      owner: { uid, gid },
+      mode: mode & 0o7777,
+      times: { atime: timeOf(record.atime), mtime: timeOf(record.mtime) },
+      project: BigInt(record.project ?? 0),
+      crtime: timeOf(record.crtime),
+    });
+    await changeOne(volume, { ino, remove: [UNFINISHED] });
+    await volume.setFields(ino, { ctime: timeOf(record.ctime) });
   }
 
   /** Once it has all its names: retention forbids new ones, and new holes. */
   async finishFile(ino: number, record: InodeRecord): Promise<void> {
-    const volume = this.#volume, ctime = timeOf(record.ctime);
-    if (!record.retention) return await volume.setFields(ino, { ctime });
-    const info = await describeOne(volume, ino), stamp = currentStamp(info);
-    if (!info.retention) {
-      if (stamp?.pieces.some((piece) => piece.map)) await punchHoles(this.archive, ino, stamp);
-      await volume.setFields(ino, { ctime, retention: true });
-    }
+    const volume = this.#volume;
+    if (!record.retention) return await volume.setFields(ino, { ctime: timeOf(record.ctime) });
+    await this.#retain(ino, record).catch(unlessRetained(volume, ino));
     await changeOne(volume, { ino, remove: [UNFINISHED] });
   }
 
-  #newLink(): Link {
-    return { parent: this.dir, name: newId(this.archive.random) };
+  async #retain(ino: number, record: InodeRecord): Promise<void> {
+    const info = await describeOne(this.#volume, ino), stamp = currentStamp(info);
+    if (info.retention) return;
+    if (stamp?.pieces.some((piece) => piece.map)) await punchHoles(this.archive, ino, stamp);
+    await this.#volume.setFields(ino, { ctime: timeOf(record.ctime), retention: true });
   }
 }

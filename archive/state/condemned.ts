@@ -65,7 +65,7 @@ export class Condemned {
   }
 
   /** Returns those for which it is too late. */
-  async pardon(ids: ReadonlySet<string>): Promise<string[]> {
+  async pardon(ids: Pick<ReadonlySet<string>, "has">): Promise<string[]> {
     for (const sentence of await this.list("condemned")) {
       if (ids.has(sentence.id)) await this.drop("condemned", sentence);
     }

@@ -13,7 +13,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import type { Link, Volume } from "../../fs/live/volume.ts";
 import type { ArchiveEnv } from "../base/env.ts";
 import type { HomeValues } from "./home_values.ts";
-import { changeOne, describeOne, ensure, isDirectory } from "./inodes.ts";
+import { changeOne, describeOne, ensure, isDirectory, unlessRetained } from "./inodes.ts";
 
 /** Of the names of all attributes of ours that have no other tag. */
 export const PREFIX = "scoutfs.hide.archive.";
@@ -30,7 +30,9 @@ export const isInHome = (path: string): boolean => `${path}/`.startsWith(`${HOME
 
 export async function ensureRecordFile(volume: Volume, link: Link): Promise<number> {
   const ino = await ensure(volume, link, S_IFREG | 0o600);
-  if (!(await describeOne(volume, ino)).retention) await volume.setFields(ino, { retention: true });
+  if (!(await describeOne(volume, ino)).retention) {
+    await volume.setFields(ino, { retention: true }).catch(unlessRetained(volume, ino));
+  }
   return ino;
 }
 

@@ -26,6 +26,8 @@ export interface HomeValues {
   [key: `stored.${string}`]: string | null;
   /** By target id: a checksum of its listing when `restore --all` read it. */
   [key: `restored.${string}`]: string;
+  /** By its number: the share of a `restore --all` that has ended last (restore/shares.ts). */
+  [key: `share.${number}`]: { readonly plan: string; readonly isWhole: boolean };
 
   /** By target id. */
   [key: `chain.${string}`]: Tip | null;

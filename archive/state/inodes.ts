@@ -1,6 +1,6 @@
 /** Single inodes of a volume, where a batch is not worth it, and their times and types. */
 
-import { EEXIST, ENOENT } from "../../format/errno.ts";
+import { EEXIST, ENOENT, EPERM } from "../../format/errno.ts";
 import { S_IFDIR, S_IFMT, S_IFREG } from "../../format/linux.ts";
 import { errnoOf, FsError } from "../../fs/io/errors.ts";
 import type { InodeChange, InodeInfo, Link, Time, Volume } from "../../fs/live/volume.ts";
@@ -40,3 +40,9 @@ export async function ensure(volume: Volume, link: Link, mode: number): Promise<
     }
   }
 }
+
+/** For `catch` while retaining a file: it is no failure if another process has retained it first. */
+export const unlessRetained =
+  (volume: Volume, ino: number) => async (e: unknown): Promise<void> => {
+    if (errnoOf(e) !== EPERM || !(await describeOne(volume, ino)).retention) throw e;
+  };

@@ -9,7 +9,13 @@
  * - "Later" goes by data_seq first: an inode that fsck has made anew counts its versions from 1 again.
  */
 
-import type { InodeChange, InodeInfo, Volume } from "../../fs/live/volume.ts";
+import {
+  type InodeChange,
+  type InodeInfo,
+  type NewXattr,
+  valueOf,
+  type Volume,
+} from "../../fs/live/volume.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { PREFIX } from "./home.ts";
 
@@ -52,10 +58,18 @@ export async function* packsInUse(volume: Volume): AsyncIterable<string> {
 const pieceName = (version: bigint, offset: number): string =>
   offset === 0 ? `${PREFIX}${version}` : `${PREFIX}${version}.${offset}`;
 
-function attributeOf({ dataVersion, dataSeq, size, piece: p }: StampPiece): [string, string] {
+function newAttributeOf(
+  { dataVersion, size }: Omit<Stamp, "dataSeq" | "pieces">,
+  p: Piece,
+): NewXattr {
   const map = p.map === undefined ? "" : ` ${p.map.length} ${p.map.sha256}`;
-  const value = `1 ${dataSeq} ${size} ${p.bytes} ${p.pack} ${p.at} ${p.length} ${p.sha256}${map}`;
-  return [pieceName(dataVersion, p.offset), value];
+  const rest = ` ${size} ${p.bytes} ${p.pack} ${p.at} ${p.length} ${p.sha256}${map}`;
+  return [pieceName(dataVersion, p.offset), "1 ", rest];
+}
+
+function attributeOf(one: StampPiece): [string, string] {
+  const xattr = newAttributeOf(one, one.piece);
+  return [xattr[0], valueOf(xattr, one.dataSeq)];
 }
 
 function pieceAt(xattrs: Xattrs, dataVersion: bigint, offset: number): StampPiece | null {
@@ -184,6 +198,12 @@ export function stamping({ pieces, ...stamp }: Stamp, had: readonly string[]): X
     remove: had.filter(isOutdated),
   };
 }
+
+/** The attributes that stamp a file which is about to be made, and so has no data_seq yet. */
+export const stampOfNewFile = (stamp: Omit<Stamp, "dataSeq">): NewXattr[] => [
+  ...tagsOf(stamp.pieces),
+  ...stamp.pieces.toReversed().map((piece) => newAttributeOf(stamp, piece)),
+];
 
 /** Returns the changes that move a file's pieces out of the pack `from`, as far as `movedTo` knows them. */
 export function restamping(

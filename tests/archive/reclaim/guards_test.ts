@@ -77,7 +77,7 @@ Deno.test("a restore pardons, before any step of the pass or after it", async ()
     // The pass stands still while the restore is about to name its file, and then ends first.
     const restoring = Promise.withResolvers<void>(), passEnded = Promise.withResolvers<void>();
     let restored: Promise<unknown> | undefined;
-    const step = before(/^setFields/, () => (restoring.resolve(), passEnded.promise), 2);
+    const step = before(/^(setFields|make)/, () => (restoring.resolve(), passEnded.promise), 2);
     await y.reclaim(
       {},
       before(/^(search|rename|sync|unlink|a: remove packs)/, () => {
@@ -108,7 +108,7 @@ Deno.test("a restore that has read the targets before a removal makes no file of
 Deno.test("a restore that outlasts a grace pardons again, or says what it has lost", async () => {
   for (const [nth, problem] of [[1, "failed x"], [2, "damage"]] as const) {
     const [y] = await Yard.beforeRemoval(),
-      env = y.env({ step: before(/^setFields/, () => y.days(GRACE + 2), nth) });
+      env = y.env({ step: before(/^(setFields|make)/, () => y.days(GRACE + 2), nth) });
     assert.deepEqual(await y.restore({ paths: ["x"] }, env), [problem]);
   }
 });

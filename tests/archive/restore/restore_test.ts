@@ -59,16 +59,19 @@ Deno.test("points of a volume that adopted before restoring hide nothing", async
   }
 });
 
-Deno.test("a restore goes on after a crash at any step", async () => {
-  const { s, wanted } = await sample();
-  for (let nr = 0, wasCut = true; wasCut; nr++) {
-    s.lose();
-    wasCut = await s.interrupted(nr, (env) => s.restore({ all: true }, env));
-    assert.deepEqual(await s.restore(), []);
-    assert.deepEqual(await s.listing(), wanted, `step ${nr}`);
-    assert.equal(s.edit(".archive/restore").entries.size, 0);
-  }
-});
+for (const [way, stride] of [["in one step", 3], ["in the staging directory", 1]] as const) {
+  Deno.test(`a restore that makes inodes ${way} goes on after a crash at any step`, async () => {
+    const { s, wanted } = await sample();
+    for (let nr = 0, wasCut = true; wasCut; nr += stride) {
+      s.lose();
+      const mount = way === "in one step" ? s.disk : s.olderMount;
+      wasCut = await s.interrupted(nr, (env) => s.restore({ all: true }, env), mount);
+      assert.deepEqual(await s.restore(), []);
+      assert.deepEqual(await s.listing(), wanted, `step ${nr}`);
+      assert.equal(s.edit(".archive/restore").entries.size, 0);
+    }
+  });
+}
 
 Deno.test("a point between the two halves of an undelete does not cut it short", async () => {
   for (let nr = 0, wasCut = true; wasCut; nr += 2) {
@@ -273,7 +276,7 @@ Deno.test("a restore lets the event loop turn, which its requests to targets nee
     if (sinceTurn === 0) setImmediate(() => sinceTurn = 0);
     most = Math.max(most, ++sinceTurn);
   };
-  assert.deepEqual(await s.restore({ all: true }, s.env({ step })), []);
+  assert.deepEqual(await s.restore({ all: true }, s.env({ step, mount: s.olderMount })), []);
   assert.ok(most >= 1 && most <= 32, `${most} files in one turn`);
 });
 

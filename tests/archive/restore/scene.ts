@@ -15,6 +15,7 @@ import { initArchive } from "../../../archive/state/ownership.ts";
 import { isArchiveXattr } from "../../../archive/state/stamp.ts";
 import { BLOCK } from "../model/disk.ts";
 import { Site } from "../model/site.ts";
+import type { ModelMount } from "../model/volume.ts";
 
 const AT_ONCE = { wait: false, dryRun: false };
 
@@ -30,6 +31,11 @@ export class Scene extends Site {
     this.now += 1000;
     await verb();
     return (this.now += 1000) - 500;
+  }
+
+  /** A mount of the present disk that cannot make an inode in one step. */
+  get olderMount(): ModelMount {
+    return { waiting: this.disk.waiting, failed: this.disk.failed, lacksMake: true };
   }
 
   open(...options: Parameters<Site["env"]>) {
@@ -135,9 +141,13 @@ export class Scene extends Site {
   }
 
   /** A process that is killed before its step `nr`; after every other one the mount crashes too. */
-  async interrupted(nr: number, work: (env: ReturnType<Site["env"]>) => Promise<unknown>) {
+  async interrupted(
+    nr: number,
+    work: (env: ReturnType<Site["env"]>) => Promise<unknown>,
+    mount: ModelMount = this.disk,
+  ) {
     let left = nr >> 1;
-    const env = this.env({ step: () => void (left-- === 0 && env.kill()) });
+    const env = this.env({ step: () => void (left-- === 0 && env.kill()), mount });
     await work(env).catch((e) => assert.equal(e, env.signal.reason));
     if (nr % 2 === 1) this.disk.crash();
     return env.signal.aborted;

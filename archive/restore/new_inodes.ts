@@ -1,0 +1,92 @@
+/**
+ * What the inodes of a restore are like when they get their names.
+ *
+ * Invariant: an unfinished directory is root's. Nobody else can list or change it, and only those can
+ * pass through it who could pass through the finished one.
+ */
+
+import { ACL_GROUP, ACL_GROUP_OBJ, ACL_USER, AclError, parseAcl } from "../../format/acl.ts";
+import { S_IFDIR } from "../../format/linux.ts";
+import { bytesOfText } from "../../format/text.ts";
+import type { Link, NewXattr, WholeInode } from "../../fs/live/volume.ts";
+import { type InodeRecord, timeOf } from "../catalog/record.ts";
+import { isArchiveXattr, stampOfNewFile } from "../state/stamp.ts";
+import { UNFINISHED } from "./history.ts";
+import type { Item } from "./inventory.ts";
+
+const MARK = [UNFINISHED, ""] as const;
+const ACCESS_ACL = "system.posix_acl_access";
+const GROUP_PASSES = 0o010, OTHERS_PASS = 0o001;
+
+export function usersXattrs({ xattrs }: InodeRecord): (readonly [string, string])[] {
+  return [...new Map(xattrs.filter(([name]) => !isArchiveXattr(name)))];
+}
+
+/** The search bits for group and others that admit nobody whom the record's ACL keeps out. */
+function passageOf({ mode, xattrs }: InodeRecord): number {
+  const bits = mode & (GROUP_PASSES | OTHERS_PASS);
+  const text = xattrs.findLast(([name]) => name === ACCESS_ACL)?.[1];
+  if (text === undefined) return bits;
+  try {
+    const acl = parseAcl(bytesOfText(text)) ?? [];
+    // With an ACL, the group's bits of the mode are the mask.
+    const passes = (...tags: number[]) =>
+      acl.every(({ tag, perm }) => !tags.includes(tag) || (perm & mode >> 3 & 1) !== 0);
+    if (!passes(ACL_USER, ACL_GROUP)) return 0;
+    return passes(ACL_GROUP_OBJ) ? bits : bits & OTHERS_PASS;
+  } catch (e) {
+    // Finishing the directory will report it.
+    if (e instanceof AclError) return 0;
+    throw e;
+  }
+}
+
+/** Without a record it stays root's alone, and needs no finishing. */
+export function newDirectory(link: Link, record: InodeRecord | null, nowMs: number): WholeInode {
+  const now = { sec: Math.floor(nowMs / 1000), nsec: 0 };
+  return {
+    link,
+    mode: S_IFDIR | 0o700 | (record === null ? 0 : passageOf(record)),
+    uid: 0,
+    gid: record?.gid ?? 0,
+    atime: now,
+    mtime: now,
+    ctime: now,
+    crtime: now,
+    project: 0n,
+    retention: false,
+    offline: undefined,
+    xattrs: record === null ? [] : [MARK],
+  };
+}
+
+/** Whether a file has to be finished after it was made: retention forbids new names and new holes. */
+export const needsFinishing = ({ record, pieces }: Item, names: number): boolean =>
+  names > 1 || record.retention === true && pieces!.some(({ map }) => map !== undefined);
+
+/** Anything but a directory. A file is offline. Unless `isFinished`, retention is left for later. */
+export function newFile(link: Link, { record, pieces }: Item, isFinished: boolean): WholeInode {
+  const { mode, uid, gid, size, rdev = 0, target } = record, isRetained = record.retention === true;
+  const offline = pieces?.length ? { size, dataVersion: BigInt(record.version) || 1n } : undefined;
+  const xattrs: NewXattr[] = usersXattrs(record);
+  if (offline) {
+    xattrs.push(...stampOfNewFile({ size, dataVersion: offline.dataVersion, pieces: pieces! }));
+  }
+  if (isRetained && !isFinished) xattrs.push(MARK);
+  return {
+    link,
+    mode,
+    uid,
+    gid,
+    rdev,
+    atime: timeOf(record.atime),
+    mtime: timeOf(record.mtime),
+    ctime: timeOf(record.ctime),
+    crtime: timeOf(record.crtime),
+    project: BigInt(record.project ?? 0),
+    retention: isRetained && isFinished,
+    offline,
+    xattrs,
+    ...target !== undefined && { target },
+  };
+}
