@@ -136,6 +136,7 @@ function tapeCommands(c: Command, perform: Perform): void {
 function reclaimCommands(c: Command, perform: Perform): void {
   const reclaim = () => import("./archive/reclaim.ts");
   c.command("reclaim").description("Free what no file and no kept point needs on the targets")
+    .option("--audit", "read the whole catalog and list all packs, even with nothing to do")
     .option("--trust-clock", "the clock is right, although it has jumped")
     .option(
       "--give-up-points",

@@ -8,6 +8,7 @@
 import { type Identity, LOOK_MS, Member } from "../nodes/member.ts";
 import { Mover } from "../copy/mover.ts";
 import { Relay } from "../nodes/relay.ts";
+import { followPoints } from "../points/indexing.ts";
 import type { Archive } from "../state/home.ts";
 import { DeposedError, type Term } from "../state/term.ts";
 import { ElsewhereTarget } from "../base/elsewhere.ts";
@@ -46,6 +47,7 @@ export async function runOnce(archive: Archive): Promise<{ hasUnsettled: boolean
     await point(agent);
   }
   await watchPoints(agent);
+  await followPoints(agent);
   await watchFiles(agent);
   await agent.volume.sync();
   await tendTapes(agent, { now: true });

@@ -1,5 +1,9 @@
 /** What one agent at a time does: releasing, copying, repairs, the catalog, and upkeep of targets. */
 
+import { IndexError } from "../index/database.ts";
+import { auditCatalog } from "../points/audit.ts";
+import { followPoints } from "../points/indexing.ts";
+import { DAY_MS } from "../policy/units.ts";
 import { newestPointTime } from "../points/point.ts";
 import { Member } from "../nodes/member.ts";
 import { reclaimIfDue } from "../reclaim/reclaim.ts";
@@ -53,6 +57,11 @@ class Keeper {
   #released = 0;
   /** The last point was written. */
   #hasPoint = false;
+  /** A point was tried since the index was last brought up to date. */
+  #hasNewPoint = false;
+  /** When the index last filled its disk. */
+  #indexFullAt = -Infinity;
+  #isAuditing = false;
 
   constructor(
     private readonly agent: Agent,
@@ -105,6 +114,12 @@ class Keeper {
           Math.min(policy.catalog.everyMs, this.#hasPoint ? Infinity : CHORES_MS + rest(took)),
         () => this.#point(),
       ),
+      repeat(agent, () => this.#isIndexDue ? 0 : Infinity, () => this.#index()),
+      repeat(
+        agent,
+        (took) => this.#isAuditing ? took * (1 / policy.audit.share - 1) : UPKEEP_MS,
+        () => this.#audit(),
+      ),
     ];
   }
 
@@ -142,5 +157,26 @@ class Keeper {
     await this.term.require();
     agent.monitor.since.newestPoint = await newestPointTime(agent);
     this.#hasPoint = await point(agent) !== null;
+    this.#hasNewPoint = true;
+  }
+
+  /** An index that does not fit would take the spool's room from the packs again and again. */
+  get #isIndexDue(): boolean {
+    return this.#hasNewPoint && Math.abs(this.agent.clock.now() - this.#indexFullAt) >= DAY_MS;
+  }
+
+  async #index(): Promise<void> {
+    if (!this.#isIndexDue) return;
+    this.#hasNewPoint = false;
+    const failure = await followPoints(this.agent);
+    if (failure instanceof IndexError && failure.kind === "full") {
+      this.#indexFullAt = this.agent.clock.now();
+    }
+  }
+
+  async #audit(): Promise<void> {
+    const { agent } = this;
+    this.#isAuditing = await attempt(agent, "auditing the catalog", () => auditCatalog(agent)) ??
+      false;
   }
 }

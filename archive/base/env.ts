@@ -20,12 +20,22 @@ export interface SpoolFile extends Pick<Source, "read">, Disposable {
   write(data: Uint8Array, offset: number): Promise<void>;
 }
 
+/** A database that outlives its process, and that other processes of this host may have open. */
+export interface KeptDatabase extends Disposable {
+  /** For messages. */
+  readonly name: string;
+  readonly sqlite: DatabaseSync;
+  /** Closes and removes it. Whoever opens it next gets an empty one. */
+  discard(): void;
+}
+
 /** This host's scratch space; losing it loses nothing. Failures are `SpoolError`s. */
 export interface Spool {
   freeBytes(): number;
   create(): SpoolFile;
   /** Empty, on disk, and gone when it is closed. */
   database(): DatabaseSync;
+  keptDatabase(name: string): KeptDatabase;
   /** Waits until no other process of this host has the lock. It saves work; no safety rests on it. */
   lock(name: string): Promise<Disposable>;
 }

@@ -35,6 +35,11 @@ export interface PointHead extends Owner {
   readonly census: boolean;
   readonly inodes: readonly Segment[];
   /**
+   * Present if the point has all deletions since `previous`. Unless it has a census, so many segments at
+   * the end of `inodes` hold the deleted inodes.
+   */
+  readonly deleted?: number | undefined;
+  /**
    * Of a base that earlier points were merged into. `upTo`: it supersedes all numbers up to this one.
    * `retired`: it is no point itself, since other targets have all that it supersedes.
    */
@@ -61,6 +66,7 @@ export const isHead = (h: PointHead): boolean =>
   typeof h.partial === "boolean" && typeof h.census === "boolean" &&
   isListOf(h.targets, (pair) => Array.isArray(pair) && isText(pair[0]) && isId(pair[1])) &&
   isListOf(h.records, isSegment) && isListOf(h.inodes, isSegment) &&
+  (h.deleted === undefined || isCount(h.deleted) && (h.census || h.deleted <= h.inodes.length)) &&
   (h.merged === undefined || isCount(h.merged?.upTo));
 
 export const LABELS = new Series<Label>(

@@ -11,6 +11,11 @@ const EMPTY = new Uint8Array(PAGE_BYTES);
 export class InodeSet {
   readonly #pages = new Map<number, Uint8Array>();
 
+  /** The number of the page that has the inode's bit. */
+  static pageOf(ino: number): number {
+    return Math.floor(ino / PAGE_BITS);
+  }
+
   get isEmpty(): boolean {
     return this.#pages.size === 0;
   }
@@ -25,8 +30,27 @@ export class InodeSet {
     this.#page(Math.floor(ino / PAGE_BITS))[bit >> 3] |= 1 << (bit & 7);
   }
 
+  delete(ino: number): void {
+    const bit = ino % PAGE_BITS;
+    this.#page(Math.floor(ino / PAGE_BITS))[bit >> 3] &= ~(1 << (bit & 7));
+  }
+
+  /** Of a page. */
+  bitsOf(nr: number): Uint8Array {
+    return this.#pages.get(nr) ?? EMPTY;
+  }
+
+  addPage(nr: number, bits: Uint8Array): void {
+    const page = this.#page(nr);
+    for (let i = 0; i < PAGE_BYTES; i++) page[i] |= bits[i];
+  }
+
+  [Symbol.iterator](): Generator<number> {
+    return this.without(new InodeSet());
+  }
+
   addAll(other: InodeSet): void {
-    for (const [nr, page] of other.#pages) this.#merge(nr, page);
+    for (const [nr, page] of other.#pages) this.addPage(nr, page);
   }
 
   *without(other: InodeSet): Generator<number> {
@@ -59,13 +83,8 @@ export class InodeSet {
       if (!Number.isSafeInteger(nr * PAGE_BITS)) {
         throw new DamageError("a set of inodes is damaged");
       }
-      this.#merge(nr, bytes.subarray(at + NUMBER_BYTES, at + STORED_BYTES));
+      this.addPage(nr, bytes.subarray(at + NUMBER_BYTES, at + STORED_BYTES));
     }
-  }
-
-  #merge(nr: number, bits: Uint8Array): void {
-    const page = this.#page(nr);
-    for (let i = 0; i < PAGE_BYTES; i++) page[i] |= bits[i];
   }
 
   #page(nr: number): Uint8Array {

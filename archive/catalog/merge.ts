@@ -30,6 +30,7 @@ export function baseFor(shelf: Shelf, { head }: Shelved, retired?: true): Shelve
       records: [],
       census: true,
       inodes: [],
+      deleted: undefined,
       merged: { upTo, retired },
     },
   });

@@ -1,8 +1,8 @@
 /**
  * Reads the records and inode numbers of restore points, for restoring, merging and reclaiming alike.
  *
- * A point adds to the one before it: a later record of an inode replaces an earlier one, and a census
- * ends all inodes that it does not list.
+ * A point adds to the one before it: a later record of an inode replaces an earlier one. After
+ * its records, the point ends the inodes that it lists as deleted, or that its census does not list.
  */
 
 import { textOfBytes } from "../../format/text.ts";
@@ -44,10 +44,22 @@ export function readRecords(
   });
 }
 
+export const deletedSegments = ({ census, deleted = 0 }: PointHead): number => census ? 0 : deleted;
+
 /** The inodes that the point lists: all that exist if it has a census, else those of its records. */
-export async function readInodes(copies: readonly PointCopy[]): Promise<InodeSet> {
+export function readInodes(copies: readonly PointCopy[]): Promise<InodeSet> {
+  const [{ head }] = copies;
+  return readSet(copies, 0, head.inodes.length - deletedSegments(head));
+}
+
+export function readDeleted(copies: readonly PointCopy[]): Promise<InodeSet> {
+  const [{ head }] = copies;
+  return readSet(copies, head.inodes.length - deletedSegments(head), head.inodes.length);
+}
+
+async function readSet(copies: readonly PointCopy[], first: number, end: number) {
   const inodes = new InodeSet();
-  for (const nr of copies[0].head.inodes.keys()) {
+  for (let nr = first; nr < end; nr++) {
     await fromAny(copies, async ({ target, head }) => {
       inodes.addEncoded(await readSegment(target, head.inodes[nr]));
     });
@@ -72,6 +84,7 @@ export async function* recordsAt({ target, live }: Shelf, point: Shelved): Async
   let alive: InodeSet | null = null, wanted: string | null = point.head.id;
   for (const head of heads.filter(({ era }) => era === point.head.era)) {
     try {
+      seen.addAll(await readDeleted([{ target, head }]));
       for (const nr of [...head.records.keys()].reverse()) {
         yield (await soundRecords({ target, head }, nr)).reverse().filter(({ record: { ino } }) => {
           const holds = !seen.has(ino) && (alive?.has(ino) ?? true);

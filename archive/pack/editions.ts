@@ -7,11 +7,14 @@
 import type { Random } from "../../fs/io/env.ts";
 import { isCount, isId } from "../base/json.ts";
 import type { PackHead, Piece } from "./manifest.ts";
+import { paddingOf } from "./tar.ts";
 
 type Edition = Pick<PackHead, "repacked"> & { readonly id: string };
 
 const STEM_DIGITS = 10;
 const TAILS = 2 ** 24, MAX_TAIL_STEP = 2 ** 16;
+/** About what a piece takes in a pack beside its data: headers, and a line of the manifest. */
+const PIECE_OVERHEAD = 1000;
 
 /** What the ids of all editions begin with. Other packs can have it too, which only keeps too much. */
 export const stemOf = (pack: string): string => pack.slice(0, STEM_DIGITS);
@@ -31,3 +34,7 @@ export const latestFirst = (a: Edition, b: Edition): number =>
 /** The same for pieces that can stand in for each other. */
 export const contentsOf = ({ offset, bytes, sha256, map }: Piece): string =>
   `${offset} ${bytes} ${sha256} ${map?.sha256 ?? ""}`;
+
+/** About what an edition without the piece would be smaller by. */
+export const spaceOf = ({ length, map }: Piece): number =>
+  length + paddingOf(length) + (map?.length ?? 0) + PIECE_OVERHEAD;

@@ -84,6 +84,11 @@ export class Chain {
     await this.#setTip({ nr, era, id, seq, serial, partial });
   }
 
+  /** Moves the cursor over changes that need no point, since the records are as they were. */
+  async skipTo(seq: number): Promise<void> {
+    if (this.tip !== null && this.tip.seq < seq) await this.#setTip({ ...this.tip, seq });
+  }
+
   /** A head that arrives damaged has never counted. Without a mark it could be taken for a lost point. */
   async #store(nr: number, head: PointHead): Promise<void> {
     try {

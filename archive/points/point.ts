@@ -5,6 +5,7 @@
  * Invariants:
  * - A head is stored after its segments were read back and all that they show was committed.
  * - An inode counts as deleted only when the volume says so: walks leave out what is being changed.
+ * - A point that has no baseline (baseline.ts) tells of deletions only by a census.
  */
 
 import { ROOT_INO } from "../../format/constants.ts";
@@ -16,18 +17,22 @@ import { isTargetFailure, survivable } from "../base/errors.ts";
 import { followClock, SKEW_MS } from "../state/clock.ts";
 import type { Archive } from "../state/home.ts";
 import { FOREVER, START } from "../state/queues.ts";
+import { IndexError } from "../index/database.ts";
+import { KeptIndex } from "../index/open.ts";
+import { Baseline } from "./baseline.ts";
 import { Chain } from "./chain.ts";
 import { segmentKey } from "../catalog/documents.ts";
 import { Fence, Overtaken } from "./fence.ts";
 import { batchesOf, InodeSet } from "../catalog/inode_set.ts";
 import { encodeSegment, type Segment, storeVerified } from "../catalog/objects.ts";
 import type { InodeRecord } from "../catalog/record.ts";
+import { freezeAt } from "./indexing.ts";
 import { Recorder } from "./recorder.ts";
 
 export interface PointOptions {
   /** Gets each batch of the walk. An inode can come more than once. */
   readonly onInodes?: ((infos: InodeInfo[]) => Promise<void>) | undefined;
-  /** Whether to look for deleted inodes. Without it: when that is cheap or due. */
+  /** Whether to walk all inodes. Without it: when deletions would be missed, and that is cheap or due. */
   readonly census?: boolean | undefined;
   /** Ends all points that are being written (fence.ts). This one is written even without changes. */
   readonly fences?: boolean | undefined;
@@ -63,11 +68,14 @@ export async function writePoint(
 ): Promise<PointResult> {
   using _lock = await archive.spool.lock("catalog");
   if (options.fences) await Fence.raise(archive);
-  for (let tries = 1;; tries++) {
+  for (let tries = 1, usesIndex = true;; tries++) {
+    using kept = usesIndex ? new KeptIndex(archive, archive.id) : null;
     try {
-      return await new PointWriter(archive, options).write(tries < MOST_TRIES);
+      const write = () => new PointWriter(archive, options, kept).write(tries < MOST_TRIES);
+      return await (kept === null ? write() : kept.repairing(write));
     } catch (e) {
-      if (!(e instanceof Overtaken)) throw e;
+      if (e instanceof IndexError) usesIndex = false;
+      else if (!(e instanceof Overtaken)) throw e;
     }
     await archive.clock.sleep(archive.random.u32() % (tries * PAUSE_MS));
   }
@@ -82,7 +90,7 @@ export async function rehearsePoint(
   take: (record: InodeRecord) => void,
 ): Promise<number[]> {
   using _lock = await archive.spool.lock("catalog");
-  return await new PointWriter(archive, { census: true }, take).rehearse();
+  return await new PointWriter(archive, { census: true }, null, take).rehearse();
 }
 
 /**
@@ -101,6 +109,7 @@ class PointWriter {
   /** The targets that have not failed. */
   readonly #names: Set<string>;
   readonly #chains = new Map<string, Chain>();
+  #baseline: Baseline | null = null;
   readonly #recorder: Recorder;
   #segments = 0;
   #mayRetry = false;
@@ -108,12 +117,17 @@ class PointWriter {
   constructor(
     private readonly archive: Archive,
     private readonly options: PointOptions,
+    private readonly kept: KeptIndex | null,
     /** Gets the records in place of the targets. */
     private readonly take?: (record: InodeRecord) => void,
   ) {
     this.#id = newId(archive.random);
     this.#names = new Set(archive.policy.catalog.targets);
-    this.#recorder = new Recorder(archive, (plain) => this.#store(plain));
+    this.#recorder = new Recorder(
+      archive,
+      (plain) => this.#store(plain),
+      (record, isRepeated) => this.#baseline?.has(record, isRepeated) ?? false,
+    );
   }
 
   async write(mayRetry: boolean): Promise<PointResult> {
@@ -122,8 +136,11 @@ class PointWriter {
     const began = clock.now(), newestBefore = await newestPointTime(this.archive);
     const fence = await Fence.read(this.archive);
     await this.#openChains();
+    await this.#findBaseline();
+    const suspects = await home.get("catalog.suspects") ?? [];
     const partial = await home.get("partial") ?? false, time = clock.now();
     const { known, seq, alive } = await this.#recordChanges();
+    const deleted = alive === null ? await this.#findDeleted(suspects) : null;
     // It would come after those with records from before: deleted files would be back, and would keep
     // their packs for all of `keep` once more.
     const newest = await newestPointTime(this.archive);
@@ -131,9 +148,15 @@ class PointWriter {
     await this.#keepFailures();
     const serial = await home.get("catalog.serial") ?? 0;
     const isWritten = this.options.fences || !this.#recorder.recorded.isEmpty ||
-      alive !== null && !known!.without(alive).next().done ||
+      alive !== null && (this.#baseline?.needsCensus || this.#hasEnded(known!, alive)) ||
+      deleted?.isEmpty === false ||
       this.#chains.values().some((chain) => !chain.isAt(serial, partial));
-    if (isWritten) await this.#finish({ serial: serial + 1, seq, time, partial }, alive, fence);
+    if (isWritten) {
+      await this.#finish({ serial: serial + 1, seq, time, partial }, { alive, deleted }, fence);
+    } else if (!this.#recorder.present.isEmpty) {
+      for (const chain of this.#chains.values()) await chain.skipTo(seq);
+    }
+    if (suspects.length > 0 && (alive ?? deleted) !== null) await this.#clearSuspects(suspects);
     await followClock(this.archive, time);
     await home.set("catalog.time", time);
     await volume.sync();
@@ -155,8 +178,47 @@ class PointWriter {
     });
   }
 
+  /** There is one if the index has the newest point of each target that is to get this one. */
+  async #findBaseline(): Promise<void> {
+    const { archive, kept } = this;
+    const [tip, ...others] = new Set(this.#chains.values().map((chain) => chain.tip?.id));
+    if (kept === null || tip === undefined || others.length > 0) return;
+    const isCurrent = await freezeAt(archive, kept, tip).catch((e) => {
+      // Indexing tells of it, after the point.
+      if (survivable(e) instanceof IndexError) throw e;
+    });
+    if (!isCurrent) return;
+    this.#baseline = new Baseline(kept.index, [...this.#chains.keys()]);
+  }
+
+  /** Null without a baseline. */
+  async #findDeleted(suspects: readonly number[]): Promise<InodeSet | null> {
+    const baseline = this.#baseline, recorder = this.#recorder;
+    if (baseline === null) return null;
+    const wasThere = (ino: number) => baseline.knows(ino) || recorder.recorded.has(ino);
+    const unnamed = Iterator.from(recorder.nameless).filter(wasThere);
+    return await baseline.deleted(this.archive.volume, [...suspects, ...unnamed], async (inos) => {
+      const infos = await recorder.record(inos), found = new Set(infos.map(({ ino }) => ino));
+      if (infos.length > 0) await this.options.onInodes?.(infos);
+      return inos.filter((ino) => !found.has(ino) && !recorder.failures.has(ino) && wasThere(ino));
+    });
+  }
+
+  /** The audit may have added others meanwhile. */
+  async #clearSuspects(seen: readonly number[]): Promise<void> {
+    const { home } = this.archive, all = new Set(await home.get("catalog.suspects"));
+    await home.set("catalog.suspects", [...all.difference(new Set(seen))]);
+  }
+
+  /** `known` also has inodes that points since the last census have told as deleted. */
+  #hasEnded(known: InodeSet, alive: InodeSet): boolean {
+    return known.without(alive).some((ino) => this.#baseline?.knows(ino) ?? true);
+  }
+
   async #recordChanges() {
     const known = await this.#wantsCensus() ? await this.#knownInodes() : null;
+    // Reading them may have found a chain damaged, and its base has to have all records.
+    if (this.#cursor < 0) this.#baseline = null;
     // The second walk finds what was being changed during the first.
     const seq = await this.#walkAfter(await this.#walkAfter(this.#cursor));
     await this.#recorder.record(await this.archive.home.get("catalog.failed") ?? []);
@@ -187,6 +249,7 @@ class PointWriter {
   async #wantsCensus(): Promise<boolean> {
     if (this.#cursor < 0) return true;
     if (this.options.census !== undefined) return this.options.census;
+    if (this.#baseline?.needsCensus === false) return false;
     const { home, clock, policy } = this.archive,
       last = await home.get("catalog.census");
     return last === null || last.inodes <= CHEAP_CENSUS_INODES ||
@@ -211,14 +274,14 @@ class PointWriter {
       for (const { ino } of batch) {
         if (recorder.nameless.has(ino)) continue;
         if (known.has(ino)) alive.add(ino);
-        else if (!recorder.recorded.has(ino)) unknown.push(ino);
+        else if (!recorder.present.has(ino)) unknown.push(ino);
       }
       const infos = await recorder.record(unknown);
       if (infos.length > 0) await this.options.onInodes?.(infos);
       inodes += batch.length;
     }
     for (const unlisted of batchesOf(known.without(alive), BATCH)) await recorder.record(unlisted);
-    alive.addAll(recorder.recorded);
+    alive.addAll(recorder.present);
     for (const ino of recorder.failures.keys()) alive.add(ino);
     await home.set("catalog.census", { at: clock.now(), tookMs: clock.now() - began, inodes });
     return alive;
@@ -237,7 +300,7 @@ class PointWriter {
 
   async #finish(
     fields: { serial: number; seq: number; time: number; partial: boolean },
-    alive: InodeSet | null,
+    { alive, deleted }: Record<"alive" | "deleted", InodeSet | null>,
     fence: Fence,
   ): Promise<void> {
     const { home, volume, policy } = this.archive, recorder = this.#recorder;
@@ -245,6 +308,8 @@ class PointWriter {
     for (const plain of (alive ?? recorder.recorded).encode()) {
       inodes.push(await this.#store(plain));
     }
+    const listed = inodes.length;
+    for (const plain of deleted?.encode() ?? []) inodes.push(await this.#store(plain));
     const targets: [string, string][] = [];
     for (const name of this.archive.targets.keys()) {
       const id = await home.get(`target.${name}`);
@@ -252,7 +317,13 @@ class PointWriter {
     }
     const era = (await home.get("era"))!, census = alive !== null;
     const owner = { archive: this.archive.id, volume: volume.fsid, era };
-    const head = { ...owner, id: this.#id, ...fields, targets, records, census, inodes };
+    const segments = {
+      records,
+      census,
+      inodes,
+      deleted: alive ?? deleted ? inodes.length - listed : undefined,
+    };
+    const head = { ...owner, id: this.#id, ...fields, targets, ...segments };
     await home.set("catalog.serial", fields.serial);
     await this.#eachTarget((name) => this.#chains.get(name)!.append(head, fence));
     if (policy.catalog.targets.every((name) => this.#names.has(name))) {

@@ -1,7 +1,7 @@
 /**
  * Turns inodes into the segments of one point. It holds one segment and a bit for each inode.
  *
- * Invariant: the ancestors of a record are recorded with it, since no walk lists a busy directory.
+ * Invariant: the ancestors of a record are looked at with it, since no walk lists a busy directory.
  */
 
 import { ROOT_INO } from "../../format/constants.ts";
@@ -11,7 +11,7 @@ import type { InodeInfo } from "../../fs/live/volume.ts";
 import type { Archive } from "../state/home.ts";
 import { InodeSet } from "../catalog/inode_set.ts";
 import { MAX_OBJECT_BYTES, type Segment } from "../catalog/objects.ts";
-import { inodeRecord } from "../catalog/record.ts";
+import { type InodeRecord, inodeRecord } from "../catalog/record.ts";
 
 /** Their numbers must fit into one attribute. */
 const MAX_FAILURES = 1000;
@@ -26,6 +26,8 @@ interface Described {
 
 export class Recorder {
   readonly recorded = new InodeSet();
+  /** Those that were recorded, and those whose record the targets have already. */
+  readonly present = new InodeSet();
   /** Removed, but in the index for as long as they are in use. */
   readonly nameless = new InodeSet();
   /** Inodes that exist and could not be recorded, with the reason. */
@@ -38,6 +40,8 @@ export class Recorder {
   constructor(
     private readonly archive: Archive,
     private readonly store: (plain: Uint8Array) => Promise<Segment>,
+    /** Whether the targets have the record already. `isRepeated`: this point has one of its inode. */
+    private readonly isStored: (record: InodeRecord, isRepeated: boolean) => boolean,
   ) {}
 
   /** Returns those that exist. */
@@ -57,7 +61,7 @@ export class Recorder {
     for (let infos = found; infos.length > 0;) {
       const parents = new Set<number>();
       for (const { links } of infos) {
-        for (const { parent } of links) if (!this.recorded.has(parent)) parents.add(parent);
+        for (const { parent } of links) if (!this.present.has(parent)) parents.add(parent);
       }
       infos = await this.#add(await this.describe([...parents]));
     }
@@ -92,7 +96,9 @@ export class Recorder {
 
   #keep(info: InodeInfo): void {
     if (info.isAbridged) return this.#fail(info.ino, "its attributes are too large");
-    const line = `${JSON.stringify(inodeRecord(info))}\n`;
+    const record = inodeRecord(info);
+    if (this.isStored(record, this.recorded.has(info.ino))) return this.present.add(info.ino);
+    const line = `${JSON.stringify(record)}\n`;
     const room = this.#used + MAX_BYTES_PER_CHAR * line.length;
     if (room > MAX_OBJECT_BYTES) return this.#fail(info.ino, "its attributes are too large");
     if (room > this.#buffer.length) {
@@ -100,6 +106,7 @@ export class Recorder {
     }
     this.#used += encoder.encodeInto(line, this.#buffer.subarray(this.#used)).written;
     this.recorded.add(info.ino);
+    this.present.add(info.ino);
   }
 
   #fail(ino: number, why: string): void {

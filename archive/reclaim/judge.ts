@@ -9,15 +9,12 @@ import type { FsError } from "../../fs/io/errors.ts";
 import { DamageError, isColdFailure, NotUnderstoodError, survivable } from "../base/errors.ts";
 import { isLost } from "../catalog/objects.ts";
 import { ForeignPackError } from "../data/listing.ts";
-import { contentsOf, latestFirst } from "../pack/editions.ts";
-import { type Needs, spaceOf } from "./needs.ts";
+import { LEAST_GAIN, MOSTLY, PACK_OVERHEAD } from "../index/waste.ts";
+import { contentsOf, latestFirst, spaceOf } from "../pack/editions.ts";
+import type { Needs } from "./needs.ts";
 import { isAtHand } from "../base/target.ts";
 import type { Stock, Stocked } from "./stock.ts";
 
-/** Of a pack without files: its head, its manifest and the end of the tar file. */
-const PACK_OVERHEAD = 4096;
-/** Shares of a pack that are dead: above the first it is repacked, below the second never. */
-const MOSTLY = 0.5, LEAST_GAIN = 0.1;
 /** A new edition adds to a target until the old one is removed: at most this share of the needed data. */
 const REPACK_LIMIT = 0.1;
 
@@ -75,7 +72,7 @@ export class Judgement {
   static async of(stock: Stock, needs: Needs, judging: Judging): Promise<Judgement> {
     const judgement = new Judgement(stock, needs, judging), known: Stocked[] = [];
     for (const pack of stock.all()) {
-      pack.facts ??= needs.catalog.get(pack.id).facts;
+      pack.facts ??= needs.facts.get(pack.id) ?? null;
       if (pack.facts === null) await judgement.#attempt(pack, () => judgement.#stray(pack));
       if (pack.facts !== null) known.push(pack);
     }

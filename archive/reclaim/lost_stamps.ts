@@ -12,7 +12,8 @@ import type { InodeInfo } from "../../fs/live/volume.ts";
 import { batchesOf } from "../catalog/inode_set.ts";
 import { type InodeRecord, inodeRecord, storedTime } from "../catalog/record.ts";
 import { type Subject, subjectsOf } from "../data/survey.ts";
-import { Inventory, isCopyOf } from "../restore/inventory.ts";
+import { type Inventory, isCopyOf } from "../restore/inventory.ts";
+import { replayedInventory } from "../restore/load.ts";
 import { findSources } from "../state/sources.ts";
 import type { Archive } from "../state/home.ts";
 import { changeAll, millisecondsOf } from "../state/inodes.ts";
@@ -67,17 +68,18 @@ async function findStamp(
  * Where else the archive may know the file. A snapshot keeps its inode numbers when it adopts the
  * archive, and a restored file has its old path until a point has recorded its new inode.
  */
-function* otherIdentities(
+async function* otherIdentities(
   inventory: Inventory,
   present: number,
   file: Subject,
-): Iterable<Identity> {
+): AsyncIterable<Identity> {
   const { history, packed } = inventory, crtime = `${storedTime(file.info.crtime)}`;
   for (const era of inventory.eras.filter((era) => era <= present)) {
-    const inos = new Set(file.paths.flatMap((path) => [
-      ...history.sightings(era, path).map(({ record }) => record.ino),
-      ...packed.inodesAt(era, path),
-    ]));
+    const inos = new Set<number>();
+    for (const path of file.paths) {
+      for (const { ino } of history.holders(era, path)) inos.add(ino);
+      for (const ino of await packed.inodesAt(era, path)) inos.add(ino);
+    }
     if (era === present) inos.delete(file.info.ino);
     else inos.add(file.info.ino);
     for (const ino of inos) {
@@ -92,7 +94,7 @@ async function findAnywhere(inventory: Inventory, present: number, file: Subject
   const { info } = file, record = inodeRecord(info);
   let earlier = await findStamp(inventory, present, record, info);
   if (earlier?.dataSeq === info.dataSeq) return earlier;
-  for (const identity of otherIdentities(inventory, present, file)) {
+  for await (const identity of otherIdentities(inventory, present, file)) {
     const state = statesOf(inventory, identity).findLast((other) =>
       isSameState(other, record) && `${other.crtime}` === `${record.crtime}`
     );
@@ -128,13 +130,16 @@ export async function restoreLostStamps(
     files.push(...found.filter(({ paths, verdict }) => paths.length > 0 || verdict === null));
   }
   if (files.length === 0) return [];
-  using inventory = await Inventory.load(archive, await findSources(archive), () => {});
+  const sources = await findSources(archive);
+  using inventory = await replayedInventory({ env: archive, sources, tell() {}, mayThaw: false });
   const written = files.reduce(
     (time, { info }) => Math.min(time, millisecondsOf(info.mtime), millisecondsOf(info.ctime)),
     Infinity,
   );
   // No pack that a point had on record before then can have these versions.
-  await inventory.packed.load(inventory.history.points.findLast((p) => p.time < written)?.nr ?? 0);
+  await inventory.packed.loadSince(
+    inventory.history.points.findLast((p) => p.time < written)?.nr ?? 0,
+  );
   const era = (await home.get("era"))!, results = [];
   for (const file of files) {
     const { info } = file, stamp = await findAnywhere(inventory, era, file);

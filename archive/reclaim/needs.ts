@@ -8,10 +8,10 @@ import { InodeSet } from "../catalog/inode_set.ts";
 import { recordsFrom } from "../catalog/reader.ts";
 import type { InodeRecord } from "../catalog/record.ts";
 import type { ArchiveEnv } from "../base/env.ts";
-import { contentsOf, stemOf } from "../pack/editions.ts";
+import { contentsOf, spaceOf, stemOf } from "../pack/editions.ts";
 import type { Piece } from "../pack/manifest.ts";
-import { paddingOf } from "../pack/tar.ts";
-import { KnownPacks } from "../restore/known_packs.ts";
+import { packRecordIn } from "../index/packs.ts";
+import type { PackFacts } from "../state/pack_records.ts";
 import { Tables } from "../base/tables.ts";
 import { isFile } from "../state/inodes.ts";
 import {
@@ -23,11 +23,6 @@ import {
   unknownPiece,
 } from "../state/stamp.ts";
 import { type Keeping, requireHeads } from "./points.ts";
-
-/** About what a piece takes in a pack beside its data: headers, and a line of the manifest. */
-const PIECE_OVERHEAD = 1000;
-/** For `KnownPack.since`. */
-const EXPIRED = 0, KEPT = 1;
 
 export interface Stamped {
   readonly ino: number;
@@ -60,12 +55,13 @@ export function knownPieces(ino: number, xattrs: InodeInfo["xattrs"], where = ""
 
 export class Needs implements Disposable {
   /** What the kept points say of packs. */
-  readonly catalog = new KnownPacks(() => {});
+  readonly facts = new Map<string, PackFacts>();
   /** Inodes that some point has with a piece whose pack they have no tag of. */
   readonly untagged = new Set<number>();
   /** Files that some point has without a stamp of their version. */
   readonly unstamped = new InodeSet();
   readonly #tables: Tables;
+  readonly #old = new Set<string>();
   /** By stem: the packs that stamps name. */
   readonly #named = new Map<string, Set<string>>();
   /** Sums of the segments that were taken in: targets have the same. */
@@ -83,8 +79,7 @@ export class Needs implements Disposable {
     if (base?.head.merged?.retired) return;
     for await (const { point, lines } of recordsFrom(shelf, cut, this.#seen)) {
       this.env.signal.throwIfAborted();
-      const age = point === cut ? EXPIRED : KEPT;
-      for (const { record } of lines) this.#addRecord(record, age, point.head.era);
+      for (const { record } of lines) this.#addRecord(record, point === cut);
     }
   }
 
@@ -104,7 +99,7 @@ export class Needs implements Disposable {
 
   /** Whether an expired point has the pack's record. If not, its manifest may be all that tells of a version. */
   isOld(pack: string): boolean {
-    return this.catalog.get(pack).since === EXPIRED;
+    return this.#old.has(pack);
   }
 
   /** The editions of the pack that stamps name, whether or not they still exist. */
@@ -130,12 +125,14 @@ export class Needs implements Disposable {
     this.#tables[Symbol.dispose]();
   }
 
-  #addRecord(record: InodeRecord, age: number, era: number): void {
+  #addRecord(record: InodeRecord, isExpired: boolean): void {
     const xattrs = new Map(record.xattrs), stamp = newestStamp(xattrs);
     const isStamped = `${stamp?.dataVersion}` === record.version;
     if (isFile(record) && record.size > 0 && !isStamped) this.unstamped.add(record.ino);
     if (xattrs.size === 0) return;
-    this.catalog.learnRecord(record, age, era);
+    const pack = packRecordIn(record);
+    if (pack !== null) this.facts.set(pack.id, pack);
+    if (pack !== null && isExpired) this.#old.add(pack.id);
     this.#add(knownPieces(record.ino, xattrs, " in the catalog"));
     const isUntagged = ({ pack }: Piece) => !xattrs.has(packTag(pack));
     if (stamp?.pieces.some(isUntagged)) this.untagged.add(record.ino);
@@ -149,6 +146,3 @@ export class Needs implements Disposable {
     }
   }
 }
-
-export const spaceOf = ({ length, map }: Piece): number =>
-  length + paddingOf(length) + (map?.length ?? 0) + PIECE_OVERHEAD;

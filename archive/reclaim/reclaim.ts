@@ -13,7 +13,6 @@
 import { EINVAL, EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { unreadable } from "../base/first_readable.ts";
-import { InodeSet } from "../catalog/inode_set.ts";
 import { Copies } from "../data/copies.ts";
 import { type Agent, agentOf } from "../data/destinations.ts";
 import { nameOf } from "../data/survey.ts";
@@ -42,6 +41,7 @@ import { type Dead, Judgement } from "./judge.ts";
 import { restoreLostStamps } from "./lost_stamps.ts";
 import { mendIncomplete } from "./mend.ts";
 import { mendCatalog } from "./mend_catalog.ts";
+import { isPassTooEarly, needsWholePass } from "./need_of_pass.ts";
 import { filesIn, Needs } from "./needs.ts";
 import {
   isFenceable,
@@ -62,6 +62,8 @@ export interface ReclaimOptions {
   readonly dryRun?: boolean | undefined;
   /** The administrator vouches for the clock. */
   readonly trustsClock?: boolean | undefined;
+  /** Reads the whole catalog and lists all targets, even if the index sees nothing to do. */
+  readonly audits?: boolean | undefined;
   /** The keeper's. Its passes thaw no pack and load no cartridge only to make a pack smaller. */
   readonly term?: Term | undefined;
 }
@@ -99,14 +101,21 @@ export async function reclaim(
 ): Promise<Reclaiming | null> {
   using _lock = await archive.spool.lock("reclaim");
   using needs = new Needs(archive);
-  const pass = new Pass(agentOf(archive), needs, options);
+  const pass = new Pass(agentOf(archive), needs, options), { clock, home } = archive;
+  const { dryRun = false, audits = false } = options, at = clock.now();
+  await pass.requireReady();
+  if (!audits && !await needsWholePass(archive, dryRun)) {
+    announce(nothing());
+    return dryRun ? null : nothing();
+  }
   const plan = await pass.plan().catch((e: unknown) => {
     throw e instanceof NotUnderstoodError
       ? new NotUnderstoodError(`nothing is removed: ${e.message}`)
       : e;
   });
   announce(plan.told);
-  const done = options.dryRun ? null : await pass.perform(plan);
+  const done = dryRun ? null : await pass.perform(plan);
+  if (!dryRun) await home.set("reclaim.audit", { at, tookMs: Math.max(0, clock.now() - at) });
   pass.alert();
   return done;
 }
@@ -122,6 +131,7 @@ export async function reclaimIfDue(archive: Archive, term?: Term): Promise<void>
   if (now < resumesAt && Math.abs(now - (await home.get("reclaim.at") ?? 0)) < everyMs) {
     return;
   }
+  if (await isPassTooEarly(archive)) return;
   const { remove, repack, postpone } = (await reclaim(archive, { term }))!;
   await home.set("reclaim.resume", postpone.length > 0 ? clock.now() + shortGraceMs(policy) : null);
   await home.set("reclaim.at", now);
@@ -166,8 +176,8 @@ class Pass {
     this.#remover = new Remover(agent, options.term);
   }
 
-  async plan(): Promise<Plan> {
-    const { agent, options: { dryRun, trustsClock, term } } = this, now = this.#now;
+  async requireReady(): Promise<void> {
+    const { agent, options: { dryRun, trustsClock } } = this, now = this.#now;
     await this.#remover.requireTerm();
     if (await agent.home.get("partial") === true) {
       const advice = "run `scoutfs archive restore --all` first";
@@ -179,6 +189,10 @@ class Pass {
     if (!trustsClock) await requireSteadyClock(agent, now);
     else if (!dryRun) await trustClock(agent, now);
     await this.#requireTargets();
+  }
+
+  async plan(): Promise<Plan> {
+    const { agent, options: { dryRun, term } } = this, now = this.#now;
     this.#sentences = (await this.#condemned.list("condemned")).sort((a, b) => b.since - a.since);
     const timely = this.#sentences.filter(({ since }) => since <= now + SKEW_MS);
     this.#oldest = new Map(timely.map((s) => [s.id, s]));
@@ -194,7 +208,7 @@ class Pass {
       throw unreadableCatalog(unreadable(e), !dryRun);
     });
     if (!dryRun) await retag(agent.volume, this.needs.untagged);
-    const unstamped = this.needs.unstamped.without(new InodeSet());
+    const { unstamped } = this.needs;
     for (
       const { file, stamp, isUnknown } of await restoreLostStamps(agent, unstamped, {
         dryRun: dryRun ?? false,

@@ -19,7 +19,7 @@ import { isDirectory } from "../state/inodes.ts";
 import { Building, type Found, IMAGINED, linkOf, type Orders, type Place } from "./building.ts";
 import { differenceOf } from "./existing.ts";
 import { FileBuilder, type PlacedFile } from "./file_builder.ts";
-import { UNFINISHED } from "./history.ts";
+import { UNFINISHED } from "../index/inodes.ts";
 import { newDirectory } from "./new_inodes.ts";
 import { isWithin, namesOf, parentOf } from "./paths.ts";
 import type { Plan, PlannedDirectory, PlannedFile } from "./plan.ts";

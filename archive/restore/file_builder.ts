@@ -13,7 +13,7 @@ import { markingDamaged } from "../state/damage.ts";
 import { changeAll } from "../state/inodes.ts";
 import { type Building, type Found, IMAGINED, linkOf, type Place } from "./building.ts";
 import { compareExisting } from "./existing.ts";
-import { UNFINISHED } from "./history.ts";
+import { UNFINISHED } from "../index/inodes.ts";
 import type { Item } from "./inventory.ts";
 import { needsFinishing, newFile } from "./new_inodes.ts";
 import { bytesOf } from "./plan.ts";

@@ -1,273 +1,174 @@
 /**
- * The points of all targets as one history. They are numbered in their order; a record holds from the
- * point `since` to before the point `until`.
- *
- * Invariant: what no target can supply is told, and the rest is used.
+ * The points of all targets as one history, as an index of the catalog has them. They are numbered in
+ * their order; a record holds from the point `since` to before the point `until`.
  */
 
 import { ROOT_INO } from "../../format/constants.ts";
-import { isObstacle } from "../base/errors.ts";
-import { unreadable } from "../base/first_readable.ts";
 import type { PointHead } from "../catalog/documents.ts";
-import { type Gap, gapKey } from "../catalog/gaps.ts";
-import { InodeSet } from "../catalog/inode_set.ts";
-import { type PointCopy, readInodes, readRecords } from "../catalog/reader.ts";
-import { type InodeRecord } from "../catalog/record.ts";
-import { comparePoints, readShelf } from "../catalog/shelf.ts";
-import { PREFIX } from "../state/home.ts";
-import { isDirectory } from "../state/inodes.ts";
-import type { Target } from "../base/target.ts";
-import { stampedPieces } from "../state/stamp.ts";
-import type { KnownPacks } from "./known_packs.ts";
+import type { Gap } from "../catalog/gaps.ts";
+import type { InodeRecord } from "../catalog/record.ts";
+import type { CatalogIndex, IndexedPoint } from "../index/catalog_index.ts";
+import {
+  AliveInodes,
+  type InodeTables,
+  isUnfinished,
+  type Recorded,
+  type Span,
+  STILL,
+} from "../index/inodes.ts";
+import type { Findings } from "../index/update.ts";
 import { namesOf } from "./paths.ts";
-import type { Tell } from "./results.ts";
-import { type Sources } from "../state/sources.ts";
-import { escaped, type Tables, unescaped } from "../base/tables.ts";
 
-/** The attribute of an inode that a restore has put in its place and not finished. */
-export const UNFINISHED = `${PREFIX}restoring`;
-export const STILL = 2 ** 31 - 1;
+export type Point = IndexedPoint;
 
-export const isUnfinished = ({ xattrs }: InodeRecord): boolean =>
-  xattrs.some(([name]) => name === UNFINISHED);
-
-export interface Point extends PointHead {
-  nr: number;
-  /** Their segments have the same contents, under keys of their own. */
-  readonly holders: PointCopy[];
-  /** The ids of the points that it adds to, one for each holder. Any of them will do. */
-  readonly bases: (string | null)[];
-  /** Why records up to here may be missing. */
-  damage: string | null;
+/** An inode has a path for a span of points. */
+export interface Holder extends Span {
+  readonly ino: number;
+  /** It had another path then. It, or a directory above it, got this one by a later rename. */
+  readonly isFormer: boolean;
 }
 
-export interface Sighting {
+export interface Sighting extends Span {
   readonly record: InodeRecord;
-  readonly since: number;
-  readonly until: number;
 }
 
-interface Span {
-  ino: number;
-  since: number;
-  until: number;
-}
+const overlapOf = (a: Span, b: Span): Span => (
+  { since: Math.max(a.since, b.since), until: Math.min(a.until, b.until) }
+);
+const isSome = ({ since, until }: Span): boolean => since < until;
+const byRecording = (a: Recorded, b: Recorded): number => a.since - b.since || a.line - b.line;
 
-interface Row extends Span {
-  id: number;
-  line: string;
+/** Gives each time without a holder to the inode that got the path next. */
+function withFormer(holders: readonly Holder[]): Holder[] {
+  let free = 0;
+  return holders.flatMap((holder) => {
+    const former = { ino: holder.ino, since: free, until: holder.since, isFormer: true };
+    free = Math.max(free, holder.until);
+    return isSome(former) ? [former, holder] : [holder];
+  });
 }
-
-const NAMED = "FROM names JOIN records ON records.id = record WHERE names.era = ? AND parent = ?";
-const HOLDS = "since <= ? AND until > ?";
 
 export class History {
-  points: Point[] = [];
+  readonly points: readonly Point[];
   /** Why a point that is newer than all of `points` may be missing. */
-  lostEnd: string | null = null;
+  readonly lostEnd: string | null;
   /** Some of the catalog could not be read, and another try may get it. */
-  hasObstacle = false;
-  /** By key: targets have the same. */
-  readonly gaps = new Map<string, Gap>();
-  /** By era: the inodes of its newest point. */
-  readonly alive = new Map<number, InodeSet>();
+  readonly hasObstacle: boolean;
+  readonly gaps: readonly Gap[];
+  /** Names and ids, as the newest point has them. */
+  readonly targets: PointHead["targets"];
+  /** The index's numbers of the eras that have points. */
+  readonly eras: ReadonlyMap<number, number>;
+  readonly #tables: InodeTables;
 
-  constructor(
-    private readonly tables: Tables,
-    private readonly packs: KnownPacks,
-    private readonly tell: Tell,
-  ) {
-    tables.define(`
-      CREATE TABLE records (id INTEGER PRIMARY KEY, era INT, ino INT, since INT, until INT, line TEXT);
-      CREATE INDEX records_by_inode ON records (era, ino, until);
-      CREATE TABLE names (era INT, parent INT, name TEXT, record INT,
-        PRIMARY KEY (era, parent, name, record)) WITHOUT ROWID`);
+  constructor(index: CatalogIndex, { lostEnd, hasObstacle }: Findings) {
+    this.points = index.points();
+    this.lostEnd = lostEnd;
+    this.hasObstacle = hasObstacle;
+    this.gaps = index.state.gaps;
+    this.targets = index.state.last?.targets ?? [];
+    this.eras = new Map(this.points.map(({ era, eraNr }) => [era, eraNr]));
+    this.#tables = index.inodes;
   }
 
-  async load(sources: Sources, signal: AbortSignal): Promise<void> {
-    const found = new Map<string, Point>();
-    let hasSoundEnd = false;
-    for (const { target } of sources.usable) {
-      hasSoundEnd = await this.#readHeads(target, sources.archive, found) || hasSoundEnd;
-    }
-    if (hasSoundEnd) this.lostEnd = null;
-    this.points = [...found.values()].sort(comparePoints);
-    const loaded = new Map<string, Point>();
-    for (const [nr, point] of this.points.entries()) {
-      const damages = point.bases.map((id) => {
-        const base = id === null ? { damage: null } : loaded.get(id);
-        return base === undefined ? `point ${id} of the catalog is lost` : base.damage;
-      });
-      point.nr = nr;
-      point.damage = damages.includes(null) ? null : damages[0];
-      await this.#apply(point, signal);
-      // One target can have it merged, and another as it was written.
-      if (loaded.get(point.id)?.damage === null) point.damage = null;
-      loaded.set(point.id, point);
-    }
+  /** The first point stands for those that were merged into it. */
+  pointAt(nr: number): Point | undefined {
+    return this.points[Math.max(0, nr - this.points[0].nr)];
   }
 
   recordAt(point: Point, ino: number): InodeRecord | null {
-    const sql = `SELECT line FROM records WHERE era = ? AND ino = ? AND ${HOLDS} LIMIT 1`;
-    const row = this.tables.one<Row>(sql, point.era, ino, point.nr, point.nr);
-    return row === undefined ? null : JSON.parse(row.line);
+    return this.#tables.recordAt(point, ino)?.record ?? null;
   }
 
   /** Those of the points up to `nr`, oldest first. */
   recordsOf(era: number, ino: number, nr = STILL): InodeRecord[] {
-    const sql =
-      "SELECT line FROM records WHERE era = ? AND ino = ? AND since <= ? ORDER BY until, id";
-    return this.tables.all<Row>(sql, era, ino, nr).map(({ line }) => JSON.parse(line));
+    const eraNr = this.eras.get(era);
+    const all = eraNr === undefined ? [] : this.#tables.recordsOf(eraNr, ino);
+    return all.filter(({ since }) => since <= nr).map(({ record }) => record);
   }
 
-  inodesAt({ era, nr }: Point): Iterable<{ ino: number }> {
-    const sql = `SELECT id, ino FROM records NOT INDEXED WHERE era = ? AND ${HOLDS}`;
-    return this.tables.paged<Row>(sql, "id", era, nr, nr);
+  inodesAt(point: Point): Iterable<number> {
+    return this.#tables.inodesAt(point);
   }
 
-  /** The ids of the packs that the stamps of any record name. It reads all records. */
-  namedPacks(): Set<string> {
-    const packs = new Set<string>();
-    for (
-      const { line } of this.tables.paged<Row>("SELECT id, line FROM records WHERE TRUE", "id")
-    ) {
-      const { xattrs }: InodeRecord = JSON.parse(line);
-      for (const { piece } of stampedPieces(new Map(xattrs))) packs.add(piece.pack);
-    }
-    return packs;
+  /** Whether the inode exists at the newest point of the era. */
+  isAlive({ eraNr }: Point, ino: number): boolean {
+    return new AliveInodes(this.#tables, eraNr).has(ino);
   }
 
-  highestIno(era: number): number {
-    return this.tables.one<Row>("SELECT max(ino) AS ino FROM records WHERE era = ?", era)?.ino ?? 0;
+  highestIno({ eraNr }: Point): number {
+    return this.#tables.highestIno(eraNr);
   }
 
   /** A point is no snapshot: of several records with one name the newest counts. */
   *children(point: Point, dir: number): Generator<[name: string, InodeRecord]> {
-    const sql = `SELECT name, line, max(record) ${NAMED} AND name > ? AND ${HOLDS}
-      GROUP BY name ORDER BY name LIMIT 512`;
-    for (let after = "";;) {
-      const rows = this.tables.all<Row & { name: string }>(
-        sql,
-        point.era,
-        dir,
-        after,
-        point.nr,
-        point.nr,
-      );
-      if (rows.length === 0) return;
-      for (const { name, line } of rows) yield [unescaped(name), JSON.parse(line)];
-      after = rows.at(-1)!.name;
+    for (const batch of this.#tables.namesIn(point, dir)) {
+      for (const [name, claims] of Map.groupBy(batch, ({ name }) => name)) {
+        yield [name, this.#newestOf(point, claims)];
+      }
     }
   }
 
-  /** What had the path during an era, in the order of recording. */
-  sightings(era: number, path: string): Sighting[] {
-    if (path === "") {
-      const sql =
-        "SELECT * FROM records WHERE era = ? AND ino = ? AND since < until ORDER BY until";
-      return this.tables.all<Row>(sql, era, ROOT_INO).map((row) => sightingOf(row, row));
+  /**
+   * What had the path during an era, the earliest first. With `followsRenames` also what had another
+   * path at a time when nothing had this one, and was renamed to it later.
+   */
+  holders(era: number, path: string, { followsRenames = false } = {}): Holder[] {
+    const eraNr = this.eras.get(era), names = namesOf(path);
+    if (eraNr === undefined) return [];
+    let holders: Holder[] = [{ ino: ROOT_INO, since: 0, until: STILL, isFormer: false }];
+    for (const [i, name] of names.entries()) {
+      const isLast = i === names.length - 1;
+      holders = holders.flatMap((dir) =>
+        this.#tables.holdersOf(eraNr, dir.ino, name)
+          .filter(({ kind }) => kind === "directory" || kind === "other" && isLast)
+          .map((named) => ({ ...dir, ...overlapOf(named, dir), ino: named.ino }))
+      ).filter(isSome).sort((a, b) => a.since - b.since);
+      if (followsRenames) holders = withFormer(holders);
     }
-    let dirs: Span[] = [{ ino: ROOT_INO, since: 0, until: STILL }], found: Sighting[] = [];
-    for (const name of namesOf(path)) {
-      found = dirs.flatMap((dir) => {
-        const sql = `SELECT records.* ${NAMED} AND name = ? ORDER BY record`;
-        return this.tables.all<Row>(sql, era, dir.ino, escaped(name)).map((row) =>
-          sightingOf(row, dir)
-        );
-      }).filter(({ since, until, record }) => since < until && !isUnfinished(record));
-      dirs = spansOf(found.filter(({ record }) => isDirectory(record)));
+    return holders;
+  }
+
+  /** What has the path at the point, following renames. */
+  recordOfPath(point: Point, path: string): { record: InodeRecord; isFormer: boolean } | null {
+    const claims = this.holders(point.era, path, { followsRenames: true })
+      .filter(({ since, until }) => since <= point.nr && point.nr < until)
+      .filter(({ ino, isFormer }) => !isFormer && path !== "" || this.#hasFinished(point, ino));
+    const real = claims.filter(({ isFormer }) => !isFormer), isFormer = real.length === 0;
+    if (claims.length === 0) return null;
+    return { record: this.#newestOf(point, isFormer ? claims : real), isFormer };
+  }
+
+  /** The path that the record has at the point, by its first name. */
+  pathOf(point: Point, record: InodeRecord): string {
+    const names: string[] = [], passed = new Set<number>();
+    for (let at: InodeRecord | null = record; at?.links.length && !passed.has(at.ino);) {
+      const [parent, name]: readonly [number, string] = at.links[0];
+      passed.add(at.ino);
+      names.unshift(name);
+      at = this.recordAt(point, parent);
     }
-    return found;
+    return names.join("/");
   }
 
-  /** Returns whether the target has points and the newest can be read. */
-  async #readHeads(target: Target, archive: string, found: Map<string, Point>): Promise<boolean> {
-    const fail = (e: unknown, isEnd: boolean) => {
-      const { message } = unreadable(e);
-      this.hasObstacle ||= isObstacle(e);
-      this.tell({ kind: "note", path: null, message });
-      if (isEnd) this.lostEnd = message;
-    };
-    const shelf = await readShelf(target, archive).catch((e) => fail(e, true));
-    if (shelf === undefined) return false;
-    for (const { error, nr } of shelf.unreadable) fail(error, nr === shelf.lastNr);
-    for (const gap of shelf.gaps) this.gaps.set(gapKey(gap), gap);
-    for (const { head } of shelf.live) {
-      const key = [
-        head.id,
-        head.records.length,
-        ...[...head.records, ...head.inodes].map((s) => s.sha256),
-      ].join();
-      const point = found.get(key) ?? { ...head, nr: 0, holders: [], bases: [], damage: null };
-      point.holders.push({ target, head });
-      point.bases.push(head.previous?.id ?? null);
-      found.set(key, point);
-    }
-    return shelf.live.length > 0 && shelf.unreadable.every(({ nr }) => nr !== shelf.lastNr);
+  /** The records of `holders`, in the order of recording. */
+  sightings(era: number, path: string, options?: { followsRenames: boolean }): Sighting[] {
+    const first = { since: this.points[0]?.nr ?? 0, until: STILL };
+    return this.holders(era, path, options).flatMap((holder) =>
+      this.#tables.recordsOf(this.eras.get(era)!, holder.ino)
+        .map((found) => ({ found, span: overlapOf(overlapOf(found, holder), first) }))
+        .filter(({ found, span }) => isSome(span) && (path === "" || !isUnfinished(found.record)))
+    ).sort((a, b) => a.span.since - b.span.since || byRecording(a.found, b.found))
+      .map(({ found: { record }, span }) => ({ record, ...span }));
   }
 
-  async #apply(point: Point, signal: AbortSignal): Promise<void> {
-    const alive = this.alive.get(point.era) ?? new InodeSet();
-    this.alive.set(point.era, alive);
-    const note = (e: unknown): undefined => {
-      point.damage = unreadable(e).message;
-      this.hasObstacle ||= isObstacle(e);
-    };
-    for (const nr of point.records.keys()) {
-      signal.throwIfAborted();
-      const found = await readRecords(point.holders, nr).catch(note);
-      if (found?.damage) note(found.damage);
-      for (const { record, text } of found?.lines ?? []) this.#insert(point, record, text, alive);
-    }
-    const counted = point.census ? await readInodes(point.holders).catch(note) : undefined;
-    if (counted === undefined) return;
-    for (const ino of alive.without(counted)) this.#end(point, ino);
-    this.alive.set(point.era, counted);
+  #hasFinished(point: Point, ino: number): boolean {
+    const record = this.recordAt(point, ino);
+    return record !== null && (ino === ROOT_INO || !isUnfinished(record));
   }
 
-  #insert(point: Point, record: InodeRecord, line: string, alive: InodeSet): void {
-    const { era, nr } = point, { ino } = record;
-    if (alive.has(ino)) this.#end(point, ino);
-    alive.add(ino);
-    const id = this.tables.run(
-      "INSERT INTO records VALUES (NULL, ?, ?, ?, ?, ?)",
-      era,
-      ino,
-      nr,
-      STILL,
-      line,
-    );
-    for (const [parent, name] of record.links) {
-      this.tables.run(
-        "INSERT OR IGNORE INTO names VALUES (?, ?, ?, ?)",
-        era,
-        parent,
-        escaped(name),
-        id,
-      );
-    }
-    this.packs.learnRecord(record, nr, era);
+  #newestOf(point: Point, claims: readonly { ino: number }[]): InodeRecord {
+    return claims.map(({ ino }) => this.#tables.requireRecordAt(point, ino)).sort(byRecording)
+      .at(-1)!.record;
   }
-
-  #end({ era, nr }: Point, ino: number): void {
-    const sql = "UPDATE records SET until = ? WHERE era = ? AND ino = ? AND until = ?";
-    this.tables.run(sql, nr, era, ino, STILL);
-  }
-}
-
-const sightingOf = (row: Row, within: Span): Sighting => ({
-  record: JSON.parse(row.line),
-  since: Math.max(row.since, within.since),
-  until: Math.min(row.until, within.until),
-});
-
-/** A directory is recorded with each change below it: its records become one span. */
-function spansOf(sightings: readonly Sighting[]): Span[] {
-  const spans: Span[] = [];
-  for (const { record: { ino }, since, until } of sightings) {
-    const last = spans.at(-1);
-    if (last?.ino === ino && last.until === since) last.until = until;
-    else spans.push({ ino, since, until });
-  }
-  return spans;
 }

@@ -3,17 +3,18 @@
 import { FsError } from "../../fs/io/errors.ts";
 import { unreadable } from "../base/first_readable.ts";
 import { type InodeRecord, isRecord, timeOf } from "../catalog/record.ts";
-import { BASES, slotsIn } from "../catalog/shelf.ts";
 import type { ArchiveEnv } from "../base/env.ts";
 import { Editions, SpooledManifests } from "../data/editions.ts";
+import type { CatalogIndex } from "../index/catalog_index.ts";
+import type { Findings } from "../index/update.ts";
 import { contentsOf } from "../pack/editions.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { isFile, millisecondsOf } from "../state/inodes.ts";
-import { newestStamp, type Stamp } from "../state/stamp.ts";
-import { History } from "./history.ts";
+import { newestStamp, type Stamp, stampedPieces } from "../state/stamp.ts";
+import { History, type Point } from "./history.ts";
 import { KnownPacks } from "./known_packs.ts";
 import { joined, PackedFiles, type PackedVersion } from "./packed_files.ts";
-import type { RestoreEvent, Tell } from "./results.ts";
+import type { Tell } from "./results.ts";
 import { type Sources } from "../state/sources.ts";
 import { Tables } from "../base/tables.ts";
 
@@ -93,76 +94,60 @@ function lastStampFor(record: InodeRecord, all: readonly InodeRecord[]): Stamp |
   return last;
 }
 
-/** Of all targets that answer. */
-async function basesOf({ usable }: Sources): Promise<Set<string>> {
-  const keys = new Set<string>();
-  for (const { target } of usable) {
-    const slots = await slotsIn(target, BASES).catch((e) => unreadable(e) && []);
-    for (const { key } of slots) keys.add(`${target.name} ${key}`);
-  }
-  return keys;
+export interface Reading {
+  readonly env: ArchiveEnv;
+  readonly sources: Sources;
+  readonly tell: Tell;
+  readonly mayThaw: boolean;
 }
 
+/** Made by load.ts. */
 export class Inventory implements Disposable {
+  readonly tables: Tables;
   readonly packs: KnownPacks;
   readonly history: History;
   readonly packed: PackedFiles;
+  /** What is closed with it. */
+  readonly held = new DisposableStack();
   readonly #editions: Editions;
 
-  private constructor(
-    readonly tables: Tables,
-    tell: Tell,
-    archive: string,
-    env: ArchiveEnv,
-    mayThaw: boolean,
-  ) {
-    this.packs = new KnownPacks(tell);
-    this.history = new History(tables, this.packs, tell);
-    this.packed = new PackedFiles(tables, this.packs, tell, archive, env, mayThaw);
-    this.#editions = new Editions(archive, new SpooledManifests(tables));
-  }
-
-  /** Of the manifests only those of unrecorded packs: the others are loaded when they matter. */
-  static async load(
-    env: ArchiveEnv,
-    sources: Sources,
-    tell: Tell,
-    { mayThaw = false } = {},
-  ): Promise<Inventory> {
-    for (const { message } of sources.unusable) tell({ kind: "note", path: null, message });
-    for (let bases = await basesOf(sources);;) {
-      using loading = new DisposableStack();
-      const held: RestoreEvent[] = [];
-      let pass: Tell = (event) => void held.push(event);
-      const tables = loading.use(new Tables(env.spool));
-      const inventory = new Inventory(
-        tables,
-        (event) => pass(event),
-        sources.archive,
-        env,
-        mayThaw,
-      );
-      await inventory.history.load(sources, env.signal);
-      // Points that were merged meanwhile may have been removed before they were read.
-      const before = bases,
-        isFlawed = held.length > 0 || inventory.history.points.some((p) => p.damage);
-      if (isFlawed && !(bases = before.union(await basesOf(sources))).isSubsetOf(before)) continue;
-      pass = tell;
-      for (const event of held) tell(event);
-      await inventory.packs.listAll(sources.usable, env.targets.size);
-      await inventory.packed.load(Infinity);
-      loading.move();
-      return inventory;
-    }
+  constructor(private readonly index: CatalogIndex, findings: Findings, reading: Reading) {
+    const { env, sources: { archive }, tell, mayThaw } = reading;
+    const packs = this.packs = new KnownPacks(index.packs, tell);
+    this.history = new History(index, findings);
+    this.tables = this.held.use(new Tables(env.spool));
+    const manifests = { packs, indexed: index.entries, archive, env, mayThaw, tell };
+    this.packed = this.held.use(new PackedFiles(this.tables, manifests));
+    this.#editions = new Editions(archive, new SpooledManifests(this.tables));
   }
 
   [Symbol.dispose](): void {
-    this.tables[Symbol.dispose]();
+    this.held.dispose();
+  }
+
+  /** Adds the manifests of the packs whose records came with these points. */
+  async loadPacksOf(points: readonly Point[]): Promise<void> {
+    for (const { nr } of points) {
+      await this.packed.loadPacks(this.index.packs.recordedIn(nr).map(({ id }) => id));
+    }
+  }
+
+  /** Adds the manifests that the inode's stamps name, of all versions or of those above `after`. */
+  async loadCopiesOf(era: number, ino: number, after = -1n): Promise<void> {
+    const pieces = this.history.recordsOf(era, ino)
+      .flatMap(({ xattrs }) => stampedPieces(new Map(xattrs)))
+      .filter(({ dataVersion }) => dataVersion > after);
+    const ids = new Set(pieces.map(({ piece }) => piece.pack));
+    for (const id of [...ids]) {
+      await this.packs.locate(id);
+      for (const edition of this.packs.editionsOf(id)) ids.add(edition.id);
+    }
+    await this.packed.loadPacks(ids);
   }
 
   /** Newest first. */
   get eras(): number[] {
-    return [...new Set([...this.history.alive.keys(), ...this.packed.eras])].sort((a, b) => b - a);
+    return [...new Set([...this.history.eras.keys(), ...this.packed.eras])].sort((a, b) => b - a);
   }
 
   /** The newest contents with a copy: the record's, earlier ones, or later ones that `accepts`. */
@@ -175,7 +160,10 @@ export class Inventory implements Disposable {
     let best = await this.#inLatestEditions(this.#stamped(era, record));
     const isListed = best?.pieces?.every(({ pack }) => this.packs.get(pack).locations.length > 0);
     // The same contents may have been copied once more, as after a rename or a change of rules.
-    if (isListed === false && this.packs.isListComplete) await this.packed.load(0);
+    const isLost = isListed === false && this.packs.isListComplete;
+    if (isLost || best !== null && versionOf(best.record) > versionOf(record)) {
+      await this.loadCopiesOf(era, record.ino);
+    }
     const packed = await this.#packedVersions(era, record.ino, best);
     const versions = belongingTo(record, packed), own = versionOf(record);
     const later = versions.filter((v) => versionOf(v.record) > own && accepts(v));
@@ -208,6 +196,7 @@ export class Inventory implements Disposable {
 
   /** Stamps in points go on naming a pack after it was repacked. */
   async #inLatestEdition(piece: Piece): Promise<Piece> {
+    await this.packs.locate(piece.pack);
     const { packs } = this, own = packs.get(piece.pack), others = packs.otherEditions(own);
     if (others.length === 0) return piece;
     const listed = others.filter(({ locations }) => locations.length > 0);
@@ -220,11 +209,12 @@ export class Inventory implements Disposable {
 
   /** The first pieces of a large file can be in packs of any age. */
   async #packedVersions(era: number, ino: number, stamped: Item | null): Promise<PackedVersion[]> {
+    await this.packed.loadInode(era, ino);
     const versions = this.packed.versions(era, ino);
     const lacksPieces = ({ record, pieces }: PackedVersion) =>
       record.version !== stamped?.record.version && joined(pieces, record.size) === null;
     if (!versions.some(lacksPieces)) return versions;
-    await this.packed.load(0);
+    await this.loadCopiesOf(era, ino);
     return this.packed.versions(era, ino);
   }
 

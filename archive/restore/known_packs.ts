@@ -1,77 +1,91 @@
 /** What a restore knows of each pack: from its newest record in the catalog, and from the targets. */
 
 import { firstReadable, unreadable } from "../base/first_readable.ts";
-import { isCount, isId, isListOf, isText } from "../base/json.ts";
-import type { InodeRecord } from "../catalog/record.ts";
-import { DamageError, NotUnderstoodError } from "../base/errors.ts";
+import { DamageError } from "../base/errors.ts";
+import type { Target } from "../base/target.ts";
 import { cheapestFirst, type ListedPack, listingGap, PackListing } from "../data/listing.ts";
+import { type PackTables, unknownPack } from "../index/packs.ts";
 import { checkPack } from "../pack/check.ts";
-import { isSoundEdition, latestFirst } from "../pack/editions.ts";
-import { packOfKey } from "../pack/manifest.ts";
+import { latestFirst, stemOf } from "../pack/editions.ts";
 import type { Archive } from "../state/home.ts";
-import { type Copy, type PackRecord, PackRecords, recordOf } from "../state/pack_records.ts";
+import { type Copy, PackRecords } from "../state/pack_records.ts";
+import type { Source } from "../state/sources.ts";
 import type { Tell } from "./results.ts";
-import { type Source } from "../state/sources.ts";
 
 export interface KnownPack extends ListedPack {
   /** The first point with its record. */
-  since: number;
-  /** The inode of its newest record. */
-  recordedAs?: { readonly era: number; readonly ino: number };
+  readonly since: number;
+  /** Its record was deleted: it was reclaimed. */
+  readonly isGone: boolean;
+  /** The stamp of some record names it. */
+  readonly isNamed: boolean;
   /** By the id of the target. */
-  readonly copies: Map<string, Copy>;
+  readonly copies: ReadonlyMap<string, Copy>;
   isSound?: boolean;
   /** It is not listed, and a later edition that may have its pieces cannot be read now. */
   isStranded?: boolean;
 }
 
-const isPackRecord = (r: PackRecord): boolean =>
-  isId(r.id) && isCount(r.size) && isText(r.seal) && isListOf(r.targets, isText) &&
-  isSoundEdition(r) &&
-  r.copies.entries().every(([target, copy]) =>
-    isId(target) && isText(copy?.key) && packOfKey(copy.key) === r.id &&
-    copy.key.startsWith(`packs/${r.id.slice(0, 2)}/`) && isCount(copy.at) &&
-    isCount(copy.stored ?? 0)
-  );
-
+/** A pack has its `locations` after `locate` or `listAll`. */
 export class KnownPacks extends PackListing<KnownPack> {
-  /** Whether every configured target was listed, so that a pack without locations is on none. */
+  /** Whether every configured target can be listed, so that a pack without locations is on none. */
   isListComplete = false;
+  /** Whether `listAll` has run. */
+  hasAll = false;
+  /** The targets whose listing has not failed. */
+  readonly #targets = new Set<Target>();
+  /** By stem. */
+  readonly #located = new Map<string, Promise<void>>();
 
-  constructor(private readonly tell: Tell) {
-    super((pack) => ({ ...pack, since: Infinity, copies: new Map() }));
+  constructor(private readonly indexed: PackTables, private readonly tell: Tell) {
+    super(({ id, locations }) => {
+      const { since, facts, copies, isGone, bytes } = indexed.get(id) ?? unknownPack(id);
+      return { id, locations, facts, since, isGone, isNamed: bytes > 0, copies: new Map(copies) };
+    });
   }
 
-  /** Ignores other inodes, and a record that makes no sense: the pack's manifest replaces it. */
-  learnRecord({ ino, size, xattrs }: InodeRecord, point: number, era: number): void {
-    try {
-      const record = size === 0 ? recordOf({ ino, xattrs: new Map(xattrs) }) : null;
-      if (record === null || !isPackRecord(record)) return;
-      const pack = this.get(record.id);
-      pack.facts = record;
-      pack.since = Math.min(pack.since, point);
-      pack.recordedAs = { era, ino };
-      // A copy that it no longer has was drained.
-      if (record.copies.size > 0) pack.copies.clear();
-      for (const [target, copy] of record.copies) pack.copies.set(target, copy);
-    } catch (e) {
-      if (!(e instanceof NotUnderstoodError)) throw e;
+  /** Call it first. `configured`: how many targets there are. */
+  async open(sources: readonly Source[], configured: number): Promise<void> {
+    this.isListComplete = sources.length === configured;
+    for (const { target } of sources) this.#targets.add(target);
+    await this.#eachTarget(async (target) => {
+      const gap = await listingGap(target);
+      if (gap !== null) this.#tellIncomplete(gap);
+    });
+  }
+
+  /** Finds the copies of the pack and of its other editions, with one request to each target. */
+  async locate(id: string): Promise<void> {
+    if (this.hasAll) return;
+    if (!this.#located.has(stemOf(id))) {
+      for (const edition of this.indexed.editionsOf(id)) this.get(edition.id);
+      this.#located.set(stemOf(id), this.#eachTarget((target) => this.list(target, id)));
+    }
+    await this.#located.get(stemOf(id));
+  }
+
+  /** Makes `all` complete: the packs of the catalog, and those on the targets. */
+  async listAll(): Promise<void> {
+    if (this.hasAll) return;
+    await Promise.all(this.#located.values());
+    for (const pack of this.all()) pack.locations.length = 0;
+    for (const { id } of this.indexed.all()) this.get(id);
+    await this.#eachTarget((target) => this.list(target));
+    this.hasAll = true;
+  }
+
+  async #eachTarget(work: (target: Target) => Promise<void>): Promise<void> {
+    for (const target of this.#targets) {
+      await work(target).catch((e) => {
+        const { message } = unreadable(e);
+        if (this.#targets.delete(target)) this.#tellIncomplete(message);
+      });
     }
   }
 
-  async listAll(sources: readonly Source[], configured: number): Promise<void> {
-    let listed = 0;
-    for (const { target } of sources) {
-      try {
-        await this.list(target);
-        const gap = await listingGap(target);
-        if (gap === null) listed++;
-        else this.tell({ kind: "damage", path: null, message: gap });
-      } catch (e) {
-        this.tell({ kind: "damage", path: null, message: unreadable(e).message });
-      }
-    }
-    this.isListComplete = listed === configured;
+  #tellIncomplete(message: string): void {
+    this.isListComplete = false;
+    this.tell({ kind: "damage", path: null, message });
   }
 
   wasVerified(id: string): boolean {

@@ -11,7 +11,7 @@ import { bytesOfText } from "../../format/text.ts";
 import type { Link, NewXattr, WholeInode } from "../../fs/live/volume.ts";
 import { type InodeRecord, timeOf } from "../catalog/record.ts";
 import { isArchiveXattr, stampOfNewFile } from "../state/stamp.ts";
-import { UNFINISHED } from "./history.ts";
+import { UNFINISHED } from "../index/inodes.ts";
 import type { Item } from "./inventory.ts";
 
 const MARK = [UNFINISHED, ""] as const;

@@ -1,6 +1,6 @@
 /**
  * The files of manifests: they have what was copied between two points or after the last one, and
- * everything when the catalog is lost.
+ * everything when the catalog is lost. Queries see only what was loaded.
  */
 
 import { S_IFREG } from "../../format/linux.ts";
@@ -10,13 +10,15 @@ import { type InodeRecord, isRecord, storedTime } from "../catalog/record.ts";
 import { ColdError, isColdFailure, isObstacle } from "../base/errors.ts";
 import { ForeignPackError, readListedManifest } from "../data/listing.ts";
 import { orderThaw } from "../data/thaw.ts";
-import { type Manifest, type ManifestEntry, type Piece } from "../pack/manifest.ts";
-import { millisecondsOf } from "../state/inodes.ts";
+import type { Database } from "../index/database.ts";
+import { EntryTables, timedEntries, type TimedEntry } from "../index/loose_entries.ts";
+import { temporaryDatabase } from "../index/open.ts";
+import type { ManifestEntry, Piece } from "../pack/manifest.ts";
 import { inFlight } from "../base/in_flight.ts";
 import type { KnownPack, KnownPacks } from "./known_packs.ts";
 import { isUsersPath } from "./paths.ts";
 import type { Tell } from "./results.ts";
-import { escaped, type Tables } from "../base/tables.ts";
+import type { Tables } from "../base/tables.ts";
 
 /** One version of a file, with the pieces that any pack has of it. */
 export interface PackedVersion {
@@ -28,9 +30,6 @@ export interface PackedVersion {
   readonly paths: readonly string[];
   readonly pieces: Piece[];
 }
-
-/** A file can enter a pack for some time after the pack was begun. */
-const MAX_OPEN_MS = 600_000;
 
 function recordOf(
   { ino, mode, uid, gid, size, version, xattrs, ...entry }: ManifestEntry,
@@ -66,63 +65,95 @@ export function joined(pieces: readonly Piece[], size: number): Piece[] | null {
   return chain;
 }
 
-export class PackedFiles {
-  readonly eras = new Set<number>();
+export interface Manifests {
+  readonly packs: KnownPacks;
+  /** The loose entries that the index has. */
+  readonly indexed: EntryTables;
+  readonly archive: string;
+  readonly env: Pick<ArchiveEnv, "signal" | "targets" | "spool">;
+  readonly mayThaw: boolean;
+  readonly tell: Tell;
+}
+
+export class PackedFiles implements Disposable {
+  readonly eras: Set<number>;
   /** The packs whose manifests could not be read, and may be at another try. */
   readonly unread: KnownPack[] = [];
+  readonly #db: Database & Disposable;
+  readonly #entries: EntryTables;
   readonly #loaded = new Set<KnownPack>();
-  #loadedSince: number | null = null;
+  #loadedSince = Infinity;
 
-  constructor(
-    private readonly tables: Tables,
-    private readonly packs: KnownPacks,
-    private readonly tell: Tell,
-    private readonly archive: string,
-    private readonly env: Pick<ArchiveEnv, "signal" | "targets">,
-    private readonly mayThaw: boolean,
-  ) {
-    tables.define(`
-      CREATE TABLE entries (era INT, ino INT, time INT, line TEXT);
-      CREATE TABLE entry_paths (era INT, path TEXT, ino INT, time INT);
-      CREATE INDEX entries_by_inode ON entries (era, ino);
-      CREATE INDEX entries_by_path ON entry_paths (era, path);
-      CREATE TABLE found (id INTEGER PRIMARY KEY, ino INT)`);
+  constructor(private readonly tables: Tables, private readonly from: Manifests) {
+    this.eras = new Set(from.indexed.eras());
+    this.#db = temporaryDatabase(from.env);
+    this.#entries = new EntryTables(this.#db);
+    this.#entries.create();
+    tables.define(`CREATE TABLE found (ino INTEGER PRIMARY KEY, time INT);
+      CREATE TABLE ranked (id INTEGER PRIMARY KEY, ino INT)`);
   }
 
-  /** Adds the manifests of the packs that no point before `since` has a record of. */
-  async load(since: number): Promise<void> {
-    if (this.#loadedSince !== null && since >= this.#loadedSince) return;
-    const isDue = (pack: KnownPack) =>
-      pack.since >= since && pack.locations.length > 0 && !this.#loaded.has(pack);
-    await inFlight(4, this.packs.all().filter(isDue), async (pack) => {
-      this.env.signal.throwIfAborted();
+  [Symbol.dispose](): void {
+    this.#db[Symbol.dispose]();
+  }
+
+  /** Adds the manifests of the packs that no point before `since` has a record of. It lists all. */
+  async loadSince(since: number): Promise<void> {
+    const { packs } = this.from;
+    if (since >= this.#loadedSince && since < Infinity) return;
+    await packs.listAll();
+    await this.loadPacks(packs.all().filter((pack) => pack.since >= since).map(({ id }) => id));
+    this.#loadedSince = Math.min(since, this.#loadedSince);
+  }
+
+  async loadPacks(ids: Iterable<string>): Promise<void> {
+    const { packs, env } = this.from;
+    await inFlight(4, ids, async (id) => {
+      env.signal.throwIfAborted();
+      await packs.locate(id);
+      const pack = packs.get(id);
+      if (pack.locations.length === 0 || this.#loaded.has(pack)) return;
       this.#loaded.add(pack);
-      const isUnrecorded = pack.since === Infinity;
-      try {
-        const { manifest, facts } = await readListedManifest(pack, this.archive)
-          .catch((e) => this.mayThaw && isUnrecorded ? orderThaw(this.env, e) : Promise.reject(e));
-        pack.facts = facts;
-        this.#insert(manifest);
-      } catch (e) {
-        if (e instanceof ForeignPackError) return;
-        if (isObstacle(e)) this.unread.push(pack);
-        const unknown = isColdFailure(e) ? "its list of files is unknown: " : "";
-        const advice = isUnrecorded && e instanceof ColdError
-          ? "; `restore --thaw` asks for that"
-          : "";
-        const message = `pack ${pack.id}: ${unknown}${unreadable(e).message}${advice}`;
-        this.tell({ kind: isUnrecorded ? "damage" : "note", path: null, message });
-      }
+      await this.#loadManifest(pack);
     });
-    this.#loadedSince = since;
+  }
+
+  /** Adds the inode's loose entries. */
+  async loadInode(era: number, ino: number): Promise<void> {
+    const { packs, indexed } = this.from;
+    for (const found of this.eras.has(era) ? indexed.entriesOf(era, ino) : []) {
+      const pack = packs.get(found.entry.piece.pack);
+      await packs.locate(pack.id);
+      if (pack.locations.length > 0 && !this.#loaded.has(pack)) this.#insert([found]);
+    }
+  }
+
+  async #loadManifest(pack: KnownPack): Promise<void> {
+    const { archive, env, mayThaw, tell } = this.from, isUnrecorded = pack.since === Infinity;
+    try {
+      const { manifest, facts } = await readListedManifest(pack, archive)
+        .catch((e) => mayThaw && isUnrecorded ? orderThaw(env, e) : Promise.reject(e));
+      pack.facts = facts;
+      this.eras.add(manifest.head.era);
+      this.#insert(timedEntries(manifest));
+    } catch (e) {
+      if (e instanceof ForeignPackError) return;
+      if (isObstacle(e)) this.unread.push(pack);
+      const unknown = isColdFailure(e) ? "its list of files is unknown: " : "";
+      const advice = isUnrecorded && e instanceof ColdError
+        ? "; `restore --thaw` asks for that"
+        : "";
+      const message = `pack ${pack.id}: ${unknown}${unreadable(e).message}${advice}`;
+      tell({ kind: isUnrecorded ? "damage" : "note", path: null, message });
+    }
   }
 
   /** Newest first. */
   versions(era: number, ino: number): PackedVersion[] {
     const versions = new Map<string, PackedVersion>();
-    const sql = "SELECT time, line FROM entries WHERE era = ? AND ino = ? ORDER BY time";
-    for (const { time, line } of this.tables.all<{ time: number; line: string }>(sql, era, ino)) {
-      const entry: ManifestEntry = JSON.parse(line), paths = [entry.path, ...entry.links];
+    const entries = this.eras.has(era) ? this.#entries.entriesOf(era, ino) : [];
+    for (const { time, entry } of entries.sort((a, b) => a.time - b.time)) {
+      const paths = [entry.path, ...entry.links];
       // After a snapshot was put back, one inode number and version can mean two files.
       const key = JSON.stringify([entry.version, entry.size, entry.mtime, entry.crtime]);
       const version = versions.get(key) ??
@@ -143,53 +174,39 @@ export class PackedFiles {
     return [...Map.groupBy(versions, ({ record }) => `${record.crtime}`).values()];
   }
 
-  inodesAt(era: number, path: string): number[] {
-    const sql = "SELECT DISTINCT ino FROM entry_paths WHERE era = ? AND path = ?";
-    return this.tables.all<{ ino: number }>(sql, era, escaped(path)).map(({ ino }) => ino);
+  /** The inodes that were copied under the path. Their loose entries are loaded. */
+  async inodesAt(era: number, path: string): Promise<number[]> {
+    for (const ino of new Set(this.from.indexed.inodesAt(era, path))) {
+      await this.loadInode(era, ino);
+    }
+    return [...new Set(this.#entries.inodesAt(era, path))];
   }
 
   /** The inodes that were copied at or below a path, the last copied first. One search at a time. */
-  inodesWithin(era: number, path: string): Iterable<{ ino: number }> {
-    const insert = "INSERT INTO found SELECT NULL, ino FROM entry_paths WHERE era = ?";
-    const order = "GROUP BY ino ORDER BY max(time) DESC, ino DESC", key = escaped(path);
-    this.tables.run("DELETE FROM found");
-    if (path === "") this.tables.run(`${insert} ${order}`, era);
-    else {
-      // The character after the slash is 0.
-      const within = "path >= ? AND path < ? AND (path = ? OR path > ?)";
-      this.tables.run(`${insert} AND ${within} ${order}`, era, key, `${key}0`, key, `${key}/`);
+  *inodesWithin(era: number, path: string): Generator<number> {
+    const { tables } = this;
+    const add = `INSERT INTO found VALUES (?, ?)
+      ON CONFLICT (ino) DO UPDATE SET time = max(time, excluded.time)`;
+    tables.run("DELETE FROM found");
+    for (const entries of [this.#entries, this.from.indexed]) {
+      for (const { ino, time } of entries.within(era, path)) tables.run(add, ino, time);
     }
-    return this.tables.paged<{ ino: number }>("SELECT id, ino FROM found WHERE TRUE", "id");
+    tables.run("DELETE FROM ranked");
+    tables.run("INSERT INTO ranked SELECT NULL, ino FROM found ORDER BY time DESC, ino DESC");
+    const rows = tables.paged<{ ino: number }>("SELECT id, ino FROM ranked WHERE TRUE", "id");
+    for (const { ino } of rows) yield ino;
   }
 
-  #insert({ head: { era, created, pack }, entries }: Manifest): void {
-    this.eras.add(era);
-    for (const entry of entries) {
-      const { ino } = entry, paths = [entry.path, ...entry.links];
-      if (!paths.every(isUsersPath) || !isRecord(recordOf(entry))) {
-        const message = `pack ${pack} lists a file that cannot be restored: ${entry.path}`;
-        this.tell({ kind: "damage", path: null, message });
-        continue;
+  #insert(entries: readonly TimedEntry[]): void {
+    const isSound = ({ entry }: TimedEntry) =>
+      [entry.path, ...entry.links].every(isUsersPath) && isRecord(recordOf(entry));
+    this.#db.change(() => {
+      for (const found of entries) {
+        const { path, piece: { pack } } = found.entry;
+        const message = `pack ${pack} lists a file that cannot be restored: ${path}`;
+        if (isSound(found)) this.#entries.add(found);
+        else this.from.tell({ kind: "damage", path: null, message });
       }
-      const written = millisecondsOf(entry.mtime),
-        isLater = written > created && written < created + MAX_OPEN_MS;
-      const time = Math.min((isLater ? written : created) + 1, Number.MAX_SAFE_INTEGER);
-      this.tables.run(
-        "INSERT INTO entries VALUES (?, ?, ?, ?)",
-        era,
-        ino,
-        time,
-        JSON.stringify(entry),
-      );
-      for (const path of paths) {
-        this.tables.run(
-          "INSERT INTO entry_paths VALUES (?, ?, ?, ?)",
-          era,
-          escaped(path),
-          ino,
-          time,
-        );
-      }
-    }
+    });
   }
 }

@@ -6,9 +6,10 @@
 import { ROOT_INO } from "../../format/constants.ts";
 import { InodeSet } from "../catalog/inode_set.ts";
 import { type InodeRecord, timeOf } from "../catalog/record.ts";
+import { isUnfinished } from "../index/inodes.ts";
 import { isInHome } from "../state/home.ts";
 import { isDirectory, isFile, millisecondsOf } from "../state/inodes.ts";
-import { type History, isUnfinished, type Point } from "./history.ts";
+import type { History, Point } from "./history.ts";
 import type { Inventory, Item } from "./inventory.ts";
 import type { PackedVersion } from "./packed_files.ts";
 import { isWithin, join, nameOf, parentOf } from "./paths.ts";
@@ -28,6 +29,14 @@ export interface Planning {
 
 /** Returns the points that the answer rests on. */
 export async function planPath(planning: Planning, path: string): Promise<Point[]> {
+  const { inventory: { packs, packed }, plan } = planning, used = await planEras(planning, path);
+  if (plan.typeAt(path) !== null || packs.hasAll) return used;
+  // The path may be in a pack of which the volume does not know.
+  await packed.loadSince(Infinity);
+  return await planEras(planning, path);
+}
+
+async function planEras(planning: Planning, path: string): Promise<Point[]> {
   const { inventory, plan, at } = planning, used: Point[] = [];
   // Loading manifests can bring further eras to light.
   const before = (era: number) => inventory.eras.find((other) => other < era);
@@ -52,15 +61,19 @@ function latestUpTo(points: readonly Point[], at: number): Point | undefined {
   return points.filter(({ time }) => time <= at).sort((a, b) => a.time - b.time).at(-1);
 }
 
+/** If no point has the path, one may have it below a directory's earlier name. */
 function lastWith(history: History, points: readonly Point[], path: string): Point | undefined {
   if (points.length === 0 || path === "") return undefined;
-  const until = history.sightings(points[0].era, path).reduce((n, s) => Math.max(n, s.until), 0);
+  const holders = history.holders(points[0].era, path, { followsRenames: true });
+  const real = holders.filter(({ isFormer }) => !isFormer);
+  const until = (real.length > 0 ? real : holders).reduce((n, h) => Math.max(n, h.until), 0);
   return points.findLast((point) => point.nr < until);
 }
 
 class EraPlanner {
   readonly #history: History;
   readonly #seen = new InodeSet();
+  readonly #mayHaveLater: boolean;
 
   constructor(
     private readonly planning: Planning,
@@ -69,33 +82,49 @@ class EraPlanner {
     private readonly path: string,
   ) {
     this.#history = planning.inventory.history;
+    this.#mayHaveLater = planning.at === undefined && point !== undefined &&
+      this.#history.pointAt(point.nr + 1)?.era === era;
   }
 
   async run(): Promise<void> {
-    const { point, path } = this, { plan, at } = this.planning, top = this.#recordAt(path);
-    // What older packs hold is in the stamps of a sound point. A whole volume is worth reading all.
-    const isCovered = point?.damage === null && !point.partial && top !== null && path !== "";
-    await this.planning.inventory.packed.load(isCovered ? point.nr - 1 : 0);
+    const { point, path } = this, { plan, at, tell } = this.planning, found = this.#find(path);
+    const top = found?.record ?? null;
+    await this.#loadManifests();
     // Packs come first: what they add is newer than the point.
-    await this.#addPacked(top === null && path !== "" && at === undefined);
+    await this.#addPacked((found?.isFormer ?? true) && path !== "" && at === undefined);
     if (point === undefined) return;
     if (path === "") {
       plan.add("", this.era, top && { record: top, pieces: [] }, point.partial);
       await this.#addBelow(point, ROOT_INO, "");
       return await this.#addOrphans(point);
     }
+    if (found?.isFormer && plan.typeAt(path) === null) {
+      tell({ kind: "note", path, message: `it was ${this.#history.pathOf(point, top!)} then` });
+    }
     if (top !== null) await this.#addTree(point, top, path);
     if (plan.typeAt(path) === null) return;
     for (let dir = parentOf(path); dir !== ""; dir = parentOf(dir)) {
-      const record = this.#recordAt(dir) ?? this.#history.sightings(this.era, dir).at(-1)?.record;
+      const record = this.#find(dir)?.record ??
+        this.#history.sightings(this.era, dir).at(-1)?.record;
       if (record && isDirectory(record)) plan.add(dir, this.era, { record, pieces: [] }, false);
     }
   }
 
-  #recordAt(path: string): InodeRecord | null {
-    const nr = this.point?.nr ?? -1, sightings = this.#history.sightings(this.era, path);
-    const record = sightings.findLast(({ since, until }) => since <= nr && nr < until)?.record;
-    return record !== undefined && (path !== "" || isDirectory(record)) ? record : null;
+  #find(path: string): ReturnType<History["recordOfPath"]> {
+    const found = this.point === undefined ? null : this.#history.recordOfPath(this.point, path);
+    return found !== null && (path !== "" || isDirectory(found.record)) ? found : null;
+  }
+
+  /** Apart from loose entries, what packs hold is in the stamps of sound points. */
+  async #loadManifests(): Promise<void> {
+    const { point } = this, { inventory, at } = this.planning;
+    if (point?.damage) return await inventory.packed.loadSince(0);
+    if (at === undefined) return;
+    // A pack that was written before `at` gets its record with one of the next two points.
+    const later = this.#history.points.filter(({ era, nr }) =>
+      era === this.era && nr > (point?.nr ?? 0)
+    );
+    await inventory.loadPacksOf(later.slice(0, 2));
   }
 
   /** Whether contents that are newer than their file's record count. */
@@ -106,20 +135,21 @@ class EraPlanner {
 
   /** Whether a file without a record was made after the point, rather than deleted before it. */
   #isNew({ record: { ino }, pieces, time }: PackedVersion): boolean {
-    const { point, era } = this, { inventory, at } = this.planning;
+    const { point } = this, { inventory, at } = this.planning;
     if (point === undefined) return true;
-    if (point.damage !== null && (!point.census || this.#history.alive.get(era)!.has(ino))) {
+    if (point.damage !== null && (!point.census || this.#history.isAlive(point, ino))) {
       return true;
     }
     return pieces.some(({ pack }) => inventory.packs.get(pack).since > point.nr) &&
-      (time > point.time || at === undefined && ino > this.#history.highestIno(era));
+      (time > point.time || at === undefined && ino > this.#history.highestIno(point));
   }
 
   /** `isAll`: no point has the path, so whatever was copied under it is its last state. */
   async #addPacked(isAll: boolean): Promise<void> {
     const { inventory: { packed }, pause } = this.planning, { era } = this;
-    for (const { ino } of packed.inodesWithin(era, this.path)) {
+    for (const ino of packed.inodesWithin(era, this.path)) {
       await pause();
+      await packed.loadInode(era, ino);
       for (const versions of packed.files(era, ino)) await this.#addPackedFile(versions, isAll);
     }
   }
@@ -172,7 +202,12 @@ class EraPlanner {
     if (isDir && this.#seen.has(record.ino)) return null;
     this.#seen.add(record.ino);
     if (isInHome(path)) return isDir ? path : null;
-    const item = await this.planning.inventory.itemOf(this.era, record, this.#accepts);
+    const { inventory } = this.planning;
+    // The file may have been changed and copied under this path, and renamed before the next point.
+    if (this.#mayHaveLater && isFile(record)) {
+      await inventory.loadCopiesOf(this.era, record.ino, BigInt(record.version));
+    }
+    const item = await inventory.itemOf(this.era, record, this.#accepts);
     const placed = this.#place(path, item, isUnfinished(record) || this.#isFromSnapshot(record));
     return isDir ? placed : null;
   }
@@ -198,7 +233,7 @@ class EraPlanner {
 
   /** What the root does not lead to, in a directory named after its parent's number. */
   async #addOrphans(point: Point): Promise<void> {
-    for (const { ino } of this.#history.inodesAt(point)) {
+    for (const ino of this.#history.inodesAt(point)) {
       if (this.#seen.has(ino)) continue;
       const record = this.#history.recordAt(point, ino)!;
       // It has lost its names to newer inodes: deleted, before a census could tell.

@@ -12,10 +12,11 @@ import { packsInUse } from "../state/stamp.ts";
 import { foreignSources } from "./adopt.ts";
 import { Builder } from "./builder.ts";
 import { listingDigests, noteRestored } from "./coverage.ts";
-import { History, type Point } from "./history.ts";
+import type { Point } from "./history.ts";
 import { inFlight } from "../base/in_flight.ts";
-import { Inventory } from "./inventory.ts";
-import { type KnownPack, KnownPacks } from "./known_packs.ts";
+import type { Inventory } from "./inventory.ts";
+import type { KnownPack, KnownPacks } from "./known_packs.ts";
+import { consult } from "./load.ts";
 import { Pardon } from "./pardon.ts";
 import { normalized } from "./paths.ts";
 import { JOINT, Plan } from "./plan.ts";
@@ -43,7 +44,7 @@ async function planAll(
   if ((at ?? Infinity) > (history.points.at(-1)?.time ?? 0)) damages.add(history.lostEnd);
   const time = history.points.findLast((point) => used.has(point))?.time ?? null;
   // Another target may have a whole point within the gap.
-  const gap = history.gaps.values().find(({ from, to }) =>
+  const gap = history.gaps.find(({ from, to }) =>
     at !== undefined && from < at && at < to && (time ?? 0) <= from
   );
   if (gap !== undefined) damages.add(`${gapText(gap, zone)}, and with them renames and deletions`);
@@ -59,18 +60,14 @@ async function planAll(
 }
 
 /** Tells a pack that was reclaimed from one that is lost. The last point may still have its record. */
-function reclaimedTest(history: History, packs: KnownPacks): (pack: KnownPack) => boolean {
-  let named: Set<string> | undefined;
-  return (pack) => {
-    const { id, recordedAs: at, locations } = pack;
-    if (locations.length > 0) return false;
-    if (at !== undefined && !history.alive.get(at.era)!.has(at.ino)) return true;
-    if (!packs.isListComplete) return false;
-    return !(named ??= history.namedPacks()).has(id) ||
-      packs.otherEditions(pack).some((other) =>
-        other.locations.length > 0 && packs.isLater(other, pack)
-      );
-  };
+function isReclaimedAmong(packs: KnownPacks, pack: KnownPack): boolean {
+  if (pack.locations.length > 0) return false;
+  if (pack.isGone) return true;
+  if (!packs.isListComplete) return false;
+  return !pack.isNamed ||
+    packs.otherEditions(pack).some((other) =>
+      other.locations.length > 0 && packs.isLater(other, pack)
+    );
 }
 
 /** A volume that has gone back in time still has records of the packs that were reclaimed since. */
@@ -96,11 +93,11 @@ async function prepare(
   pardon: Pardon,
   isAll: boolean,
 ) {
-  for (const [name, id] of history.points.at(-1)?.targets ?? []) {
+  for (const [name, id] of history.targets) {
     if (archive.targets.has(name)) await learnTarget(archive.home, name, id);
   }
   // Packs of earlier versions are verified and repaired like the others.
-  const isReclaimed = reclaimedTest(history, packs);
+  const isReclaimed = (pack: KnownPack) => isReclaimedAmong(packs, pack);
   const kept = packs.all().filter((p) => isAll && packs.wasVerified(p.id) && !isReclaimed(p));
   if (isAll && packs.isListComplete) {
     await dropStaleRecords(archive, (id) => isReclaimed(packs.get(id)));
@@ -149,15 +146,14 @@ export async function restore(
   using _lock = await env.spool.lock("restore");
   const sources = await findSources(env, request.from);
   const digests = await listingDigests(isAll ? sources.usable : []);
-  using inventory = await Inventory.load(env, sources, tell, {
-    mayThaw: request.thaw === true && !request.dryRun,
+  const reading = { env, sources, tell, mayThaw: request.thaw === true && !request.dryRun };
+  const replays = paths.includes("") || request.from !== undefined;
+  using consulted = await consult(reading, { replays }, async (inventory, tell) => {
+    const plan = new Plan(inventory.tables),
+      planning = { inventory, plan, at: request.at, tell, pause };
+    return { plan, pointTime: await planAll(planning, paths, env.zone) };
   });
-  const plan = new Plan(inventory.tables);
-  const pointTime = await planAll(
-    { inventory, plan, at: request.at, tell, pause },
-    paths,
-    env.zone,
-  );
+  const { inventory, result: { plan, pointTime } } = consulted;
   env.monitor.expected = plan.amount(JOINT);
 
   const archive = request.dryRun || plan.typeAt("") === null ? null : await attach(env, sources);

@@ -3,8 +3,10 @@
 import { gapText } from "../catalog/gaps.ts";
 import { type InodeRecord, timeOf } from "../catalog/record.ts";
 import type { ArchiveEnv } from "../base/env.ts";
+import type { TimeZone } from "../policy/times.ts";
 import { isDirectory, isFile, millisecondsOf } from "../state/inodes.ts";
-import { Inventory } from "./inventory.ts";
+import type { Inventory } from "./inventory.ts";
+import { consult } from "./load.ts";
 import { normalized } from "./paths.ts";
 import type { Tell, Version } from "./results.ts";
 import { findSources } from "../state/sources.ts";
@@ -24,16 +26,23 @@ const contentsOf = (record: InodeRecord): string =>
     typeOf(record),
     record.mtime,
     record.target,
-    isFile(record) && record.size && record.version,
+    isFile(record) && record.size && [record.size, record.version],
   ]);
 
-function foundIn({ history, packed }: Inventory, era: number, path: string): Found[] {
+async function foundIn(
+  { history, packed }: Inventory,
+  era: number,
+  path: string,
+): Promise<Found[]> {
   const { points } = history, successor = points.find((point) => point.era > era && !point.partial);
-  const found: Found[] = history.sightings(era, path).map(({ record, since, until }) => (
-    { record, time: points[since].time, until: (points[until] ?? successor)?.time ?? null }
-  ));
+  const sightings = history.sightings(era, path, { followsRenames: true });
+  const found: Found[] = sightings.map(({ record, since, until }) => ({
+    record,
+    time: history.pointAt(since)!.time,
+    until: (history.pointAt(until) ?? successor)?.time ?? null,
+  }));
   const recorded = new Set(found.map(({ record }) => `${record.ino} ${record.version}`));
-  for (const ino of packed.inodesAt(era, path)) {
+  for (const ino of await packed.inodesAt(era, path)) {
     for (const { record, time, paths } of packed.versions(era, ino)) {
       if (!paths.includes(path) || recorded.has(`${ino} ${record.version}`)) continue;
       found.push({ record, time, until: points.find((point) => point.time >= time)?.time ?? null });
@@ -42,21 +51,16 @@ function foundIn({ history, packed }: Inventory, era: number, path: string): Fou
   return found.sort((a, b) => a.time - b.time);
 }
 
-/** Oldest first. A change of owner, mode or attributes alone makes no new version. */
-export async function versionsOf(
-  env: ArchiveEnv,
-  given: string,
-  tell: Tell = () => {},
-): Promise<Version[]> {
-  const path = normalized(given), versions: Version[] = [];
-  using inventory = await Inventory.load(env, await findSources(env), tell);
+async function versionsIn(inventory: Inventory, path: string, zone: TimeZone, tell: Tell) {
+  const versions: Version[] = [];
   for (const message of new Set(inventory.history.points.map((point) => point.damage))) {
-    if (message !== null) tell({ kind: "damage", path: null, message });
+    if (message === null) continue;
+    tell({ kind: "damage", path: null, message });
+    await inventory.packed.loadSince(0);
   }
-  await inventory.packed.load(0);
   let lastContents = "";
   for (const era of inventory.eras.toReversed()) {
-    for (const { record, time, until } of foundIn(inventory, era, path)) {
+    for (const { record, time, until } of await foundIn(inventory, era, path)) {
       const last = versions.at(-1), follows = last !== undefined && (last.until ?? time) >= time;
       const isSame = follows && contentsOf(record) === lastContents;
       if (follows) versions[versions.length - 1] = { ...last, until: isSame ? until : time };
@@ -69,13 +73,30 @@ export async function versionsOf(
       versions.push({ time, until, type: typeOf(record), size, mtime, uid, restorable, packs });
     }
   }
-  const times = versions.flatMap(({ time, until }) => [time, until ?? Infinity]);
-  for (const gap of inventory.history.gaps.values()) {
+  const { history } = inventory;
+  const renames = inventory.eras.flatMap((era) => history.holders(era, path))
+    .map(({ since }) => history.pointAt(since)!.time);
+  const times = versions.flatMap(({ time, until }) => [time, until ?? Infinity]).concat(renames);
+  for (const gap of history.gaps) {
     if (!times.some((time) => gap.from < time && time <= gap.to)) continue;
-    const message = `${
-      gapText(gap, env.zone)
-    }: what changed then is listed too late, or not at all`;
+    const message = `${gapText(gap, zone)}: what changed then is listed too late, or not at all`;
     tell({ kind: "note", path: null, message });
   }
   return versions;
+}
+
+/** Oldest first. A change of owner, mode or attributes alone makes no new version. */
+export async function versionsOf(
+  env: ArchiveEnv,
+  given: string,
+  tell: Tell = () => {},
+): Promise<Version[]> {
+  const path = normalized(given);
+  const reading = { env, sources: await findSources(env), tell, mayThaw: false };
+  using consulted = await consult(
+    reading,
+    { replays: false },
+    (inventory, tell) => versionsIn(inventory, path, env.zone, tell),
+  );
+  return consulted.result;
 }

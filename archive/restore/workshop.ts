@@ -19,7 +19,7 @@ import { newId } from "../base/env.ts";
 import { type Archive, PRIVATE_DIRECTORY } from "../state/home.ts";
 import { changeOne, describeOne, ensure, unlessRetained } from "../state/inodes.ts";
 import { currentStamp } from "../state/stamp.ts";
-import { UNFINISHED } from "./history.ts";
+import { UNFINISHED } from "../index/inodes.ts";
 import { usersXattrs } from "./new_inodes.ts";
 
 const DEFAULT_ACL = "system.posix_acl_default";

@@ -39,6 +39,9 @@ export interface HomeValues {
   "catalog.census": { readonly at: number; readonly tookMs: number; readonly inodes: number };
   /** Inodes that could not be recorded. */
   "catalog.failed": number[];
+  "catalog.audit": AuditCursor;
+  /** Inodes on which the audit found volume and catalog to differ. The next point looks at them. */
+  "catalog.suspects": number[];
 
   /** Set only to begin a transaction. */
   "copy.tick": number;
@@ -54,6 +57,8 @@ export interface HomeValues {
   /** When the keeper last reclaimed, and when it goes on with packs that it postponed. */
   "reclaim.at": number;
   "reclaim.resume": number | null;
+  /** When the last pass began that read the whole catalog and listed all targets. */
+  "reclaim.audit": { readonly at: number; readonly tookMs: number };
   /** When the keeper last read the whole catalog. */
   "verify.catalog": number;
 
@@ -71,6 +76,12 @@ export interface Moment {
 export type Tip = Pick<PointHead, "era" | "id" | "seq" | "serial" | "partial"> & {
   readonly nr: number;
 };
+
+export interface AuditCursor {
+  readonly began: number;
+  /** First a position in meta_seq, then an inode of the catalog. Null: the audit has ended. */
+  readonly next: Position | { readonly ino: number } | null;
+}
 
 export interface OfflineCursor {
   /** The first position in meta_seq that was not looked at. */

@@ -1,13 +1,14 @@
-/** The spool in a directory of this host. Only its locks have names, so a crash leaves no data. */
+/** The spool in a directory of this host. Only its locks and kept databases have names. */
 
 import { statfsSync } from "node:fs";
 import type { DatabaseSync } from "node:sqlite";
 import process from "node:process";
 import { EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import type { Spool, SpoolFile, WallClock } from "../base/env.ts";
+import type { KeptDatabase, Spool, SpoolFile, WallClock } from "../base/env.ts";
 import { SpoolError } from "../base/errors.ts";
 import { CREATE_NEW, DiskFile, errnoOfCall, reasonOfCall } from "./disk_file.ts";
+import { openKeptDatabase } from "./kept_database.ts";
 import { openPrivate, tryLockFile } from "./lock_file.ts";
 
 const LOCK_POLL_MS = 20;
@@ -18,6 +19,7 @@ export class DirectorySpool implements Spool {
     private readonly path: string,
     private readonly fsid: string,
     private readonly clock: WallClock,
+    private readonly keptPath = path,
   ) {}
 
   freeBytes(): number {
@@ -46,6 +48,14 @@ export class DirectorySpool implements Spool {
       database.exec(`PRAGMA temp_store_directory = '${this.path.replaceAll("'", "''")}'`);
       return database;
     });
+  }
+
+  keptDatabase(name: string): KeptDatabase {
+    try {
+      return openKeptDatabase(`${this.keptPath}/${name}`);
+    } catch (e) {
+      throw new SpoolError(errnoOfCall(e), `${this.keptPath}/${name}: ${reasonOfCall(e)}`);
+    }
   }
 
   async lock(name: string): Promise<Disposable> {

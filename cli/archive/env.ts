@@ -51,8 +51,9 @@ const deviceOf = (path: string): Promise<number> =>
   Deno.stat(path).then(({ dev }) => dev, () => deviceOf(dirname(path)));
 
 /** The file's own check sees neither symbolic links nor bind mounts. */
-async function requireOutside({ spool, targets }: Config, device: number): Promise<void> {
+async function requireOutside({ spool, index, targets }: Config, device: number): Promise<void> {
   const places = new Map([["spool", spool]]);
+  if (index !== spool) places.set("index", index);
   for (const [name, t] of targets) if ("directory" in t) places.set(`target ${name}`, t.directory);
   for (const [name, t] of targets) if ("drives" in t) places.set(`target ${name}`, t.records);
   const checks = places.entries().map(async ([what, path]) => {
@@ -87,7 +88,8 @@ export async function openEnv(
   await using opening = new AsyncDisposableStack();
   const volume = opening.use(await openMountedVolume(config.mount, { blocking }));
   await requireOutside(config, (await volume.mount.stat()).device);
-  const opened = opening.move(), spool = new DirectorySpool(config.spool, volume.fsid, clock);
+  const opened = opening.move(),
+    spool = new DirectorySpool(config.spool, volume.fsid, clock, config.index);
   const around = { spool, clock, random: new SystemRandom(), monitor };
   return {
     config,

@@ -14,6 +14,7 @@ import type { DryRun, Report } from "./report.ts";
 
 interface ReclaimOptions extends DryRun {
   readonly trustClock?: boolean;
+  readonly audit?: boolean;
   readonly giveUpPoints?: boolean;
 }
 
@@ -65,10 +66,11 @@ async function giveUp(report: Report, archive: Archive, dryRun = false): Promise
 
 export async function reclaimAll(report: Report, options: ReclaimOptions) {
   await using env = await envOf(report);
-  const { dryRun, trustClock: trustsClock } = options, archive = await openArchive(env);
+  const { dryRun, trustClock: trustsClock, audit: audits } = options,
+    archive = await openArchive(env);
   // There is no plan while those points count.
   if (options.giveUpPoints && await giveUp(report, archive, dryRun) && dryRun) return;
-  const done = await reclaim(archive, { dryRun, trustsClock }, (plan) => {
+  const done = await reclaim(archive, { dryRun, trustsClock, audits }, (plan) => {
     report.result({ kind: "plan", ...plan }, ...planLines(plan, dryRun ? "would" : "will"));
   });
   if (done === null) return;

@@ -78,15 +78,21 @@ async function* cases(count: number, names = ["a"]) {
   }
 }
 
-function spoil(s: Scene): void {
+function spoil(s: Scene): string {
   const { objects } = s.places.a, key = pick(s, s.keys("catalog/"));
   objects.set(key, mutatedBytes(s, objects.get(key)!));
+  return key;
 }
 
 Deno.test("any damage is reported, and the files' contents still come back", async () => {
-  for await (const { s } of cases(CASES)) {
-    spoil(s);
-    assert.ok((await s.restore()).includes("damage"));
+  for await (const { s, wanted, owner } of cases(CASES)) {
+    const key = spoil(s), problems = await s.restore();
+    // No restore reads which inodes a point without a census has records of.
+    const headKey = s.keys("catalog/points/")[1];
+    if (key !== headKey && key === documentOf(s.places.a.objects.get(headKey)!).inodes[0].key) {
+      assert.deepEqual([problems, await s.listing()], [[], wanted]);
+      assert.equal(await verifyCatalog(await s.open({ disk: owner }), "a"), false);
+    } else assert.ok(problems.includes("damage"), key);
     const texts = Object.values(await s.texts());
     assert.ok(texts.includes("notes") && texts.includes("raw name"));
   }

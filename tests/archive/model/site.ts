@@ -10,6 +10,7 @@ import { Monitor } from "../../../archive/base/monitor.ts";
 import type { Policy, Rule } from "../../../archive/policy/policy.ts";
 import { SeededRandom } from "../../helpers/sim_reactor.ts";
 import { ModelDisk } from "./disk.ts";
+import { ModelIndexes } from "./indexes.ts";
 import { ModelPlace, modelTarget } from "./target.ts";
 import { type ModelMount, modelVolume, type Step } from "./volume.ts";
 
@@ -25,6 +26,7 @@ export class Site {
   readonly random: SeededRandom;
   readonly places: Record<string, ModelPlace>;
   readonly log: string[] = [];
+  readonly indexes = new ModelIndexes();
   disk: ModelDisk;
   policy: Policy;
   spoolBytes = 2 ** 30;
@@ -118,6 +120,7 @@ export class Site {
       freeBytes: () => this.spoolBytes,
       create: () => memoryFile(() => this.spoolBytes),
       database: () => new DatabaseSync(":memory:"),
+      keptDatabase: (name) => this.indexes.open(name),
       lock: () => Promise.resolve({ [Symbol.dispose]() {} }),
     };
   }

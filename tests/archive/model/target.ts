@@ -29,6 +29,9 @@ export class ModelPlace {
   /** Cold objects that were asked for; true once they can be read. */
   readonly thawed = new Map<string, boolean>();
 
+  /** Called with what a process stores, before any fault changes it. */
+  onStore: (key: string, bytes: Uint8Array) => void = () => {};
+
   packs(): string[] {
     return [...this.objects.keys()].filter((key) => key.startsWith("packs/"));
   }
@@ -63,6 +66,7 @@ export function modelTarget(name: string, place: ModelPlace, step: Step): Target
       const all = await objects(`store ${key}`), { fault } = place;
       if (all.has(key)) throw new TargetError(name, "exists", `${key} exists`);
       if (fault === "full") throw new TargetError(name, "unavailable", "it is full");
+      place.onStore(key, bytes);
       if (fault === "cuts") all.set(key, bytes.subarray(0, -1));
       else if (fault !== "drops") all.set(key, fault === "spoils" ? spoilt(bytes) : bytes);
       if (fault === "timeout") throw new TargetError(name, "unavailable", "no answer");

@@ -47,6 +47,7 @@ Deno.test("a full file, with any line ends and byte order mark", () => {
         paidMs: new Map([["nas", 0], ["cloud", 90 * DAY_MS]]),
       },
       verify: { everyMs: 90 * DAY_MS, bytesPerSecond: 10 << 20 },
+      audit: { everyMs: 7 * DAY_MS, share: 0.1, cheapInodes: 10_000 },
       rules: [],
     });
     assert.deepEqual(judge(policy, FILE, ["scratch/.a"]).copies, []);

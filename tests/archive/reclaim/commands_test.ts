@@ -37,7 +37,9 @@ mountTest("reclaim frees a bucket, once a lost point is given up", {}, async (v)
     [...server.objects].filter(([key]) => key.startsWith(prefix)).map(([, { bytes }]) =>
       bytes.length
     );
-  await archive(["init"], ["run --once"], ["release mnt/kept"], ["run --once"]);
+  await archive(["init"], ["run --once"], ["release mnt/kept"]);
+  await v.sh("chmod 600 kept");
+  await archive(["run --once"]);
   await v.sh(
     "rm dead; sed -i s/1h/1ms/ ../archive.toml; sed s/'keep = .*'/'keep = \"1h\"'/ ../archive.toml >../long.toml",
   );

@@ -1,7 +1,6 @@
 /** A scene whose points are kept for ten days and whose packs get three days of grace. */
 
 import assert from "node:assert/strict";
-import { releaseFiles } from "../../../archive/agent/commands.ts";
 import { verify } from "../../../archive/reclaim/verify.ts";
 import { packOfKey } from "../../../archive/pack/manifest.ts";
 import type { Policy } from "../../../archive/policy/policy.ts";
@@ -87,10 +86,6 @@ export class Yard extends Scene {
     return this.places[name].packs().find((key) => packOfKey(key) === pack)!;
   }
 
-  async release(): Promise<void> {
-    await releaseFiles(await this.open(), [1], { wait: false, dryRun: false }, () => {});
-  }
-
   async verify(): Promise<void> {
     await verify(await this.open(), { dryRun: false }, () => {});
   }
@@ -148,12 +143,13 @@ export class Yard extends Scene {
     return texts;
   }
 
-  /** A copy of the volume and the targets as they are. */
+  /** A copy of the volume, the targets and the index as they are. */
   fork(): Yard {
     const copy = new Yard(Object.keys(this.places), this.random.u32());
     for (const [name, { objects }] of Object.entries(this.places)) {
       for (const [key, bytes] of objects) copy.places[name].objects.set(key, bytes);
     }
+    copy.indexes.copyFrom(this.indexes);
     return Object.assign(copy, { now: this.now, policy: this.policy, disk: this.disk.snapshot() });
   }
 }

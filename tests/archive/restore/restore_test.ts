@@ -191,13 +191,14 @@ Deno.test("packs alone restore the files", async () => {
   assert.equal(s.edit("home/user").mode, 0o40700);
 });
 
-Deno.test("without a census too much comes back, and the newer of two names wins", async () => {
+Deno.test("without index and census too much comes back, and the newer of two names wins", async () => {
   const s = await Scene.begin();
   for (const path of ["file", "gone", "dir/inner"]) s.put(path, "old");
   await s.run();
   s.remove("file", "gone", "dir/inner", "dir");
   for (const path of ["file", "dir"]) s.put(path, "new");
   await s.copy();
+  s.indexes.clear();
   await s.point({ census: false });
   s.lose();
   await s.restore();
@@ -235,7 +236,7 @@ Deno.test("nothing goes through a link, into the archive's directory or to a str
   assert.equal(s.edit("home/user").entries.size, 0);
 });
 
-Deno.test("undeleting reads only the manifests from the file's last point on", async () => {
+Deno.test("undeleting reads no manifest, and building the index only one with a loose entry", async () => {
   const s = await Scene.begin(), read = new Set<string>();
   for (let i = 0; i < 10; i++) {
     s.put(`${i}`, "first");
@@ -246,8 +247,11 @@ Deno.test("undeleting reads only the manifests from the file's last point on", a
   s.remove("0", "1");
   await s.run();
   const step = (what: string) => void (what.startsWith("a: read packs/") && read.add(what));
+  await s.restore({ paths: ["0", "1"], dryRun: true }, s.env({ step }));
+  assert.equal(read.size, 0);
+  s.indexes.clear();
   assert.deepEqual(await s.restore({ paths: ["0", "1"] }, s.env({ step })), []);
-  assert.equal(read.size, 3);
+  assert.equal(read.size, 1);
   assert.deepEqual(Object.values(await s.texts()).slice(0, 2), ["last", "first"]);
 });
 

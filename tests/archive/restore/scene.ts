@@ -4,12 +4,12 @@ import assert from "node:assert/strict";
 import { S_IFCHR, S_IFIFO, S_IFLNK, S_IFSOCK } from "../../../format/linux.ts";
 import { bytesOfText, textOfBytes } from "../../../format/text.ts";
 import { runOnce } from "../../../archive/agent/agent.ts";
-import { copyFiles, stageFiles } from "../../../archive/agent/commands.ts";
+import { copyFiles, releaseFiles, stageFiles } from "../../../archive/agent/commands.ts";
 import { type PointOptions, writePoint } from "../../../archive/points/point.ts";
 import { sha256Of } from "../../../archive/pack/manifest.ts";
 import { restore } from "../../../archive/restore/restore.ts";
 import type { RestoreRequest } from "../../../archive/restore/results.ts";
-import { openArchive } from "../../../archive/state/home.ts";
+import { type Archive, openArchive } from "../../../archive/state/home.ts";
 import { isFile } from "../../../archive/state/inodes.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
 import { isArchiveXattr } from "../../../archive/state/stamp.ts";
@@ -50,12 +50,16 @@ export class Scene extends Site {
     return this.#timed(async () => copyFiles(await this.open(), [1], AT_ONCE, () => {}));
   }
 
-  point(options?: PointOptions): Promise<number> {
-    return this.#timed(async () => writePoint(await this.open(), options));
+  point(options?: PointOptions, archive?: Archive): Promise<number> {
+    return this.#timed(async () => writePoint(archive ?? await this.open(), options));
   }
 
   async stage(): Promise<void> {
     await stageFiles(await this.open(), [1], AT_ONCE, () => {});
+  }
+
+  async release(): Promise<void> {
+    await releaseFiles(await this.open(), [1], AT_ONCE, () => {});
   }
 
   put(path: string, text: string): number {

@@ -37,7 +37,7 @@ interface Stored {
 
 interface Point {
   readonly head: PointHead;
-  readonly place: ModelPlace;
+  readonly place: Pick<ModelPlace, "objects">;
 }
 
 const NEWLINE = 10;
@@ -102,19 +102,22 @@ function pointsOn(place: ModelPlace): Point[] {
   return live.filter(({ merged }) => !merged?.retired).map((head) => ({ head, place }));
 }
 
-function segmentOf({ objects }: ModelPlace, { key, sha256 }: Segment): Uint8Array {
+function segmentOf({ objects }: Point["place"], { key, sha256 }: Segment): Uint8Array {
   const bytes = objects.get(key);
   assert.ok(bytes && sumOf(bytes) === sha256, `${key} is lost`);
   return bytes;
 }
 
-function apply({ head, place }: Point, inodes: Map<number, InodeRecord>): void {
+export function apply({ head, place }: Point, inodes: Map<number, InodeRecord>): void {
   for (const segment of head.records) {
     for (const record of recordsIn(segmentOf(place, segment))) inodes.set(record.ino, record);
   }
   const alive = head.inodes.map((segment) => inodesIn(segmentOf(place, segment)));
   for (const ino of head.census ? inodes.keys() : []) {
     if (!alive.some((some) => some.has(ino))) inodes.delete(ino);
+  }
+  for (const deleted of head.census ? [] : alive.slice(alive.length - (head.deleted ?? 0))) {
+    for (const ino of deleted) inodes.delete(ino);
   }
 }
 

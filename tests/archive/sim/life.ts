@@ -4,7 +4,8 @@
  * crash. Storms alternate with calms, in which one `run --once` must catch up with everything.
  *
  * Demanded: no wrong byte is ever readable; no waiter gets an error; in the end every file reads right;
- * each point of a calm restores exactly its tree, and each other point only contents that were written.
+ * each point of a calm restores exactly its tree, and each other point only contents that were written;
+ * after each storm and calm the index equals a replay of the points.
  */
 
 import assert from "node:assert/strict";
@@ -21,6 +22,7 @@ import { initArchive } from "../../../archive/state/ownership.ts";
 import type { ModelDisk, Node } from "../model/disk.ts";
 import { KILLED, rule, Site } from "../model/site.ts";
 import { FAULTS } from "../model/target.ts";
+import { IndexCheck } from "./index_check.ts";
 import { Users } from "./users.ts";
 
 const NOW = { wait: false, dryRun: false };
@@ -42,6 +44,7 @@ export const newTally = () => ({
   staged: 0,
   badCopies: 0,
   points: 0,
+  indexedPoints: 0,
 });
 
 /** All that a restore must bring back. Files that no rule copies are not among it. */
@@ -71,10 +74,12 @@ export class Life {
   readonly #users: Users;
   /** By the time of each point: the tree, where nothing changed meanwhile. */
   readonly #points = new Map<number, string[] | null>();
+  readonly #index: IndexCheck;
   #hasMisread = false;
 
   constructor(seed: number, private readonly tally = newTally()) {
     const site = this.site = new Site(["a", "b"], seed), users = this.#users = new Users(site);
+    this.#index = new IndexCheck(site);
     site.batch = users.pick([2, 7, 1024]);
     site.leastSleepMs = 250;
     site.policy = {
@@ -82,6 +87,7 @@ export class Life {
       settleMs: users.pick([0, 0, 3000]),
       packBytes: users.pick([16 << 10, 64 << 10, 1 << 20]),
       catalog: { ...site.policy.catalog, everyMs: 2000 },
+      audit: { ...site.policy.audit, everyMs: users.pick([1000, 2 ** 40]) },
       rules: [rule("scratch/", []), rule("solo/", ["b"]), rule("", ["a", "b"])],
     };
     site.disk.onCommit = (changed) => changed.forEach((node) => users.check(node));
@@ -153,10 +159,13 @@ export class Life {
     for (const place of Object.values(site.places)) place.fault = null;
     site.disk.capacity = 2 ** 40;
     site.now += 60_000;
+    this.tally.indexedPoints += await this.#index.check();
+    if (site.random.oneIn(5)) site.indexes.clear();
     const archive = await openArchive(site.env());
     assert.deepEqual(await runOnce(archive), { hasUnsettled: false });
     assert.deepEqual([...archive.monitor.alerts], []);
     this.#points.set(site.now++, picture(site.disk, (node) => this.#users.expected(node)));
+    this.tally.indexedPoints += await this.#index.check();
   }
 
   async #stageAll(disk: ModelDisk, targets: string[], excused = new Set<string>()): Promise<void> {

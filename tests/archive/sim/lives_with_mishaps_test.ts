@@ -14,6 +14,7 @@ const EXPECTED = [
   ...AT_ANY_TIME,
   ...["verdict ok", "verdict warning", "verdict critical", "verdict on unreadable files"],
   ...["backlog of an ok verdict", "restore: restored", "packs removed", "crashes"],
+  "index compared",
 ];
 
 Deno.test(`${LIVES} lives with mishaps: nothing is lost, and no "ok" is false`, async () => {

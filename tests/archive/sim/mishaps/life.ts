@@ -3,7 +3,8 @@
  * reclaiming go on among users and crashes, for hours at times, until the administrator sees to it.
  *
  * Demanded: no wrong byte and no second checksum (versions.ts); nothing lost that had a good copy
- * (claims.ts); no false "ok" (verdicts.ts); and after each recovery, an "ok".
+ * (claims.ts); no false "ok" (verdicts.ts); after each recovery, an "ok"; and an index that
+ * equals a replay of the points (index_check.ts).
  */
 
 import assert from "node:assert/strict";
@@ -15,6 +16,7 @@ import { reclaim } from "../../../../archive/reclaim/reclaim.ts";
 import { type Archive, openArchive } from "../../../../archive/state/home.ts";
 import { initArchive } from "../../../../archive/state/ownership.ts";
 import { KILLED } from "../../model/site.ts";
+import { IndexCheck } from "../index_check.ts";
 import { Administrator, noDuties } from "./administrator.ts";
 import { Claims } from "./claims.ts";
 import { AT_ANY_TIME, AT_REST, Mishaps } from "./mishaps.ts";
@@ -39,6 +41,7 @@ const stage = opening((archive) => stageFiles(archive, [1], NOW, quiet));
 export class MishapLife {
   readonly world: World;
   readonly #claims: Claims;
+  readonly #index: IndexCheck;
   readonly #writers: Writers;
   readonly #mishaps: Mishaps;
   readonly #administrator: Administrator;
@@ -46,6 +49,7 @@ export class MishapLife {
   constructor(seed: number, tally: Map<string, number>) {
     const world = this.world = new World(seed, tally), duties = noDuties();
     const claims = this.#claims = new Claims(world);
+    this.#index = new IndexCheck(world.site);
     this.#writers = new Writers(world, claims);
     this.#mishaps = new Mishaps(world, claims, duties);
     this.#administrator = new Administrator(world, claims, duties);
@@ -65,6 +69,7 @@ export class MishapLife {
       }
       await this.#administrator.recover(() => this.#look());
       await this.#requireOk();
+      await this.#checkIndex();
     }
     await this.#requireReadable();
   }
@@ -99,6 +104,11 @@ export class MishapLife {
       await this.#process(opening((archive) => this.#reclaim(archive)), site.random.below(2000));
     }
     for (const place of Object.values(site.places)) place.fault = null;
+    await this.#checkIndex();
+  }
+
+  async #checkIndex(): Promise<void> {
+    if (await this.#index.check() > 0) this.world.count("index compared");
   }
 
   async #reclaim(archive: Archive): Promise<void> {

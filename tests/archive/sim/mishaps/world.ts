@@ -32,6 +32,11 @@ export class World {
       packBytes: this.pick([32 << 10, 1 << 20]),
       catalog: { ...site.policy.catalog, everyMs: 5000, keepMs: 2 * HOUR_MS },
       reclaim: { ...site.policy.reclaim, graceMs: HOUR_MS / 2 },
+      audit: {
+        ...site.policy.audit,
+        everyMs: this.pick([MINUTE_MS, 2 * HOUR_MS]),
+        cheapInodes: this.pick([0, 10_000]),
+      },
       rules: [rule("solo/", ["b"]), rule("", ["a", "b"])],
     };
     this.mount(site.disk);

@@ -1,0 +1,198 @@
+/**
+ * The SQLite database of an index: tables whose rows carry checksums, and transactions.
+ *
+ * Invariant: no damaged row is returned. SQLite finds broken pages, and the checksums find changed
+ * values. A changed key would hide its row, so a search can also check the rows beside its range.
+ */
+
+import type { DatabaseSync, StatementSync } from "node:sqlite";
+import { EIO } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+
+export type Value = string | number | Uint8Array | null;
+
+/**
+ * - `damaged`: it has to be built anew. That includes one of another archive or version.
+ * - `full`: its disk has no room.
+ * - `unavailable`: it cannot be opened or written now.
+ */
+export type IndexFailure = "damaged" | "full" | "unavailable";
+
+export class IndexError extends FsError {
+  override readonly name = "IndexError";
+  constructor(readonly kind: IndexFailure, index: string, why: string) {
+    super(EIO, `${index}: ${why}`);
+  }
+}
+
+function failureOf({ message }: Error): IndexFailure {
+  if (/is full/.test(message)) return "full";
+  return /is locked|unable to open|readonly|I\/O error/.test(message) ? "unavailable" : "damaged";
+}
+
+export class Database {
+  readonly #statements = new Map<string, StatementSync>();
+
+  /** A temporary database does not live long enough to rot. */
+  readonly isKept: boolean;
+
+  /** `name` is for messages. */
+  constructor(
+    private readonly sqlite: DatabaseSync,
+    readonly name: string,
+    { isKept }: { isKept: boolean },
+  ) {
+    this.isKept = isKept;
+  }
+
+  exec(sql: string): void {
+    this.#call(() => this.sqlite.exec(sql));
+  }
+
+  run(sql: string, values: readonly Value[]): void {
+    this.#call(() => this.#statement(sql).run(...values));
+  }
+
+  all<Row>(sql: string, values: readonly Value[] = []): Row[] {
+    return this.#call(() => this.#statement(sql).all(...values)) as Row[];
+  }
+
+  /** All of `work` is stored, or nothing. Other processes wait meanwhile, so keep it short. */
+  change<T>(work: () => T): T {
+    this.exec("BEGIN IMMEDIATE");
+    try {
+      const result = work();
+      this.exec("COMMIT");
+      return result;
+    } finally {
+      this.endSnapshot();
+    }
+  }
+
+  /** Hides the changes of other processes from the first read on. */
+  beginSnapshot(): void {
+    this.exec("BEGIN");
+  }
+
+  endSnapshot(): void {
+    if (this.sqlite.isTransaction) this.exec("ROLLBACK");
+  }
+
+  damage(why: string): IndexError {
+    return new IndexError("damaged", this.name, why);
+  }
+
+  #statement(sql: string): StatementSync {
+    let statement = this.#statements.get(sql);
+    if (statement === undefined) this.#statements.set(sql, statement = this.sqlite.prepare(sql));
+    return statement;
+  }
+
+  #call<T>(call: () => T): T {
+    try {
+      return call();
+    } catch (e) {
+      throw new IndexError(failureOf(e as Error), this.name, (e as Error).message);
+    }
+  }
+}
+
+const FNV_OFFSET = 0x811c9dc5, FNV_PRIME = 0x01000193;
+
+/** FNV-1a. Any change of one byte, character or half of a number changes it. */
+function checksumOf(values: readonly Value[]): number {
+  let sum = FNV_OFFSET;
+  for (const value of values) {
+    if (typeof value === "number") {
+      sum = Math.imul(Math.imul(sum ^ value, FNV_PRIME) ^ value / 2 ** 32, FNV_PRIME);
+    } else if (typeof value === "string") {
+      for (let i = 0; i < value.length; i++) sum = Math.imul(sum ^ value.charCodeAt(i), FNV_PRIME);
+    } else if (value !== null) {
+      for (let i = 0; i < value.length; i++) sum = Math.imul(sum ^ value[i], FNV_PRIME);
+    }
+    sum = Math.imul(sum ^ 0x100, FNV_PRIME);
+  }
+  return sum;
+}
+
+export interface Schema<Row> {
+  readonly name: string;
+  /** Rows are stored in the order of these columns. */
+  readonly key: readonly (keyof Row & string)[];
+  readonly values: readonly (keyof Row & string)[];
+  /** Each is the end of a `CREATE INDEX`, such as `(until) WHERE until > 0`. */
+  readonly indexes?: readonly string[];
+}
+
+const marks = (count: number): string => new Array(count).fill("?").join();
+
+export class Table<Row extends { readonly [K in keyof Row]: Value }> {
+  readonly #columns: readonly (keyof Row & string)[];
+  readonly #insert: string;
+
+  constructor(private readonly db: Database, private readonly schema: Schema<Row>) {
+    this.#columns = [...schema.key, ...schema.values];
+    this.#insert = `REPLACE INTO ${schema.name} VALUES (${marks(this.#columns.length + 1)})`;
+  }
+
+  create(): void {
+    const { name, key, indexes = [] } = this.schema;
+    this.db.exec(
+      `CREATE TABLE ${name} (${this.#columns}, checksum, PRIMARY KEY (${key})) WITHOUT ROWID`,
+    );
+    for (const [i, index] of indexes.entries()) {
+      this.db.exec(`CREATE INDEX ${name}_${i} ON ${name} ${index}`);
+    }
+  }
+
+  /** Replaces the row with the same key. */
+  put(row: Row): void {
+    const values = this.#valuesOf(row);
+    values.push(checksumOf(values));
+    this.db.run(this.#insert, values);
+  }
+
+  /** `where` may end in `ORDER BY` and `LIMIT`. */
+  select(where: string, ...values: Value[]): Row[] {
+    const sql = `SELECT * FROM ${this.schema.name} WHERE ${where}`;
+    const rows = this.db.all<Row & { checksum: number }>(sql, values);
+    if (rows.every((row) => row.checksum === checksumOf(this.#valuesOf(row)))) return rows;
+    throw this.db.damage(`a row of its ${this.schema.name} has a wrong checksum`);
+  }
+
+  /** The rows whose key begins with these values, in their order. Use it where a miss is an answer. */
+  find(...prefix: Value[]): Row[] {
+    this.checkBeside(...prefix);
+    return this.select(`${this.#compared("=", prefix)} ORDER BY ${this.schema.key}`, ...prefix);
+  }
+
+  /** Throws if a row next to those whose key begins with these values is damaged. */
+  checkBeside(...prefix: Value[]): void {
+    if (!this.db.isKept) return;
+    const { key } = this.schema, backwards = key.map((column) => `${column} DESC`);
+    this.select(`${this.#compared("<", prefix)} ORDER BY ${backwards} LIMIT 1`, ...prefix);
+    this.select(`${this.#compared(">", prefix)} ORDER BY ${key} LIMIT 1`, ...prefix);
+  }
+
+  /** It costs no more than `count` rows. */
+  hasMoreThan(count: number): boolean {
+    return this.select("TRUE LIMIT 1 OFFSET ?", Math.floor(count)).length > 0;
+  }
+
+  /** Removes the rows whose key begins with these values. */
+  remove(...prefix: Value[]): void {
+    this.db.run(`DELETE FROM ${this.schema.name} WHERE ${this.#compared("=", prefix)}`, prefix);
+  }
+
+  removeRow(row: Row): void {
+    this.remove(...this.schema.key.map((column) => row[column]));
+  }
+
+  #compared(operator: string, { length }: readonly Value[]): string {
+    return `(${this.schema.key.slice(0, length)}) ${operator} (${marks(length)})`;
+  }
+
+  #valuesOf(row: Row): Value[] {
+    return this.#columns.map((column) => row[column]);
+  }
+}

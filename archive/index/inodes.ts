@@ -1,0 +1,308 @@
+/**
+ * The records of inodes, and their names. Each row holds from the point `since` to before the point
+ * `until`. A record that comes again unchanged adds no row, and renaming a directory changes only the
+ * rows of that directory.
+ *
+ * Eras are counted from 0 here, which takes no space in a row.
+ */
+
+import { Buffer } from "node:buffer";
+import { escaped, unescaped } from "../base/tables.ts";
+import { InodeSet } from "../catalog/inode_set.ts";
+import type { InodeRecord } from "../catalog/record.ts";
+import { PREFIX } from "../state/home.ts";
+import { isDirectory } from "../state/inodes.ts";
+import { type Database, Table } from "./database.ts";
+import { decodeRecord, encodeRecord } from "./record_codec.ts";
+
+/** The attribute of an inode that a restore has put in its place and not finished. */
+export const UNFINISHED = `${PREFIX}restoring`;
+/** The `until` of what holds at the newest point of its era. */
+export const STILL = 2 ** 31 - 1;
+
+export const isUnfinished = ({ xattrs }: InodeRecord): boolean =>
+  xattrs.some(([name]) => name === UNFINISHED);
+
+export interface Span {
+  readonly since: number;
+  readonly until: number;
+}
+
+export interface Recorded extends Span {
+  readonly record: InodeRecord;
+  /** Its place among the records of the point `since`. */
+  readonly line: number;
+}
+
+const KINDS = ["other", "directory", "unfinished"] as const;
+
+export interface Named extends Span {
+  readonly name: string;
+  readonly ino: number;
+  readonly kind: typeof KINDS[number];
+}
+
+/** A point as the rows name it. */
+export interface Place {
+  readonly eraNr: number;
+  readonly nr: number;
+}
+
+/** In rows `until` is 0 for `STILL`. */
+interface RecordRow extends Span {
+  readonly era: number;
+  readonly ino: number;
+  readonly line: number;
+  /** The last point that had this record. */
+  readonly seen: number;
+  readonly data: Uint8Array;
+}
+
+interface NameRow extends Span {
+  readonly era: number;
+  readonly parent: number;
+  readonly name: string;
+  readonly ino: number;
+  readonly kind: number;
+}
+
+interface PageRow {
+  readonly era: number;
+  readonly page: number;
+  readonly bits: Uint8Array;
+}
+
+const PAGE_ROWS = 1024;
+const HOLDS = "since <= ? AND (until = 0 OR until > ?)";
+const ENDED = "(until) WHERE until > 0";
+
+const kindOf = (record: InodeRecord): number =>
+  KINDS.indexOf(isUnfinished(record) ? "unfinished" : isDirectory(record) ? "directory" : "other");
+
+const recordedOf = ({ ino, since, until, line, data }: RecordRow): Recorded => (
+  { record: decodeRecord(ino, data), since, until: until || STILL, line }
+);
+
+const namedOf = ({ name, ino, since, until, kind }: NameRow): Named => (
+  { name: unescaped(name), ino, since, until: until || STILL, kind: KINDS[kind] }
+);
+
+export class InodeTables {
+  readonly records: Table<RecordRow>;
+  readonly names: Table<NameRow>;
+  /** A bitmap of the inodes that exist at the newest point of each era. */
+  readonly alive: Table<PageRow>;
+
+  constructor(private readonly db: Database) {
+    this.records = new Table(db, {
+      name: "records",
+      key: ["era", "ino", "since", "line"],
+      values: ["until", "seen", "data"],
+      indexes: [ENDED],
+    });
+    this.names = new Table(db, {
+      name: "names",
+      key: ["era", "parent", "name", "ino", "since"],
+      values: ["until", "kind"],
+      indexes: [ENDED],
+    });
+    this.alive = new Table(db, { name: "alive", key: ["era", "page"], values: ["bits"] });
+  }
+
+  create(): void {
+    for (const table of [this.records, this.names, this.alive]) table.create();
+  }
+
+  /** Oldest first. */
+  recordsOf(eraNr: number, ino: number): Recorded[] {
+    return this.records.find(eraNr, ino).map(recordedOf);
+  }
+
+  recordAt({ eraNr, nr }: Place, ino: number): Recorded | null {
+    const row = this.#lastRow(eraNr, ino, nr);
+    return row === undefined || row.until > 0 && row.until <= nr ? null : recordedOf(row);
+  }
+
+  /** Of an inode that has a name at the point. */
+  requireRecordAt(place: Place, ino: number): Recorded {
+    const found = this.recordAt(place, ino);
+    if (found === null) throw this.db.damage(`inode ${ino} has a name and no record`);
+    return found;
+  }
+
+  /** The record that holds at the newest point, and the last point that had it. */
+  current(eraNr: number, ino: number): { data: Uint8Array; seen: number } | null {
+    const row = this.#lastRow(eraNr, ino, STILL);
+    return row?.until === 0 ? row : null;
+  }
+
+  #lastRow(era: number, ino: number, nr: number): RecordRow | undefined {
+    const where = "era = ? AND ino = ? AND since <= ? ORDER BY since DESC, line DESC LIMIT 1";
+    return this.records.select(where, era, ino, nr)[0];
+  }
+
+  /** Ascending. */
+  *inodesAt({ eraNr, nr }: Place): Generator<number> {
+    const where = `era = ? AND ino > ? AND ${HOLDS} ORDER BY ino LIMIT ${PAGE_ROWS}`;
+    for (let after = -1;;) {
+      const rows = this.records.select(where, eraNr, after, nr, nr);
+      if (rows.length === 0) return;
+      for (const { ino } of rows) yield after = ino;
+    }
+  }
+
+  highestIno(eraNr: number): number {
+    return this.records.select("era = ? ORDER BY ino DESC LIMIT 1", eraNr)[0]?.ino ?? 0;
+  }
+
+  /** All that has had the name. */
+  holdersOf(eraNr: number, parent: number, name: string): Named[] {
+    return this.names.find(eraNr, parent, escaped(name)).map(namedOf);
+  }
+
+  /** Batches, sorted by name. A point is no snapshot: several inodes can claim one name. */
+  *namesIn({ eraNr, nr }: Place, dir: number): Generator<Named[]> {
+    const page =
+      `era = ? AND parent = ? AND name > ? AND ${HOLDS} ORDER BY name LIMIT ${PAGE_ROWS}`;
+    const last = `era = ? AND parent = ? AND name = ? AND ${HOLDS}`;
+    this.names.checkBeside(eraNr, dir);
+    for (let after = "";;) {
+      const rows = this.names.select(page, eraNr, dir, after, nr, nr);
+      if (rows.length < PAGE_ROWS) return yield rows.map(namedOf);
+      after = rows.at(-1)!.name;
+      const whole = rows.filter(({ name }) => name !== after);
+      yield [...whole, ...this.names.select(last, eraNr, dir, after, nr, nr)].map(namedOf);
+    }
+  }
+
+  /** The inodes that exist at the newest point: all, or some pages of them from `firstPage` on. */
+  aliveIn(eraNr: number, firstPage = 0, pages = Infinity): InodeSet {
+    const inodes = new InodeSet();
+    while (pages > 0) {
+      const where = "era = ? AND page >= ? ORDER BY page LIMIT ?";
+      const rows = this.alive.select(where, eraNr, firstPage, Math.min(pages, PAGE_ROWS));
+      if (rows.length === 0) break;
+      for (const { page, bits } of rows) inodes.addPage(page, bits);
+      firstPage = rows.at(-1)!.page + 1;
+      pages -= rows.length;
+    }
+    return inodes;
+  }
+
+  /** Removes some of the rows that ended at `nr` or before. Returns the records; null if none is left. */
+  expire(nr: number): InodeRecord[] | null {
+    const where = `until > 0 AND until <= ? LIMIT ${PAGE_ROWS}`;
+    const names = this.names.select(where, nr), records = this.records.select(where, nr);
+    for (const row of names) this.names.removeRow(row);
+    for (const row of records) this.records.removeRow(row);
+    return names.length + records.length === 0 ? null : records.map((r) => recordedOf(r).record);
+  }
+}
+
+/** Asks for each page of the bitmap once. Make one for each batch of work. */
+export class AliveInodes {
+  readonly #inodes = new InodeSet();
+  readonly #read = new Set<number>();
+  readonly #changed = new Set<number>();
+
+  constructor(private readonly tables: InodeTables, private readonly eraNr: number) {}
+
+  has(ino: number): boolean {
+    const page = InodeSet.pageOf(ino);
+    if (!this.#read.has(page)) {
+      this.#read.add(page);
+      for (const { bits } of this.tables.alive.find(this.eraNr, page)) {
+        this.#inodes.addPage(page, bits);
+      }
+    }
+    return this.#inodes.has(ino);
+  }
+
+  set(ino: number, isAlive: boolean): void {
+    if (this.has(ino) === isAlive) return;
+    if (isAlive) this.#inodes.add(ino);
+    else this.#inodes.delete(ino);
+    this.#changed.add(InodeSet.pageOf(ino));
+  }
+
+  save(): void {
+    for (const page of this.#changed) {
+      const bits = this.#inodes.bitsOf(page);
+      if (bits.some(Boolean)) this.tables.alive.put({ era: this.eraNr, page, bits });
+      else this.tables.alive.remove(this.eraNr, page);
+    }
+  }
+}
+
+/** Applies records and deletions of one point, within one transaction that ends with `save`. */
+export class InodeChanges {
+  readonly #alive: AliveInodes;
+
+  constructor(private readonly tables: InodeTables, private readonly place: Place) {
+    this.#alive = new AliveInodes(tables, place.eraNr);
+  }
+
+  /** Returns the record that it replaces, null for a new inode, or "same". */
+  add(record: InodeRecord, line: number): InodeRecord | null | "same" {
+    const { eraNr: era, nr } = this.place, { records } = this.tables, { ino } = record;
+    const data = encodeRecord(record), row = this.#currentRow(ino);
+    if (row !== undefined && Buffer.compare(row.data, data) === 0) {
+      records.put({ ...row, seen: nr });
+      return "same";
+    }
+    const before = row === undefined ? null : decodeRecord(ino, row.data);
+    if (row !== undefined) records.put({ ...row, until: nr });
+    records.put({ era, ino, since: nr, line, until: 0, seen: nr, data });
+    this.#alive.set(ino, true);
+    this.#rename(before, record);
+    return before;
+  }
+
+  /** A census can list an inode whose record could not be written. */
+  addWithoutRecord(ino: number): void {
+    this.#alive.set(ino, true);
+  }
+
+  /** Returns the inode's last record. */
+  end(ino: number): InodeRecord | null {
+    const row = this.#currentRow(ino);
+    this.#alive.set(ino, false);
+    if (row === undefined) return null;
+    const before = decodeRecord(ino, row.data);
+    this.tables.records.put({ ...row, until: this.place.nr });
+    this.#rename(before, null);
+    return before;
+  }
+
+  save(): void {
+    this.#alive.save();
+  }
+
+  #currentRow(ino: number): RecordRow | undefined {
+    if (!this.#alive.has(ino)) return undefined;
+    const where = "era = ? AND ino = ? ORDER BY since DESC, line DESC LIMIT 1";
+    const [row] = this.tables.records.select(where, this.place.eraNr, ino);
+    return row?.until === 0 ? row : undefined;
+  }
+
+  #rename(before: InodeRecord | null, after: InodeRecord | null): void {
+    const { eraNr: era, nr } = this.place, { names } = this.tables;
+    const keysOf = ({ links }: InodeRecord) => new Set(links.map((link) => link.join("/")));
+    const kept = before !== null && after !== null && kindOf(before) === kindOf(after)
+      ? keysOf(before).intersection(keysOf(after))
+      : null;
+    const changedLinks = (record: InodeRecord | null) =>
+      record?.links.filter((link) => !kept?.has(link.join("/"))) ?? [];
+    for (const [parent, name] of changedLinks(before)) {
+      const where = "era = ? AND parent = ? AND name = ? AND ino = ? AND until = 0";
+      for (const row of names.select(where, era, parent, escaped(name), before!.ino)) {
+        if (row.since === nr) names.removeRow(row);
+        else names.put({ ...row, until: nr });
+      }
+    }
+    for (const [parent, name] of changedLinks(after)) {
+      const { ino } = after!, kind = kindOf(after!);
+      names.put({ era, parent, name: escaped(name), ino, since: nr, until: 0, kind });
+    }
+  }
+}

@@ -1,0 +1,125 @@
+/**
+ * Opens the index that a host keeps, or replays the catalog into a temporary one.
+ *
+ * Invariants:
+ * - A kept index that is damaged, stale or out of room is told of in one line, and removed.
+ * - Processes need no lock. Of two that update the index, the one that loses a step waits for the other.
+ */
+
+import type { ArchiveEnv, KeptDatabase } from "../base/env.ts";
+import type { Sources } from "../state/sources.ts";
+import { CatalogIndex, IndexOvertaken } from "./catalog_index.ts";
+import { Database, IndexError } from "./database.ts";
+import { type Findings, replayInto, updateIndex } from "./update.ts";
+
+const CACHE_KIB = 32 << 10;
+/** A transaction takes a fraction of a second. */
+const BUSY_MS = 10_000;
+const POLL_MS = 1000;
+const POLLS_PER_LINE = 10;
+
+/** Empty, in the spool, and gone when it is disposed of. */
+export function temporaryDatabase({ spool }: Pick<ArchiveEnv, "spool">): Database & Disposable {
+  const sqlite = spool.database();
+  const db = new Database(sqlite, "the spool cannot hold the catalog", { isKept: false });
+  db.exec(`PRAGMA cache_size = -${CACHE_KIB}; PRAGMA journal_mode = MEMORY`);
+  return Object.assign(db, { [Symbol.dispose]: () => sqlite.close() });
+}
+
+export interface Replay extends Disposable {
+  readonly index: CatalogIndex;
+  readonly findings: Findings;
+}
+
+/** Reads all points of the sources. What is damaged is noted at its point, and the rest is used. */
+export async function replay(env: ArchiveEnv, sources: Sources): Promise<Replay> {
+  using opening = new DisposableStack();
+  const index = new CatalogIndex(opening.use(temporaryDatabase(env)), sources.archive);
+  const findings = await replayInto(env, index, sources), opened = opening.move();
+  return { index, findings, [Symbol.dispose]: () => opened.dispose() };
+}
+
+export class KeptIndex implements Disposable {
+  #file: KeptDatabase | null = null;
+  #index: CatalogIndex | null = null;
+
+  constructor(private readonly env: ArchiveEnv, private readonly archive: string) {}
+
+  /** Opens it at the first use. */
+  get index(): CatalogIndex {
+    if (this.#index !== null) return this.#index;
+    const { sqlite, name } = this.#file ??= this.env.spool.keptDatabase(`${this.archive}.index`);
+    const db = new Database(sqlite, `the index in ${name}`, { isKept: true });
+    db.exec(`PRAGMA busy_timeout = ${BUSY_MS}; PRAGMA cache_size = -${CACHE_KIB};
+      PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA cell_size_check = ON`);
+    return this.#index = new CatalogIndex(db, this.archive);
+  }
+
+  /** Returns whether it is complete. If so, other processes change nothing that this one sees. */
+  freeze(): boolean {
+    const { index } = this;
+    index.db.endSnapshot();
+    index.db.beginSnapshot();
+    index.reread();
+    return index.state.isComplete;
+  }
+
+  /** Brings it up to date, and freezes it. */
+  async update(sources: Sources): Promise<Findings> {
+    for (;;) {
+      const findings = await this.tryUpdate(sources);
+      if (findings !== null && this.freeze()) return findings;
+      await this.#awaitRest();
+    }
+  }
+
+  /** Null if another process is at it. It does nothing if there is more to do than `mostSteps`. */
+  async tryUpdate(sources: Sources, mostSteps?: number): Promise<Findings | null> {
+    const { index } = this;
+    index.db.endSnapshot();
+    index.reread();
+    try {
+      return await updateIndex(this.env, index, sources, mostSteps);
+    } catch (e) {
+      const isOvertaken = e instanceof IndexOvertaken || e instanceof IndexError && index.reread();
+      if (isOvertaken) return null;
+      throw e;
+    }
+  }
+
+  /**
+   * Runs `work`, and once more on a new index if this one turns out to be damaged or stale. So `work`
+   * must have no effect until it has read all that it needs.
+   */
+  async repairing<T>(work: () => Promise<T>): Promise<T> {
+    for (let isRepeated = false;; isRepeated = true) {
+      try {
+        return await work();
+      } catch (e) {
+        if (!(e instanceof IndexError) || e.kind === "unavailable") throw e;
+        this.#file?.discard();
+        this.#file = this.#index = null;
+        if (e.kind === "full" || isRepeated) throw e;
+        this.env.monitor.log(`warning: ${e.message}: it is built anew`);
+      }
+    }
+  }
+
+  [Symbol.dispose](): void {
+    this.#file?.[Symbol.dispose]();
+  }
+
+  async #awaitRest(): Promise<void> {
+    const { index, env: { clock, monitor } } = this;
+    index.db.endSnapshot();
+    index.reread();
+    for (let polls = 1; !index.state.isComplete; polls++) {
+      await clock.sleep(POLL_MS);
+      if (!index.reread()) return;
+      if (polls % POLLS_PER_LINE > 0) continue;
+      const { last, begun } = index.state, point = (last?.nr ?? 0) + 1;
+      const where = `point ${point}, segment ${begun?.segments ?? 0}`;
+      monitor.log(`another process is indexing the catalog: ${where}`);
+    }
+  }
+}

@@ -1,0 +1,151 @@
+/**
+ * Compares what a point's walk finds with the index, which has the point before it. So an unchanged
+ * record is left out, and deleted inodes are found without a census.
+ *
+ * An unlink changes its directory, whose size is the sum of its names' lengths. A directory is listed
+ * only if that size has changed otherwise than the recorded names explain. A name that no walk has
+ * shown yet can hide a deletion until the next point, which then finds the sum wrong.
+ *
+ * Invariant: the index only proposes. An inode counts as deleted when the volume says so.
+ */
+
+import { Buffer } from "node:buffer";
+import { bytesOfText } from "../../format/text.ts";
+import type { Volume } from "../../fs/live/volume.ts";
+import { survivable } from "../base/errors.ts";
+import { batchesOf, InodeSet } from "../catalog/inode_set.ts";
+import type { InodeRecord } from "../catalog/record.ts";
+import type { CatalogIndex, IndexedPoint } from "../index/catalog_index.ts";
+import { AliveInodes } from "../index/inodes.ts";
+import { decodeRecord, encodeRecord } from "../index/record_codec.ts";
+import { isDirectory } from "../state/inodes.ts";
+
+/** How a directory has changed since the index's record of it, in bytes of names. */
+interface Growth {
+  /** Null until its own record has come. */
+  bySize: number | null;
+  /** NaN if that cannot be told. */
+  byRecords: number;
+}
+
+/** Returns those of the inodes that do not exist, and records the others. */
+export type Confirm = (inos: readonly number[]) => Promise<number[]>;
+
+const BATCH = 1024;
+
+export class Baseline {
+  readonly #points: readonly IndexedPoint[];
+  readonly #newest: IndexedPoint;
+  readonly #baseNr: number;
+  readonly #alive: AliveInodes;
+  readonly #growths = new Map<number, Growth>();
+
+  /** `names`: the targets that get the point. The newest point of each is that of the index. */
+  constructor(private readonly index: CatalogIndex, private readonly names: readonly string[]) {
+    this.#points = index.points();
+    this.#newest = this.#points.at(-1)!;
+    this.#baseNr = this.#points.findLast(({ isBase }) => isBase)?.nr ?? 0;
+    this.#alive = new AliveInodes(index.inodes, this.#newest.eraNr);
+  }
+
+  /** Whether a point since the last census may lack deletions, or have brought a deleted file back. */
+  get needsCensus(): boolean {
+    const last = this.#points.findLast((p) => p.census || !p.tellsDeletions || !p.isNext);
+    return last?.census === false;
+  }
+
+  /**
+   * Takes note of a record of the walk, and returns whether all targets have it already. `isRepeated`:
+   * the point has an earlier record of the inode.
+   */
+  has(record: InodeRecord, isRepeated: boolean): boolean {
+    const { ino } = record;
+    const known = this.#alive.has(ino) ? this.index.inodes.current(this.#newest.eraNr, ino) : null;
+    if (known !== null && !isRepeated && Buffer.compare(known.data, encodeRecord(record)) === 0) {
+      if (isDirectory(record)) this.#growthOf(ino).bySize = 0;
+      return this.#isOnAllTargets(known.seen);
+    }
+    const before = known && decodeRecord(ino, known.data);
+    if (before !== null && isDirectory(record)) {
+      this.#growthOf(ino).bySize = record.size - before.size;
+    }
+    if (`${before?.links}` === `${record.links}`) return false;
+    for (const [links, sign] of [[before?.links ?? [], -1], [record.links, 1]] as const) {
+      for (const [parent, name] of links) {
+        this.#growthOf(parent).byRecords += isRepeated ? NaN : sign * bytesOfText(name).length;
+      }
+    }
+    return false;
+  }
+
+  /** Returns the inodes that were deleted: below the changed directories, and among `suspects`. */
+  async deleted(volume: Volume, suspects: Iterable<number>, confirm: Confirm): Promise<InodeSet> {
+    const deleted = new InodeSet(), listed = new Set<number>();
+    const take = async (inos: Iterable<number>, emptied: number[]) => {
+      for (const batch of batchesOf(inos, BATCH)) {
+        for (const ino of await confirm(batch.filter((ino) => !deleted.has(ino)))) {
+          const known = this.index.inodes.recordAt(this.#newest, ino);
+          deleted.add(ino);
+          if (known !== null && isDirectory(known.record)) emptied.push(ino);
+        }
+      }
+    };
+    const takeTrees = async (inos: Iterable<number>) => {
+      const emptied: number[] = [];
+      await take(inos, emptied);
+      while (emptied.length > 0) await take(this.#inodesIn(emptied.pop()!), emptied);
+    };
+    await takeTrees(suspects);
+    // Confirming records inodes that were moved, which can add directories.
+    for (let dirs; (dirs = this.#unexplained(listed)).length > 0;) {
+      for (const dir of dirs) {
+        listed.add(dir);
+        const present = await inodesListedIn(volume, dir);
+        await takeTrees(this.#inodesIn(dir).filter((ino) => !present.has(ino)));
+      }
+    }
+    return deleted;
+  }
+
+  /** Whether the newest point has the inode. */
+  knows(ino: number): boolean {
+    return this.#alive.has(ino);
+  }
+
+  #unexplained(listed: ReadonlySet<number>): number[] {
+    return this.#growths.entries()
+      .filter(([dir, { bySize, byRecords }]) =>
+        bySize !== null && bySize !== byRecords && !listed.has(dir)
+      )
+      .map(([dir]) => dir).toArray();
+  }
+
+  *#inodesIn(dir: number): Generator<number> {
+    for (const names of this.index.inodes.namesIn(this.#newest, dir)) {
+      for (const { ino } of names) yield ino;
+    }
+  }
+
+  /** A target that missed a point, or began anew, may lack what only earlier points had. */
+  #isOnAllTargets(nr: number): boolean {
+    const point = this.#points[Math.max(0, nr - this.#points[0].nr)];
+    return nr >= this.#baseNr && this.names.every((name) => point.holders.includes(name));
+  }
+
+  #growthOf(dir: number): Growth {
+    let growth = this.#growths.get(dir);
+    if (growth === undefined) this.#growths.set(dir, growth = { bySize: null, byRecords: 0 });
+    return growth;
+  }
+}
+
+/** If it cannot be listed to its end, more of its inodes are asked for by number. */
+async function inodesListedIn(volume: Volume, dir: number): Promise<InodeSet> {
+  const inodes = new InodeSet();
+  try {
+    for await (const entries of volume.list(dir)) for (const { ino } of entries) inodes.add(ino);
+  } catch (e) {
+    survivable(e);
+  }
+  return inodes;
+}

@@ -1,0 +1,87 @@
+/** What an operation asks of volume, targets and index is the same in a small and a large archive. */
+
+import assert from "node:assert/strict";
+import { StatementSync } from "node:sqlite";
+import { runOnce } from "../../../archive/agent/agent.ts";
+import type { ArchiveEnv } from "../../../archive/base/env.ts";
+import { reclaim } from "../../../archive/reclaim/reclaim.ts";
+import { versionsOf } from "../../../archive/restore/versions.ts";
+import { openArchive } from "../../../archive/state/home.ts";
+import { Scene } from "../restore/scene.ts";
+
+/** So many directories, each with its own pack and point. */
+async function archiveOf(count: number): Promise<Scene> {
+  const s = await Scene.begin(["a", "b"]);
+  s.policy = { ...s.policy, audit: { ...s.policy.audit, cheapInodes: 0 } };
+  for (let dir = 0; dir < count; dir++) {
+    for (let i = 0; i < 10; i++) s.put(`top/${dir}/${i}`, `${dir} ${i}`);
+    await s.run();
+  }
+  await s.run();
+  return s;
+}
+
+/** Rows of points are left out: each command reads one for each. */
+async function costOf(s: Scene, work: (env: ArchiveEnv) => Promise<unknown>) {
+  const cost = { steps: 0, inodes: 0, keys: 0, rows: 0 }, { all } = StatementSync.prototype;
+  const env = s.env({ step: () => void cost.steps++ }), { describe } = env.volume;
+  env.volume.describe = (inos) => (cost.inodes += inos.length, describe(inos));
+  for (const target of env.targets.values()) {
+    const { list } = target;
+    target.list = async function* (prefix, after) {
+      for await (const key of list(prefix, after)) yield (cost.keys++, key);
+    };
+  }
+  StatementSync.prototype.all = function (this: StatementSync, ...values: never[]) {
+    const rows = Reflect.apply(all, this, values);
+    if (!/FROM points/.test(this.sourceSQL)) cost.rows += rows.length;
+    return rows;
+  };
+  s.now += 1000;
+  await work(env).finally(() => StatementSync.prototype.all = all);
+  return cost;
+}
+
+const pass = async (env: ArchiveEnv) => runOnce(await openArchive(env));
+
+Deno.test("the costs of looking up, deleting, undeleting and reclaiming do not grow", async () => {
+  const costs: Record<string, Awaited<ReturnType<typeof costOf>>>[] = [];
+  for (const count of [4, 40]) {
+    const s = await archiveOf(count), path = "top/1/1";
+    const restore = (paths: string[]) => async (env: ArchiveEnv) =>
+      assert.deepEqual(await s.restore({ paths }, env as ReturnType<Scene["env"]>), []);
+    costs.push({
+      versions: await costOf(
+        s,
+        async (env) => assert.equal((await versionsOf(env, path)).length, 1),
+      ),
+      mistyped: await costOf(
+        s,
+        async (env) => assert.deepEqual(await versionsOf(env, "top/x"), []),
+      ),
+      reclaim: await costOf(s, async (env) => reclaim(await openArchive(env), {})),
+      deletion: await costOf(s, (env) => (s.remove(path), pass(env))),
+      undelete: await costOf(s, restore([path])),
+      rename: await costOf(s, (env) => (s.move("top", "moved"), pass(env))),
+    });
+    assert.equal((await s.texts())["moved/1/1"], "1 1");
+  }
+  for (const name of Object.keys(costs[0])) {
+    const [few, many] = costs.map((cost) => cost[name]);
+    // A row that is checked beside another may be missing at the end of a table.
+    assert.ok(Math.abs(many.rows - few.rows) <= 4, `${name}: ${few.rows} and ${many.rows} rows`);
+    assert.deepEqual({ name, ...many, rows: 0 }, { name, ...few, rows: 0 });
+  }
+});
+
+Deno.test("releasing and staging record no file again, and are not walked again", async () => {
+  const s = await archiveOf(2), stored = s.keys("catalog/");
+  const idle = await costOf(s, pass);
+  await s.release();
+  await s.run();
+  await s.stage();
+  await s.run();
+  await s.run();
+  assert.deepEqual(s.keys("catalog/"), stored);
+  assert.equal((await costOf(s, pass)).inodes, idle.inodes);
+});

@@ -1,0 +1,193 @@
+/** Deletions without a census, and history through renames. */
+
+import assert from "node:assert/strict";
+import { auditCatalog } from "../../../archive/points/audit.ts";
+import { restore } from "../../../archive/restore/restore.ts";
+import { versionsOf } from "../../../archive/restore/versions.ts";
+import { headIn } from "../sim/audit.ts";
+import { Scene } from "../restore/scene.ts";
+
+const censuses = (s: Scene, name = "a") =>
+  s.keys("catalog/points/", name).filter((key) => headIn(s.places[name].objects.get(key)!)!.census)
+    .length;
+
+/** The paths that a new volume gets from one target. */
+async function restoredPaths(s: Scene, target = "a"): Promise<string[]> {
+  const disk = s.newDisk();
+  await restore(s.env({ disk, targets: [target] }), { all: true }, () => {});
+  return [...disk.tree().keys()];
+}
+
+async function sample(names = ["a"]): Promise<Scene> {
+  const s = await Scene.begin(names);
+  for (const path of ["d/one", "d/two", "d/sub/deep/x", "d/sub/y", "e/one"]) s.put(path, path);
+  s.disk.link(s.put("e/linked", "linked"), s.disk.at("d/linked"));
+  await s.run();
+  return s;
+}
+
+const CHANGES: Record<string, (s: Scene) => unknown> = {
+  "a file": (s) => s.remove("d/one"),
+  "a tree": (s) => s.remove("d/sub/deep/x", "d/sub/deep", "d/sub/y", "d/sub"),
+  "a file, for one with a name as long": (s) => (s.remove("d/one"), s.put("d/new", "")),
+  "a file, by a rename over it": (s) => (s.remove("d/one"), s.move("d/two", "d/one")),
+  "one name of two": (s) => s.remove("d/linked"),
+  "both names": (s) => s.remove("d/linked", "e/linked"),
+  "a file that was moved first": (s) => (s.move("d/one", "new/one"), s.remove("new/one", "new")),
+  "a tree, of which a part was moved out": (s) => {
+    s.move("d/sub/deep", "deep");
+    s.remove("d/sub/y", "d/sub");
+  },
+  "a file, while another moves in": (s) => (s.remove("d/one"), s.move("e/one", "d/one")),
+};
+
+for (const [what, change] of Object.entries(CHANGES)) {
+  Deno.test(`the next point has the deletion of ${what}`, async () => {
+    const s = await sample();
+    change(s);
+    await s.run();
+    assert.deepEqual([await restoredPaths(s), censuses(s)], [[...s.disk.tree().keys()], 1]);
+  });
+}
+
+Deno.test("a name that no walk shows yet hides a deletion for one point only", async () => {
+  const s = await sample(), ino = s.put("d/new", "");
+  s.remove("d/one");
+  const archive = await s.open(), { walk } = archive.volume;
+  archive.volume.walk = async function* (...args) {
+    for await (const batch of walk(...args)) yield batch.filter((entry) => entry.ino !== ino);
+  };
+  await s.point({}, archive);
+  assert.ok((await restoredPaths(s)).includes("d/one"));
+  s.disk.edit(ino);
+  await s.point();
+  assert.deepEqual([await restoredPaths(s), censuses(s)], [[...s.disk.tree().keys()], 1]);
+});
+
+Deno.test("a target that missed a deletion learns of it, and a point without index is made up for", async () => {
+  const s = await sample(["a", "b"]);
+  s.remove("d/one");
+  s.places.b.fault = "away";
+  await s.run();
+  s.places.b.fault = null;
+  s.remove("d/two");
+  await s.point({ census: false });
+  assert.ok((await restoredPaths(s, "b")).includes("d/two"));
+  await s.run();
+  for (const name of ["a", "b"]) {
+    assert.deepEqual(await restoredPaths(s, name), [...s.disk.tree().keys()]);
+  }
+});
+
+Deno.test("a record that only one target has is not left out as unchanged", async () => {
+  const s = await sample(["a", "b"]), ino = s.put("late", "late");
+  s.places.b.fault = "away";
+  await s.point();
+  s.places.b.fault = null;
+  const archive = await s.open(), { walk } = archive.volume;
+  archive.volume.walk = async function* (...args) {
+    for await (const batch of walk(...args)) yield batch.filter((entry) => entry.ino !== ino);
+  };
+  await s.point({}, archive);
+  s.disk.edit(ino);
+  await s.point();
+  const disk = s.newDisk(),
+    problems = await s.restore({ all: true }, s.env({ disk, targets: ["b"] }));
+  assert.ok(problems.includes("no-copy late"));
+});
+
+Deno.test("a base that a census finds necessary has the unchanged records too", async () => {
+  const s = await sample();
+  s.put("later", "later");
+  await s.run();
+  s.drop("catalog/points/0000000001");
+  await s.point({ census: true });
+  s.drop("packs/");
+  assert.deepEqual(await restoredPaths(s), [...s.disk.tree().keys()]);
+});
+
+Deno.test("the audit finds what no walk shows, and goes on where it stopped", async () => {
+  const s = await sample(), { ino } = s.edit("d/one"), dir = s.disk.at("d/one").parent;
+  await s.run();
+  // As fsck does it: no sequence number moves.
+  s.disk.commit();
+  s.disk.nodes.delete(ino);
+  s.disk.nodes.set(999, {
+    ...s.disk.get(s.disk.lookup(s.disk.at("e/one"))!),
+    ino: 999,
+    links: [{ parent: dir, name: "one" }],
+  });
+  s.disk.get(dir).entries.set("one", 999);
+  assert.equal(await auditCatalog(await s.open()), false);
+  s.now += s.policy.audit.everyMs;
+  let steps = 0;
+  while (await auditCatalog(await s.open())) steps++;
+  assert.ok(steps > 2);
+  assert.deepEqual(await (await s.open()).home.get("catalog.suspects"), [999, ino]);
+  await s.run();
+  assert.deepEqual([await (await s.open()).home.get("catalog.suspects"), censuses(s)], [[], 1]);
+  s.lose();
+  await s.restore();
+  assert.equal((await s.texts())["d/one"], "e/one");
+});
+
+Deno.test("a file that was deleted after its directory's rename has the new path", async () => {
+  const s = await sample(), notes: string[] = [];
+  s.move("d", "final");
+  s.remove("final/sub/y");
+  await s.run();
+  assert.equal((await versionsOf(s.env(), "final/sub/y")).length, 1);
+  await restore(
+    s.env(),
+    { paths: ["final/sub/y"] },
+    (e) => e.kind === "note" && notes.push(e.message),
+  );
+  assert.deepEqual([notes, (await s.texts())["final/sub/y"]], [["it was d/sub/y then"], "d/sub/y"]);
+});
+
+Deno.test("versions follow a file through renames, unless another file had the name", async () => {
+  const s = await sample();
+  s.put("d/one", "second");
+  await s.run();
+  s.move("d/one", "renamed");
+  s.remove("d/two");
+  s.move("d/sub/y", "d/two");
+  await s.run();
+  const sizes = async (path: string) => (await versionsOf(s.env(), path)).map(({ size }) => size);
+  assert.deepEqual([await sizes("renamed"), await sizes("d/two")], [[5, 6], [5, 7]]);
+  for (const [path, text] of [["renamed", "d/one"], ["d/two", "d/two"]]) {
+    const [{ time: at }] = await versionsOf(s.env(), path);
+    assert.deepEqual(await s.restore({ paths: [path], at, to: "old" }), []);
+    assert.equal((await s.texts())[`old/${path}`], text);
+  }
+});
+
+Deno.test("a version between two points is listed, also if only its stamp is in a point", async () => {
+  const s = await sample();
+  s.put("d/one", "copied");
+  await s.copy();
+  s.put("d/one", "not copied");
+  await s.point();
+  const versions = await versionsOf(s.env(), "d/one");
+  assert.deepEqual(versions.map((v) => [v.size, v.restorable]), [[5, true], [6, true], [
+    10,
+    false,
+  ]]);
+});
+
+for (const isRolledBack of [false, true]) {
+  Deno.test(`a large archive finds a pack after the last point${isRolledBack ? ", behind a snapshot" : ""}`, async () => {
+    const s = await sample(), snapshot = s.disk.snapshot(), lists: string[] = [];
+    s.policy = { ...s.policy, audit: { ...s.policy.audit, cheapInodes: 0 } };
+    s.put("brief", "brief");
+    await s.copy();
+    s.remove("brief");
+    if (isRolledBack) s.disk = snapshot;
+    const env = s.env({ step: (what) => void lists.push(what) });
+    assert.deepEqual(await s.restore({ paths: ["brief"] }, env), []);
+    assert.deepEqual([(await s.texts()).brief, lists.includes("a: list packs/")], [
+      "brief",
+      isRolledBack,
+    ]);
+  });
+}

@@ -1,0 +1,43 @@
+/**
+ * Kept databases in memory. One process has each at a time: a further one gets a database of its own,
+ * as it would on another host.
+ */
+
+import { DatabaseSync } from "node:sqlite";
+import type { KeptDatabase } from "../../../archive/base/env.ts";
+
+export class ModelIndexes {
+  /** By name, those that no process has open. The last is handed out next. */
+  readonly idle = new Map<string, DatabaseSync[]>();
+
+  open(name: string): KeptDatabase {
+    const sqlite = this.idle.get(name)?.pop() ?? new DatabaseSync(":memory:");
+    return {
+      name: "memory",
+      sqlite,
+      discard: () => sqlite.close(),
+      [Symbol.dispose]: () => {
+        if (sqlite.isTransaction) sqlite.exec("ROLLBACK");
+        this.idle.set(name, [...this.idle.get(name) ?? [], sqlite]);
+      },
+    };
+  }
+
+  /** Of the only archive. */
+  get last(): DatabaseSync {
+    return [...this.idle.values()].at(-1)!.at(-1)!;
+  }
+
+  copyFrom(other: ModelIndexes): void {
+    for (const [name, all] of other.idle.entries().filter(([, all]) => all.length > 0)) {
+      const copy = new DatabaseSync(":memory:");
+      copy.deserialize(all.at(-1)!.serialize());
+      this.idle.set(name, [copy]);
+    }
+  }
+
+  clear(): void {
+    for (const sqlite of [...this.idle.values()].flat()) sqlite.close();
+    this.idle.clear();
+  }
+}
