@@ -19,7 +19,16 @@ import { Stager } from "../data/stager.ts";
 import { keepJudging } from "./judging.ts";
 import type { ArchiveVerdict } from "./verdict.ts";
 import { keep } from "./keeper.ts";
-import { attempt, CHORES_MS, mend, point, repeat, watchFiles, watchPoints } from "./steps.ts";
+import {
+  attempt,
+  CHORES_MS,
+  follow,
+  mend,
+  point,
+  repeat,
+  watchFiles,
+  watchPoints,
+} from "./steps.ts";
 
 /** A mover whose targets or spool fail leaves the jobs to the others for so long. */
 const MOVER_REST_MS = 60_000;
@@ -38,12 +47,15 @@ export async function runOnce(archive: Archive): Promise<{ hasUnsettled: boolean
   await release();
   await attempt(agent, "requests", () => new Stager(agent).serveRequests());
   await catchUp(agent);
+  // It changes the records of new packs, which would otherwise be in the next point once more.
+  await follow(agent, { isThorough: true });
   await point(agent);
   // Its walk has found the files that came under other rules.
   const { copied } = agent.monitor.done, before = copied.files;
   await attempt(agent, "copying renamed files", () => copyQueued(agent, 0));
   if (copied.files > before) {
     await catchUp(agent);
+    await follow(agent);
     await point(agent);
   }
   await watchPoints(agent);

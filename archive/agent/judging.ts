@@ -13,7 +13,7 @@ const REST = 19;
 
 /**
  * The keeper judges the archive, and every agent does while there is no keeper. The others tell null,
- * so that a large cluster does not read all records of packs many times over.
+ * so that a large cluster does not ask its targets and read its queues many times over.
  */
 export function keepJudging(
   agent: Agent,
@@ -25,7 +25,9 @@ export function keepJudging(
     // An agent that has just started is given the time to become the keeper.
     await agent.clock.sleep(START_MS);
     const isDue = isKeeper() || (await runningAgents(agent)).every(({ role }) => role !== "keeper");
-    tell(isDue ? verdictOf(await archiveStatus(agent, host)) : null);
+    const status = isDue ? await archiveStatus(agent, host) : null;
+    agent.monitor.verifyRoundMs = status?.verifyRound.ms ?? null;
+    tell(status && verdictOf(status));
   };
   return repeat(
     agent,

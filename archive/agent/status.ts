@@ -7,7 +7,7 @@ import { survivable } from "../base/errors.ts";
 import { type AgentStatus, hasMuteAgent, runningAgents } from "../nodes/roster.ts";
 import { TOLD_WAIT_MS } from "../nodes/member.ts";
 import type { Piece } from "../pack/manifest.ts";
-import { type Health, healthOf } from "../reclaim/health.ts";
+import type { Health } from "../reclaim/health.ts";
 import type { Archive } from "../state/home.ts";
 import { LastStored, type TargetState } from "../state/last_stored.ts";
 import { requireOwnedByListing } from "../state/ownership.ts";
@@ -20,7 +20,8 @@ import { changedSince, lastLook } from "../copy/ages.ts";
 import { copyCursor } from "../copy/cursor.ts";
 import { type Failure, failureOf } from "../data/retries.ts";
 import { nameOf, type Subject, survey, surveyTrees } from "../data/survey.ts";
-import { type OfflineStatus, offlineStatus } from "./offline.ts";
+import type { OfflineStatus } from "./offline.ts";
+import { packStatus } from "./pack_status.ts";
 
 /** Entries of an index that are looked at, and files that are named. */
 const MAX_COUNTED = 100_000;
@@ -160,7 +161,7 @@ export async function archiveStatus(archive: Archive, host?: string): Promise<Ar
     if (record === null || !names.filter(lacks).every(isUnread)) incompletePacks++;
     else if (names.some(isUnread)) unreadPacks++;
   });
-  const records = await Array.fromAsync(copies.records.all());
+  const packs = await packStatus(archive, copies);
   return {
     archive: archive.id,
     time: archive.clock.now(),
@@ -174,7 +175,7 @@ export async function archiveStatus(archive: Archive, host?: string): Promise<Ar
     hasMuteAgent: await hasMuteAgent(archive),
     space: await volume.dataSpace(),
     metaSpace: await volume.metaSpace(),
-    offline: await offlineStatus(archive, copies, records),
+    offline: packs.offline,
     targets,
     ...await uncopied(archive),
     waiters: (await survey(archive, await volume.waiters())).files.map(nameOf),
@@ -182,7 +183,7 @@ export async function archiveStatus(archive: Archive, host?: string): Promise<Ar
     incompletePacks,
     unreadPacks,
     newestPoint: await newestPointTime(archive),
-    ...await healthOf(archive, copies, records),
+    ...packs.health,
   };
 }
 

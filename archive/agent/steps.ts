@@ -3,13 +3,13 @@
 import { writePoint } from "../points/point.ts";
 import { SpoolError, survivable } from "../base/errors.ts";
 import { watchDamagedFiles } from "../reclaim/damaged_files.ts";
+import { followChanges } from "../reclaim/following.ts";
 import { mendIncomplete } from "../reclaim/mend.ts";
 import { watchCatalog } from "../reclaim/mend_catalog.ts";
 import { reconcileIfDue } from "../reclaim/reconcile.ts";
 import type { Archive } from "../state/home.ts";
 import { type Agent } from "../data/destinations.ts";
 import { requeueChanged } from "../copy/requeue.ts";
-import { queueUnstamped } from "./offline.ts";
 
 const TICK_MS = 250;
 export const MAX_COPY_PAUSE_MS = 300_000;
@@ -54,8 +54,11 @@ export const point = (agent: Agent): Promise<unknown> =>
     },
   );
 
+export const follow = (agent: Agent, options?: { isThorough: boolean }): Promise<unknown> =>
+  attempt(agent, "checking offline files", () => followChanges(agent, options));
+
 export async function watchFiles(agent: Agent): Promise<void> {
-  await attempt(agent, "checking offline files", () => queueUnstamped(agent));
+  await follow(agent);
   await attempt(agent, "listing damaged files", () => watchDamagedFiles(agent));
 }
 

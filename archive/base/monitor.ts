@@ -28,6 +28,8 @@ export class Monitor {
     oldestWaiter: null,
     newestPoint: null,
   };
+  /** How long a round of verifying takes, by the last reading of the status; null: not known. */
+  verifyRoundMs: number | null = null;
   /** What is wrong now, by subject, such as `target nas`. */
   readonly alerts = new Map<string, string>();
 

@@ -8,7 +8,7 @@ import { lossOn } from "../state/losses.ts";
 import type { PackRecord } from "../state/pack_records.ts";
 import { packTag, stampForStaging } from "../state/stamp.ts";
 import { type DamagedFiles, damagedFiles } from "./damaged_files.ts";
-import { mediaOf, type Medium } from "./media.ts";
+import type { GroupSum, Kind, Medium } from "./media.ts";
 import { lossText } from "./points.ts";
 
 const MAX_COUNTED = 100_000;
@@ -26,8 +26,21 @@ export interface MediumStatus {
   readonly allReadSince: number;
 }
 
+/** One round of the agent's verifying, which reads every copy that is not cold. */
+export interface VerifyRound {
+  readonly bytes: number;
+  /** How long it takes at `verify.rate`, at the least. Null at a rate of 0: the agent verifies nothing. */
+  readonly ms: number | null;
+  /** The settings `verify.rate` and `verify.every`. */
+  readonly bytesPerSecond: number;
+  readonly everyMs: number;
+  /** A round takes longer than `verify.every`. */
+  readonly isTooSlow: boolean;
+}
+
 export interface Health {
   readonly media: MediumStatus[];
+  readonly verifyRound: VerifyRound;
   /** Files that were copied, and of whose copies one is bad or missing. */
   readonly endangered: {
     files: number;
@@ -46,26 +59,49 @@ export interface Health {
   readonly catalogProblems: string[];
 }
 
-const statusOf = ({ target, barcode, copies }: Medium): MediumStatus => ({
+const sumOf = (groups: readonly GroupSum[], field: "packs" | "bytes"): number =>
+  groups.reduce((sum, group) => sum + group[field], 0);
+
+const statusOf = ({ target, barcode, groups }: Medium): MediumStatus => ({
   target,
   barcode,
-  packs: copies.length,
-  bytes: copies.reduce((sum, { record }) => sum + record.size, 0),
-  badPacks: copies.filter(({ copy }) => copy.state === "bad").length,
-  lastRead: copies.reduce((at, { copy }) => Math.max(at, copy.at), 0),
-  allReadSince: copies.reduce((at, { copy }) => Math.min(at, copy.at), Infinity),
+  packs: sumOf(groups, "packs"),
+  bytes: sumOf(groups, "bytes"),
+  badPacks: sumOf(groups.filter(({ state }) => state === "bad"), "packs"),
+  lastRead: groups.reduce((at, { newest }) => Math.max(at, newest), 0),
+  allReadSince: groups.reduce((at, { oldest }) => Math.min(at, oldest), Infinity),
 });
 
-async function endangeredIn(archive: Archive, copies: Copies, records: readonly PackRecord[]) {
-  const names = [...archive.targets.keys()], seen = new Set<number>();
-  const isGood = (name: string, record: PackRecord | null) =>
-    copies.isVerified(name, record) || copies.isUnread(name, record);
-  const goodOf = (record: PackRecord) => names.filter((name) => isGood(name, record)).length;
-  const weak = records.filter((record) =>
-    goodOf(record) < Math.max(1, names.filter((name) => copies.belongs(name, record)).length)
-  ).sort((a, b) => goodOf(a) - goodOf(b));
+function verifyRoundOf({ targets, policy }: Archive, media: readonly Medium[]): VerifyRound {
+  const { bytesPerSecond, everyMs } = policy.verify;
+  const read = media.filter(({ target }) => !targets.get(target)!.isCold);
+  const bytes = sumOf(read.flatMap(({ groups }) => groups), "bytes");
+  const ms = bytesPerSecond === 0 ? null : Math.ceil(1000 * bytes / bytesPerSecond);
+  return { bytes, ms, bytesPerSecond, everyMs, isTooSlow: ms !== null && ms > everyMs };
+}
+
+const isGood = (copies: Copies, name: string, record: PackRecord | null): boolean =>
+  copies.isVerified(name, record) || copies.isUnread(name, record);
+
+/** On the configured targets. */
+export const goodCopies = ({ targets }: Archive, copies: Copies, record: PackRecord | null) =>
+  [...targets.keys()].filter((name) => isGood(copies, name, record)).length;
+
+/** Whether the pack has fewer good copies than it should, or none. */
+export function isWeak(archive: Archive, copies: Copies, record: PackRecord): boolean {
+  const wanted = [...archive.targets.keys()].filter((name) => copies.belongs(name, record));
+  return goodCopies(archive, copies, record) < Math.max(1, wanted.length);
+}
+
+async function* weakestFirst(archive: Archive, copies: Copies, weak: readonly Kind[]) {
+  const goodOf = ({ sample }: Kind) => goodCopies(archive, copies, sample);
+  for (const kind of weak.toSorted((a, b) => goodOf(a) - goodOf(b))) yield* kind.packs();
+}
+
+async function endangeredIn(archive: Archive, copies: Copies, weak: readonly Kind[]) {
+  const seen = new Set<number>();
   const found: Health["endangered"] = { files: 0, isPartial: false, named: [] };
-  for (const { id } of weak) {
+  for await (const id of weakestFirst(archive, copies, weak)) {
     for await (const inos of archive.volume.search(packTag(id))) {
       if (seen.size >= MAX_COUNTED) return { ...found, isPartial: true };
       const unseen = inos.filter((ino) => !seen.has(ino) && seen.add(ino));
@@ -73,7 +109,7 @@ async function endangeredIn(archive: Archive, copies: Copies, records: readonly 
         const stamp = stampForStaging(file.info), wanted = file.verdict?.copies ?? [];
         if (stamp === null) continue;
         const packs = await copies.packsOf(stamp);
-        const good = wanted.filter((name) => packs.every((p) => isGood(name, p))).length;
+        const good = wanted.filter((name) => packs.every((p) => isGood(copies, name, p))).length;
         if (good === wanted.length) continue;
         if (found.files++ < MAX_NAMED) {
           found.named.push({ path: nameOf(file), good, wanted: wanted.length });
@@ -84,18 +120,21 @@ async function endangeredIn(archive: Archive, copies: Copies, records: readonly 
   return found;
 }
 
+/** `weak`: the kinds of records that are so by `isWeak`. */
 export async function healthOf(
   archive: Archive,
   copies: Copies,
-  records: readonly PackRecord[],
+  media: readonly Medium[],
+  weak: readonly Kind[],
 ): Promise<Health> {
   const losses = await Promise.all(archive.targets.keys().map((name) => lossOn(archive, name)));
   return {
     catalogProblems: losses.flatMap((loss) =>
       loss === null ? [] : lossText(loss.reason, loss.triedAt > 0)
     ),
-    media: (await mediaOf(archive, copies, records)).map(statusOf),
-    endangered: await endangeredIn(archive, copies, records),
+    media: media.map(statusOf),
+    verifyRound: verifyRoundOf(archive, media),
+    endangered: await endangeredIn(archive, copies, weak),
     damaged: await damagedFiles(archive),
     isRestoreDue: await archive.home.get("partial") === true,
     clockProblem: await clockJump(archive, archive.clock.now()),

@@ -51,6 +51,10 @@ export interface HomeValues {
   "copy.look": Moment;
   "copy.over_quota": boolean;
   "offline.cursor": OfflineCursor;
+  /** By folder of records: the sum that it should have; null if it is troubled (record_folders.ts). */
+  "tally.folders": Readonly<Record<string, number | null>>;
+  /** The number of the folder that is audited next, and when and for how long the last one was. */
+  "tally.audit": { readonly next: number; readonly at: number; readonly tookMs: number };
   /** The meta_seq up to which the gateway's flags are served. */
   "gateway.cursor": number;
 
@@ -88,6 +92,8 @@ export interface OfflineCursor {
   readonly next: Position;
   /** It stays true: no index tells when the last offline file has come back. */
   readonly hasOffline: boolean;
+  /** The records of packs before `next` have their tallies. Agents of older versions drop this. */
+  readonly isTallied?: boolean;
 }
 
 /** Why kept points on a target cannot be read. */

@@ -7,8 +7,9 @@
  * - Each copy is an attribute of its own, so that processes do not undo each other's findings.
  */
 
-import { ENOENT } from "../../format/errno.ts";
+import { ENOENT, ENOSPC } from "../../format/errno.ts";
 import { errnoOf, FsError } from "../../fs/io/errors.ts";
+import { nullFor } from "../../fs/live/descriptor.ts";
 import type { InodeChange, InodeInfo, Volume } from "../../fs/live/volume.ts";
 import { NotUnderstoodError } from "../base/errors.ts";
 import { parseJson } from "../base/json.ts";
@@ -16,6 +17,8 @@ import type { PackHead } from "../pack/manifest.ts";
 import { ensureRecordFile, type Home, PREFIX, PRIVATE_DIRECTORY } from "./home.ts";
 import { changeAll, changeOne, ensure } from "./inodes.ts";
 import { INCOMPLETE, NEW_PACKS } from "./queues.ts";
+import { hasFingerprint, RecordFolders } from "./record_folders.ts";
+import { packTag } from "./stamp.ts";
 
 export interface PackFacts {
   readonly id: string;
@@ -100,11 +103,13 @@ const factsOf = ({ id, size, seal, targets, pieces, repacked }: PackFacts): Pack
 export class PackRecords {
   readonly #volume: Volume;
   readonly #home: Home;
+  readonly #folders: RecordFolders;
   readonly #known = new Map<string, Promise<PackRecord | null>>();
 
   constructor({ volume, home }: { volume: Volume; home: Home }) {
     this.#volume = volume;
     this.#home = home;
+    this.#folders = new RecordFolders({ volume, home });
   }
 
   get(id: string): Promise<PackRecord | null> {
@@ -132,16 +137,24 @@ export class PackRecords {
   }
 
   async *all(): AsyncIterable<PackRecord> {
-    const volume = this.#volume;
-    const top = await volume.lookup({ parent: this.#home.ino, name: "packs" });
-    if (top === null) return;
-    for (const folder of (await Array.fromAsync(volume.list(top))).flat()) {
-      for await (const entries of volume.list(folder.ino)) {
-        for (const info of await volume.describe(entries.map((entry) => entry.ino))) {
-          const record = recordIn(info);
-          if (record !== null) yield record;
-        }
+    for (const folder of (await this.#folders.list()).values()) yield* this.allIn(folder);
+  }
+
+  /** `folder`: the inode of one of `RecordFolders`. */
+  async *allIn(folder: number): AsyncIterable<PackRecord> {
+    for await (const infos of this.inodesIn(folder)) {
+      for (const info of infos) {
+        const record = recordIn(info);
+        if (record !== null) yield record;
       }
+    }
+  }
+
+  /** Batches of what is in a folder, without what is removed meanwhile. */
+  async *inodesIn(folder: number): AsyncIterable<(InodeInfo | FsError)[]> {
+    for await (const entries of this.#volume.list(folder)) {
+      const infos = await this.#volume.describe(entries.map((entry) => entry.ino));
+      yield infos.filter((info) => !(info instanceof FsError && info.errno === ENOENT));
     }
   }
 
@@ -210,10 +223,17 @@ export class PackRecords {
       if (info instanceof FsError) throw info;
       await volume.setFields(ino, { retention: false });
       for (const link of info.links) await volume.remove(link);
+      if (hasFingerprint(info, id)) await this.#excuseRemoval(id);
     } catch (e) {
       if (errnoOf(e) !== ENOENT) throw e;
     }
     this.#known.delete(id);
+  }
+
+  /** Spares the keeper a search of the folder for lost records, unless files still name the pack. */
+  async #excuseRemoval(id: string): Promise<void> {
+    for await (const inos of this.#volume.search(packTag(id))) if (inos.length > 0) return;
+    await this.#folders.forget(id).catch(nullFor(ENOSPC));
   }
 
   /** The pack may have been reclaimed meanwhile. */

@@ -21,6 +21,16 @@ export class Queue {
     return [`${this.#prefix}${Math.max(0, Math.floor(time))}`, ""];
   }
 
+  /** The name of the attribute for a place that is no time, and can take all 64 bits. */
+  nameAt(place: bigint): string {
+    return `${this.#prefix}${place}`;
+  }
+
+  /** Batches of the inodes from one such place up to and with another. */
+  inodes(volume: Volume, from: bigint, to: bigint): AsyncIterable<number[]> {
+    return volume.indexed(this.major, from, to);
+  }
+
   isEntry(name: string): boolean {
     return name.startsWith(this.#prefix);
   }
@@ -77,3 +87,8 @@ export const CHANGED = new Queue(166);
 export const DAMAGED = new Queue(167);
 /** Records of packs that may be in no point yet. */
 export const NEW_PACKS = new Queue(168);
+/** Records of packs, by medium and by when the copy there was read last (tally.ts); and in reverse. */
+export const OLDEST_READ = new Queue(169);
+export const NEWEST_READ = new Queue(170);
+/** Records of packs, by their kind (tally.ts). */
+export const BY_KIND = new Queue(171);

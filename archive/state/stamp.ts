@@ -43,15 +43,19 @@ const PIECE_VALUE =
 
 /** Whether an attribute is one of those that the archive sets. */
 export const isArchiveXattr = (name: string): boolean =>
-  /^scoutfs\.hide\.(indx\.|srch\.totl\.)?archive\./.test(name);
+  /^scoutfs\.hide\.(indx\.|totl\.|srch\.totl\.)?archive\./.test(name);
 
 /** Finds the files of a pack, and sums up what is alive in it. */
 export const packTag = (pack: string): string => `${PACK_TAG}${BigInt(`0x${pack}`)}.0`;
 
-/** The ids of all packs that the tag of some file names, with or without a record. */
-export async function* packsInUse(volume: Volume): AsyncIterable<string> {
-  for await (const packs of volume.totalsUnder(TOTALS)) {
-    for (const pack of packs) yield pack.toString(16).padStart(16, "0");
+/**
+ * The ids of the packs that the tag of some file names, with or without a record: all, or those that
+ * begin with `prefix`.
+ */
+export async function* packsInUse(volume: Volume, prefix = ""): AsyncIterable<string> {
+  const [from, to] = ["0", "f"].map((digit) => BigInt(`0x${prefix.padEnd(16, digit)}`));
+  for await (const totals of volume.totals(TOTALS, from, to)) {
+    for (const { name } of totals) yield name[1].toString(16).padStart(16, "0");
   }
 }
 

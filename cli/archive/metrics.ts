@@ -18,7 +18,7 @@ export interface AgentState {
 
 export function metricsText(
   { mount, policy }: Pick<Config, "mount" | "policy">,
-  { monitor: { finished, failures, since, alerts }, isKeeper, verdict }: AgentState,
+  { monitor: { finished, failures, since, alerts, verifyRoundMs }, isKeeper, verdict }: AgentState,
 ): Promise<string> {
   const registry = new Registry();
   registry.setDefaultLabels({ mountpoint: mount });
@@ -66,6 +66,10 @@ export function metricsText(
   );
   gauge("settle_seconds", "The configured settle", policy.settleMs / 1000);
   gauge("catalog_every_seconds", "The configured catalog.every", policy.catalog.everyMs / 1000);
+  gauge("verify_every_seconds", "The configured verify.every", policy.verify.everyMs / 1000);
+  if (verifyRoundMs !== null) {
+    gauge("verify_round_seconds", "Time to read all copies at verify.rate", verifyRoundMs / 1000);
+  }
   return registry.metrics();
 }
 

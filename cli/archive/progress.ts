@@ -17,7 +17,7 @@ export const timeText = (ms: number | null): string | null =>
 
 export function durationText(ms: number): string {
   const seconds = Math.max(0, ms / 1000);
-  const units = [[86_400, "days"], [3600, "h"], [60, "min"]] as const;
+  const units = [[31_557_600, "years"], [86_400, "days"], [3600, "h"], [60, "min"]] as const;
   const [size, unit] = units.find(([size]) => seconds >= 2 * size) ?? [1, "s"];
   return `${Math.round(seconds / size)} ${unit}`;
 }

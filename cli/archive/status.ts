@@ -7,7 +7,7 @@ import {
   fileStatuses,
 } from "../../archive/agent/status.ts";
 import { LEVELS, verdictOf } from "../../archive/agent/verdict.ts";
-import type { MediumStatus } from "../../archive/reclaim/health.ts";
+import type { MediumStatus, VerifyRound } from "../../archive/reclaim/health.ts";
 import { openArchive } from "../../archive/state/home.ts";
 import { jsonText } from "../../format/text.ts";
 import { formatSize } from "../terminal/sizes.ts";
@@ -34,6 +34,17 @@ function mediumRow({ barcode, packs, bytes, badPacks, ...read }: MediumStatus): 
   ];
 }
 
+function verifyingText({ bytes, ms, bytesPerSecond, everyMs, isTooSlow }: VerifyRound): string {
+  if (ms === null) return "off: verify.rate is 0";
+  const rate = (perSecond: number) => `${formatSize(perSecond, " ")}/s`;
+  const round = `a round of ${formatSize(bytes, " ")} takes ${durationText(ms)} at ${
+    rate(bytesPerSecond)
+  }`;
+  if (!isTooSlow) return round;
+  const needed = rate(Math.ceil(1000 * bytes / everyMs));
+  return `${round}: too slow for verify.every (${durationText(everyMs)}), which needs ${needed}`;
+}
+
 function rowsOf(env: HostEnv, status: ArchiveStatus): string[][] {
   const { backlog, waiters, newestPoint, endangered, offline } = status;
   const oldest = backlog.oldest === null ? "" : `, the oldest changed ${ago(backlog.oldest)}`;
@@ -49,6 +60,7 @@ function rowsOf(env: HostEnv, status: ArchiveStatus): string[][] {
       ],
       ...status.media.filter(({ target }) => target === name).map(mediumRow),
     ]),
+    ["verifying", verifyingText(status.verifyRound)],
     ["backlog", `${backlog.isPartial ? "at least " : ""}${amountText(backlog)}${oldest}`],
     ["lacking a copy", counted(status.incompletePacks, "pack")],
     ...status.unreadPacks === 0 ? [] : [

@@ -22,6 +22,7 @@ import {
   type ScratchFile,
   type Volume,
   type VolumeFile,
+  XattrTotal,
 } from "./volume.ts";
 import { MountedFile, openScratchFile } from "./volume_file.ts";
 
@@ -145,15 +146,30 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
     }
   }
 
+  async *indexed(major: number, firstMinor: bigint, lastMinor: bigint): AsyncIterable<number[]> {
+    if (this.inodes.way === "handle") await this.sync();
+    const from = { major, minor: firstMinor, ino: 0n };
+    const last = { major, minor: lastMinor, ino: U64_MAX };
+    for await (const entries of this.mount.xattrIndex(from, last)) {
+      yield entries.map(({ ino }) => Number(ino));
+    }
+  }
+
   search(name: string): AsyncIterable<number[]> {
     return this.mount.search(name);
   }
 
   async *totalsUnder(first: bigint): AsyncIterable<bigint[]> {
-    for await (const totals of this.mount.totals([first, 0n, 0n])) {
-      const under = totals.filter(({ name }) => name[0] === first);
-      yield under.filter(({ count }) => count !== 0n).map(({ name }) => name[1]);
-      if (under.length < totals.length) return;
+    for await (const totals of this.totals(first, 0n, U64_MAX)) {
+      yield totals.map(({ name }) => name[1]);
+    }
+  }
+
+  async *totals(first: bigint, from: bigint, to: bigint): AsyncIterable<XattrTotal[]> {
+    for await (const totals of this.mount.totals([first, from, 0n])) {
+      const within = totals.filter(({ name }) => name[0] === first && name[1] <= to);
+      yield within.filter(({ count }) => count !== 0n);
+      if (within.length < totals.length) return;
     }
   }
 

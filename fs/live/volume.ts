@@ -126,6 +126,13 @@ export interface Position {
   readonly ino: number;
 }
 
+/** The sum and the number of the `totl` attributes whose names end in these three numbers. */
+export interface XattrTotal {
+  readonly name: readonly [bigint, bigint, bigint];
+  readonly total: bigint;
+  readonly count: bigint;
+}
+
 export interface VolumeFile extends AsyncDisposable {
   /** Fills `into`, up to the end of the file; returns the bytes read. */
   read(into: Uint8Array, offset: number): Promise<number>;
@@ -181,10 +188,14 @@ export interface Volume {
   ): AsyncIterable<Position[]>;
   /** The same of the `indx` attributes with a major number, this node's latest changes included. */
   walkXattrIndex(major: number, first: Position, lastMinor: number): AsyncIterable<Position[]>;
+  /** Only the inodes of such entries, for minor numbers of all 64 bits. Both ends are included. */
+  indexed(major: number, firstMinor: bigint, lastMinor: bigint): AsyncIterable<number[]>;
   /** Batches of inodes that probably have a `srch` attribute. */
   search(name: string): AsyncIterable<number[]>;
   /** Batches of the second numbers of all `totl` attributes whose first number is `first`. */
   totalsUnder(first: bigint): AsyncIterable<bigint[]>;
+  /** Batches of the totals under `first` whose second number is `from` to `to`, in order. */
+  totals(first: bigint, from: bigint, to: bigint): AsyncIterable<XattrTotal[]>;
 
   // One result for each element. ENOENT there: the inode does not exist. A lost mount rejects.
   describe(inos: readonly number[]): Promise<(InodeInfo | FsError)[]>;

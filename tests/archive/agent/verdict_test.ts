@@ -189,6 +189,7 @@ Deno.test("an agent gives the verdict for its metrics", async () => {
   env.kill();
   await ended;
   assert.deepEqual(told, ["critical metadata_full agent_unknown", "ok"]);
+  assert.equal(env.monitor.verifyRoundMs, 0);
 });
 
 Deno.test("devices, targets, the catalog and the clock are reasons at their limits", async () => {

@@ -17,6 +17,7 @@ import type {
   Volume,
   VolumeFile,
   WholeInode,
+  XattrTotal,
 } from "../../../fs/live/volume.ts";
 import { EVERYWHERE, valueOf } from "../../../fs/live/volume.ts";
 import { survivable } from "../../../archive/base/errors.ts";
@@ -175,6 +176,23 @@ export interface ModelMount extends Pick<ModelDisk, "waiting" | "failed"> {
   readonly lacksMake?: boolean;
 }
 
+function totalsOf(disk: ModelDisk, first: bigint): XattrTotal[] {
+  const pattern = new RegExp(`\\.totl\\..*\\b${first}\\.(\\d+)\\.(\\d+)$`);
+  const totals = new Map<string, XattrTotal>();
+  for (const { xattrs } of disk.nodes.values()) {
+    for (const [attribute, value] of xattrs) {
+      const [, second, third] = attribute.includes(".totl.") && pattern.exec(attribute) || [];
+      if (third === undefined) continue;
+      const key = `${second}.${third}`, { total = 0n, count = 0n } = totals.get(key) ?? {};
+      const name = [first, BigInt(second), BigInt(third)] as const;
+      totals.set(key, { name, total: total + BigInt(value), count: count + 1n });
+    }
+  }
+  return [...totals.values()].sort(({ name: a }, { name: b }) =>
+    Number(a[1] - b[1] || a[2] - b[2])
+  );
+}
+
 export function modelVolume(
   disk: ModelDisk,
   step: Step,
@@ -231,6 +249,32 @@ export function modelVolume(
           [...node.xattrs.keys()].flatMap((n) =>
             n.startsWith(prefix) ? [+n.slice(prefix.length)] : []
           ),
+      );
+    },
+    async *indexed(major, first, last) {
+      const prefix = `scoutfs.hide.indx.archive.${major}.`;
+      const found = await call("walk", () => {
+        const entries: { minor: bigint; ino: number }[] = [];
+        for (const { ino, xattrs } of disk.nodes.values()) {
+          for (const name of xattrs.keys()) {
+            if (name.startsWith(prefix)) {
+              entries.push({ minor: BigInt(name.slice(prefix.length)), ino });
+            }
+          }
+        }
+        return entries.filter(({ minor }) => minor >= first && minor <= last)
+          .sort((a, b) => Number(a.minor - b.minor) || a.ino - b.ino).map(({ ino }) => ino);
+      });
+      for (let at = 0; at < found.length; at += batch) {
+        yield at === 0
+          ? found.slice(0, batch)
+          : await call("walk", () => found.slice(at, at + batch));
+      }
+    },
+    async *totals(first, from, to) {
+      yield await call(
+        "totals",
+        () => totalsOf(disk, first).filter(({ name }) => name[1] >= from && name[1] <= to),
       );
     },
     async *search(name) {

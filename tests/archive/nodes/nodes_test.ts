@@ -203,8 +203,9 @@ async function withTape() {
   const rules = [rule("tape/", ["t"]), rule("both/", ["a", "t"]), rule("", ["a"])];
   const rig = await Rig.make(["a", "t"], { ...SHARING, rules, keepers: ["x"] });
   rig.set({ catalog: { ...rig.policy.catalog, targets: ["a"] } });
+  const media: Media = { mediumOf: () => Promise.resolve("T1"), drain: () => assert.fail() };
   const onHost = (env: ArchiveEnv) => {
-    Object.assign(env.targets.get("t")!, { media: {} as Media });
+    Object.assign(env.targets.get("t")!, { media });
     return env;
   };
   const offHost = (env: ArchiveEnv) => (
