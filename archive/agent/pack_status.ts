@@ -1,7 +1,7 @@
 /**
  * The part of `status` that concerns all packs. It goes by their tallies and by the inodes that the
- * keeper has yet to look at. Where the keeper is too far behind, or of an older version, it reads all
- * records instead.
+ * keeper has yet to look at. Where the keeper is too far behind, or has made no tallies yet, it reads
+ * all records instead.
  */
 
 import type { Copies } from "../data/copies.ts";

@@ -4,7 +4,8 @@
  * also audits the records, one folder at a time, for damage that has changed no inode.
  *
  * Invariant: while the cursor says `isTallied`, each record before it has a current tally. Agents of
- * older versions move the cursor without that field, and all records are then gone through once.
+ * older versions leave the cursor alone, or move it without that field: all records are then gone
+ * through once.
  */
 
 import { FsError } from "../../fs/io/errors.ts";

@@ -22,6 +22,7 @@ import { queueFilesOf } from "./mend.ts";
 import { filesIn } from "./needs.ts";
 import { restamp } from "./repack.ts";
 import { Stock, type Stocked } from "./stock.ts";
+import { StockParts } from "./stock_parts.ts";
 
 /** The targets that are this volume's, answer, and list all that they have. */
 export async function listableTargets(agent: Agent): Promise<string[]> {
@@ -138,16 +139,48 @@ export async function renewLastStored(stock: Stock, leaving = new Set<string>())
   }
 }
 
+/** Does what `renewLastStored` does for a stock that comes in parts. */
+export class NewestCopies {
+  /** By the name of the target. */
+  readonly #newest = new Map<string, { record: PackRecord; at: number }>();
+
+  constructor(private readonly agent: Agent, private readonly names: string[]) {}
+
+  add(part: Stock): void {
+    for (const { record } of part.all()) {
+      for (const name of this.names.filter((name) => part.copies.isVerified(name, record))) {
+        const at = storedAt(part.copies.on(name, record)!);
+        if (at > (this.#newest.get(name)?.at ?? -1)) {
+          this.#newest.set(name, { record: record!, at });
+        }
+      }
+    }
+  }
+
+  async renewLastStored(): Promise<void> {
+    const stock = await Stock.takeSome(this.agent, await Copies.of(this.agent), this.names, []);
+    for (const { record } of this.#newest.values()) stock.get(record.id).record = record;
+    await renewLastStored(stock);
+  }
+}
+
 /** Compares all records with all targets that can be listed. Throws the first failure at the end. */
 export async function reconcileAll(agent: Agent): Promise<void> {
-  const inUse = new Set(await Array.fromAsync(packsInUse(agent.volume)));
-  const stock = await Stock.take(agent, await Copies.of(agent), await listableTargets(agent));
-  const failures = await reconcile(stock, inUse);
-  // A pack whose manifest is cold stays unknown, however often it is tried.
-  const [failure] = failures.entries().filter(([, e]) => !isColdFailure(e));
-  // A pack without a record that keeps failing must not have all targets listed again and again.
-  if (failures.keys().every((id) => stock.get(id).record === null)) await renewLastStored(stock);
-  if (failure) throw new FsError(failure[1].errno, `pack ${failure[0]}: ${failure[1].message}`);
+  using parts = new StockParts(agent);
+  for await (const pack of packsInUse(agent.volume)) parts.addInUse(pack);
+  const names = await listableTargets(agent), newest = new NewestCopies(agent, names);
+  let failure: FsError | undefined, areRecordsCompared = true;
+  for await (const { stock, inUse } of parts.ofAll(names)) {
+    for (const [id, e] of await reconcile(stock, inUse)) {
+      // A pack whose manifest is cold stays unknown, however often it is tried.
+      if (!isColdFailure(e)) failure ??= new FsError(e.errno, `pack ${id}: ${e.message}`);
+      // A pack without a record that keeps failing must not have all targets listed again and again.
+      areRecordsCompared &&= stock.get(id).record === null;
+    }
+    newest.add(stock);
+  }
+  if (areRecordsCompared) await newest.renewLastStored();
+  if (failure) throw failure;
 }
 
 /** For the keeper. `ids`: by name, of the targets that were just found to be this volume's. */

@@ -1,8 +1,13 @@
-/** `scoutfs archive verify`: reads every copy of the packs and the catalog, and repairs what it can. */
+/**
+ * `scoutfs archive verify`: reads every copy of the packs and the catalog, and repairs what it can.
+ * The lists of packs are in the spool, so that its memory does not follow the size of the archive.
+ */
 
 import { FsError } from "../../fs/io/errors.ts";
 import { newestPointTime } from "../points/point.ts";
 import { survivable } from "../base/errors.ts";
+import type { Amount } from "../base/monitor.ts";
+import { Tables } from "../base/tables.ts";
 import { FOREVER, START } from "../state/queues.ts";
 import { newestStamp, packTag } from "../state/stamp.ts";
 import { lacksStamp, restoreLostStamps } from "./lost_stamps.ts";
@@ -17,9 +22,9 @@ import { Copies } from "../data/copies.ts";
 import { copyQueued } from "../copy/copy_pass.ts";
 import { type Agent, agentOf } from "../data/destinations.ts";
 import { nameOf, survey, surveyTrees } from "../data/survey.ts";
-import { listableTargets, reconcile, renewLastStored } from "./reconcile.ts";
+import { listableTargets, NewestCopies, reconcile } from "./reconcile.ts";
 import { retag } from "./repack.ts";
-import { Stock } from "./stock.ts";
+import { type StockPart, StockParts } from "./stock_parts.ts";
 import type { FileFinding } from "./verify_online.ts";
 
 export interface VerifyOptions {
@@ -30,17 +35,51 @@ export interface VerifyOptions {
   readonly tellFile?: (finding: FileFinding) => void;
 }
 
-/** Sorts records by their place on tape: in the order of their ids, each would load a cartridge. */
-function inOrderOfTapes({ targets }: Agent, copies: Copies, records: readonly PackRecord[]) {
-  return records.map((record) => {
-    const [place = { barcode: "", file: 0 }] = targets.values().flatMap((target) => {
-      const key = copies.on(target.name, record)?.key, place = key && tapesOf(target)?.placeOf(key);
-      return place ? [place] : [];
-    });
-    return { record, ...place };
-  }).sort((a, b) => a.barcode.localeCompare(b.barcode) || a.file - b.file).map(({ record }) =>
-    record
-  );
+/** The packs to read, by their place on tape: in the order of their ids, each would load a cartridge. */
+class ReadingList implements Disposable {
+  /** Of their copies. */
+  readonly amount: Amount = { files: 0, bytes: 0 };
+  readonly #tables: Tables;
+  /** The records that a dry run has made up and not stored. They have the inode 0. */
+  readonly #madeUp = new Map<string, PackRecord>();
+
+  constructor(private readonly agent: Agent) {
+    this.#tables = new Tables(agent.spool);
+    this.#tables.define("CREATE TABLE packs (pack TEXT, barcode TEXT, file INTEGER)");
+  }
+
+  add(copies: Copies, record: PackRecord): void {
+    const [{ barcode, file } = { barcode: "", file: 0 }] = this.agent.targets.values().flatMap(
+      (target) => {
+        const key = copies.on(target.name, record)?.key,
+          place = key && tapesOf(target)?.placeOf(key);
+        return place ? [place] : [];
+      },
+    );
+    this.#tables.run("INSERT INTO packs VALUES (?, ?, ?)", record.id, barcode, file);
+    if (record.ino === 0) this.#madeUp.set(record.id, record);
+    this.amount.files += record.copies.size;
+    this.amount.bytes += record.copies.size * record.size;
+  }
+
+  /** The records as they are when their turn comes. */
+  async *inTurn(): AsyncIterable<{ copies: Copies; record: PackRecord }> {
+    const tables = this.#tables;
+    tables.define("CREATE TABLE turns AS SELECT pack FROM packs ORDER BY barcode, file, rowid");
+    const turns = tables.paged<{ pack: string }>(
+      "SELECT rowid AS id, pack FROM turns WHERE 1",
+      "rowid",
+    );
+    for (const { pack } of turns) {
+      const copies = await Copies.of(this.agent);
+      const record = this.#madeUp.get(pack) ?? await copies.records.get(pack);
+      if (record !== null) yield { copies, record };
+    }
+  }
+
+  [Symbol.dispose](): void {
+    this.#tables[Symbol.dispose]();
+  }
 }
 
 async function* allFiles(agent: Agent) {
@@ -50,17 +89,17 @@ async function* allFiles(agent: Agent) {
   }
 }
 
-/** Returns the packs that files name, after it has given them back the stamps and tags that they lost. */
-async function scanFiles(agent: Agent, options: VerifyOptions): Promise<Set<string>> {
+/** Tells `parts` the packs that files name, and gives files back the stamps and tags that they lost. */
+async function scanFiles(agent: Agent, options: VerifyOptions, parts: StockParts): Promise<void> {
   const { roots, dryRun, tellFile = () => {} } = options;
-  const packs = new Set<string>(), unstamped: number[] = [], untagged: number[] = [];
+  const unstamped: number[] = [], untagged: number[] = [];
   for await (const { files, unreadable } of roots ? surveyTrees(agent, roots) : allFiles(agent)) {
     for (const { ino, error: { message: reason } } of unreadable) {
       tellFile({ ino, path: `inode ${ino}`, result: "unchecked", reason, isFailure: true });
     }
     for (const { info } of files) {
       const pieces = newestStamp(info.xattrs)?.pieces ?? [];
-      for (const { pack } of pieces) packs.add(pack);
+      for (const { pack } of pieces) parts.addInUse(pack);
       if (pieces.some(({ pack }) => !info.xattrs.has(packTag(pack)))) untagged.push(info.ino);
       if (lacksStamp(info)) unstamped.push(info.ino);
     }
@@ -68,7 +107,7 @@ async function scanFiles(agent: Agent, options: VerifyOptions): Promise<Set<stri
   if (!dryRun) await retag(agent.volume, untagged);
   for (const { file, stamp, isUnknown } of await restoreLostStamps(agent, unstamped, { dryRun })) {
     const { info } = file, isCurrent = stamp?.dataSeq === info.dataSeq;
-    for (const { pack } of stamp?.pieces ?? []) packs.add(pack);
+    for (const { pack } of stamp?.pieces ?? []) parts.addInUse(pack);
     const reason = isCurrent
       ? "it had lost its stamp"
       : isUnknown
@@ -79,25 +118,18 @@ async function scanFiles(agent: Agent, options: VerifyOptions): Promise<Set<stri
     const result = isCurrent && !dryRun ? "repaired" : "damaged";
     tellFile({ ino: info.ino, path: nameOf(file), result, reason });
   }
-  return packs;
 }
 
 /**
- * Returns the records of the packs to read. One that a pack in use lacks is made from its manifest; a
- * dry run does not store it.
+ * Gives each pack in use that lacks a record one from its manifest; a dry run does not store it.
+ * Returns whether all packs could be compared with the targets.
  */
 async function recoverRecords(
-  agent: Agent,
-  copies: Copies,
-  inUse: ReadonlySet<string>,
-  { roots, dryRun, tellFile = () => {} }: VerifyOptions,
-): Promise<PackRecord[]> {
-  const names = await listableTargets(agent);
-  const stock = roots
-    ? await Stock.takeSome(agent, copies, names, inUse)
-    : await Stock.take(agent, copies, names);
+  { stock, inUse }: StockPart,
+  { dryRun, tellFile = () => {} }: VerifyOptions,
+): Promise<boolean> {
+  const { agent, copies } = stock;
   const failures = dryRun ? new Map<string, FsError>() : await reconcile(stock, inUse);
-  if (!dryRun && !roots && failures.size === 0) await renewLastStored(stock);
   for (const id of inUse) {
     const pack = stock.get(id);
     pack.record ??= await copies.records.reread(id);
@@ -115,15 +147,22 @@ async function recoverRecords(
       }
     }
   }
-  return stock.all().flatMap(({ record }) => record ?? []);
+  return failures.size === 0;
 }
 
-/** As they are when their turn comes. A record that a dry run has made up has the inode 0. */
-async function* afresh({ records }: Copies, all: readonly PackRecord[]) {
-  for (const known of all) {
-    const record = known.ino === 0 ? known : await records.reread(known.id);
-    if (record !== null) yield record;
+async function listPacks(agent: Agent, options: VerifyOptions, list: ReadingList): Promise<void> {
+  const { roots, dryRun } = options;
+  using parts = new StockParts(agent);
+  await scanFiles(agent, options, parts);
+  const names = await listableTargets(agent), newest = new NewestCopies(agent, names);
+  let areAllCompared = true;
+  for await (const part of roots ? parts.ofUsed(names) : parts.ofAll(names)) {
+    const { stock } = part;
+    if (!await recoverRecords(part, options)) areAllCompared = false;
+    newest.add(stock);
+    for (const { record } of stock.all()) if (record !== null) list.add(stock.copies, record);
   }
+  if (!dryRun && !roots && areAllCompared) await newest.renewLastStored();
 }
 
 /** Reads every copy of every pack; of a cold one only the size. */
@@ -132,13 +171,11 @@ export async function verify(
   options: VerifyOptions,
   tell: (finding: Finding) => void,
 ): Promise<void> {
-  const agent = agentOf(archive), copies = await Copies.of(agent), { dryRun, roots } = options;
-  const records = await recoverRecords(agent, copies, await scanFiles(agent, options), options);
-  agent.monitor.expected = {
-    files: records.reduce((n, { copies }) => n + copies.size, 0),
-    bytes: records.reduce((n, { copies, size }) => n + copies.size * size, 0),
-  };
-  for await (const record of afresh(copies, inOrderOfTapes(agent, copies, records))) {
+  const agent = agentOf(archive), { dryRun, roots } = options;
+  using list = new ReadingList(agent);
+  await listPacks(agent, options, list);
+  agent.monitor.expected = list.amount;
+  for await (const { copies, record } of list.inTurn()) {
     const mending = new Mending(agent, copies, record);
     await mending.check({ reads: true, dryRun });
     // Reclaiming removes the record first, and may have done so meanwhile.

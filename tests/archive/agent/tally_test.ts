@@ -245,3 +245,15 @@ Deno.test("status says how long a round of verifying takes, and stays ok when th
   const metrics = await metricsText({ mount: "/m", policy: rig.policy }, state);
   assert.match(metrics, /^scoutfs_archive_verify_round_seconds\S* 120$/m);
 });
+
+Deno.test("verify holds one folder of records at a time", async () => {
+  const rig = await Rig.make();
+  await addRecords(rig, 40);
+  const records = await Array.fromAsync((await recordsOf(rig)).all());
+  const folders = new Set(records.map(({ id }) => id.slice(0, 2))).size, steps: string[] = [];
+  rig.step = (what) => void (/^list$|size [0-9a-f]{16}/.test(what) && steps.push(what));
+  await rig.verify();
+  // No target has these packs, which it is asked for as each folder is compared with its listing.
+  const turns = steps.filter((step, i) => step === "list" && steps[i + 1]?.includes("size"));
+  assert.equal(turns.length, folders);
+});
