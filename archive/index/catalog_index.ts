@@ -84,8 +84,13 @@ export class CatalogIndex {
     this.inodes = new InodeTables(db);
     this.packs = new PackTables(db);
     this.entries = new EntryTables(db);
-    this.#states = new Table(db, { name: "state", key: ["nr"], values: ["data"] });
-    this.#points = new Table(db, { name: "points", key: ["nr"], values: ["data"] });
+    this.#states = new Table(db, { name: "state", key: ["nr"], values: ["data"], texts: ["data"] });
+    this.#points = new Table(db, {
+      name: "points",
+      key: ["nr"],
+      values: ["data"],
+      texts: ["data"],
+    });
     const isEmpty = () => db.all("SELECT 1 FROM sqlite_schema LIMIT 1").length === 0;
     if (isEmpty()) db.change(() => isEmpty() && this.#create(archive));
     this.#state = this.#storedState();

@@ -33,7 +33,7 @@ function failureOf({ message }: Error): IndexFailure {
 export class Database {
   readonly #statements = new Map<string, StatementSync>();
 
-  /** A temporary database does not live long enough to rot. */
+  /** A temporary database does not live long enough to rot, and has no checksums. */
   readonly isKept: boolean;
 
   /** `name` is for messages. */
@@ -53,8 +53,9 @@ export class Database {
     this.#call(() => this.#statement(sql).run(...values));
   }
 
-  all<Row>(sql: string, values: readonly Value[] = []): Row[] {
-    return this.#call(() => this.#statement(sql).all(...values)) as Row[];
+  /** Each row is a list: the runtime takes several times as long to make objects. */
+  all(sql: string, values: readonly Value[] = []): Value[][] {
+    return this.#call(() => this.#statement(sql).all(...values)) as unknown as Value[][];
   }
 
   /** All of `work` is stored, or nothing. Other processes wait meanwhile, so keep it short. */
@@ -84,7 +85,10 @@ export class Database {
 
   #statement(sql: string): StatementSync {
     let statement = this.#statements.get(sql);
-    if (statement === undefined) this.#statements.set(sql, statement = this.sqlite.prepare(sql));
+    if (statement !== undefined) return statement;
+    this.#statements.set(sql, statement = this.sqlite.prepare(sql));
+    // The runtime has this call, and its types lack it.
+    (statement as unknown as { setReturnArrays(isOn: boolean): void }).setReturnArrays(true);
     return statement;
   }
 
@@ -120,6 +124,8 @@ export interface Schema<Row> {
   /** Rows are stored in the order of these columns. */
   readonly key: readonly (keyof Row & string)[];
   readonly values: readonly (keyof Row & string)[];
+  /** The other columns hold whole numbers or bytes. */
+  readonly texts?: readonly (keyof Row & string)[];
   /** Each is the end of a `CREATE INDEX`, such as `(until) WHERE until > 0`. */
   readonly indexes?: readonly string[];
 }
@@ -136,9 +142,11 @@ export class Table<Row extends { readonly [K in keyof Row]: Value }> {
   }
 
   create(): void {
-    const { name, key, indexes = [] } = this.schema;
+    const { name, key, texts = [], indexes = [] } = this.schema;
+    // Without a type each number would take the eight bytes of a double.
+    const columns = this.#columns.map((c) => `${c} ${texts.includes(c) ? "TEXT" : "INT"}`);
     this.db.exec(
-      `CREATE TABLE ${name} (${this.#columns}, checksum, PRIMARY KEY (${key})) WITHOUT ROWID`,
+      `CREATE TABLE ${name} (${columns}, checksum INT, PRIMARY KEY (${key})) WITHOUT ROWID`,
     );
     for (const [i, index] of indexes.entries()) {
       this.db.exec(`CREATE INDEX ${name}_${i} ON ${name} ${index}`);
@@ -147,17 +155,22 @@ export class Table<Row extends { readonly [K in keyof Row]: Value }> {
 
   /** Replaces the row with the same key. */
   put(row: Row): void {
-    const values = this.#valuesOf(row);
-    values.push(checksumOf(values));
+    const values: Value[] = this.#columns.map((column) => row[column]);
+    values.push(this.db.isKept ? checksumOf(values) : 0);
     this.db.run(this.#insert, values);
   }
 
   /** `where` may end in `ORDER BY` and `LIMIT`. */
   select(where: string, ...values: Value[]): Row[] {
     const sql = `SELECT * FROM ${this.schema.name} WHERE ${where}`;
-    const rows = this.db.all<Row & { checksum: number }>(sql, values);
-    if (rows.every((row) => row.checksum === checksumOf(this.#valuesOf(row)))) return rows;
-    throw this.db.damage(`a row of its ${this.schema.name} has a wrong checksum`);
+    return this.db.all(sql, values).map((stored) => {
+      const checksum = stored.pop(), row: Record<string, Value> = {};
+      if (this.db.isKept && checksum !== checksumOf(stored)) {
+        throw this.db.damage(`a row of its ${this.schema.name} has a wrong checksum`);
+      }
+      for (let i = 0; i < stored.length; i++) row[this.#columns[i]] = stored[i];
+      return row as Row;
+    });
   }
 
   /** The rows whose key begins with these values, in their order. Use it where a miss is an answer. */
@@ -190,9 +203,5 @@ export class Table<Row extends { readonly [K in keyof Row]: Value }> {
 
   #compared(operator: string, { length }: readonly Value[]): string {
     return `(${this.schema.key.slice(0, length)}) ${operator} (${marks(length)})`;
-  }
-
-  #valuesOf(row: Row): Value[] {
-    return this.#columns.map((column) => row[column]);
   }
 }

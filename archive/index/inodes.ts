@@ -104,6 +104,7 @@ export class InodeTables {
       name: "names",
       key: ["era", "parent", "name", "ino", "since"],
       values: ["until", "kind"],
+      texts: ["name"],
       indexes: [ENDED],
     });
     this.alive = new Table(db, { name: "alive", key: ["era", "page"], values: ["bits"] });
@@ -123,10 +124,19 @@ export class InodeTables {
     return row === undefined || row.until > 0 && row.until <= nr ? null : recordedOf(row);
   }
 
-  /** Of an inode that has a name at the point. */
-  requireRecordAt(place: Place, ino: number): Recorded {
-    const found = this.recordAt(place, ino);
-    if (found === null) throw this.db.damage(`inode ${ino} has a name and no record`);
+  /** By inode, the records of some that have a name at the point. */
+  recordsOfNamed({ eraNr, nr }: Place, named: readonly { ino: number }[]): Map<number, Recorded> {
+    const where = `era = ? AND ino IN (SELECT value FROM json_each(?)) AND ${HOLDS}`;
+    const rows = this.records.select(
+      where,
+      eraNr,
+      JSON.stringify(named.map(({ ino }) => ino)),
+      nr,
+      nr,
+    );
+    const found = new Map(rows.map((row) => [row.ino, recordedOf(row)]));
+    const lacking = named.find(({ ino }) => !found.has(ino));
+    if (lacking) throw this.db.damage(`inode ${lacking.ino} has a name and no record`);
     return found;
   }
 
@@ -141,13 +151,14 @@ export class InodeTables {
     return this.records.select(where, era, ino, nr)[0];
   }
 
-  /** Ascending. */
+  /** Ascending. It checks no row: only a replay asks for all inodes. */
   *inodesAt({ eraNr, nr }: Place): Generator<number> {
-    const where = `era = ? AND ino > ? AND ${HOLDS} ORDER BY ino LIMIT ${PAGE_ROWS}`;
+    const sql = `SELECT ino FROM records WHERE era = ? AND ino > ? AND ${HOLDS}
+      ORDER BY ino LIMIT ${PAGE_ROWS}`;
     for (let after = -1;;) {
-      const rows = this.records.select(where, eraNr, after, nr, nr);
+      const rows = this.db.all(sql, [eraNr, after, nr, nr]);
       if (rows.length === 0) return;
-      for (const { ino } of rows) yield after = ino;
+      for (const [ino] of rows) yield after = ino as number;
     }
   }
 

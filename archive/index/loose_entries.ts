@@ -48,12 +48,14 @@ export class EntryTables {
       name: "entries",
       key: ["era", "ino", "pack", "line"],
       values: ["time", "data"],
+      texts: ["pack", "data"],
       indexes: ["(pack)"],
     });
     this.#paths = new Table(db, {
       name: "entry_paths",
       key: ["era", "path", "ino", "pack", "line"],
       values: ["time"],
+      texts: ["path", "pack"],
     });
   }
 

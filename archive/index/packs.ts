@@ -101,12 +101,14 @@ export class PackTables {
       name: "packs",
       key: ["id"],
       values: ["since", "unread", "data"],
+      texts: ["id", "data"],
       indexes: ["(since)", "(unread) WHERE unread > 0"],
     });
     this.#drops = new Table(db, {
       name: "drops",
       key: ["pack", "nr"],
       values: ["bytes"],
+      texts: ["pack"],
       indexes: ["(nr)"],
     });
   }

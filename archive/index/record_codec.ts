@@ -5,7 +5,6 @@
  * Invariant: decoding gives the record back, apart from the order of its attributes.
  */
 
-import { Buffer } from "node:buffer";
 import type { InodeRecord, StoredTime } from "../catalog/record.ts";
 import { PREFIX } from "../state/home.ts";
 import { packTag } from "../state/stamp.ts";
@@ -18,14 +17,15 @@ const WHOLE_FILE =
 const ID_BYTES = 8, SHA256_BYTES = 32;
 /** Numbers below it can be subtracted and doubled exactly. */
 const LARGEST = 2 ** 50;
-const MOST_FIXED_BYTES = 200;
+/** For all numbers and the stamp, and for most texts too. */
+const SCRATCH_BYTES = 4096;
 
 type Rest = Pick<InodeRecord, "links" | "xattrs" | "rdev" | "project" | "retention" | "target">;
 
 class Cursor {
   at = 0;
 
-  constructor(readonly bytes: Buffer) {}
+  constructor(readonly bytes: Uint8Array) {}
 
   putNumber(value: number): void {
     for (; value >= 128; value = Math.floor(value / 128)) this.bytes[this.at++] = value % 128 | 128;
@@ -54,15 +54,16 @@ class Cursor {
   }
 
   putHex(text: string): void {
-    this.at += this.bytes.write(text, this.at, "hex");
+    this.at += this.bytes.subarray(this.at).setFromHex(text).written;
   }
 
   hex(bytes: number): string {
-    return this.bytes.toString("hex", this.at, this.at += bytes);
+    return this.bytes.subarray(this.at, this.at += bytes).toHex();
   }
 }
 
-const scratch = Buffer.alloc(MOST_FIXED_BYTES + (1 << 16));
+const scratch = new Uint8Array(SCRATCH_BYTES);
+const encoder = new TextEncoder(), decoder = new TextDecoder("utf-8", { ignoreBOM: true });
 const EPOCH: StoredTime = [0, 0];
 
 /** Files follow each other by pack, and making a tag takes a big integer. */
@@ -84,10 +85,9 @@ function splitStamp({ xattrs, version, size }: InodeRecord) {
 }
 
 function withText({ bytes, at }: Cursor, text: string): Uint8Array {
-  if (3 * text.length > bytes.length - at) {
-    return Buffer.concat([bytes.subarray(0, at), Buffer.from(text)]);
-  }
-  return new Uint8Array(bytes.subarray(0, at + bytes.write(text, at)));
+  const room = 3 * text.length, all = room > bytes.length - at ? new Uint8Array(at + room) : bytes;
+  if (all !== bytes) all.set(bytes.subarray(0, at));
+  return all.slice(0, at + encoder.encodeInto(text, all.subarray(at)).written);
 }
 
 /** Without its inode number. */
@@ -121,8 +121,8 @@ export function encodeRecord(record: InodeRecord): Uint8Array {
 }
 
 export function decodeRecord(ino: number, bytes: Uint8Array): InodeRecord {
-  const from = new Cursor(Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length));
-  const flags = from.number(), text = () => from.bytes.toString("utf8", from.at);
+  const from = new Cursor(bytes);
+  const flags = from.number(), text = () => decoder.decode(bytes.subarray(from.at));
   if ((flags & COMPACT) === 0) return JSON.parse(text());
   const mode = from.number(), uid = from.number(), gid = from.number();
   const size = from.number(), version = `${from.number()}`, mtime = from.time(EPOCH);

@@ -37,6 +37,7 @@ const overlapOf = (a: Span, b: Span): Span => (
 );
 const isSome = ({ since, until }: Span): boolean => since < until;
 const byRecording = (a: Recorded, b: Recorded): number => a.since - b.since || a.line - b.line;
+const newestOf = (all: Recorded[]): InodeRecord => all.sort(byRecording).at(-1)!.record;
 
 /** Gives each time without a holder to the inode that got the path next. */
 function withFormer(holders: readonly Holder[]): Holder[] {
@@ -103,8 +104,9 @@ export class History {
   /** A point is no snapshot: of several records with one name the newest counts. */
   *children(point: Point, dir: number): Generator<[name: string, InodeRecord]> {
     for (const batch of this.#tables.namesIn(point, dir)) {
+      const records = this.#tables.recordsOfNamed(point, batch);
       for (const [name, claims] of Map.groupBy(batch, ({ name }) => name)) {
-        yield [name, this.#newestOf(point, claims)];
+        yield [name, newestOf(claims.map(({ ino }) => records.get(ino)!))];
       }
     }
   }
@@ -136,7 +138,8 @@ export class History {
       .filter(({ ino, isFormer }) => !isFormer && path !== "" || this.#hasFinished(point, ino));
     const real = claims.filter(({ isFormer }) => !isFormer), isFormer = real.length === 0;
     if (claims.length === 0) return null;
-    return { record: this.#newestOf(point, isFormer ? claims : real), isFormer };
+    const records = this.#tables.recordsOfNamed(point, isFormer ? claims : real);
+    return { record: newestOf([...records.values()]), isFormer };
   }
 
   /** The path that the record has at the point, by its first name. */
@@ -165,10 +168,5 @@ export class History {
   #hasFinished(point: Point, ino: number): boolean {
     const record = this.recordAt(point, ino);
     return record !== null && (ino === ROOT_INO || !isUnfinished(record));
-  }
-
-  #newestOf(point: Point, claims: readonly { ino: number }[]): InodeRecord {
-    return claims.map(({ ino }) => this.#tables.requireRecordAt(point, ino)).sort(byRecording)
-      .at(-1)!.record;
   }
 }

@@ -43,6 +43,7 @@ const warnings = (s: Scene) => s.log.splice(0).filter((line) => line.startsWith(
 Deno.test("records come back from their stored form", async () => {
   const s = await Scene.begin();
   s.plantSample();
+  s.put("\ufeffmarked", "");
   s.edit("pieces").atime = { sec: 2 ** 63, nsec: 1 };
   s.edit("home/empty").xattrs.set("user.large", "é".repeat(60_000));
   await s.run();
