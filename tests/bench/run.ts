@@ -20,6 +20,7 @@ import { benchArchive } from "./archive.ts";
 import { type Bed, beds, folder, must, ROOT, tmpfs } from "./beds.ts";
 import { benchCluster } from "./cluster.ts";
 import { benchMounts } from "./many_mounts.ts";
+import { benchGrowth } from "./growth.ts";
 import { benchDevices } from "./devices.ts";
 import { benchPopulation } from "./population.ts";
 import { benchTools } from "./tools.ts";
@@ -58,6 +59,7 @@ interface Options {
 /** Benchmarks with tables and arguments of their own. */
 const OTHERS = new Map([
   ["agent", benchAgent],
+  ["growth", benchGrowth],
   ["aging", benchAging],
   ["archive", benchArchive],
   ["cluster", benchCluster],
