@@ -95,8 +95,15 @@ function catalogCommands(c: Command, perform: Perform): void {
     .option("--to <directory>", "a directory of the volume that takes the place of its root")
     .option("--from <target>", "read the catalog from this target only")
     .option("--thaw", "thaw the cold packs whose files no restore point has; this is billed")
+    .option(
+      "--first <path>",
+      "restore this before the rest; may be repeated",
+      (path: string, earlier: string[] = []) => [...earlier, path],
+    )
+    .option("--share <k/n>", "with --all: do one of n shares, while other nodes do the rest")
     .option(...DRY_RUN)
     .action((paths, o) => {
+      if (o.share !== undefined && !o.all) throw new UsageError("--share needs --all");
       if (!o.all === (paths.length === 0)) throw new UsageError("give either paths or --all");
       return perform(async (r) => (await catalog()).restorePaths(r, paths, o));
     });

@@ -16,13 +16,16 @@
  *                      output:  a u32 errno for each
  *     LOOKUP_NAMES     request: u64 directory, bytes name
  *                      output:  a u32 errno for each, then a u64 ino for each; 0: there is no such name
- *     MAKE_INODES      request: u64 directory, bytes name, u32 RETAINED or 0, u32 mode, uid, gid, rdev
- *                               (as stat(2) gives it), u64 project, offline size, data_version,
- *                               the times atime, mtime, ctime, crtime, bytes link target, u32 attributes
- *                      time:    s64 seconds, u32 nanoseconds
+ *     MAKE_INODES      request: u64 directory, bytes name, u32 RETAINED or 0, fields, u32 rdev as stat(2)
+ *                               gives it, u64 offline size, u64 data_version, bytes link target,
+ *                               u32 attributes, and each attribute
+ *                      fields:  u32 mode, uid, gid, u64 project; atime, mtime, ctime and crtime, each
+ *                               as s64 seconds and u32 nanoseconds
  *                      attribute: bytes name, bytes value, u32 NO_DATA_SEQ or the place in the value at
  *                               which the new inode's data_seq is inserted in decimal
  *                      output:  a u32 errno for each, then a u64 ino for each
+ *     FINISH_DIRECTORIES request: u64 ino, bytes name of a hidden attribute, fields
+ *                      output:  a u32 errno for each
  */
 
 import { FormatError, getI64, getU64, setI64, setU64 } from "./bytes.ts";

@@ -8,7 +8,7 @@
 import { ACL_GROUP, ACL_GROUP_OBJ, ACL_USER, AclError, parseAcl } from "../../format/acl.ts";
 import { S_IFDIR } from "../../format/linux.ts";
 import { bytesOfText } from "../../format/text.ts";
-import type { Link, NewXattr, WholeInode } from "../../fs/live/volume.ts";
+import type { Link, NewXattr, OwnFields, WholeInode } from "../../fs/live/volume.ts";
 import { type InodeRecord, timeOf } from "../catalog/record.ts";
 import { isArchiveXattr, stampOfNewFile } from "../state/stamp.ts";
 import { UNFINISHED } from "../index/inodes.ts";
@@ -21,6 +21,17 @@ const GROUP_PASSES = 0o010, OTHERS_PASS = 0o001;
 export function usersXattrs({ xattrs }: InodeRecord): (readonly [string, string])[] {
   return [...new Map(xattrs.filter(([name]) => !isArchiveXattr(name)))];
 }
+
+export const fieldsOf = (record: InodeRecord): OwnFields => ({
+  mode: record.mode,
+  uid: record.uid,
+  gid: record.gid,
+  project: BigInt(record.project ?? 0),
+  atime: timeOf(record.atime),
+  mtime: timeOf(record.mtime),
+  ctime: timeOf(record.ctime),
+  crtime: timeOf(record.crtime),
+});
 
 /** The search bits for group and others that admit nobody whom the record's ACL keeps out. */
 function passageOf({ mode, xattrs }: InodeRecord): number {
@@ -66,27 +77,13 @@ export const needsFinishing = ({ record, pieces }: Item, names: number): boolean
 
 /** Anything but a directory. A file is offline. Unless `isFinished`, retention is left for later. */
 export function newFile(link: Link, { record, pieces }: Item, isFinished: boolean): WholeInode {
-  const { mode, uid, gid, size, rdev = 0, target } = record, isRetained = record.retention === true;
+  const { size, rdev = 0, target } = record, isRetained = record.retention === true;
   const offline = pieces?.length ? { size, dataVersion: BigInt(record.version) || 1n } : undefined;
   const xattrs: NewXattr[] = usersXattrs(record);
   if (offline) {
     xattrs.push(...stampOfNewFile({ size, dataVersion: offline.dataVersion, pieces: pieces! }));
   }
   if (isRetained && !isFinished) xattrs.push(MARK);
-  return {
-    link,
-    mode,
-    uid,
-    gid,
-    rdev,
-    atime: timeOf(record.atime),
-    mtime: timeOf(record.mtime),
-    ctime: timeOf(record.ctime),
-    crtime: timeOf(record.crtime),
-    project: BigInt(record.project ?? 0),
-    retention: isRetained && isFinished,
-    offline,
-    xattrs,
-    ...target !== undefined && { target },
-  };
+  const more = { link, rdev, retention: isRetained && isFinished, offline, xattrs };
+  return Object.assign(fieldsOf(record), more, target === undefined ? null : { target });
 }

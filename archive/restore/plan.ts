@@ -14,7 +14,7 @@ import { parentOf } from "./paths.ts";
 import { PlannedPacks } from "./planned_packs.ts";
 import { escaped, type Tables, unescaped } from "../base/tables.ts";
 
-/** The share of all that no single node can finish, and of everything when the work is not divided. */
+/** The share of directories that no single node can finish, and of everything when the work is not divided. */
 export const JOINT = 0;
 
 export interface PlannedDirectory {
@@ -121,8 +121,8 @@ export class Plan {
 
   /**
    * Divides the paths, in their order, into the shares 1 to `count` of equal size, so that whole trees
-   * go to one node. Files with names in several shares are joint, and so is each directory that has
-   * more than one share below it. Returns a checksum, which nodes with the same plan agree on.
+   * go to one node. A directory that spans several shares is joint. A file with names in several is
+   * made whole by the first that meets it. Returns a checksum, which nodes with the same plan agree on.
    */
   divide(count: number): string {
     const { tables } = this, hash = createHash("sha256");
@@ -133,13 +133,12 @@ export class Plan {
       count,
     );
     tables.define(`
-      UPDATE plan SET share = ${JOINT} WHERE path = '' OR NOT isDir AND inode IN
-        (SELECT inode FROM plan WHERE NOT isDir GROUP BY inode HAVING min(share) != max(share));
+      UPDATE plan SET share = ${JOINT} WHERE path = '';
       WITH RECURSIVE above (id) AS (
         SELECT up.id FROM plan JOIN plan AS up ON up.id = plan.up WHERE up.share != plan.share
         UNION SELECT up FROM plan JOIN above USING (id))
       UPDATE plan SET share = ${JOINT} WHERE id IN above`);
-    const sql = "SELECT path, inode, share FROM plan WHERE path > ? ORDER BY path LIMIT ?";
+    const sql = "SELECT path, inode, bytes, share FROM plan WHERE path > ? ORDER BY path LIMIT ?";
     for (let rows: Row[], after = ""; (rows = tables.all(sql, after, PAGE_ROWS)).length > 0;) {
       hash.update(JSON.stringify(rows));
       after = rows.at(-1)!.path;

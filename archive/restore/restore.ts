@@ -1,6 +1,7 @@
 /** Brings back files, trees or a whole volume: offline, so that their data comes on demand. */
 
-import { EINVAL } from "../../format/errno.ts";
+import { EINVAL, ENOENT } from "../../format/errno.ts";
+import { printable } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { gapText } from "../catalog/gaps.ts";
 import type { ArchiveEnv } from "../base/env.ts";
@@ -23,6 +24,7 @@ import { JOINT, Plan } from "./plan.ts";
 import { type Planning, planPath } from "./planner.ts";
 import type { RestoreRequest, RestoreResult, Tell } from "./results.ts";
 import { attach, findSources, learnTarget } from "../state/sources.ts";
+import { checkShare, endShare } from "./shares.ts";
 import { Workshop } from "./workshop.ts";
 
 const STEPS_PER_PAUSE = 4096;
@@ -103,13 +105,21 @@ async function prepare(
     await dropStaleRecords(archive, (id) => isReclaimed(packs.get(id)));
   }
   await pardon.renew();
-  const ids = new Set([...plan.packs, ...kept.map(({ id }) => id)]).difference(pardon.missed);
-  await inFlight(
-    8,
-    ids.values().filter((id) => !packs.get(id).isStranded),
-    (id) => packs.writeRecord(archive, id),
-  );
+  const write = async (id: string) => {
+    if (!pardon.missed.has(id) && !packs.get(id).isStranded) await packs.writeRecord(archive, id);
+  };
+  await inFlight(8, plan.packs, write);
+  await inFlight(8, kept.map(({ id }) => id).filter((id) => !plan.packs.has(id)), write);
   return await Workshop.open(archive);
+}
+
+function requireInPlan(plan: Plan, first: readonly string[]): void {
+  const unknown = first.find((path) => plan.typeAt(path) === null);
+  if (unknown === undefined) return;
+  const message = `${
+    printable(unknown)
+  }: it is not among what is restored, so it cannot come first`;
+  throw new FsError(ENOENT, message);
 }
 
 /** Why another `restore --all` may bring back more, or null. */
@@ -134,6 +144,9 @@ export async function restore(
   const paths = request.all ? [""] : (request.paths ?? []).map(normalized);
   if (paths.length === 0) throw new FsError(EINVAL, "name what to restore, or --all");
   const to = normalized(request.to ?? ""), isAll = paths.includes("") && to === "";
+  const { share } = request, first = (request.first ?? []).map(normalized);
+  if (share && !request.all) throw new FsError(EINVAL, "only a restore of everything has shares");
+  if (share) checkShare(share);
   let problems = 0, isIncomplete = false, steps = 0;
   const tell: Tell = (event) => {
     if (event.kind !== "restored" && event.kind !== "note") problems++;
@@ -154,7 +167,9 @@ export async function restore(
     return { plan, pointTime: await planAll(planning, paths, env.zone) };
   });
   const { inventory, result: { plan, pointTime } } = consulted;
-  env.monitor.expected = plan.amount(JOINT);
+  requireInPlan(plan, first);
+  const division = share && JSON.stringify([plan.divide(share.of), share.of, to]);
+  env.monitor.expected = plan.amount(share?.nr ?? JOINT);
 
   const archive = request.dryRun || plan.typeAt("") === null ? null : await attach(env, sources);
   const isNewVolume = isAll &&
@@ -171,14 +186,22 @@ export async function restore(
     isNewVolume,
     tell,
   });
-  await builder.run(JOINT, []);
+  await builder.run(share?.nr ?? JOINT, first);
+  const shares = archive && share && await endShare(archive.home, share, {
+    plan: division!,
+    isWhole: !isIncomplete && leftOut(inventory, builder) === null,
+  });
+  if (shares?.haveEnded) await builder.run(JOINT, first);
+  if (shares?.unfinished) tell({ kind: "note", path: null, message: shares.unfinished });
   await pardon?.finish(tell);
   await workshop?.sweep();
   const left = leftOut(inventory, builder);
   if (isNewVolume && left !== null) {
     // What was left out would be taken for garbage.
     tell({ kind: "note", path: null, message: left });
-  } else if (archive !== null && isAll && left === null && !isIncomplete) {
+  } else if (
+    archive !== null && isAll && left === null && !isIncomplete && (shares?.areWhole ?? true)
+  ) {
     await noteRestored(archive.home, digests);
     if (isNewVolume) await archive.home.set("partial", false);
   }

@@ -12,6 +12,16 @@ export interface RestoreRequest {
   readonly from?: string | undefined;
   /** Orders the thaw of cold packs that only their own manifests tell of. */
   readonly thaw?: boolean | undefined;
+  /** Files and trees that are restored before the rest, in this order. */
+  readonly first?: readonly string[] | undefined;
+  /** With `all`: the part of the work that this node does. */
+  readonly share?: Share | undefined;
+}
+
+export interface Share {
+  /** From 1 to `of`. */
+  readonly nr: number;
+  readonly of: number;
 }
 
 /**

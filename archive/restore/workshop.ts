@@ -9,10 +9,17 @@
  * - Any restore may sweep the staging directory at any time: whoever loses an inode there begins again.
  */
 
+import { ROOT_INO } from "../../format/constants.ts";
 import { ENOENT } from "../../format/errno.ts";
 import { S_IFLNK, S_IFMT } from "../../format/linux.ts";
 import { errnoOf } from "../../fs/io/errors.ts";
-import { valueOf, type Volume, type WholeInode } from "../../fs/live/volume.ts";
+import {
+  type InodeFields,
+  type OwnFields,
+  valueOf,
+  type Volume,
+  type WholeInode,
+} from "../../fs/live/volume.ts";
 import { punchHoles } from "../data/stage_file.ts";
 import { type InodeRecord, timeOf } from "../catalog/record.ts";
 import { newId } from "../base/env.ts";
@@ -20,11 +27,20 @@ import { type Archive, PRIVATE_DIRECTORY } from "../state/home.ts";
 import { changeOne, describeOne, ensure, unlessRetained } from "../state/inodes.ts";
 import { currentStamp } from "../state/stamp.ts";
 import { UNFINISHED } from "../index/inodes.ts";
-import { usersXattrs } from "./new_inodes.ts";
+import { fieldsOf, usersXattrs } from "./new_inodes.ts";
 
 const DEFAULT_ACL = "system.posix_acl_default";
 /** Each restore sweeps once, so only a directory that is gone fails again and again. */
 const TRIES = 10;
+
+/** All but ctime, which each later step would move. */
+const changesOf = ({ mode, uid, gid, atime, mtime, crtime, project }: OwnFields): InodeFields => ({
+  owner: { uid, gid },
+  ...(mode & S_IFMT) !== S_IFLNK && { mode: mode & 0o7777 },
+  times: { atime, mtime },
+  project,
+  crtime,
+});
 
 export class Workshop {
   readonly #volume: Volume;
@@ -64,21 +80,14 @@ export class Workshop {
   }
 
   async #build(inode: WholeInode): Promise<number> {
-    const { mode, uid, gid, atime, mtime, crtime, project, offline, xattrs } = inode;
+    const { mode, offline, xattrs } = inode;
     const volume = this.#volume, link = { parent: this.dir, name: newId(this.archive.random) };
     const isLink = (mode & S_IFMT) === S_IFLNK;
     const ino = await volume.create(link, {
       ...inode,
       mode: mode & S_IFMT | (isLink ? 0o777 : 0o600),
     });
-    await volume.setFields(ino, {
-      ...offline && { offline },
-      owner: { uid, gid },
-      ...!isLink && { mode: mode & 0o7777 },
-      times: { atime, mtime },
-      project,
-      crtime,
-    });
+    await volume.setFields(ino, { ...offline && { offline }, ...changesOf(inode) });
     // Attributes follow the owner, whose change would remove capabilities.
     const dataSeq = offline ? (await describeOne(volume, ino)).dataSeq : 0;
     const set = xattrs.map((xattr) => [xattr[0], valueOf(xattr, dataSeq)] as const);
@@ -88,19 +97,15 @@ export class Workshop {
   }
 
   async finishDirectory(ino: number, record: InodeRecord): Promise<void> {
-    const volume = this.#volume, { uid, gid, mode } = record;
+    const volume = this.#volume, fields = fieldsOf(record);
     // The ACL comes first: without it the mode would give the group what is meant as a mask.
     const set = usersXattrs(record);
     if (set.length > 0) await changeOne(volume, { ino, set });
-    await volume.setFields(ino, {
-      owner: { uid, gid },
-      mode: mode & 0o7777,
-      times: { atime: timeOf(record.atime), mtime: timeOf(record.mtime) },
-      project: BigInt(record.project ?? 0),
-      crtime: timeOf(record.crtime),
-    });
+    // The root was there before the restore, and has no mark.
+    if (ino !== ROOT_INO && await volume.finishDirectory(ino, UNFINISHED, fields)) return;
+    await volume.setFields(ino, changesOf(fields));
     await changeOne(volume, { ino, remove: [UNFINISHED] });
-    await volume.setFields(ino, { ctime: timeOf(record.ctime) });
+    await volume.setFields(ino, { ctime: fields.ctime });
   }
 
   /** Once it has all its names: retention forbids new ones, and new holes. */

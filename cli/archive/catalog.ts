@@ -6,9 +6,10 @@ import { FsError } from "../../fs/io/errors.ts";
 import { localOffset } from "../../fs/sys/time_zone.ts";
 import { adopt } from "../../archive/restore/adopt.ts";
 import { restore } from "../../archive/restore/restore.ts";
-import type { Tell, Version } from "../../archive/restore/results.ts";
+import type { Share, Tell, Version } from "../../archive/restore/results.ts";
+import { checkShare } from "../../archive/restore/shares.ts";
 import { versionsOf } from "../../archive/restore/versions.ts";
-import { jsonText } from "../../format/text.ts";
+import { jsonText, printable } from "../../format/text.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
 import { envOf, type HostEnv, openEnv } from "./env.ts";
 import { shownPath, volumePath } from "./paths.ts";
@@ -21,6 +22,8 @@ interface RestoreOptions extends DryRun {
   readonly to?: string;
   readonly from?: string;
   readonly thaw?: boolean;
+  readonly first?: readonly string[];
+  readonly share?: string;
 }
 
 const TIME_WIDTH = 31;
@@ -56,6 +59,18 @@ function timeOf(text: string): number {
   }
 }
 
+function shareOf(text: string): Share {
+  const match = /^(\d+)\/(\d+)$/.exec(text);
+  if (match === null) throw new UsageError(`--share: '${printable(text)}' is not like 1/4`);
+  const share = { nr: Number(match[1]), of: Number(match[2]) };
+  try {
+    checkShare(share);
+  } catch (e) {
+    throw e instanceof FsError ? new UsageError(`--${e.message}`) : e;
+  }
+  return share;
+}
+
 export async function restorePaths(
   report: Report,
   given: readonly string[],
@@ -63,7 +78,8 @@ export async function restorePaths(
 ): Promise<void> {
   const { all, from, thaw, dryRun } = options,
     at = options.at === undefined ? undefined : timeOf(options.at);
-  // A file takes dozens of short calls, and handing each to a thread costs more than the call.
+  const share = options.share === undefined ? undefined : shareOf(options.share);
+  // A directory takes dozens of short calls, and handing each to a thread costs more than the call.
   await using env = await openEnv(report.options.config, report.monitor, { blocking: true });
   if (from !== undefined && !env.targets.has(from)) {
     throw invalidValue(`unknown target '${from}'; ${suggestion(from, [...env.targets.keys()])}`);
@@ -72,9 +88,11 @@ export async function restorePaths(
   const to = options.to === undefined
     ? undefined
     : volumePath(env, options.to, { orFromRoot: false });
+  const first = options.first?.map((path) => volumePath(env, path));
   if (at !== undefined) report.result(null, `going back to ${timeText(at)}`);
   if (!dryRun) report.showProgress("restored");
-  const result = await restore(env, { paths, all, at, to, from, thaw, dryRun }, (event) => {
+  const request = { paths, all, at, to, from, thaw, dryRun, first, share };
+  const result = await restore(env, request, (event) => {
     if (event.kind === "restored" && !dryRun) return;
     const path = event.path === null ? null : shownPath(env, event.path);
     const lines = event.kind === "restored" ? [`would restore ${path}`] : [];

@@ -1,4 +1,4 @@
-/** LOOKUP_NAMES and MAKE_INODES, by which a restore finds what is missing and makes it. */
+/** LOOKUP_NAMES, MAKE_INODES and FINISH_DIRECTORIES: a restore finds what is missing and makes it. */
 
 import { setU64 } from "../../format/bytes.ts";
 import { EINVAL, ENOSPC, ENOTDIR } from "../../format/errno.ts";
@@ -12,6 +12,7 @@ import {
 } from "../../format/ioctl_batch.ts";
 import { decodeRdev } from "../../format/linux.ts";
 import { LOCK_READ } from "../../format/wire.ts";
+import { parseTags, TAG_HIDE } from "../../format/xattr_tags.ts";
 import { CAP_DAC_OVERRIDE, ROOT_CALLER } from "../engine/caller.ts";
 import type { Fs } from "../engine/fs.ts";
 import type { Op } from "../engine/op.ts";
@@ -20,10 +21,13 @@ import { findEntry } from "../ops/entries.ts";
 import { inLanes } from "../ops/lanes.ts";
 import {
   checkGivenName,
+  type GivenFields,
   type GivenInode,
   type GivenXattr,
   makeWholeInode,
+  setMarkedDirectory,
 } from "../ops/whole_inode.ts";
+import { changeXattrQuietly } from "../ops/xattr.ts";
 import { attempt, type Batch, errnoTable, numberedInode, receiveBatch } from "./batch.ts";
 import {
   type IoctlReply,
@@ -80,6 +84,17 @@ function decodeXattrs(input: BatchReader): GivenXattr[] {
   return xattrs;
 }
 
+const decodeFields = (input: BatchReader): GivenFields => ({
+  mode: input.u32(),
+  uid: input.u32(),
+  gid: input.u32(),
+  project: input.big(),
+  atime: input.time(),
+  mtime: input.time(),
+  ctime: input.time(),
+  crtime: input.time(),
+});
+
 function decodeInode(input: BatchReader): GivenInode {
   const dir = input.u64(), name = input.bytes(), flags = input.u32();
   if (flags > RETAINED) throw errnoError(EINVAL);
@@ -87,17 +102,10 @@ function decodeInode(input: BatchReader): GivenInode {
     dir,
     name,
     retention: flags === RETAINED,
-    mode: input.u32(),
-    uid: input.u32(),
-    gid: input.u32(),
+    fields: decodeFields(input),
     rdev: decodeRdev(input.u32()),
-    project: input.big(),
     size: input.u64(),
     dataVersion: input.big(),
-    atime: input.time(),
-    mtime: input.time(),
-    ctime: input.time(),
-    crtime: input.time(),
     target: input.bytes(),
     xattrs: decodeXattrs(input),
   };
@@ -116,4 +124,28 @@ export async function makeInodes(fs: Fs, rq: IoctlRequest): Promise<IoctlReply> 
     await rq.dropCached(dirs.map((ino) => ({ ino, from: 0, to: 0 })));
   }
   return batch.reply(batch.requests.length);
+}
+
+function decodeDirectory(
+  input: BatchReader,
+): { ino: number; mark: Uint8Array; fields: GivenFields } {
+  const ino = input.u64(), mark = input.bytes();
+  if (parseTags(mark) !== TAG_HIDE) throw errnoError(EINVAL);
+  return { ino, mark, fields: decodeFields(input) };
+}
+
+export async function finishDirectories(fs: Fs, rq: IoctlRequest): Promise<IoctlReply> {
+  requireCapability(fs, rq, CAP_DAC_OVERRIDE);
+  requireWritableMount(rq);
+  const batch = await receiveBatch(fs, rq, decodeDirectory), errnos = errnoTable(batch);
+  const run = (step: (op: Op) => void) => fs.runner.run(step, ROOT_CALLER, rq.cancel);
+  const finish = async (i: number) => {
+    const { ino, mark, fields } = batch.requests[i];
+    await run((op) => setMarkedDirectory(op, fs, ino, mark, fields));
+    await rq.dropCached([{ ino, from: 0, to: 0 }]);
+    await run((op) => changeXattrQuietly(op, fs, ino, mark, null));
+  };
+  const step = (i: number) => attempt(() => finish(i), (errno) => errnos[i] = errno);
+  await inLanes(fs.clock, errnos.length, step, 1);
+  return batch.reply(errnos.length);
 }

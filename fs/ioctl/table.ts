@@ -15,6 +15,7 @@ import {
   IOC_DATA_WAITING,
   IOC_DEL_QUOTA_RULE,
   IOC_DESCRIBE_INODES,
+  IOC_FINISH_DIRECTORIES,
   IOC_GET_ALLOCATED_INOS,
   IOC_GET_ATTR_X,
   IOC_GET_QUOTA_RULES,
@@ -63,7 +64,7 @@ import {
   statMore,
 } from "./file.ts";
 import { readXattrIndex, readXattrTotals, searchXattrsIoctl } from "./finding.ts";
-import { lookupNames, makeInodes } from "./make_inodes.ts";
+import { finishDirectories, lookupNames, makeInodes } from "./make_inodes.ts";
 import { addQuotaRule, deleteQuotaRule, getQuotaRules } from "./quota.ts";
 import { readFiles } from "./read_files.ts";
 import { fitrim } from "./trim.ts";
@@ -114,6 +115,7 @@ const HANDLERS: ReadonlyMap<number, Handler> = new Map<number, Handler>([
   [IOC_CHANGE_INODES, changeInodes],
   [IOC_LOOKUP_NAMES, lookupNames],
   [IOC_MAKE_INODES, makeInodes],
+  [IOC_FINISH_DIRECTORIES, finishDirectories],
 ]);
 
 /**
@@ -126,6 +128,7 @@ const OUR_OWN = [
   IOC_CHANGE_INODES,
   IOC_LOOKUP_NAMES,
   IOC_MAKE_INODES,
+  IOC_FINISH_DIRECTORIES,
 ];
 
 /** Carries out one ioctl; throws or rejects FsError, ENOTTY for what is not known. */

@@ -1,7 +1,7 @@
 /** A `Volume`'s calls for a restore by our ioctls, many names in one trip (format/ioctl_batch.ts). */
 
 import { ENAMETOOLONG, ENOTTY, EROFS, errnoText } from "../../format/errno.ts";
-import { IOC_LOOKUP_NAMES, IOC_MAKE_INODES } from "../../format/ioctl.ts";
+import { IOC_FINISH_DIRECTORIES, IOC_LOOKUP_NAMES, IOC_MAKE_INODES } from "../../format/ioctl.ts";
 import {
   type BatchWriter,
   MAX_MADE_XATTR_BYTES,
@@ -13,9 +13,9 @@ import { bytesOfText, printable } from "../../format/text.ts";
 import { errnoError, FsError } from "../io/errors.ts";
 import { call, inBatches, isReadOnly, writer } from "./batch_calls.ts";
 import { type Descriptor, nullFor } from "./descriptor.ts";
-import type { Link, Volume, WholeInode } from "./volume.ts";
+import type { Link, OwnFields, Volume, WholeInode } from "./volume.ts";
 
-export type MakingCalls = Pick<Volume, "lookupAll" | "make">;
+export type MakingCalls = Pick<Volume, "lookupAll" | "make" | "finishDirectory">;
 type Results = (number | null | FsError)[];
 
 /** Of a request, without its name, target and attributes. */
@@ -41,6 +41,15 @@ export async function batchMakingCalls(root: Descriptor): Promise<MakingCalls | 
       if (inodes.length > 0 && await isReadOnly(root)) return inodes.map(() => errnoError(EROFS));
       return inBatches(inodes, bytesOfInode, make, () => Promise.resolve([null]));
     },
+    async finishDirectory(ino, mark, fields) {
+      if (!hasExactTimes(fields)) return false;
+      if (await isReadOnly(root)) throw errnoError(EROFS);
+      const input = writer(INODE_BYTES + 3 * mark.length).u64(ino).text(mark);
+      putFields(input, fields);
+      const errno = (await call(root, IOC_FINISH_DIRECTORIES, 1, input, 4)).out.u32();
+      if (errno === 0) return true;
+      throw new FsError(errno, `cannot finish directory ${ino}: ${errnoText(errno)}`);
+    },
   };
 }
 
@@ -60,27 +69,34 @@ async function numbers(
   });
 }
 
+const hasExactTimes = ({ atime, mtime, ctime, crtime }: OwnFields): boolean =>
+  [atime.sec, mtime.sec, ctime.sec, crtime.sec].every(Number.isSafeInteger);
+
 /** At most: a unit of a string takes up to three bytes. */
 const bytesOfLink = ({ name }: Link): number => 12 + 3 * name.length;
 
 /** At most; infinite for an inode that the call does not take. */
 function bytesOfInode(inode: WholeInode): number {
-  const { link, target = "", xattrs, offline, atime, mtime, ctime, crtime } = inode;
+  const { link, target = "", xattrs, offline } = inode;
   let bytes = 0;
   for (const [name, value, rest = ""] of xattrs) {
     bytes += 12 + 3 * (name.length + value.length + rest.length);
   }
   const fits = xattrs.length <= MAX_MADE_XATTRS && bytes <= MAX_MADE_XATTR_BYTES &&
-    [offline?.size ?? 0, atime.sec, mtime.sec, ctime.sec, crtime.sec].every(Number.isSafeInteger);
+    Number.isSafeInteger(offline?.size ?? 0) && hasExactTimes(inode);
   return fits ? bytesOfLink(link) + INODE_BYTES + 3 * target.length + bytes : Infinity;
+}
+
+function putFields(input: BatchWriter, fields: OwnFields): void {
+  input.u32(fields.mode).u32(fields.uid).u32(fields.gid).big(fields.project);
+  input.time(fields.atime).time(fields.mtime).time(fields.ctime).time(fields.crtime);
 }
 
 function putInode(input: BatchWriter, inode: WholeInode): void {
   const { link, offline, xattrs } = inode;
   input.u64(link.parent).text(link.name).u32(inode.retention ? RETAINED : 0);
-  input.u32(inode.mode).u32(inode.uid).u32(inode.gid).u32(inode.rdev ?? 0).big(inode.project);
-  input.u64(offline?.size ?? 0).big(offline?.dataVersion ?? 0n);
-  input.time(inode.atime).time(inode.mtime).time(inode.ctime).time(inode.crtime);
+  putFields(input, inode);
+  input.u32(inode.rdev ?? 0).u64(offline?.size ?? 0).big(offline?.dataVersion ?? 0n);
   input.text(inode.target ?? "").u32(xattrs.length);
   for (const [name, value, rest] of xattrs) {
     input.text(name).text(value + (rest ?? ""));

@@ -74,6 +74,7 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
   readonly change: Volume["change"];
   readonly lookupAll: Volume["lookupAll"];
   readonly make: Volume["make"];
+  readonly finishDirectory: Volume["finishDirectory"];
 
   constructor(
     readonly mount: LiveMount,
@@ -91,6 +92,7 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
     this.change = calls.change;
     this.lookupAll = making?.lookupAll ?? ((links) => each(links, 1, (link) => this.lookup(link)));
     this.make = making?.make ?? ((inodes) => Promise.resolve(inodes.map(() => null)));
+    this.finishDirectory = making?.finishDirectory ?? (() => Promise.resolve(false));
   }
 
   /** A symbolic link at the end of `path` is not followed. */

@@ -107,14 +107,16 @@ export type NewXattr = readonly [name: string, value: string, rest?: string];
 export const valueOf = ([, value, rest]: NewXattr, dataSeq: number): string =>
   rest === undefined ? value : `${value}${dataSeq}${rest}`;
 
+/** The fields that a restore gives to every inode. */
+export type OwnFields = Pick<
+  InodeInfo,
+  "mode" | "uid" | "gid" | "project" | "atime" | "mtime" | "ctime" | "crtime"
+>;
+
 /** An inode with all that it is to have. */
-export interface WholeInode extends
-  NewInode,
-  Pick<
-    InodeInfo,
-    "uid" | "gid" | "atime" | "mtime" | "ctime" | "crtime" | "project" | "retention"
-  > {
+export interface WholeInode extends NewInode, OwnFields {
   readonly link: Link;
+  readonly retention: boolean;
   readonly offline: InodeFields["offline"];
   /** Each name once. */
   readonly xattrs: readonly NewXattr[];
@@ -210,6 +212,11 @@ export interface Volume {
    * Null: nothing was done, since the mount cannot do that, or not with so many attributes.
    */
   make(inodes: readonly WholeInode[]): Promise<(number | null | FsError)[]>;
+  /**
+   * If the directory has the hidden attribute `mark`, sets its fields and then removes the mark. False:
+   * nothing was done, since the mount cannot do that in one call.
+   */
+  finishDirectory(ino: number, mark: string, fields: OwnFields): Promise<boolean>;
 
   open(ino: number): Promise<VolumeFile>;
   scratchFile(dir: number): Promise<ScratchFile>;

@@ -1,5 +1,6 @@
 /**
- * Makes an inode with its name, fields, offline size and attributes in one operation, for a restore.
+ * For a restore: makes an inode with its name, fields, offline size and attributes in one operation,
+ * and gives a directory its own fields once it is filled.
  *
  * Invariants:
  * - All of it is in one transaction, so no crash and no other node sees a part of it.
@@ -29,7 +30,7 @@ import {
 import type { Fs } from "../engine/fs.ts";
 import type { Op } from "../engine/op.ts";
 import { errnoError } from "../io/errors.ts";
-import { givenAcl } from "./acl.ts";
+import { gatherChmod, givenAcl } from "./acl.ts";
 import { addLink, checkName, findEntry, gatherAddLink } from "./entries.ts";
 import { FileExtents } from "./extent_items.ts";
 import { direntType, gatherUpdate, isDir, isLnk, isReg, writeInode } from "./inode.ts";
@@ -42,7 +43,7 @@ import {
   storeTarget,
 } from "./names.ts";
 import { gatherFirstXattrs, type NamedValue } from "./xattr.ts";
-import { zeroedBytes } from "./xattr_items.ts";
+import { getRawXattr, zeroedBytes } from "./xattr_items.ts";
 
 type Time = { readonly sec: number; readonly nsec: number };
 
@@ -51,23 +52,28 @@ export interface GivenXattr extends NamedValue {
   readonly dataSeqAt: number | null;
 }
 
-export interface GivenInode {
-  readonly dir: number;
-  readonly name: Uint8Array;
+export interface GivenFields {
+  /** With the type. */
   readonly mode: number;
   readonly uid: number;
   readonly gid: number;
-  /** As it is stored. */
-  readonly rdev: number;
-  readonly retention: boolean;
   readonly project: bigint;
-  /** All of it is offline. */
-  readonly size: number;
-  readonly dataVersion: bigint;
   readonly atime: Time;
   readonly mtime: Time;
   readonly ctime: Time;
   readonly crtime: Time;
+}
+
+export interface GivenInode {
+  readonly dir: number;
+  readonly name: Uint8Array;
+  readonly fields: GivenFields;
+  /** As it is stored. */
+  readonly rdev: number;
+  readonly retention: boolean;
+  /** All of it is offline. */
+  readonly size: number;
+  readonly dataVersion: bigint;
   /** Empty unless it is a symbolic link. */
   readonly target: Uint8Array;
   readonly xattrs: readonly GivenXattr[];
@@ -75,6 +81,8 @@ export interface GivenInode {
 
 const DEVICES = [linux.S_IFCHR, linux.S_IFBLK];
 const TYPES = [linux.S_IFREG, linux.S_IFDIR, linux.S_IFLNK, linux.S_IFIFO, linux.S_IFSOCK];
+/** An inode's own and its index items. */
+const INODE_ITEMS = 5;
 const NO_ID = 0xffff_ffff;
 const DOT = 0x2e, SLASH = 0x2f;
 
@@ -85,17 +93,22 @@ export function checkGivenName(name: Uint8Array): void {
   if (isDots || name.includes(SLASH) || name.includes(0)) throw errnoError(EINVAL);
 }
 
+function checkFields(fs: Fs, { uid, gid, project }: GivenFields): void {
+  if (uid === NO_ID || gid === NO_ID) throw errnoError(EINVAL);
+  if (fs.fmtVers < 2 && project !== 0n) throw errnoError(EOPNOTSUPP);
+}
+
 function check(fs: Fs, given: GivenInode): void {
-  const { mode, size, dataVersion, retention, target } = given, type = mode & ~0o7777;
+  const { fields: { mode }, size, dataVersion, retention, target } = given, type = mode & ~0o7777;
   checkGivenName(given.name);
+  checkFields(fs, given.fields);
   if (
     !(DEVICES.includes(type) || TYPES.includes(type) && given.rdev === 0) ||
-    given.uid === NO_ID || given.gid === NO_ID ||
     (isReg(mode) ? size > 0 && dataVersion === 0n : size > 0 || dataVersion > 0n || retention) ||
     isLnk(mode) !== target.length > 0 || target.includes(0)
   ) throw errnoError(EINVAL);
   if (target.length + 1 > SYMLINK_MAX_SIZE) throw errnoError(ENAMETOOLONG);
-  if (fs.fmtVers < 2 && (retention || given.project !== 0n)) throw errnoError(EOPNOTSUPP);
+  if (fs.fmtVers < 2 && retention) throw errnoError(EOPNOTSUPP);
 }
 
 function withDataSeq(value: Uint8Array, at: number, dataSeq: number): Uint8Array {
@@ -112,7 +125,7 @@ function storedForm(
   given: GivenInode,
   dataSeq: number,
 ): { mode: number; xattrs: NamedValue[] } {
-  let mode = isLnk(given.mode) ? given.mode | 0o777 : given.mode;
+  let mode = given.fields.mode | (isLnk(given.fields.mode) ? 0o777 : 0);
   const xattrs: NamedValue[] = [];
   for (const { name, value, dataSeqAt } of given.xattrs) {
     if (isUserXattr(name) && !isReg(mode) && !isDir(mode)) throw errnoError(EPERM);
@@ -131,28 +144,33 @@ function storedForm(
   return { mode, xattrs };
 }
 
-function setFields(inode: Inode, given: GivenInode, mode: number): void {
+function setFields(inode: Inode, fields: GivenFields): void {
+  inode.mode = fields.mode;
+  inode.uid = fields.uid;
+  inode.gid = fields.gid;
+  inode.proj = fields.project;
+  inode.setTime(Inode.ATIME, fields.atime.sec, fields.atime.nsec);
+  inode.setTime(Inode.MTIME, fields.mtime.sec, fields.mtime.nsec);
+  inode.setTime(Inode.CTIME, fields.ctime.sec, fields.ctime.nsec);
+  inode.setTime(Inode.CRTIME, fields.crtime.sec, fields.crtime.nsec);
+  inode.bumpVersion();
+}
+
+function fillNewInode(inode: Inode, given: GivenInode, mode: number): void {
+  setFields(inode, given.fields);
   inode.mode = mode;
-  inode.uid = given.uid;
-  inode.gid = given.gid;
   inode.rdev = given.rdev;
   inode.nlink = isDir(mode) ? 2 : 1;
   inode.flags = given.retention ? INODE_FLAG_RETENTION : 0;
-  inode.proj = given.project;
   inode.size = isLnk(mode) ? given.target.length + 1 : given.size;
   inode.dataVersionBig = given.dataVersion;
   inode.nextReaddirPos = DIRENT_FIRST_POS;
-  inode.version = 1;
-  inode.setTime(Inode.ATIME, given.atime.sec, given.atime.nsec);
-  inode.setTime(Inode.MTIME, given.mtime.sec, given.mtime.nsec);
-  inode.setTime(Inode.CTIME, given.ctime.sec, given.ctime.nsec);
-  inode.setTime(Inode.CRTIME, given.crtime.sec, given.crtime.nsec);
 }
 
 /** Returns the inode's number, and counts no lookup. EEXIST if the name is taken. */
 export function makeWholeInode(op: Op, fs: Fs, given: GivenInode): number {
   check(fs, given);
-  const { dir, name } = given, isSubdir = isDir(given.mode);
+  const { dir, name } = given, isSubdir = isDir(given.fields.mode);
   const parent = lockDirectory(op, fs, dir), hash = direntHash(name);
   if (findEntry(op, fs, parent.lock, dir, name, hash) !== null) throw errnoError(EEXIST);
   if (isSubdir && parent.inode.nlink >= LINK_MAX) throw errnoError(EMLINK);
@@ -162,7 +180,7 @@ export function makeWholeInode(op: Op, fs: Fs, given: GivenInode): number {
   const extents = blocks === 0 ? null : new FileExtents(op, fs, h, 0, blocks);
   const stored = storedForm(fs, given, op.transSeq());
   const xattrs = gatherFirstXattrs(op, fs, h, stored.xattrs);
-  setFields(h.edit(), given, stored.mode);
+  fillNewInode(h.edit(), given, stored.mode);
   // The kernel has no earlier size of this inode that would have to be corrected.
   h.size = h.inode.size;
   const t = gatherUpdate(op, fs, [{ h: parent, dataSeq: false }, { h, dataSeq: true }], {
@@ -178,9 +196,33 @@ export function makeWholeInode(op: Op, fs: Fs, given: GivenInode): number {
   xattrs.apply();
   writeInode(op, fs, h, t);
   fs.trans.addInodes(op, 1);
-  if (isLnk(given.mode)) storeTarget(op, fs, h, given.target);
+  if (isLnk(stored.mode)) storeTarget(op, fs, h, given.target);
   growParent(parent, name, fs.clock.realtime(), isSubdir);
-  addLink(op, fs, link, direntType(given.mode), name);
+  addLink(op, fs, link, direntType(stored.mode), name);
   writeInode(op, fs, parent, t);
   return h.ino;
+}
+
+/** Does nothing unless the directory has the attribute `mark`. An access ACL follows the mode. */
+export function setMarkedDirectory(
+  op: Op,
+  fs: Fs,
+  ino: number,
+  mark: Uint8Array,
+  fields: GivenFields,
+): void {
+  if ((fields.mode & ~0o7777) !== linux.S_IFDIR) throw errnoError(EINVAL);
+  checkFields(fs, fields);
+  const h = lockDirectory(op, fs, ino);
+  if (getRawXattr(op, fs, ino, mark) === null) return;
+  const acl = gatherChmod(op, fs, h, fields.mode);
+  const t = gatherUpdate(op, fs, [{ h, dataSeq: false }], {
+    allocating: true,
+    items: INODE_ITEMS + (acl?.items ?? 0),
+  });
+
+  op.apply();
+  acl?.apply(op, fs, null);
+  setFields(h.edit(), fields);
+  writeInode(op, fs, h, t);
 }

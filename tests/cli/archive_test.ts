@@ -57,6 +57,7 @@ archiveTest(
   refused 'not in the volume' archive restore ''
   fails 1 'not in the archive' archive versions $MNT/none
   fails 64 'not a time' archive restore --all --at soon
+  fails 64 'share 3/2: it must be' archive restore --all --share 3/2
   fails 64 'either paths or --all' archive restore
   fails 64 'Did you mean restore' archive restor
   fails 64 'one of: init, run' scoutfs archive
@@ -94,7 +95,8 @@ archiveTest(
   down; scoutfs mkfs -f -A -Q 0,127.0.0.1,${freePort()} $META $DATA; up
   configure b
   refused 'another volume' archive init
-  has "$(archive restore --all 2>&1)" 'archive adopt'
+  has "$(archive restore --all --share 2/2 --first $MNT/f 2>&1)" 'not ended yet: 1'
+  has "$(archive restore --all --share 1/2 2>&1)" 'archive adopt'
   archive adopt -n; refused 'another volume' archive run --once
   archive adopt; archive run --once; archive stage $MNT/f; cmp original $MNT/f
   down`,

@@ -161,6 +161,7 @@ OURS = {
     "CHANGE_INODES": lambda: ioctl(0x4020E883, fd=reading(top)),
     "LOOKUP_NAMES": lambda: ioctl(0x4020E884, fd=reading(top)),
     "MAKE_INODES": lambda: ioctl(0x4020E885, fd=reading(top)),
+    "FINISH_DIRECTORIES": lambda: ioctl(0x4020E886, fd=reading(top)),
 }
 # Who asks, who owns the file and its directory, and the file's mode.
 SITUATIONS = {

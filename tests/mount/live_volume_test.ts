@@ -6,7 +6,7 @@ import { isDeepStrictEqual } from "node:util";
 import * as A from "../../format/acl.ts";
 import * as E from "../../format/errno.ts";
 import * as L from "../../format/linux.ts";
-import { textOfBytes } from "../../format/text.ts";
+import { bytesOfText, textOfBytes } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { collect } from "../../fs/live/finding.ts";
 import { type MountedVolume, openMountedVolume } from "../../fs/live/mounted_volume.ts";
@@ -341,6 +341,30 @@ print(flush=True); sys.stdin.read()`;
     }]);
   },
 
+  async "a marked directory is finished once, and the kernel sees it"(m, v) {
+    const ino = await m.create(top("marked"), { mode: L.S_IFDIR | 0o700 });
+    await m.change([{ ino, set: [[HIDDEN, ""], ["system.posix_acl_access", ACL]] }]);
+    const { uid, gid, atime, mtime, ctime, crtime } = whole(top(""));
+    const fields = { mode: L.S_IFDIR | 0o2751, uid, gid, project: 6n, atime, mtime, ctime, crtime };
+    assert.equal(await v.sh("stat -c %a marked"), "640\n");
+    assert.equal(await m.finishDirectory(ino, HIDDEN, fields), !m.referenceCalls);
+    if (m.referenceCalls) return;
+    assert.equal(await v.sh("stat -c '%a %g' marked"), "2751 7\n");
+    await m.finishDirectory(ino, HIDDEN, { ...fields, uid: 1 });
+    const info = await describe(m, ino);
+    const acl = textOfBytes(A.encodeAcl(A.withMode(A.parseAcl(bytesOfText(ACL))!, 0o751)));
+    assert.deepEqual(info, {
+      ...info,
+      ...fields,
+      xattrs: new Map([["system.posix_acl_access", acl]]),
+    });
+    const file = await m.create(top("no directory"), { mode: L.S_IFREG | 0o600 });
+    await assert.rejects(m.finishDirectory(file, HIDDEN, fields), { errno: E.ENOTDIR });
+    await assert.rejects(m.finishDirectory(ino, HIDDEN, { ...fields, mode: L.S_IFREG }), {
+      errno: E.EINVAL,
+    });
+  },
+
   async "a whole inode that is refused leaves nothing"(m) {
     if (m.referenceCalls) return;
     const link = top("refused"), fifo = L.S_IFIFO | 0o600;
@@ -469,7 +493,8 @@ def call(command, data, count=1, room=1 << 17, flags=0, path="."):
 def removal(name): return struct.pack("<QIQIII", 1, 0, 0, 0, 1, len(name)) + name
 good = {0x4020e881: struct.pack("<QIQQ", 1, 1, 0, 0), 0x4020e882: struct.pack("<QQI", 1, 0, 0),
         0x4020e883: removal(b"scoutfs.hide.a"), 0x4020e884: struct.pack("<QI", 1, 1) + b"n",
-        0x4020e885: struct.pack("<QIcII", 1, 1, b"n", 0, 0o100600) + bytes(92)}
+        0x4020e885: struct.pack("<QIcII", 1, 1, b"n", 0, 0o100600) + bytes(92),
+        0x4020e886: struct.pack("<QI14sI", 1, 14, b"scoutfs.hide.a", 0o40700) + bytes(64)}
 print(*(call(*one) for one in good.items()))
 if sys.argv[1:]:
     for c, data in good.items():
@@ -488,15 +513,15 @@ mountTest(
     await Deno.writeTextFile(`${v.dir}/raw.py`, RAW);
     assert.equal(
       await v.sh("mkdir d; python3 ../raw.py all"),
-      `1 1 1 1 1\n${"EINVAL\n".repeat(5)}EPERM EPERM EPERM EPERM EPERM\n`,
+      `1 1 1 1 1 1\n${"EINVAL\n".repeat(6)}EPERM EPERM EPERM EPERM EPERM EPERM\n`,
     );
     assert.equal(
       await v.sh("setpriv --bounding-set=-sys_admin python3 ../raw.py"),
-      "EPERM EPERM EPERM EPERM EPERM\n",
+      "EPERM EPERM EPERM EPERM EPERM EPERM\n",
     );
     assert.equal(
       await v.sh(`mount -i -o remount,ro ${v.mnt}; python3 ../raw.py`),
-      "1 1 EROFS 1 EROFS\n",
+      "1 1 EROFS 1 EROFS EROFS\n",
     );
   },
 );
