@@ -140,6 +140,18 @@ class Bench {
     }
   }
 
+  /** `other` has no archive. Ours come back offline, while restic also writes the data. */
+  restoreOnto(other: Bench, files: number): void {
+    other.sh(
+      `sed 's|^mount = .*|mount = "${other.store}/mnt"|' ${this.store}/archive.toml >archive.toml`,
+    );
+    other.#row(`${files} files restored to a new volume`, "scoutfs", ours("restore --all"));
+    assert.equal(Number(other.sh("find mnt/t -type f | wc -l")), files);
+    if (!this.peers.includes("restic")) return;
+    other.sh(`ln -s ${this.store}/restic restic`);
+    other.#row("", "restic, with data", `${RESTIC} restore latest -t mnt/restic; sync mnt`);
+  }
+
   large(): void {
     this.sh(`for i in $(seq ${LARGE_FILES}); do head -c 1G /dev/urandom >mnt/t/$i; done`);
     const sums = this.sh("cksum mnt/t/*");
@@ -153,7 +165,10 @@ class Bench {
   }
 }
 
-async function withBench(peers: string[], work: (bench: Bench) => unknown): Promise<void> {
+async function withVolume(
+  peers: string[],
+  work: (bench: Bench, store: string) => unknown,
+): Promise<void> {
   await using stack = new AsyncDisposableStack();
   const store = stack.adopt(tmpfs(), (t) => t.close()).path, bench = new Bench(store, peers);
   const meta = loopDevice(store, "meta", 8 * 2 ** 30),
@@ -169,15 +184,20 @@ async function withBench(peers: string[], work: (bench: Bench) => unknown): Prom
     `${store}/mnt`,
   ];
   stack.defer(await serve(Deno.execPath(), [...PROGRAM, ...mount], `${store}/mnt`, false));
-  Deno.writeTextFileSync(
-    `${store}/archive.toml`,
-    `mount = "${store}/mnt"\nspool = "${store}/spool"\nsettle = "0s"\ncatalog.every = "1h"\n` +
-      `target.t.directory = "${store}/target"\n`,
-  );
-  bench.sh(`mkdir mnt/t; ${ours("init")}`);
-  if (peers.includes("restic")) bench.sh(`${RESTIC} init`);
-  await work(bench);
+  await work(bench, store);
 }
+
+const withBench = (peers: string[], work: (bench: Bench) => unknown): Promise<void> =>
+  withVolume(peers, (bench, store) => {
+    Deno.writeTextFileSync(
+      `${store}/archive.toml`,
+      `mount = "${store}/mnt"\nspool = "${store}/spool"\nsettle = "0s"\ncatalog.every = "1h"\n` +
+        `target.t.directory = "${store}/target"\n`,
+    );
+    bench.sh(`mkdir mnt/t; ${ours("init")}`);
+    if (peers.includes("restic")) bench.sh(`${RESTIC} init`);
+    return work(bench);
+  });
 
 export async function benchAgent(args: string[]): Promise<void> {
   const { values, positionals } = parseArgs({
@@ -200,6 +220,7 @@ export async function benchAgent(args: string[]): Promise<void> {
   if (!wants("small") && !wants("growth")) return;
   await withBench(peers, async (bench) => {
     await bench.small(files);
+    await withVolume([], (other) => bench.restoreOnto(other, files));
     if (!wants("growth")) return;
     bench.growth(files);
     await withBench([], (other) => bench.takeTurns(other, files));
