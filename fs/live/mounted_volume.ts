@@ -22,7 +22,7 @@ import {
   type ScratchFile,
   type Volume,
   type VolumeFile,
-  XattrTotal,
+  type XattrTotal,
 } from "./volume.ts";
 import { MountedFile, openScratchFile } from "./volume_file.ts";
 
