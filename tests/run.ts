@@ -74,17 +74,16 @@ async function work(queue: string[], niceness: number): Promise<void> {
   }
 }
 
-// Tests of mounts and clusters share the machine's devices and helpers, so they take turns. Two of
-// the others run beside them, on the processor time that they leave. Whichever row ends first goes on
-// with the tests of commands, so that no processor idles at the end.
-const inFolders = (...names: string[]) =>
-  files.filter((file) => names.includes(file.split("/")[1]));
-const mounts = inFolders("mount", "cluster"), commands = inFolders("cli");
-const others = files.filter((file) => !mounts.includes(file) && !commands.includes(file));
-const rows = [[mounts, 0], [others, YIELDING], [others, YIELDING]] as const;
-await Promise.all(rows.map(async ([queue, niceness]) => {
-  await work(queue, niceness);
-  await work(commands, niceness);
+// Tests of mounts take turns, and so do those of clusters: they share the machine's devices and
+// helpers. Both wait much, and the others get the processor time that they leave. Whichever row ends
+// goes on with the others, so that no processor idles at the end.
+const inFolder = (name: string) => files.filter((file) => file.split("/")[1] === name);
+const [mounts, clusters, commands] = ["mount", "cluster", "cli"].map(inFolder);
+const others = files.filter((file) => ![mounts, clusters, commands].flat().includes(file));
+await Promise.all([mounts, clusters, []].map(async (first) => {
+  await work(first, 0);
+  await work(others, YIELDING);
+  await work(commands, YIELDING);
 }));
 await shown;
 Deno.removeSync(golden, { recursive: true });
