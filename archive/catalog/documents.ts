@@ -1,5 +1,7 @@
 /** Labels and the heads of points (docs/spec/archive-format.md). */
 
+import { EFBIG } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
 import type { Target } from "../base/target.ts";
 import { isCount, isId, isListOf, isText } from "../base/json.ts";
 import { MAX_OBJECT_BYTES, type Segment, Series } from "./objects.ts";
@@ -44,6 +46,17 @@ export interface PointHead extends Owner {
    * `retired`: it is no point itself, since other targets have all that it supersedes.
    */
   readonly merged?: { readonly upTo: number; readonly retired?: true | undefined } | undefined;
+}
+
+/** A head lists its segments, and with many more than these it could not be read. */
+export const MOST_SEGMENTS = 1e6;
+
+/** Call it before a point gets a further segment. */
+export function requireRoomInHead(segments: number): void {
+  if (segments < MOST_SEGMENTS) return;
+  const why =
+    `a restore point holds at most ${MOST_SEGMENTS} MiB of records, about 2 billion files`;
+  throw new FsError(EFBIG, `${why}: move a part of the files to another volume`);
 }
 
 export const segmentKey = (point: string, nr: number): string =>

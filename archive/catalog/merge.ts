@@ -10,15 +10,13 @@ import { bytesOfText, textOfBytes } from "../../format/text.ts";
 import type { ArchiveEnv } from "../base/env.ts";
 import { DamageError, isTargetFailure, survivable } from "../base/errors.ts";
 import type { Target } from "../base/target.ts";
-import { type PointHead, segmentKey } from "./documents.ts";
+import { MOST_SEGMENTS, type PointHead, requireRoomInHead, segmentKey } from "./documents.ts";
 import { InodeSet } from "./inode_set.ts";
 import { encodeDocument, encodeSegment, type Segment, storeVerified } from "./objects.ts";
 import { recordsAt } from "./reader.ts";
 import { BASES, nextSlot, type Shelf, type Shelved, supersedes } from "./shelf.ts";
 
 const SEGMENT_CHARS = 1 << 20;
-/** A point's writer numbers its segments from 0, and stays below this. */
-const FURTHER_SEGMENTS = 1e6;
 
 /** The base that would take the place of the point and all before it, as yet without segments. */
 export function baseFor(shelf: Shelf, { head }: Shelved, retired?: true): Shelved {
@@ -47,12 +45,12 @@ export function baseFor(shelf: Shelf, { head }: Shelved, retired?: true): Shelve
 
 /** For further segments of a point. The numbers are random: other processes may store some too. */
 export function segmentKeys({ random }: ArchiveEnv, point: string): () => string {
-  let nr = (1 + random.u32()) * FURTHER_SEGMENTS;
+  let nr = (1 + random.u32()) * MOST_SEGMENTS;
   return () => segmentKey(point, nr++);
 }
 
-/** Whether the point's writer stored the segment, rather than a merge or a copy. */
-export const isOriginal = (key: string): boolean => +key.split(".")[1] < FURTHER_SEGMENTS;
+/** Whether the point's writer, which numbers them from 0, stored the segment, rather than a merge or a copy. */
+export const isOriginal = (key: string): boolean => +key.split(".")[1] < MOST_SEGMENTS;
 
 /** A head that does not read back is removed again, so that it is not taken for a lost point. */
 export async function storeHead(target: Target, key: string, head: PointHead): Promise<void> {
@@ -74,6 +72,7 @@ export async function merge(
 ) {
   const nextKey = segmentKeys(env, point.head.id), alive = new InodeSet();
   const store = async (plain: Uint8Array): Promise<Segment> => {
+    requireRoomInHead(records.length + inodes.length);
     const [segment, bytes] = encodeSegment(nextKey(), plain);
     await storeVerified(target, segment.key, bytes);
     return segment;
@@ -81,7 +80,7 @@ export async function merge(
   const records: Segment[] = [], inodes: Segment[] = [], texts: string[] = [];
   let chars = 0;
   const flush = async () => {
-    records.unshift(await store(bytesOfText(`${texts.splice(0).reverse().join("\n")}\n`)));
+    records.push(await store(bytesOfText(`${texts.splice(0).reverse().join("\n")}\n`)));
     chars = 0;
   };
   for await (const lines of base.head.merged!.retired ? [] : recordsAt(shelf, point)) {
@@ -94,8 +93,10 @@ export async function merge(
   }
   if (texts.length > 0) await flush();
   for (const plain of alive.encode()) inodes.push(await store(plain));
-  await storeHead(target, base.key, { ...base.head, records, inodes }).catch((e) => {
-    // Another process has merged the same.
-    if (!isTargetFailure(e, "exists")) throw e;
-  });
+  await storeHead(target, base.key, { ...base.head, records: records.toReversed(), inodes }).catch(
+    (e) => {
+      // Another process has merged the same.
+      if (!isTargetFailure(e, "exists")) throw e;
+    },
+  );
 }

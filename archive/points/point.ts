@@ -21,7 +21,7 @@ import { IndexError } from "../index/database.ts";
 import { KeptIndex } from "../index/open.ts";
 import { Baseline } from "./baseline.ts";
 import { Chain } from "./chain.ts";
-import { segmentKey } from "../catalog/documents.ts";
+import { requireRoomInHead, segmentKey } from "../catalog/documents.ts";
 import { Fence, Overtaken } from "./fence.ts";
 import { batchesOf, InodeSet } from "../catalog/inode_set.ts";
 import { encodeSegment, type Segment, storeVerified } from "../catalog/objects.ts";
@@ -332,6 +332,7 @@ class PointWriter {
   }
 
   async #store(plain: Uint8Array): Promise<Segment> {
+    requireRoomInHead(this.#segments);
     const [segment, bytes] = encodeSegment(segmentKey(this.#id, this.#segments++), plain);
     if (this.take !== undefined) {
       for (const line of textOfBytes(plain).trimEnd().split("\n")) this.take(JSON.parse(line));

@@ -3,6 +3,12 @@
 import assert from "node:assert/strict";
 import { EIO } from "../../../format/errno.ts";
 import { errnoError } from "../../../fs/io/errors.ts";
+import {
+  MOST_SEGMENTS,
+  requireRoomInHead,
+  segmentKey,
+} from "../../../archive/catalog/documents.ts";
+import { MAX_OBJECT_BYTES } from "../../../archive/catalog/objects.ts";
 import { newestPointTime, verifyCatalog, writePoint } from "../../../archive/points/point.ts";
 import { openArchive } from "../../../archive/state/home.ts";
 import { FAULTS } from "../model/target.ts";
@@ -151,4 +157,12 @@ Deno.test("three nodes that write a point at once all succeed, however they inte
     assert.deepEqual([await Promise.all(all), s.log], [Array(3).fill(["a", "b"]), []]);
     await assertRestores(s);
   }
+});
+
+Deno.test("the largest point that is written can be read, and a larger one is refused in words", () => {
+  const key = segmentKey("f".repeat(16), 2 ** 32 * MOST_SEGMENTS);
+  const listed = JSON.stringify({ key, length: MAX_OBJECT_BYTES, sha256: "f".repeat(64) });
+  assert.ok((listed.length + 1) * MOST_SEGMENTS < 0.9 * MAX_OBJECT_BYTES);
+  requireRoomInHead(MOST_SEGMENTS - 1);
+  assert.throws(() => requireRoomInHead(MOST_SEGMENTS), /at most 1000000 MiB of records/);
 });
