@@ -112,13 +112,13 @@ async function findAnywhere(inventory: Inventory, present: number, file: Subject
 
 /**
  * Looks at the inodes, and loads the catalog if some lack their stamp. Returns those, each with the
- * stamp that it got or would get. `isUnknown`: its stamp may be in what cannot be read now.
+ * stamp that it got or would get. `unread`: what cannot be read now and may have its stamp.
  */
 export async function restoreLostStamps(
   archive: Archive,
   inos: Iterable<number>,
   { dryRun }: { dryRun: boolean },
-): Promise<{ file: Subject; stamp: Stamp | null; isUnknown: boolean }[]> {
+): Promise<{ file: Subject; stamp: Stamp | null; unread: string | null }[]> {
   const { volume, home } = archive, files: Subject[] = [];
   for (const batch of batchesOf(inos, BATCH)) {
     const infos = (await volume.describe(batch)).flatMap((info) => {
@@ -144,8 +144,9 @@ export async function restoreLostStamps(
   for (const file of files) {
     const { info } = file, stamp = await findAnywhere(inventory, era, file);
     const { packs, history, packed } = inventory;
-    const hasObstacle = !packs.isListComplete || history.hasObstacle || packed.unread.length > 0;
-    results.push({ file, stamp, isUnknown: hasObstacle && stamp?.dataSeq !== info.dataSeq });
+    const [pack] = packed.unread, isAway = !packs.isListComplete || history.hasObstacle;
+    const unread = pack ? `pack ${pack.id}` : isAway ? "a pack" : null;
+    results.push({ file, stamp, unread: stamp?.dataSeq === info.dataSeq ? null : unread });
     // So that `status` knows: the stamp may have gone without a change of the inode.
     if (!dryRun && !UNSTAMPED.has(info)) {
       await changeAll(volume, [{ ino: info.ino, set: [UNSTAMPED.entry(0)] }]);

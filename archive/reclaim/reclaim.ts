@@ -210,14 +210,14 @@ class Pass {
     if (!dryRun) await retag(agent.volume, this.needs.untagged);
     const { unstamped } = this.needs;
     for (
-      const { file, stamp, isUnknown } of await restoreLostStamps(agent, unstamped, {
+      const { file, stamp, unread } of await restoreLostStamps(agent, unstamped, {
         dryRun: dryRun ?? false,
       })
     ) {
-      if (isUnknown) {
+      if (unread !== null) {
         const why = `${
           nameOf(file)
-        } is offline without a stamp, and a pack that may hold it is cold or away`;
+        } is offline without a stamp, and ${unread} that may hold it is cold or away`;
         throw new FsError(EIO, `nothing is removed: ${why}: thaw the pack, or delete the file`);
       }
       if (stamp !== null) this.needs.addStamp(stamp);

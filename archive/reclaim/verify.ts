@@ -105,13 +105,13 @@ async function scanFiles(agent: Agent, options: VerifyOptions, parts: StockParts
     }
   }
   if (!dryRun) await retag(agent.volume, untagged);
-  for (const { file, stamp, isUnknown } of await restoreLostStamps(agent, unstamped, { dryRun })) {
+  for (const { file, stamp, unread } of await restoreLostStamps(agent, unstamped, { dryRun })) {
     const { info } = file, isCurrent = stamp?.dataSeq === info.dataSeq;
     for (const { pack } of stamp?.pieces ?? []) parts.addInUse(pack);
     const reason = isCurrent
       ? "it had lost its stamp"
-      : isUnknown
-      ? "it is offline without a stamp, and a pack that may hold it is cold or away"
+      : unread !== null
+      ? `it is offline without a stamp, and ${unread} that may hold it is cold or away`
       : stamp !== null || newestStamp(info.xattrs) !== null
       ? "it is offline, and only other contents have a copy: move it aside and restore it"
       : "it is offline, and has no copy";
