@@ -27,7 +27,8 @@ export interface InodeRecord {
   readonly target?: string | undefined;
 }
 
-const QUEUE_ENTRY = "scoutfs.hide.indx.archive.";
+/** Entries of queues, and the tallies of packs. The agent makes both anew on a restored volume. */
+const DERIVED = /^scoutfs\.hide\.(indx|totl)\.archive\./;
 const { S_IFMT, S_IFREG, S_IFDIR, S_IFLNK, S_IFIFO, S_IFSOCK, S_IFCHR, S_IFBLK } = linux;
 const TYPES = [S_IFREG, S_IFDIR, S_IFLNK, S_IFIFO, S_IFSOCK, S_IFCHR, S_IFBLK];
 
@@ -47,7 +48,7 @@ export function inodeRecord(info: InodeInfo): InodeRecord {
     ctime: storedTime(info.ctime),
     crtime: storedTime(info.crtime),
     links: info.links.map(({ parent, name }) => [parent, name]),
-    xattrs: [...info.xattrs].filter(([name]) => !name.startsWith(QUEUE_ENTRY)),
+    xattrs: [...info.xattrs].filter(([name]) => !DERIVED.test(name)),
     rdev: info.rdev || undefined,
     project: info.project === 0n ? undefined : `${info.project}`,
     retention: info.retention || undefined,
