@@ -18,6 +18,7 @@ import { each, type InodeCalls, setFields, singleCalls } from "./single_calls.ts
 import {
   EVERYWHERE,
   type InodeFields,
+  type Link,
   type Position,
   type ScratchFile,
   type Volume,
@@ -82,7 +83,7 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
     readonly fsid: string,
     readonly formatVersion: number,
     batches: InodeCalls | null,
-    making: MakingCalls | null,
+    private readonly making: MakingCalls | null,
   ) {
     super(inodes);
     const calls = batches ?? singleCalls(inodes, formatVersion);
@@ -93,6 +94,14 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
     this.lookupAll = making?.lookupAll ?? ((links) => each(links, 1, (link) => this.lookup(link)));
     this.make = making?.make ?? ((inodes) => Promise.resolve(inodes.map(() => null)));
     this.finishDirectory = making?.finishDirectory ?? (() => Promise.resolve(false));
+  }
+
+  /** By the ioctl where there is one: opening a directory by number walks its whole path. */
+  override async lookup(link: Link): Promise<number | null> {
+    if (this.making === null) return await super.lookup(link);
+    const [found] = await this.making.lookupAll([link]);
+    if (found instanceof FsError) throw found;
+    return found;
   }
 
   /** A symbolic link at the end of `path` is not followed. */
