@@ -27,8 +27,10 @@ export interface IndexedPack {
   readonly recordedAs: { readonly eraNr: number; readonly ino: number } | null;
   /** That inode was deleted: the pack was reclaimed. */
   readonly isGone: boolean;
-  /** How many of its pieces are of a version that some record has. */
+  /** At least so many of its pieces are of a version that some record has. */
   readonly pieces: number;
+  /** The offsets of the first and last of these in the pack. */
+  readonly counted: readonly [first: number, last: number] | null;
   /** About the space of the pieces that stamps have named. */
   readonly bytes: number;
   /** 0 if its loose entries are known. Otherwise 1 more than the failed tries to read them. */
@@ -87,6 +89,7 @@ export const unknownPack = (id: string): IndexedPack => ({
   recordedAs: null,
   isGone: false,
   pieces: 0,
+  counted: null,
   bytes: 0,
   unread: 0,
   hasLooseEntries: false,
@@ -215,6 +218,8 @@ function without(pieces: StampPiece[], others: readonly StampPiece[]): StampPiec
 /** Follows the changes of inodes of one point, within one transaction that ends with `save`. */
 export class PackChanges {
   readonly #packs = new Map<string, { -readonly [K in keyof IndexedPack]: IndexedPack[K] }>();
+  /** By pack: where the pieces are that have come into records. */
+  readonly #offsets = new Map<string, Set<number>>();
   readonly #dropped = new Map<string, number>();
 
   constructor(private readonly tables: PackTables, private readonly place: Place) {}
@@ -224,7 +229,10 @@ export class PackChanges {
     const had = piecesOf(before), has = piecesOf(after);
     for (const { piece } of without(has, had)) this.#pack(piece.pack).bytes += spaceOf(piece);
     for (const { piece } of without(ofVersion(has, after), ofVersion(had, before))) {
-      this.#pack(piece.pack).pieces++;
+      this.#offsets.set(
+        piece.pack,
+        (this.#offsets.get(piece.pack) ?? new Set<number>()).add(piece.at),
+      );
     }
     for (const { piece } of without(had, has)) {
       this.#dropped.set(piece.pack, (this.#dropped.get(piece.pack) ?? 0) + spaceOf(piece));
@@ -238,8 +246,23 @@ export class PackChanges {
   }
 
   save(): void {
+    for (const [id, offsets] of this.#offsets) this.#count(id, offsets);
     for (const pack of this.#packs.values()) this.tables.put(pack);
     for (const [id, bytes] of this.#dropped) this.tables.addDrop(id, this.place.nr, bytes);
+  }
+
+  /**
+   * A restored file names a piece a second time, which must not stand in for a loose one. Files mostly
+   * come in the order of their pack, and counting too few only has the manifest read.
+   */
+  #count(id: string, offsets: ReadonlySet<number>): void {
+    const pack = this.#pack(id), [first, last] = pack.counted ?? [Infinity, -Infinity];
+    const fresh = [...offsets].filter((at) => at < first || at > last);
+    pack.pieces += fresh.length;
+    pack.counted = fresh.reduce(
+      ([low, high], at) => [Math.min(low, at), Math.max(high, at)] as const,
+      [first, last] as readonly [number, number],
+    );
   }
 
   #learn({ id, ino, size, seal, targets, pieces, repacked, copies }: PackRecord): void {
