@@ -24,7 +24,7 @@ import { JOINT, Plan } from "./plan.ts";
 import { type Planning, planPath } from "./planner.ts";
 import type { RestoreRequest, RestoreResult, Tell } from "./results.ts";
 import { attach, findSources, learnTarget } from "../state/sources.ts";
-import { checkShare, endShare } from "./shares.ts";
+import { checkShare, endShare, forgetShares } from "./shares.ts";
 import { Workshop } from "./workshop.ts";
 
 const STEPS_PER_PAUSE = 4096;
@@ -205,7 +205,14 @@ export async function restore(
     await noteRestored(archive.home, digests);
     if (isNewVolume) await archive.home.set("partial", false);
   }
+  if (archive !== null && request.all && (shares?.areWhole ?? true)) await forgetShares(archive);
   await archive?.volume.sync();
   const needsAdopt = (await foreignSources(env, sources)).length > 0;
-  return { pointTime, ...builder.counts, problems, needsAdopt };
+  return {
+    pointTime,
+    ...builder.counts,
+    problems,
+    needsAdopt,
+    ...shares && { awaitsShares: !shares.areWhole },
+  };
 }

@@ -68,6 +68,8 @@ export interface RestoreResult {
   readonly problems: number;
   /** The targets are another volume's, and are only read until `adopt`. */
   readonly needsAdopt: boolean;
+  /** Of a share: other shares have yet to end, or to be run again. */
+  readonly awaitsShares?: boolean;
 }
 
 export interface Version {

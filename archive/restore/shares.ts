@@ -8,7 +8,8 @@
 
 import { EINVAL } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import type { Home } from "../state/home.ts";
+import { type Archive, type Home, PREFIX } from "../state/home.ts";
+import { changeOne, describeOne } from "../state/inodes.ts";
 import type { Share } from "./results.ts";
 
 const MAX_SHARES = 256;
@@ -48,6 +49,13 @@ export async function endShare(
     areWhole: haveEnded && flawed.length === 0,
     unfinished: unfinishedText(open, foreign, flawed.filter((i) => i !== nr)),
   };
+}
+
+/** Once the restore is whole: a later one with the same plan must not take its shares for done. */
+export async function forgetShares({ volume, home }: Archive): Promise<void> {
+  const names = [...(await describeOne(volume, home.stateIno)).xattrs.keys()];
+  const remove = names.filter((name) => name.startsWith(`${PREFIX}share.`));
+  if (remove.length > 0) await changeOne(volume, { ino: home.stateIno, remove });
 }
 
 function unfinishedText(open: number[], foreign: number[], flawed: number[]): string | null {

@@ -108,7 +108,7 @@ export async function restorePaths(
   if (uncompared > 0) parts.push(`${uncompared} there but not compared`);
   if (problems > 0) parts.push(counted(problems, "problem"));
   report.result({ kind: "summary", at: at ?? null, ...result }, parts.join(", "));
-  if (result.needsAdopt && !dryRun) {
+  if (result.needsAdopt && !result.awaitsShares && !dryRun) {
     report.note(
       "the targets are only read: if this volume replaces the old one, run `scoutfs archive adopt`",
     );

@@ -243,3 +243,16 @@ Deno.test("renewing a pardon does not look at every pack again", async () => {
   const more = await lookups(s.policy.reclaim.graceMs) - await lookups(0);
   assert.ok(more > 0 && more < 10 * PACKS, `${more} more lookups`);
 });
+
+Deno.test("the shares of an earlier restore do not count for the next", async () => {
+  const s = await Scene.begin(), files = ["a/1", "a/2", "b/1", "b/2"];
+  for (const path of files) s.put(path, path);
+  await s.run();
+  for (const _ of [1, 2]) {
+    s.remove(...files, "a", "b");
+    for (const nr of [1, 2]) {
+      const result = await restore(s.env(), { all: true, share: { nr, of: 2 } }, () => {});
+      assert.equal(result.awaitsShares, nr === 1);
+    }
+  }
+});
