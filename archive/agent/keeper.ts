@@ -1,5 +1,6 @@
 /** What one agent at a time does: releasing, copying, repairs, the catalog, and upkeep of targets. */
 
+import { isLost } from "../catalog/objects.ts";
 import { IndexError } from "../index/database.ts";
 import { auditCatalog } from "../points/audit.ts";
 import { followPoints } from "../points/indexing.ts";
@@ -59,8 +60,8 @@ class Keeper {
   #hasPoint = false;
   /** A point was tried since the index was last brought up to date. */
   #hasNewPoint = false;
-  /** When the index last filled its disk. */
-  #indexFullAt = -Infinity;
+  /** When indexing failed last, and how long it then waits. */
+  #indexRest = { at: 0, ms: 0 };
   #isAuditing = false;
 
   constructor(
@@ -160,18 +161,20 @@ class Keeper {
     this.#hasNewPoint = true;
   }
 
-  /** An index that does not fit would take the spool's room from the packs again and again. */
   get #isIndexDue(): boolean {
-    return this.#hasNewPoint && Math.abs(this.agent.clock.now() - this.#indexFullAt) >= DAY_MS;
+    const { at, ms } = this.#indexRest;
+    return this.#hasNewPoint && Math.abs(this.agent.clock.now() - at) >= ms;
   }
 
   async #index(): Promise<void> {
     if (!this.#isIndexDue) return;
     this.#hasNewPoint = false;
     const failure = await followPoints(this.agent);
-    if (failure instanceof IndexError && failure.kind === "full") {
-      this.#indexFullAt = this.agent.clock.now();
-    }
+    // An index that does not fit would take the spool's room from the packs again and again, and each
+    // try at a damaged point reads all heads.
+    const isFull = failure instanceof IndexError && failure.kind === "full";
+    const ms = isFull ? DAY_MS : isLost(failure) ? UPKEEP_MS : 0;
+    this.#indexRest = { at: this.agent.clock.now(), ms };
   }
 
   async #audit(): Promise<void> {

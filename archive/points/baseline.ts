@@ -26,6 +26,8 @@ interface Growth {
   bySize: number | null;
   /** NaN if that cannot be told. */
   byRecords: number;
+  /** The inodes that this point has given a name there, as the first and last of each run of numbers. */
+  readonly added: number[];
 }
 
 /** Returns those of the inodes that do not exist, and records the others. */
@@ -66,14 +68,17 @@ export class Baseline {
       return this.#isOnAllTargets(known.seen);
     }
     const before = known && decodeRecord(ino, known.data);
-    if (before !== null && isDirectory(record)) {
-      this.#growthOf(ino).bySize = record.size - before.size;
-    }
+    if (isDirectory(record)) this.#growthOf(ino).bySize = record.size - (before?.size ?? 0);
     if (`${before?.links}` === `${record.links}`) return false;
     for (const [links, sign] of [[before?.links ?? [], -1], [record.links, 1]] as const) {
       for (const [parent, name] of links) {
         this.#growthOf(parent).byRecords += isRepeated ? NaN : sign * bytesOfText(name).length;
       }
+    }
+    for (const [parent] of record.links) {
+      const { added } = this.#growthOf(parent);
+      if (added.at(-1) === ino - 1) added[added.length - 1] = ino;
+      else added.push(ino, ino);
     }
     return false;
   }
@@ -86,7 +91,7 @@ export class Baseline {
         for (const ino of await confirm(batch.filter((ino) => !deleted.has(ino)))) {
           const known = this.index.inodes.recordAt(this.#newest, ino);
           deleted.add(ino);
-          if (known !== null && isDirectory(known.record)) emptied.push(ino);
+          if (this.#growths.has(ino) || known && isDirectory(known.record)) emptied.push(ino);
         }
       }
     };
@@ -120,7 +125,12 @@ export class Baseline {
       .map(([dir]) => dir).toArray();
   }
 
+  /** Also those that were recorded a moment ago, and may be deleted by now. */
   *#inodesIn(dir: number): Generator<number> {
+    const added = this.#growths.get(dir)?.added.slice() ?? [];
+    for (let i = 0; i < added.length; i += 2) {
+      for (let ino = added[i]; ino <= added[i + 1]; ino++) yield ino;
+    }
     for (const names of this.index.inodes.namesIn(this.#newest, dir)) {
       for (const { ino } of names) yield ino;
     }
@@ -134,7 +144,9 @@ export class Baseline {
 
   #growthOf(dir: number): Growth {
     let growth = this.#growths.get(dir);
-    if (growth === undefined) this.#growths.set(dir, growth = { bySize: null, byRecords: 0 });
+    if (growth === undefined) {
+      this.#growths.set(dir, growth = { bySize: null, byRecords: 0, added: [] });
+    }
     return growth;
   }
 }

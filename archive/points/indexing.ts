@@ -1,9 +1,11 @@
 /** The keeper's use of its host's index: it follows the points, and is the baseline of the next one. */
 
 import { survivable } from "../base/errors.ts";
+import { isLost } from "../catalog/objects.ts";
 import { dequeueRecorded } from "../index/new_packs.ts";
 import { KeptIndex } from "../index/open.ts";
 import type { Archive } from "../state/home.ts";
+import { lossOn, noteLoss } from "../state/losses.ts";
 import { findSources } from "../state/sources.ts";
 import { Chain } from "./chain.ts";
 
@@ -45,6 +47,17 @@ export async function followPoints(archive: Archive): Promise<Error | null> {
     return null;
   } catch (e) {
     archive.monitor.log(`warning: the catalog is not indexed: ${survivable(e).message}`);
+    if (isLost(e)) await askForRepair(archive, (e as Error).message).catch(survivable);
     return e as Error;
   }
+}
+
+/** Once for each damage: a repair reads the whole catalog, and leaves a point that has expired as it is. */
+async function askForRepair(archive: Archive, reason: string): Promise<void> {
+  const { home, policy } = archive;
+  if (await home.get("index.loss") === reason) return;
+  for (const name of policy.catalog.targets) {
+    if (await lossOn(archive, name) === null) await noteLoss(archive, name, { reason, triedAt: 0 });
+  }
+  await home.set("index.loss", reason);
 }

@@ -24,8 +24,8 @@ export type Point = IndexedPoint;
 /** An inode has a path for a span of points. */
 export interface Holder extends Span {
   readonly ino: number;
-  /** It had another path then. It, or a directory above it, got this one by a later rename. */
-  readonly isFormer: boolean;
+  /** Null, unless it had another path then: the point by which it or a directory above was renamed. */
+  readonly renamedAt: number | null;
 }
 
 export interface Sighting extends Span {
@@ -43,7 +43,7 @@ const newestOf = (all: Recorded[]): InodeRecord => all.sort(byRecording).at(-1)!
 function withFormer(holders: readonly Holder[]): Holder[] {
   let free = 0;
   return holders.flatMap((holder) => {
-    const former = { ino: holder.ino, since: free, until: holder.since, isFormer: true };
+    const former = { ino: holder.ino, since: free, until: holder.since, renamedAt: holder.since };
     free = Math.max(free, holder.until);
     return isSome(former) ? [former, holder] : [holder];
   });
@@ -118,7 +118,7 @@ export class History {
   holders(era: number, path: string, { followsRenames = false } = {}): Holder[] {
     const eraNr = this.eras.get(era), names = namesOf(path);
     if (eraNr === undefined) return [];
-    let holders: Holder[] = [{ ino: ROOT_INO, since: 0, until: STILL, isFormer: false }];
+    let holders: Holder[] = [{ ino: ROOT_INO, since: 0, until: STILL, renamedAt: null }];
     for (const [i, name] of names.entries()) {
       const isLast = i === names.length - 1;
       holders = holders.flatMap((dir) =>
@@ -135,8 +135,10 @@ export class History {
   recordOfPath(point: Point, path: string): { record: InodeRecord; isFormer: boolean } | null {
     const claims = this.holders(point.era, path, { followsRenames: true })
       .filter(({ since, until }) => since <= point.nr && point.nr < until)
-      .filter(({ ino, isFormer }) => !isFormer && path !== "" || this.#hasFinished(point, ino));
-    const real = claims.filter(({ isFormer }) => !isFormer), isFormer = real.length === 0;
+      .filter(({ ino, renamedAt }) =>
+        renamedAt === null && path !== "" || this.#hasFinished(point, ino)
+      );
+    const real = claims.filter(({ renamedAt }) => renamedAt === null), isFormer = real.length === 0;
     if (claims.length === 0) return null;
     const records = this.#tables.recordsOfNamed(point, isFormer ? claims : real);
     return { record: newestOf([...records.values()]), isFormer };

@@ -61,11 +61,14 @@ function latestUpTo(points: readonly Point[], at: number): Point | undefined {
   return points.filter(({ time }) => time <= at).sort((a, b) => a.time - b.time).at(-1);
 }
 
-/** If no point has the path, one may have it below a directory's earlier name. */
+/**
+ * A file that went with the very point that has its directory's rename may have had the path too. One
+ * that went earlier counts only if nothing else does.
+ */
 function lastWith(history: History, points: readonly Point[], path: string): Point | undefined {
   if (points.length === 0 || path === "") return undefined;
   const holders = history.holders(points[0].era, path, { followsRenames: true });
-  const real = holders.filter(({ isFormer }) => !isFormer);
+  const real = holders.filter(({ renamedAt, until }) => (renamedAt ?? until) === until);
   const until = (real.length > 0 ? real : holders).reduce((n, h) => Math.max(n, h.until), 0);
   return points.findLast((point) => point.nr < until);
 }
@@ -101,6 +104,7 @@ class EraPlanner {
     if (found?.isFormer && plan.typeAt(path) === null) {
       tell({ kind: "note", path, message: `it was ${this.#history.pathOf(point, top!)} then` });
     }
+    if (top !== null && this.#mayHaveLater) this.#tellIfMoved(top);
     if (top !== null) await this.#addTree(point, top, path);
     if (plan.typeAt(path) === null) return;
     for (let dir = parentOf(path); dir !== ""; dir = parentOf(dir)) {
@@ -108,6 +112,17 @@ class EraPlanner {
         this.#history.sightings(this.era, dir).at(-1)?.record;
       if (record && isDirectory(record)) plan.add(dir, this.era, { record, pieces: [] }, false);
     }
+  }
+
+  /** Whoever asks for the path may mean a file that had it only between two points. */
+  #tellIfMoved({ ino }: InodeRecord): void {
+    const history = this.#history, newest = history.points.findLast(({ era }) => era === this.era)!;
+    const record = history.recordAt(newest, ino);
+    if (record === null) return;
+    const message = `what had this path last was not deleted: it is ${
+      history.pathOf(newest, record)
+    }`;
+    this.planning.tell({ kind: "note", path: this.path, message });
   }
 
   #find(path: string): ReturnType<History["recordOfPath"]> {

@@ -42,9 +42,17 @@ async function foundIn(
     until: (history.pointAt(until) ?? successor)?.time ?? null,
   }));
   const recorded = new Set(found.map(({ record }) => `${record.ino} ${record.version}`));
-  for (const ino of await packed.inodesAt(era, path)) {
+  const byInode = Map.groupBy(found.slice(), ({ record }) => record.ino);
+  for (const ino of byInode.keys()) await packed.loadInode(era, ino);
+  for (const ino of new Set([...await packed.inodesAt(era, path), ...byInode.keys()])) {
     for (const { record, time, paths } of packed.versions(era, ino)) {
-      if (!paths.includes(path) || recorded.has(`${ino} ${record.version}`)) continue;
+      // It may have been copied under the path that the file had before a rename.
+      const isOfPath = paths.includes(path) ||
+        byInode.get(ino)?.some((other) =>
+          other.time < time && time <= (other.until ?? Infinity) &&
+          `${other.record.crtime}` === `${record.crtime}`
+        );
+      if (!isOfPath || recorded.has(`${ino} ${record.version}`)) continue;
       found.push({ record, time, until: points.find((point) => point.time >= time)?.time ?? null });
     }
   }

@@ -39,6 +39,8 @@ export interface HomeValues {
   "catalog.census": { readonly at: number; readonly tookMs: number; readonly inodes: number };
   /** Inodes that could not be recorded. */
   "catalog.failed": number[];
+  /** The damage that indexing met last. */
+  "index.loss": string;
   "catalog.audit": AuditCursor;
   /** Inodes on which the audit found volume and catalog to differ. The next point looks at them. */
   "catalog.suspects": number[];

@@ -191,3 +191,64 @@ for (const isRolledBack of [false, true]) {
     ]);
   });
 }
+
+Deno.test("a file that is deleted while the point that records it is written does not stay", async () => {
+  const s = await sample(), doomed = ["d/brief", "new/x", "new"];
+  for (const path of doomed.slice(0, 2)) s.put(path, path);
+  await s.copy();
+  await s.point({ onInodes: () => Promise.resolve(s.remove(...doomed.splice(0))) });
+  assert.deepEqual([doomed, await restoredPaths(s), censuses(s)], [
+    [],
+    [...s.disk.tree().keys()],
+    1,
+  ]);
+});
+
+for (const to of [undefined, "old"]) {
+  Deno.test(`restoring a file${to ? " elsewhere" : ""} hides no loose entry of its pack`, async () => {
+    const s = await sample();
+    for (const path of ["kept", "brief"]) s.put(path, path);
+    await s.copy();
+    s.remove("brief");
+    await s.run();
+    if (to === undefined) s.remove("kept");
+    await s.restore({ paths: ["kept"], to });
+    await s.run();
+    for (const _ of ["kept", "built anew"]) {
+      assert.equal((await versionsOf(s.env(), "brief")).length, 1);
+      s.indexes.clear();
+    }
+  });
+}
+
+Deno.test("versions between points follow the rename of their directory", async () => {
+  const s = await sample();
+  for (const text of ["1", "22", "333"]) {
+    s.put("d/one", text);
+    await (text === "22" ? s.run() : s.copy());
+  }
+  s.move("d", "final");
+  s.remove("final/one");
+  await s.run();
+  assert.deepEqual((await versionsOf(s.env(), "final/one")).map(({ size }) => size), [5, 1, 2, 3]);
+  await s.restore({ paths: ["final/one"] });
+  assert.equal((await s.texts())["final/one"], "333");
+});
+
+for (const hasPointBetween of [true, false]) {
+  Deno.test(`undeleting after directories were swapped, ${hasPointBetween ? "in turn" : "at once"}`, async () => {
+    const s = await sample(), notes: string[] = [];
+    s.move("d", "previous");
+    if (hasPointBetween) await s.run();
+    s.move("e", "d");
+    s.remove("d/one");
+    await s.run();
+    await restore(s.env(), { paths: ["d/one"] }, (e) => e.kind === "note" && notes.push(e.message));
+    assert.deepEqual(
+      [(await s.texts())["d/one"], ...notes],
+      hasPointBetween
+        ? ["e/one", "it was e/one then"]
+        : ["d/one", "what had this path last was not deleted: it is previous/one"],
+    );
+  });
+}

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { DatabaseSync } from "node:sqlite";
 import { bytesOfText } from "../../../format/text.ts";
+import { archiveStatus } from "../../../archive/agent/status.ts";
 import type { ArchiveEnv } from "../../../archive/base/env.ts";
 import { inodeRecord } from "../../../archive/catalog/record.ts";
 import { decodeRecord, encodeRecord } from "../../../archive/index/record_codec.ts";
@@ -207,4 +208,15 @@ Deno.test("the index proposes whatever a whole pass would do, and removes nothin
   y.indexes.last.exec("DELETE FROM records; DELETE FROM names; DELETE FROM packs");
   await y.days(3 * KEEP);
   assert.deepEqual(Object.keys(await y.textsAt()), ["d"]);
+});
+
+Deno.test("a point that indexing finds damaged is followed by a base", async () => {
+  const { s } = await sample();
+  s.drop(s.keys("catalog/segments/")[0]);
+  s.indexes.clear();
+  for (const _ of [1, 2]) await s.run();
+  const [lost] = (await archiveStatus(await s.open())).catalogProblems, texts = await s.texts();
+  assert.match(lost, /is missing.*--give-up-points/);
+  s.lose();
+  assert.deepEqual([await s.restore(), await s.texts()], [[], texts]);
 });
