@@ -158,7 +158,8 @@ export class LocalLink implements ServerLink, LockHolder, OpenMapPeer {
       assert(handler !== undefined, `the mount does not serve command ${cmd}`);
       handler(copy, (answer) => {
         const bytes = answer.slice();
-        queueMicrotask(() => answered(bytes));
+        // As a closed connection does, one that was dropped delivers nothing.
+        queueMicrotask(() => this.reachable && answered(bytes));
       });
     });
   }
