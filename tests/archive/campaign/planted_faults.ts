@@ -11,8 +11,8 @@ export interface PlantedFault {
 export const PLANTED_FAULTS: Record<string, PlantedFault> = {
   "reclaim-ignores-points": {
     file: "archive/reclaim/needs.ts",
-    right: "this.#addRecord(record, age,",
-    wrong: "this.catalog.learnRecord(record, age,",
+    right: 'this.#add(knownPieces(record.ino, xattrs, " in the catalog"));',
+    wrong: "",
     symptom: /restore --at .* exit status 1|readfile '.*\/then\//,
   },
   "restore-takes-later-contents": {
