@@ -19,6 +19,7 @@ import type { CatalogIndex, IndexedPoint } from "../index/catalog_index.ts";
 import { AliveInodes } from "../index/inodes.ts";
 import { decodeRecord, encodeRecord } from "../index/record_codec.ts";
 import { isDirectory } from "../state/inodes.ts";
+import type { Occasion } from "./recorder.ts";
 
 /** How a directory has changed since the index's record of it, in bytes of names. */
 interface Growth {
@@ -28,6 +29,8 @@ interface Growth {
   byRecords: number;
   /** The inodes that this point has given a name there, as the first and last of each run of numbers. */
   readonly added: number[];
+  /** It was listed after its last record. */
+  isListed: boolean;
 }
 
 /** Returns those of the inodes that do not exist, and records the others. */
@@ -56,19 +59,23 @@ export class Baseline {
     return last?.census === false;
   }
 
-  /**
-   * Takes note of a record of the walk, and returns whether all targets have it already. `isRepeated`:
-   * the point has an earlier record of the inode.
-   */
-  has(record: InodeRecord, isRepeated: boolean): boolean {
+  /** Takes note of a record that the point has come to, and returns whether all targets have it. */
+  has(record: InodeRecord, { isRepeated, isAncestor }: Occasion): boolean {
     const { ino } = record;
     const known = this.#alive.has(ino) ? this.index.inodes.current(this.#newest.eraNr, ino) : null;
-    if (known !== null && !isRepeated && Buffer.compare(known.data, encodeRecord(record)) === 0) {
-      if (isDirectory(record)) this.#growthOf(ino).bySize = 0;
-      return this.#isOnAllTargets(known.seen);
-    }
+    const isSame = known !== null && !isRepeated &&
+      Buffer.compare(known.data, encodeRecord(record)) === 0;
+    const isStored = isSame && this.#isOnAllTargets(known.seen);
+    if (isStored && !isDirectory(record)) return true;
     const before = known && decodeRecord(ino, known.data);
-    if (isDirectory(record)) this.#growthOf(ino).bySize = record.size - (before?.size ?? 0);
+    if (isDirectory(record)) {
+      // A census can list a file, and afterwards record its directory without it. A later walk then
+      // shows that directory.
+      const isInDoubt = known && this.#pointAt(known.seen).census && !(isStored && isAncestor);
+      const size = isInDoubt ? this.#sizeByNames(ino) : before?.size;
+      Object.assign(this.#growthOf(ino), { bySize: record.size - (size ?? 0), isListed: false });
+    }
+    if (isSame) return isStored;
     if (`${before?.links}` === `${record.links}`) return false;
     for (const [links, sign] of [[before?.links ?? [], -1], [record.links, 1]] as const) {
       for (const [parent, name] of links) {
@@ -85,7 +92,7 @@ export class Baseline {
 
   /** Returns the inodes that were deleted: below the changed directories, and among `suspects`. */
   async deleted(volume: Volume, suspects: Iterable<number>, confirm: Confirm): Promise<InodeSet> {
-    const deleted = new InodeSet(), listed = new Set<number>();
+    const deleted = new InodeSet();
     const take = async (inos: Iterable<number>, emptied: number[]) => {
       for (const batch of batchesOf(inos, BATCH)) {
         for (const ino of await confirm(batch.filter((ino) => !deleted.has(ino)))) {
@@ -102,9 +109,9 @@ export class Baseline {
     };
     await takeTrees(suspects);
     // Confirming records inodes that were moved, which can add directories.
-    for (let dirs; (dirs = this.#unexplained(listed)).length > 0;) {
+    for (let dirs; (dirs = this.#unexplained()).length > 0;) {
       for (const dir of dirs) {
-        listed.add(dir);
+        this.#growthOf(dir).isListed = true;
         const present = await inodesListedIn(volume, dir);
         await takeTrees(this.#inodesIn(dir).filter((ino) => !present.has(ino)));
       }
@@ -117,12 +124,21 @@ export class Baseline {
     return this.#alive.has(ino);
   }
 
-  #unexplained(listed: ReadonlySet<number>): number[] {
-    return this.#growths.entries()
-      .filter(([dir, { bySize, byRecords }]) =>
-        bySize !== null && bySize !== byRecords && !listed.has(dir)
-      )
-      .map(([dir]) => dir).toArray();
+  #unexplained(): number[] {
+    const isDue = ({ bySize, byRecords, isListed }: Growth) =>
+      bySize !== null && bySize !== byRecords && !isListed;
+    return this.#growths.entries().filter(([, growth]) => isDue(growth)).map(([dir]) => dir)
+      .toArray();
+  }
+
+  #sizeByNames(dir: number): number {
+    return this.index.inodes.namesIn(this.#newest, dir).flatMap((names) => names)
+      .reduce((size, { name }) => size + bytesOfText(name).length, 0);
+  }
+
+  /** The first point stands for those that were merged into it. */
+  #pointAt(nr: number): IndexedPoint {
+    return this.#points[Math.max(0, nr - this.#points[0].nr)];
   }
 
   /** Also those that were recorded a moment ago, and may be deleted by now. */
@@ -138,14 +154,14 @@ export class Baseline {
 
   /** A target that missed a point, or began anew, may lack what only earlier points had. */
   #isOnAllTargets(nr: number): boolean {
-    const point = this.#points[Math.max(0, nr - this.#points[0].nr)];
-    return nr >= this.#baseNr && this.names.every((name) => point.holders.includes(name));
+    const { holders } = this.#pointAt(nr);
+    return nr >= this.#baseNr && this.names.every((name) => holders.includes(name));
   }
 
   #growthOf(dir: number): Growth {
     let growth = this.#growths.get(dir);
     if (growth === undefined) {
-      this.#growths.set(dir, growth = { bySize: null, byRecords: 0, added: [] });
+      this.#growths.set(dir, growth = { bySize: null, byRecords: 0, added: [], isListed: false });
     }
     return growth;
   }

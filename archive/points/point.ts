@@ -126,7 +126,7 @@ class PointWriter {
     this.#recorder = new Recorder(
       archive,
       (plain) => this.#store(plain),
-      (record, isRepeated) => this.#baseline?.has(record, isRepeated) ?? false,
+      (record, occasion) => this.#baseline?.has(record, occasion) ?? false,
     );
   }
 
@@ -273,15 +273,24 @@ class PointWriter {
       const unknown: number[] = [];
       for (const { ino } of batch) {
         if (recorder.nameless.has(ino)) continue;
-        if (known.has(ino)) alive.add(ino);
-        else if (!recorder.present.has(ino)) unknown.push(ino);
+        if (known.has(ino) || recorder.present.has(ino)) alive.add(ino);
+        else unknown.push(ino);
       }
       const infos = await recorder.record(unknown);
+      for (const { ino } of infos) alive.add(ino);
       if (infos.length > 0) await this.options.onInodes?.(infos);
       inodes += batch.length;
     }
-    for (const unlisted of batchesOf(known.without(alive), BATCH)) await recorder.record(unlisted);
-    alive.addAll(recorder.present);
+    // Also what this point has recorded may be deleted by now.
+    const gone = new InodeSet();
+    for (const claimed of [recorder.present, known]) {
+      const unlisted = claimed.without(alive).filter((ino) => !gone.has(ino));
+      for (const batch of batchesOf(unlisted, BATCH)) {
+        for (const { ino } of await recorder.record(batch)) alive.add(ino);
+        for (const ino of batch) if (!alive.has(ino)) gone.add(ino);
+      }
+    }
+    for (const ino of recorder.present.without(gone)) alive.add(ino);
     for (const ino of recorder.failures.keys()) alive.add(ino);
     await home.set("catalog.census", { at: clock.now(), tookMs: clock.now() - began, inodes });
     return alive;

@@ -24,6 +24,14 @@ interface Described {
   readonly results: readonly (InodeInfo | FsError)[];
 }
 
+/** How a point has come to an inode. */
+export interface Occasion {
+  /** It has an earlier record of it. */
+  readonly isRepeated: boolean;
+  /** Only by way of something below it. */
+  readonly isAncestor: boolean;
+}
+
 export class Recorder {
   readonly recorded = new InodeSet();
   /** Those that were recorded, and those whose record the targets have already. */
@@ -40,8 +48,8 @@ export class Recorder {
   constructor(
     private readonly archive: Archive,
     private readonly store: (plain: Uint8Array) => Promise<Segment>,
-    /** Whether the targets have the record already. `isRepeated`: this point has one of its inode. */
-    private readonly isStored: (record: InodeRecord, isRepeated: boolean) => boolean,
+    /** Whether the targets have the record already. */
+    private readonly isStored: (record: InodeRecord, occasion: Occasion) => boolean,
   ) {}
 
   /** Returns those that exist. */
@@ -57,13 +65,13 @@ export class Recorder {
   }
 
   async recordDescribed(described: Described): Promise<InodeInfo[]> {
-    const found = await this.#add(described);
+    const found = await this.#add(described, { isAncestor: false });
     for (let infos = found; infos.length > 0;) {
       const parents = new Set<number>();
       for (const { links } of infos) {
         for (const { parent } of links) if (!this.present.has(parent)) parents.add(parent);
       }
-      infos = await this.#add(await this.describe([...parents]));
+      infos = await this.#add(await this.describe([...parents]), { isAncestor: true });
     }
     return found;
   }
@@ -73,7 +81,10 @@ export class Recorder {
     return this.#segments;
   }
 
-  async #add({ inos, results }: Described): Promise<InodeInfo[]> {
+  async #add(
+    { inos, results }: Described,
+    { isAncestor }: { isAncestor: boolean },
+  ): Promise<InodeInfo[]> {
     const found: InodeInfo[] = [];
     for (const [i, info] of results.entries()) {
       if (info instanceof FsError) {
@@ -81,7 +92,7 @@ export class Recorder {
         else this.#fail(inos[i], info.message);
       } else if (info.links.length > 0 || info.ino === ROOT_INO) {
         found.push(info);
-        this.#keep(info.isAbridged ? await this.#describeAlone(info) : info);
+        this.#keep(info.isAbridged ? await this.#describeAlone(info) : info, isAncestor);
         if (this.#used >= SEGMENT_BYTES) await this.#flush();
       } else this.nameless.add(info.ino);
     }
@@ -94,10 +105,12 @@ export class Recorder {
     return alone instanceof FsError ? info : alone;
   }
 
-  #keep(info: InodeInfo): void {
+  #keep(info: InodeInfo, isAncestor: boolean): void {
     if (info.isAbridged) return this.#fail(info.ino, "its attributes are too large");
     const record = inodeRecord(info);
-    if (this.isStored(record, this.recorded.has(info.ino))) return this.present.add(info.ino);
+    if (this.isStored(record, { isRepeated: this.recorded.has(info.ino), isAncestor })) {
+      return this.present.add(info.ino);
+    }
     const line = `${JSON.stringify(record)}\n`;
     const room = this.#used + MAX_BYTES_PER_CHAR * line.length;
     if (room > MAX_OBJECT_BYTES) return this.#fail(info.ino, "its attributes are too large");

@@ -252,3 +252,23 @@ for (const hasPointBetween of [true, false]) {
     );
   });
 }
+
+for (const walk of [1, 2, 3]) {
+  Deno.test(`a deletion after the walk ${walk} of a point with a census is in the next one`, async () => {
+    const s = await sample(), archive = await s.open(), { volume } = archive, all = volume.walk;
+    s.put("d/brief", "brief");
+    await s.copy();
+    let walks = 0;
+    volume.walk = async function* (...args) {
+      const isDue = ++walks === walk, busy = s.disk.at("d/brief").parent;
+      for await (const batch of all(...args)) {
+        yield walk === 3 && isDue ? batch.filter(({ ino }) => ino !== busy) : batch;
+      }
+      if (isDue) s.remove("d/brief");
+      else s.edit("e/one");
+    };
+    await s.point({ census: true }, archive);
+    await s.point();
+    assert.deepEqual([walks, await restoredPaths(s)], [3, [...s.disk.tree().keys()]]);
+  });
+}
