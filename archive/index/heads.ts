@@ -65,7 +65,7 @@ function grouped(copies: readonly PointCopy[]): FoundPoint[] {
 /** The keys in the folder of points behind the number `after`, and the `others` of a mark. */
 async function listBehind(target: Target, after: number) {
   const list = (folder: string, first?: string) => Array.fromAsync(target.list(folder, first));
-  const keys = await list(POINTS.folder, POINTS.key(after));
+  const keys = await list(POINTS.folder, after === 0 ? "" : POINTS.key(after));
   const others = [...gapsIn(keys).map(gapKey), ...await list(MOVED_POINTS), ...await list(BASES)];
   return { keys, others: digestOf(others) };
 }
@@ -104,7 +104,7 @@ async function readAllAdded({ usable }: Sources, known: Heads["marks"]): Promise
 
 async function readTarget({ target, archive, labelling }: Source) {
   // First, so that the mark does not cover what changes while the heads are read.
-  const { others } = await listBehind(target, 10 ** 10 - 1);
+  const { others } = await listBehind(target, 0);
   const shelf = await readShelf(target, archive), { lastNr } = shelf;
   if ((await LABELS.numbers(target)).length === 0 && labelling.nr > 0) {
     throw new TargetError(target.name, "unavailable", "it was unmounted while it was read");

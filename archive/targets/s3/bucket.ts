@@ -105,12 +105,22 @@ export class S3Target implements Target {
   }
 
   /** Gathers all pages first: rclone sorts by time, and may give a key twice. */
+  /**
+   * Servers ignore `StartAfter`, or answer it with too little. So a listing that begins just before
+   * `after` is believed only if it has that key.
+   */
   async *list(wanted: string, after = ""): AsyncIterable<string> {
+    const later = after === "" ? null : await this.#keys(wanted, after.slice(0, -1));
+    const keys = later?.has(after) ? later : await this.#keys(wanted);
+    yield* [...keys].filter((key) => isKey(key) && key > after).sort();
+  }
+
+  async #keys(wanted: string, after?: string): Promise<Set<string>> {
     const { bucket: Bucket, prefix } = this.#connection.address;
     const keys = new Set<string>();
     let ContinuationToken: string | undefined;
     for (;;) {
-      const StartAfter = after === "" || ContinuationToken ? undefined : prefix + after;
+      const StartAfter = after === undefined || ContinuationToken ? undefined : prefix + after;
       const input = { Bucket, Prefix: prefix + wanted, StartAfter, ContinuationToken };
       const page = await this.#connection.request("list", wanted, async (s3) => {
         const page = await s3.listObjectsV2(input), next = page.NextContinuationToken;
@@ -118,10 +128,7 @@ export class S3Target implements Target {
         throw new Error("the reply is not a whole list");
       });
       for (const { Key = "" } of page.Contents ?? []) keys.add(Key.slice(prefix.length));
-      if (page.IsTruncated === false) {
-        // Some servers ignore `StartAfter`.
-        return yield* [...keys].filter((key) => isKey(key) && key > after).sort();
-      }
+      if (page.IsTruncated === false) return keys;
       ContinuationToken = page.NextContinuationToken;
     }
   }
