@@ -306,6 +306,8 @@ export class Years {
   }
 
   async #finishDrain(): Promise<void> {
+    // So that the drain has a point to write: no calm is told apart by the root's owner.
+    this.site.disk.edit(1).gid++;
     const { left } = (await this.#throughCrashes(DRAIN_A))!;
     // What a lying target has left of a store is no pack of the archive.
     assert.deepEqual(left.filter(({ reason }) => !/has no record|is removing/.test(reason)), []);
