@@ -67,8 +67,9 @@ archiveTest(
 archiveTest(
   "a target or spool that fails is one line, and nothing is released",
   String.raw`
-  mkdir nas spool; mount -t tmpfs nas nas; mount -t tmpfs spool spool
-  configure nas; archive init; archive run --once; cp original $MNT/f
+  mkdir nas spool index; for dir in nas spool index; do mount -t tmpfs $dir $dir; done
+  configure nas; sed -i "1i index = '$PWD/index'" $TOML
+  archive init; archive run --once; cp original $MNT/f
   blocked() { refused "$1" archive run --once; fails 1 'cannot release' archive release $MNT/f; }
   mount -o remount,size=1M nas; blocked 'target nas: .*No space left'
   fails 1 'copied 0 files .0.00 B.' archive run --once
@@ -79,6 +80,10 @@ archiveTest(
   mount -o remount,size=4k spool; blocked 'spool'
   is_online $MNT/f
   mount -o remount,size=50M spool; archive run --once; archive release $MNT/f
+  rm -r index/*; mount -o remount,size=16k index
+  has "$(archive versions $MNT/f 2>&1)" 'warning: the index in .*all points are read instead.* file$'
+  rm $MNT/f; has "$(archive run --once 2>&1)" 'warning: the catalog is not indexed'
+  archive restore $MNT/f
   down`,
 );
 
