@@ -84,6 +84,8 @@ export async function* recordsAt({ target, live }: Shelf, point: Shelved): Async
   let alive: InodeSet | null = null, wanted: string | null = point.head.id;
   for (const head of heads.filter(({ era }) => era === point.head.era)) {
     try {
+      // A point can record an inode and then find it deleted.
+      if (head.census) alive ??= await readInodes([{ target, head }]);
       seen.addAll(await readDeleted([{ target, head }]));
       for (const nr of [...head.records.keys()].reverse()) {
         yield (await soundRecords({ target, head }, nr)).reverse().filter(({ record: { ino } }) => {
@@ -92,7 +94,6 @@ export async function* recordsAt({ target, live }: Shelf, point: Shelved): Async
           return holds;
         });
       }
-      if (head.census) alive ??= await readInodes([{ target, head }]);
     } catch (e) {
       // Before the point's own base there are only earlier records of inodes that it could not read.
       if (wanted !== null || !isLost(e)) throw e;

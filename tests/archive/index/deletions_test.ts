@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { auditCatalog } from "../../../archive/points/audit.ts";
+import { reclaim } from "../../../archive/reclaim/reclaim.ts";
 import { restore } from "../../../archive/restore/restore.ts";
 import { versionsOf } from "../../../archive/restore/versions.ts";
 import { headIn } from "../sim/audit.ts";
@@ -270,5 +271,8 @@ for (const walk of [1, 2, 3]) {
     await s.point({ census: true }, archive);
     await s.point();
     assert.deepEqual([walks, await restoredPaths(s)], [3, [...s.disk.tree().keys()]]);
+    s.policy = { ...s.policy, catalog: { ...s.policy.catalog, keepMs: 1 } };
+    const { merge } = (await reclaim(await s.open(), {}))!;
+    assert.deepEqual([merge.length, await restoredPaths(s)], [1, [...s.disk.tree().keys()]]);
   });
 }
