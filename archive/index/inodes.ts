@@ -254,18 +254,18 @@ export class InodeChanges {
   }
 
   /** Returns the record that it replaces, null for a new inode, or "same". */
-  add(record: InodeRecord, line: number): InodeRecord | null | "same" {
+  add(record: InodeRecord, line: number): Recorded | null | "same" {
     const { eraNr: era, nr } = this.place, { records } = this.tables, { ino } = record;
     const data = encodeRecord(record), row = this.#currentRow(ino);
     if (row !== undefined && Buffer.compare(row.data, data) === 0) {
       records.put({ ...row, seen: nr });
       return "same";
     }
-    const before = row === undefined ? null : decodeRecord(ino, row.data);
+    const before = row === undefined ? null : recordedOf(row);
     if (row !== undefined) records.put({ ...row, until: nr });
     records.put({ era, ino, since: nr, line, until: 0, seen: nr, data });
     this.#alive.set(ino, true);
-    this.#rename(before, record);
+    this.#rename(before?.record ?? null, record);
     return before;
   }
 
@@ -275,13 +275,13 @@ export class InodeChanges {
   }
 
   /** Returns the inode's last record. */
-  end(ino: number): InodeRecord | null {
+  end(ino: number): Recorded | null {
     const row = this.#currentRow(ino);
     this.#alive.set(ino, false);
     if (row === undefined) return null;
-    const before = decodeRecord(ino, row.data);
+    const before = recordedOf(row);
     this.tables.records.put({ ...row, until: this.place.nr });
-    this.#rename(before, null);
+    this.#rename(before.record, null);
     return before;
   }
 

@@ -36,8 +36,8 @@ export async function findStrays(index: CatalogIndex, { usable }: Sources): Prom
 
 /** Whether a record of that very version has a stamp with the entry's piece. */
 function isInPoints(index: CatalogIndex, eraNr: number, entry: ManifestEntry): boolean {
-  return index.inodes.recordsOf(eraNr, entry.ino).some(({ record }) =>
-    record.version === entry.version &&
+  return index.inodes.recordsOf(eraNr, entry.ino).some(({ record, since, until }) =>
+    since < until && record.version === entry.version &&
     stampedPieces(new Map(record.xattrs)).some(({ dataVersion, piece }) =>
       `${dataVersion}` === entry.version && stemOf(piece.pack) === stemOf(entry.piece.pack) &&
       contentsOf(piece) === contentsOf(entry.piece)

@@ -14,7 +14,7 @@ import { packOfKey } from "../pack/manifest.ts";
 import { type Copy, type PackFacts, type PackRecord, recordOf } from "../state/pack_records.ts";
 import { stampedPieces, type StampPiece } from "../state/stamp.ts";
 import { type Database, Table } from "./database.ts";
-import type { Place } from "./inodes.ts";
+import type { Place, Recorded } from "./inodes.ts";
 
 export interface IndexedPack {
   readonly id: string;
@@ -225,14 +225,21 @@ export class PackChanges {
   constructor(private readonly tables: PackTables, private readonly place: Place) {}
 
   /** An inode's record was replaced. Null: it had none, or it was deleted. */
-  replace(before: InodeRecord | null, after: InodeRecord | null): void {
-    const had = piecesOf(before), has = piecesOf(after);
+  replace(replaced: Recorded | null, after: InodeRecord | null): void {
+    const before = replaced?.record ?? null, had = piecesOf(before), has = piecesOf(after);
     for (const { piece } of without(has, had)) this.#pack(piece.pack).bytes += spaceOf(piece);
     for (const { piece } of without(ofVersion(has, after), ofVersion(had, before))) {
       this.#offsets.set(
         piece.pack,
         (this.#offsets.get(piece.pack) ?? new Set<number>()).add(piece.at),
       );
+    }
+    // A record that ends in its own point holds at none, so only the manifest tells of its version.
+    const brief = replaced?.since === this.place.nr ? ofVersion(had, before) : [];
+    for (const { piece } of without(brief, ofVersion(has, after))) {
+      const pack = this.#pack(piece.pack);
+      pack.pieces--;
+      if (pack.facts !== null) pack.unread = 1;
     }
     for (const { piece } of without(had, has)) {
       this.#dropped.set(piece.pack, (this.#dropped.get(piece.pack) ?? 0) + spaceOf(piece));

@@ -203,6 +203,9 @@ Deno.test("a file that is deleted while the point that records it is written doe
     [...s.disk.tree().keys()],
     1,
   ]);
+  await s.run();
+  assert.deepEqual(await s.restore({ paths: ["d/brief"] }), []);
+  assert.equal((await s.texts())["d/brief"], "d/brief");
 });
 
 for (const to of [undefined, "old"]) {
