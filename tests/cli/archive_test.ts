@@ -8,8 +8,11 @@ import { freePort } from "../helpers/ports.ts";
 const WORDS = new URL("./archive.sh", import.meta.url).pathname;
 const archiveTest = (name: string, script: string) => adminTest(name, `. '${WORDS}'\n${script}`);
 
-/** Requests that an idle agent may cause in a second, and for how long they are counted. */
-const IDLE_CALLS = 600, IDLE_SECONDS = Number(Deno.env.get("SCOUTFS_IDLE_SECONDS") ?? 3);
+/**
+ * Requests that an idle agent may cause in a second, and for how long they are counted: for one round
+ * of the keeper's chores, which come in a burst.
+ */
+const IDLE_CALLS = 600, IDLE_SECONDS = Number(Deno.env.get("SCOUTFS_IDLE_SECONDS") ?? 10);
 
 archiveTest(
   "the cycle, with the file that init writes and no agent",
