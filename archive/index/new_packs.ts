@@ -3,17 +3,17 @@
  * point has them, so that a restore finds them without listing the targets.
  */
 
-import { FsError } from "../../fs/io/errors.ts";
 import type { Volume } from "../../fs/live/volume.ts";
 import { changeAll } from "../state/inodes.ts";
-import { type PackRecord, recordOf } from "../state/pack_records.ts";
+import { type PackRecord, recordIn } from "../state/pack_records.ts";
 import { FOREVER, NEW_PACKS } from "../state/queues.ts";
 import type { CatalogIndex } from "./catalog_index.ts";
 
+/** Throws if a record cannot be read: its pack may have the newest contents of any file. */
 export async function* newPacks(volume: Volume): AsyncIterable<PackRecord[]> {
   for await (const entries of NEW_PACKS.walk(volume, FOREVER)) {
     const infos = await volume.describe(entries.map(({ ino }) => ino));
-    yield infos.flatMap((info) => info instanceof FsError ? [] : recordOf(info) ?? []);
+    yield infos.flatMap((info) => recordIn(info) ?? []);
   }
 }
 

@@ -86,7 +86,11 @@ export class Chain {
 
   /** Moves the cursor over changes that need no point, since the records are as they were. */
   async skipTo(seq: number): Promise<void> {
-    if (this.tip !== null && this.tip.seq < seq) await this.#setTip({ ...this.tip, seq });
+    // Another node may have added a point meanwhile, or have found the chain damaged.
+    const tip = await this.archive.home.get(this.homeKey);
+    if (tip !== null && tip.id === this.tip?.id && tip.seq < seq) {
+      await this.#setTip({ ...tip, seq });
+    }
   }
 
   /** A head that arrives damaged has never counted. Without a mark it could be taken for a lost point. */

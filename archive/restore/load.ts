@@ -8,7 +8,7 @@
 
 import type { FsError } from "../../fs/io/errors.ts";
 import type { Volume } from "../../fs/live/volume.ts";
-import { DamageError, SpoolError, TargetError } from "../base/errors.ts";
+import { DamageError, SpoolError, survivable, TargetError } from "../base/errors.ts";
 import { unreadable } from "../base/first_readable.ts";
 import { isId } from "../base/json.ts";
 import { BASES, slotsIn } from "../catalog/shelf.ts";
@@ -102,7 +102,9 @@ async function unrecordedCandidates(volume: Volume, home: Home): Promise<string[
 async function indexedInventory(kept: KeptIndex, reading: Reading): Promise<Inventory> {
   const { env, sources } = reading, home = await Home.find(env.volume);
   // First, since a pack leaves the queue once a point has it.
-  const candidates = home && await unrecordedCandidates(env.volume, home);
+  // If the volume cannot tell them, the targets are listed.
+  const candidates = home &&
+    await unrecordedCandidates(env.volume, home).catch((e) => survivable(e) && null);
   if (kept.index.state.last === null) {
     env.monitor.log(
       "building this host's index of the catalog; an interrupted build goes on later",

@@ -89,7 +89,7 @@ export function recordOf({ ino, xattrs }: Pick<InodeInfo, "ino" | "xattrs">): Pa
 export const storedAt = (copy: Copy): number => copy.stored ?? copy.at;
 
 /** Null also for a record that has been removed. */
-function recordIn(info: InodeInfo | FsError): PackRecord | null {
+export function recordIn(info: InodeInfo | FsError): PackRecord | null {
   if (!(info instanceof FsError)) return recordOf(info);
   if (info.errno === ENOENT) return null;
   throw info;

@@ -1,6 +1,10 @@
 /** Deletions without a census, and history through renames. */
 
 import assert from "node:assert/strict";
+import { EIO } from "../../../format/errno.ts";
+import { errnoError } from "../../../fs/io/errors.ts";
+import { Chain } from "../../../archive/points/chain.ts";
+import { newestStamp } from "../../../archive/state/stamp.ts";
 import { auditCatalog } from "../../../archive/points/audit.ts";
 import { reclaim } from "../../../archive/reclaim/reclaim.ts";
 import { restore } from "../../../archive/restore/restore.ts";
@@ -279,3 +283,24 @@ for (const walk of [1, 2, 3]) {
     assert.deepEqual([merge.length, await restoredPaths(s)], [1, [...s.disk.tree().keys()]]);
   });
 }
+
+Deno.test("a new pack whose record cannot be read is found on the target", async () => {
+  const s = await sample();
+  s.policy = { ...s.policy, audit: { ...s.policy.audit, cheapInodes: 0 } };
+  s.put("d/one", "the last contents");
+  await s.copy();
+  const { pack } = newestStamp(s.edit("d/one").xattrs)!.pieces[0];
+  const record = s.disk.lookup(s.disk.at(`.archive/packs/${pack.slice(0, 2)}/${pack}`));
+  const env = s.env(), { describe } = env.volume;
+  env.volume.describe = async (inos) =>
+    (await describe(inos)).map((info, i) => inos[i] === record ? errnoError(EIO) : info);
+  assert.deepEqual((await versionsOf(env, "d/one")).map(({ size }) => size), [5, 17]);
+});
+
+Deno.test("moving a chain's cursor does not take back another node's point", async () => {
+  const s = await sample(), archive = await s.open(), chain = await Chain.open(archive, "a");
+  await s.point({ fences: true });
+  await chain.skipTo(s.disk.seq);
+  const newest = headIn(s.places.a.objects.get(s.keys("catalog/points/").at(-1)!)!)!;
+  assert.equal(await Chain.tipOf(archive, "a"), newest.id);
+});
