@@ -7,10 +7,11 @@ import { probeKey, proveTarget } from "../probe.ts";
 import { type ReadCost, type ReadOptions, type Source, type Target } from "../../base/target.ts";
 import { UNCONDITIONAL } from "./advice.ts";
 import { Connection, except, isReply, type Patience, type S3Env } from "./connection.ts";
-import { Download } from "./download.ts";
+import { download } from "./download.ts";
+import { PART_BYTES } from "./part_buffers.ts";
 import { Thaws } from "./thaws.ts";
 import { Trial } from "./trial.ts";
-import { PACKS, PART_BYTES, Upload } from "./upload.ts";
+import { PACKS, Upload } from "./upload.ts";
 
 export class S3Target implements Target {
   readonly isCold: boolean;
@@ -88,9 +89,8 @@ export class S3Target implements Target {
     await this.#thaws.requireReadable(key);
     // A pack that cannot be read back is stored again. Other readers have further copies to try.
     const outlastsThrottling = uncached === true && key.startsWith(PACKS);
-    using download = new Download(this.#connection, key, range, { outlastsThrottling });
     try {
-      for (let chunk; (chunk = await download.next()) !== null;) {
+      for await (const chunk of download(this.#connection, key, range, { outlastsThrottling })) {
         this.#thaws.forget(key);
         yield chunk;
       }

@@ -14,6 +14,7 @@ import { reasonOfCall } from "../disk_file.ts";
 import { checkedKey } from "../../base/keys.ts";
 import { adviceFor, type Verb } from "./advice.ts";
 import { type Keys, loadKeys } from "./credentials.ts";
+import { PartBuffers } from "./part_buffers.ts";
 import { Transport } from "./transport.ts";
 
 export interface Patience {
@@ -85,6 +86,7 @@ const regionOf = ({ region, s3 }: S3Settings): string =>
 export class Connection implements Disposable {
   readonly clock: WallClock;
   readonly address: BucketAddress;
+  readonly buffers = new PartBuffers();
   #client: S3 | null = null;
   /** The present keys, and those that a request under way may have. */
   #keys: Keys[] = [];

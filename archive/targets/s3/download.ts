@@ -1,86 +1,169 @@
-/** Reading from a bucket. A transfer that breaks off goes on where it was. */
+/**
+ * Reading from a bucket. A transfer that breaks off goes on where it was. A long range is read in
+ * parts, of which the following ones are fetched meanwhile: one connection does not fill a long line.
+ */
 
 import type { S3 } from "@aws-sdk/client-s3";
 import type { Range } from "../../../fs/live/volume.ts";
 import { type Connection, except, type RequestOptions } from "./connection.ts";
+import { PART_BYTES, PARTS_AT_ONCE } from "./part_buffers.ts";
+import { PACKS } from "./upload.ts";
 
 const CHUNK = 1 << 20;
 const NOTHING: Uint8Array = new Uint8Array(0);
+/** It doubles with each part, so that on a slow line the first bytes do not share it with many. */
+const FIRST_PARTS_AHEAD = 3;
 
-export class Download implements Disposable {
+/** A part that is being fetched into a shared buffer. */
+interface PartAhead {
+  readonly transfer: Transfer;
+  readonly buffer: Uint8Array;
+  readonly filled: Promise<Uint8Array>;
+}
+
+/** Chunks that are each good until the next is asked for. */
+export async function* download(
+  connection: Connection,
+  key: string,
+  range: Range | undefined,
+  options: RequestOptions,
+): AsyncIterable<Uint8Array> {
+  const { buffers } = connection, ahead: PartAhead[] = [];
+  // Other objects are small, and are read without a range.
+  const partBytes = range !== undefined || key.startsWith(PACKS) ? PART_BYTES : Infinity;
+  let at = range?.offset ?? 0, end = at + (range?.length ?? Infinity), most = FIRST_PARTS_AHEAD;
+  const nextTransfer = () =>
+    new Transfer(connection, key, at, at = Math.min(end, at + partBytes), options);
+  const fetchAhead = () => {
+    for (let buffer; at < end && ahead.length < most && (buffer = buffers.take()) !== null;) {
+      const transfer = nextTransfer(), filled = transfer.fill(buffer);
+      filled.catch(() => {}); // Thrown where it is awaited.
+      ahead.push({ transfer, buffer, filled });
+    }
+  };
+  try {
+    while (at < end) {
+      using transfer = nextTransfer();
+      const buffer = new Uint8Array(Math.min(CHUNK, transfer.bytesLeft));
+      do {
+        const chunk = await transfer.fill(buffer);
+        // Only now: the first reply tells the object's size, and that it can be read at all.
+        end = Math.min(end, transfer.objectEnd);
+        fetchAhead();
+        if (chunk.length > 0) yield chunk;
+      } while (transfer.bytesLeft > 0);
+      while (ahead.length > 0) {
+        most = Math.min(2 * most, PARTS_AT_ONCE);
+        fetchAhead();
+        const part = await ahead[0].filled;
+        for (let from = 0; from < part.length; from += CHUNK) {
+          yield part.subarray(from, from + CHUNK);
+        }
+        buffers.giveBack(ahead.shift()!.buffer);
+        fetchAhead();
+      }
+    }
+  } finally {
+    for (const { transfer, buffer, filled } of ahead) {
+      transfer[Symbol.dispose]();
+      // Not awaited: a silent server must not keep the reader from the next copy.
+      Promise.allSettled([filled]).then(() => buffers.giveBack(buffer));
+    }
+  }
+}
+
+/** One range of an object, by one request if nothing breaks. */
+class Transfer implements Disposable {
+  /** Infinity until a reply has told it. */
+  objectEnd = Infinity;
   readonly #object: ReturnType<Connection["object"]>;
-  readonly #buffer: Uint8Array;
-  #at: number;
-  /** Of the range, or of the object once a reply has said that this is sooner. */
-  #end: number;
   #reader: ReadableStreamDefaultReader<Uint8Array> | null = null;
   #unused = NOTHING;
+  #isDisposed = false;
 
   constructor(
     private readonly connection: Connection,
     private readonly key: string,
-    range?: Range,
-    private readonly options?: RequestOptions,
+    private at: number,
+    private readonly end: number,
+    private readonly options: RequestOptions,
   ) {
     this.#object = connection.object(key);
-    this.#at = range?.offset ?? 0;
-    this.#end = this.#at + (range?.length ?? Infinity);
-    this.#buffer = new Uint8Array(Math.min(CHUNK, this.#end - this.#at));
   }
 
-  /** Good until the next call; null at the end. */
-  async next(): Promise<Uint8Array | null> {
-    const start = this.#at;
-    if (start >= this.#end) return null;
-    await this.connection.request("read", this.key, async (s3) => {
+  get bytesLeft(): number {
+    return this.#isDisposed ? 0 : Math.min(this.end, this.objectEnd) - this.at;
+  }
+
+  /** Returns the part of `buffer` that has the next bytes: all of it, unless the range ends. */
+  async fill(buffer: Uint8Array): Promise<Uint8Array> {
+    const start = this.at;
+    const attempt = async (s3: S3) => {
       try {
-        await this.#fill(this.#reader ?? await this.#open(s3), start);
+        if (this.bytesLeft > 0) {
+          await this.#receive(this.#reader ?? await this.#open(s3), buffer, start);
+        }
       } catch (e) {
-        this[Symbol.dispose]();
+        this.#hangUp();
         throw e;
       }
-    }, this.options).catch(except(416));
-    return this.#at === start ? null : this.#buffer.subarray(0, this.#at - start);
+    };
+    const reply = await this.connection.request("read", this.key, attempt, this.options)
+      .catch(except(416));
+    if (reply === null) this.objectEnd = this.at;
+    return buffer.subarray(0, this.at - start);
   }
 
   async #open(s3: S3): Promise<ReadableStreamDefaultReader<Uint8Array>> {
-    const last = this.#end === Infinity ? "" : this.#end - 1;
-    const Range = this.#at === 0 && last === "" ? undefined : `bytes=${this.#at}-${last}`;
+    const last = this.end === Infinity ? "" : this.end - 1;
+    const Range = this.at === 0 && last === "" ? undefined : `bytes=${this.at}-${last}`;
     const { Body, ContentLength, ContentRange } = await s3.getObject({
       ...this.#object,
       Range,
     });
     this.#reader = Body!.transformToWebStream().getReader();
     const [, first, size] = /^bytes (\d+)-\d+\/(\d+)$/.exec(ContentRange ?? "") ?? [];
-    if (Range === undefined) this.#end = ContentLength ?? Infinity;
-    else if (+first === this.#at) {
-      // Not by the status: rclone answers a range with 200.
-      this.#end = Math.min(this.#end, +size);
-    } else {
+    if (Range === undefined) this.objectEnd = ContentLength ?? Infinity;
+    // Not by the status: rclone answers a range with 200.
+    else if (+first === this.at) this.objectEnd = +size;
+    else if (this.at === 0 && ContentLength === 0) this.objectEnd = 0;
+    else {
       const why = `the server ignored the range that was asked of ${this.key}`;
       throw this.connection.failure(`${why}; if s3 names a proxy, let it pass the Range header on`);
     }
     return this.#reader;
   }
 
-  async #fill(reader: ReadableStreamDefaultReader<Uint8Array>, start: number): Promise<void> {
-    for (const stop = Math.min(this.#end, start + CHUNK); this.#at < stop;) {
+  /** `start`: the offset in the object at which `buffer` begins. */
+  async #receive(
+    reader: ReadableStreamDefaultReader<Uint8Array>,
+    buffer: Uint8Array,
+    start: number,
+  ): Promise<void> {
+    for (let room; (room = Math.min(this.bytesLeft, start + buffer.length - this.at)) > 0;) {
       const bytes = this.#unused.length > 0 ? this.#unused : (await reader.read()).value;
       if (bytes === undefined) {
-        if (this.#end !== Infinity) throw new Error("the reply was cut short");
-        this.#end = this.#at;
+        if (this.#isDisposed) break;
+        if (this.bytesLeft !== Infinity) throw new Error("the reply was cut short");
+        this.objectEnd = this.at;
         return;
       }
-      const used = bytes.subarray(0, stop - this.#at);
-      this.#buffer.set(used, this.#at - start);
-      this.#at += used.length;
+      const used = bytes.subarray(0, room);
+      buffer.set(used, this.at - start);
+      this.at += used.length;
       this.#unused = bytes.subarray(used.length);
     }
+    if (this.bytesLeft === 0) this.#hangUp();
   }
 
-  [Symbol.dispose](): void {
+  #hangUp(): void {
     this.#reader?.cancel().catch(() => {}); // It repeats the failure of a read.
     this.#reader = null;
     this.#unused = NOTHING;
+  }
+
+  [Symbol.dispose](): void {
+    this.#isDisposed = true;
+    this.#hangUp();
   }
 }

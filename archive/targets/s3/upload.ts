@@ -19,11 +19,12 @@ import {
 import { createHash } from "node:crypto";
 import type { Source } from "../../base/target.ts";
 import { type Connection, isReply } from "./connection.ts";
+import { PART_BYTES, PARTS_AT_ONCE } from "./part_buffers.ts";
 
 export const PACKS = "packs/";
-/** `fetch` copies each body, and streams only without a length: larger parts cost much memory. */
-export const PART_BYTES = 8 << 20;
-const PARTS_AT_ONCE = 2;
+const FIRST_PARTS_AT_ONCE = 2;
+/** A part that is sent this fast allows one more at once. On a slow line more would only time out. */
+const QUICK_PART_MS = 5000;
 /** One before each new beginning. */
 const CONFLICT_PAUSES_MS = [200, 1000, 5000];
 const PATIENT = { outlastsThrottling: true };
@@ -155,20 +156,38 @@ export class Upload {
 
   /** Returns the parts' ETags. The source is read in order, and not after this has ended. */
   async #eachPart(upload: MultipartUpload): Promise<(string | undefined)[]> {
-    const { source } = this, buffers: Uint8Array[] = [], sent: Promise<string | undefined>[] = [];
-    try {
-      for (let i = 0; i * PART_BYTES < source.size; i++) {
-        if (i >= PARTS_AT_ONCE) await sent[i - PARTS_AT_ONCE];
-        const length = Math.min(PART_BYTES, source.size - i * PART_BYTES);
-        const body = (buffers[i % PARTS_AT_ONCE] ??= new Uint8Array(length)).subarray(0, length);
-        await source.read(body, i * PART_BYTES);
-        sent.push(this.#sendPart(upload, i + 1, body));
-        sent[i].catch(() => {}); // Thrown where it is awaited.
+    const { source, connection: { buffers, clock } } = this, own = new Uint8Array(PART_BYTES);
+    const etags: (string | undefined)[] = [], failures: unknown[] = [];
+    const sending = new Map<Uint8Array, Promise<void>>();
+    let atOnce = FIRST_PARTS_AT_ONCE;
+    const freeBuffer = () =>
+      sending.size >= atOnce ? null : sending.has(own) ? buffers.take() : own;
+    const send = async (i: number, body: Uint8Array) => {
+      const began = clock.now();
+      etags[i] = await this.#sendPart(upload, i + 1, body);
+      if (clock.now() - began < QUICK_PART_MS) atOnce = Math.min(atOnce + 1, PARTS_AT_ONCE);
+    };
+    for (let i = 0; i * PART_BYTES < source.size && failures.length === 0;) {
+      const buffer = freeBuffer();
+      if (buffer === null) {
+        await Promise.race(sending.values());
+        continue;
       }
-      return await Promise.all(sent);
-    } finally {
-      await Promise.allSettled(sent);
+      const nr = i++, body = buffer.subarray(0, source.size - nr * PART_BYTES);
+      const read = Promise.try(() => source.read(body, nr * PART_BYTES));
+      const sent = read.then(() => send(nr, body)).catch((e: unknown) => void failures.push(e));
+      sending.set(
+        buffer,
+        sent.then(() => {
+          sending.delete(buffer);
+          if (buffer !== own) buffers.giveBack(buffer);
+        }),
+      );
+      await read.catch(() => sent);
     }
+    await Promise.all(sending.values());
+    if (failures.length > 0) throw failures[0];
+    return etags;
   }
 
   #sendPart(upload: MultipartUpload, PartNumber: number, Body: Uint8Array) {

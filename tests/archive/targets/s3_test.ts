@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
+import { setTimeout } from "node:timers/promises";
 import * as v from "valibot";
 import { Monitor } from "../../../archive/base/monitor.ts";
 import { packOfKey } from "../../../archive/pack/manifest.ts";
@@ -164,6 +165,53 @@ faultTest("a read goes on where it broke off", {}, async (server, target) => {
   };
   await assertReads(target, "a", LARGE.subarray(3), { range: { offset: 3, length: LARGE.length } });
 });
+
+/** Answers no request that matches until so many have come: a client with fewer in flight fails. */
+function requireAtOnce(server: FaultyS3, atOnce: number, matches: (call: Call) => boolean): void {
+  const all = Promise.withResolvers<void>(), seen = new Set<string>();
+  server.fault = (call, serve) => {
+    if (!matches(call)) return;
+    if (seen.add(`${call.query} ${call.headers.range}`).size === atOnce) all.resolve();
+    return all.promise.then(serve);
+  };
+}
+
+faultTest("transfers keep parts in flight, within their memory", {}, async (server, target) => {
+  const PART = 8 << 20, bytes = new Uint8Array(13 * PART + 7);
+  for (let at = 0; at < bytes.length; at += 1 << 20) bytes[at] = at >> 20;
+  const fromPart = (first: number) => ({ headers: { range } }: Call) =>
+    parseInt(range.slice("bytes=".length)) >= first * PART;
+  requireAtOnce(server, 8, ({ query }) => Number(query.get("partNumber")) > 6);
+  await target.store("packs/a", sourceOf(bytes));
+  requireAtOnce(server, 8, fromPart(2));
+  await assertReads(target, "packs/a", bytes);
+  assert.equal(count(server, "GET"), 14);
+  // Readers that pause have a request each, and 16 parts ahead between them. Others go on without.
+  server.ops.length = 0;
+  const paused = Array.from({ length: 7 }, () => target.read("packs/a")[Symbol.asyncIterator]());
+  for (const reader of paused) await reader.next();
+  const range = { offset: 5, length: PART + 1 }, part = bytes.subarray(5, PART + 6);
+  await assertReads(target, "packs/a", part, { range });
+  await target.store("b", twoParts);
+  while (count(server, "GET") < 7 + 16 + 2) await setTimeout(10);
+  assert.equal(count(server, "GET"), 7 + 16 + 2);
+  for (const reader of paused) await reader.return!();
+});
+
+faultTest(
+  "a part that cannot be read fails the download in its turn",
+  {},
+  async (server, target) => {
+    await target.store("packs/a", large);
+    server.fault = ({ headers }) =>
+      headers.range?.startsWith(`bytes=${16 << 20}-`) ? refusal(403, "AccessDenied") : undefined;
+    let bytes = 0;
+    await assert.rejects(async () => {
+      for await (const chunk of target.read("packs/a")) bytes += chunk.length;
+    }, unavailable(/AccessDenied/));
+    assert.equal(bytes, 16 << 20);
+  },
+);
 
 faultTest("a range may come as 200, and a listing in any order", {}, async (server, target) => {
   await target.store("a", small);
