@@ -187,6 +187,7 @@ faultTest("transfers keep parts in flight, within their memory", {}, async (serv
   await assertReads(target, "packs/a", bytes);
   assert.equal(count(server, "GET"), 14);
   // Readers that pause have a request each, and 16 parts ahead between them. Others go on without.
+  server.fault = () => {};
   server.ops.length = 0;
   const paused = Array.from({ length: 7 }, () => target.read("packs/a")[Symbol.asyncIterator]());
   for (const reader of paused) await reader.next();
