@@ -27,21 +27,32 @@ export interface PointCopy {
   readonly head: PointHead;
 }
 
-/** Returns the sound lines of the segment `nr`, and an error if it has others. */
-export function readRecords(
-  copies: readonly PointCopy[],
-  nr: number,
-): Promise<{ lines: Line[]; damage: DamageError | null }> {
+/** A segment of records. Parse it when its turn has come: as objects it takes far more memory. */
+export interface RecordSegment {
+  /** For messages. */
+  readonly name: string;
+  readonly bytes: Uint8Array;
+}
+
+export function readRecords(copies: readonly PointCopy[], nr: number): Promise<RecordSegment> {
   return fromAny(copies, async ({ target, head }) => {
-    const segment = head.records[nr], lines: Line[] = [];
-    const texts = textOfBytes(await readSegment(target, segment)).replace(/\n$/, "").split("\n");
-    for (const text of texts) {
-      const record = parseJson(text, isRecord);
-      if (record !== null) lines.push({ text, record });
-    }
-    const what = `target ${target.name}: ${segment.key} has a damaged record`;
-    return { lines, damage: lines.length < texts.length ? new DamageError(what) : null };
+    const segment = head.records[nr], name = `target ${target.name}: ${segment.key}`;
+    return { name, bytes: await readSegment(target, segment) };
   });
+}
+
+/** Returns the sound lines, and an error if the segment has others. */
+export function parseRecords(
+  { name, bytes }: RecordSegment,
+): { lines: Line[]; damage: DamageError | null } {
+  const texts = textOfBytes(bytes).split("\n"), lines: Line[] = [];
+  if (texts.length > 1 && texts.at(-1) === "") texts.pop();
+  for (const text of texts) {
+    const record = parseJson(text, isRecord);
+    if (record !== null) lines.push({ text, record });
+  }
+  const isWhole = lines.length === texts.length;
+  return { lines, damage: isWhole ? null : new DamageError(`${name} has a damaged record`) };
 }
 
 export const deletedSegments = ({ census, deleted = 0 }: PointHead): number => census ? 0 : deleted;
@@ -72,7 +83,7 @@ function fromAny<T>(copies: readonly PointCopy[], read: (copy: PointCopy) => Pro
 }
 
 async function soundRecords(copy: PointCopy, nr: number): Promise<Line[]> {
-  const { lines, damage } = await readRecords([copy], nr);
+  const { lines, damage } = parseRecords(await readRecords([copy], nr));
   if (damage !== null) throw damage;
   return lines;
 }

@@ -10,7 +10,14 @@ import type { FsError } from "../../fs/io/errors.ts";
 import { DamageError } from "../base/errors.ts";
 import { unreadable } from "../base/first_readable.ts";
 import { batchesOf } from "../catalog/inode_set.ts";
-import { deletedSegments, readDeleted, readInodes, readRecords } from "../catalog/reader.ts";
+import {
+  deletedSegments,
+  parseRecords,
+  readDeleted,
+  readInodes,
+  readRecords,
+  type RecordSegment,
+} from "../catalog/reader.ts";
 import type { CatalogIndex, IndexedPoint } from "./catalog_index.ts";
 import type { Edition, FoundPoint } from "./heads.ts";
 import { InodeChanges, type Place } from "./inodes.ts";
@@ -28,7 +35,7 @@ export interface Applying {
 const BATCH = 4096;
 const SEGMENTS_AHEAD = 4;
 
-type Records = Awaited<ReturnType<typeof readRecords>> | FsError;
+type Records = RecordSegment | FsError;
 
 /** Reads the segments of the points' first editions ahead of their use. */
 class SegmentsAhead implements AsyncDisposable {
@@ -130,7 +137,8 @@ class PointApplier {
     let damage: FsError | null = null;
     for (let nr = begun?.digest === digest ? begun.segments : 0; nr < head.records.length; nr++) {
       await applying.onStep();
-      const read = await this.segments.read(edition, nr);
+      const segment = await this.segments.read(edition, nr);
+      const read = segment instanceof Error ? segment : parseRecords(segment);
       const failure = read instanceof Error ? read : read.damage;
       if (failure !== null && !applying.usesRemains) return failure;
       damage = failure ?? damage;

@@ -30,8 +30,39 @@ function failureOf({ message }: Error): IndexFailure {
   return /is locked|unable to open|readonly|I\/O error/.test(message) ? "unavailable" : "damaged";
 }
 
+/** One statement for so many rows takes less than half the time of one for each. */
+const ROWS_PER_INSERT = 32;
+
+const marks = (count: number): string => new Array(count).fill("?").join();
+
+/** The rows of one table that a transaction has put, and that SQLite has yet to get. */
+class HeldRows {
+  readonly #values: Value[] = [];
+  readonly #one: string;
+  readonly #many: string;
+
+  constructor(private readonly db: Database, table: string, private readonly width: number) {
+    this.#one = `REPLACE INTO ${table} VALUES (${marks(width)})`;
+    this.#many = this.#one + `, (${marks(width)})`.repeat(ROWS_PER_INSERT - 1);
+  }
+
+  add(row: readonly Value[]): void {
+    if (this.#values.push(...row) < ROWS_PER_INSERT * this.width) return;
+    this.db.run(this.#many, this.#values.splice(0));
+  }
+
+  write(): void {
+    while (this.#values.length > 0) this.db.run(this.#one, this.#values.splice(0, this.width));
+  }
+
+  discard(): void {
+    this.#values.length = 0;
+  }
+}
+
 export class Database {
   readonly #statements = new Map<string, StatementSync>();
+  readonly #held: HeldRows[] = [];
 
   /** A temporary database does not live long enough to rot, and has no checksums. */
   readonly isKept: boolean;
@@ -63,11 +94,20 @@ export class Database {
     this.exec("BEGIN IMMEDIATE");
     try {
       const result = work();
+      for (const rows of this.#held) rows.write();
       this.exec("COMMIT");
       return result;
     } finally {
+      for (const rows of this.#held) rows.discard();
       this.endSnapshot();
     }
+  }
+
+  /** For a `Table`. Each `change` ends by writing them. */
+  heldRows(table: string, width: number): HeldRows {
+    const rows = new HeldRows(this, table, width);
+    this.#held.push(rows);
+    return rows;
   }
 
   /** Hides the changes of other processes from the first read on. */
@@ -101,7 +141,17 @@ export class Database {
   }
 }
 
-const FNV_OFFSET = 0x811c9dc5, FNV_PRIME = 0x01000193;
+const FNV_OFFSET = 0x811c9dc5 | 0, FNV_PRIME = 0x01000193;
+
+function withText(sum: number, text: string): number {
+  for (let i = 0; i < text.length; i++) sum = Math.imul(sum ^ text.charCodeAt(i), FNV_PRIME);
+  return sum;
+}
+
+function withBytes(sum: number, bytes: Uint8Array): number {
+  for (let i = 0, { length } = bytes; i < length; i++) sum = Math.imul(sum ^ bytes[i], FNV_PRIME);
+  return sum;
+}
 
 /** FNV-1a. Any change of one byte, character or half of a number changes it. */
 function checksumOf(values: readonly Value[]): number {
@@ -109,11 +159,8 @@ function checksumOf(values: readonly Value[]): number {
   for (const value of values) {
     if (typeof value === "number") {
       sum = Math.imul(Math.imul(sum ^ value, FNV_PRIME) ^ value / 2 ** 32, FNV_PRIME);
-    } else if (typeof value === "string") {
-      for (let i = 0; i < value.length; i++) sum = Math.imul(sum ^ value.charCodeAt(i), FNV_PRIME);
-    } else if (value !== null) {
-      for (let i = 0; i < value.length; i++) sum = Math.imul(sum ^ value[i], FNV_PRIME);
-    }
+    } else if (typeof value === "string") sum = withText(sum, value);
+    else if (value !== null) sum = withBytes(sum, value);
     sum = Math.imul(sum ^ 0x100, FNV_PRIME);
   }
   return sum;
@@ -130,15 +177,13 @@ export interface Schema<Row> {
   readonly indexes?: readonly string[];
 }
 
-const marks = (count: number): string => new Array(count).fill("?").join();
-
 export class Table<Row extends { readonly [K in keyof Row]: Value }> {
   readonly #columns: readonly (keyof Row & string)[];
-  readonly #insert: string;
+  readonly #held: HeldRows;
 
   constructor(private readonly db: Database, private readonly schema: Schema<Row>) {
     this.#columns = [...schema.key, ...schema.values];
-    this.#insert = `REPLACE INTO ${schema.name} VALUES (${marks(this.#columns.length + 1)})`;
+    this.#held = db.heldRows(schema.name, this.#columns.length + 1);
   }
 
   create(): void {
@@ -153,16 +198,17 @@ export class Table<Row extends { readonly [K in keyof Row]: Value }> {
     }
   }
 
-  /** Replaces the row with the same key. */
+  /** Replaces the row with the same key. Call it within `Database.change`. */
   put(row: Row): void {
     const values: Value[] = this.#columns.map((column) => row[column]);
     values.push(this.db.isKept ? checksumOf(values) : 0);
-    this.db.run(this.#insert, values);
+    this.#held.add(values);
   }
 
   /** `where` may end in `ORDER BY` and `LIMIT`. */
   select(where: string, ...values: Value[]): Row[] {
     const sql = `SELECT * FROM ${this.schema.name} WHERE ${where}`;
+    this.#held.write();
     return this.db.all(sql, values).map((stored) => {
       const checksum = stored.pop(), row: Record<string, Value> = {};
       if (this.db.isKept && checksum !== checksumOf(stored)) {
@@ -194,6 +240,7 @@ export class Table<Row extends { readonly [K in keyof Row]: Value }> {
 
   /** Removes the rows whose key begins with these values. */
   remove(...prefix: Value[]): void {
+    this.#held.write();
     this.db.run(`DELETE FROM ${this.schema.name} WHERE ${this.#compared("=", prefix)}`, prefix);
   }
 

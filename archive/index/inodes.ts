@@ -21,7 +21,7 @@ export const UNFINISHED = `${PREFIX}restoring`;
 export const STILL = 2 ** 31 - 1;
 
 export const isUnfinished = ({ xattrs }: InodeRecord): boolean =>
-  xattrs.some(([name]) => name === UNFINISHED);
+  xattrs.some((pair) => pair[0] === UNFINISHED);
 
 export interface Span {
   readonly since: number;
@@ -303,7 +303,7 @@ export class InodeChanges {
       ? keysOf(before).intersection(keysOf(after))
       : null;
     const changedLinks = (record: InodeRecord | null) =>
-      record?.links.filter((link) => !kept?.has(link.join("/"))) ?? [];
+      (kept ? record?.links.filter((link) => !kept.has(link.join("/"))) : record?.links) ?? [];
     for (const [parent, name] of changedLinks(before)) {
       const where = "era = ? AND parent = ? AND name = ? AND ino = ? AND until = 0";
       for (const row of names.select(where, era, parent, escaped(name), before!.ino)) {

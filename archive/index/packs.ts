@@ -12,9 +12,10 @@ import type { InodeRecord } from "../catalog/record.ts";
 import { isSoundEdition, spaceOf, stemOf } from "../pack/editions.ts";
 import { packOfKey } from "../pack/manifest.ts";
 import { type Copy, type PackFacts, type PackRecord, recordOf } from "../state/pack_records.ts";
-import { stampedPieces, type StampPiece } from "../state/stamp.ts";
+import type { StampPiece } from "../state/stamp.ts";
 import { type Database, Table } from "./database.ts";
 import type { Place, Recorded } from "./inodes.ts";
+import { piecesIn } from "./record_codec.ts";
 
 export interface IndexedPack {
   readonly id: string;
@@ -200,7 +201,7 @@ export class PackTables {
 }
 
 const piecesOf = (record: InodeRecord | null): StampPiece[] =>
-  record === null || record.xattrs.length === 0 ? [] : stampedPieces(new Map(record.xattrs));
+  record === null ? [] : piecesIn(record);
 
 /** A file that was changed keeps the stamp of earlier contents, of which it does not tell the times. */
 const ofVersion = (pieces: StampPiece[], record: InodeRecord | null): StampPiece[] =>
@@ -229,10 +230,8 @@ export class PackChanges {
     const before = replaced?.record ?? null, had = piecesOf(before), has = piecesOf(after);
     for (const { piece } of without(has, had)) this.#pack(piece.pack).bytes += spaceOf(piece);
     for (const { piece } of without(ofVersion(has, after), ofVersion(had, before))) {
-      this.#offsets.set(
-        piece.pack,
-        (this.#offsets.get(piece.pack) ?? new Set<number>()).add(piece.at),
-      );
+      const offsets = this.#offsets.get(piece.pack)?.add(piece.at);
+      if (offsets === undefined) this.#offsets.set(piece.pack, new Set([piece.at]));
     }
     // A record that ends in its own point holds at none, so only the manifest tells of its version.
     const brief = replaced?.since === this.place.nr ? ofVersion(had, before) : [];

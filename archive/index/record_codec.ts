@@ -5,9 +5,10 @@
  * Invariant: decoding gives the record back, apart from the order of its attributes.
  */
 
+import { Buffer } from "node:buffer";
 import type { InodeRecord, StoredTime } from "../catalog/record.ts";
 import { PREFIX } from "../state/home.ts";
-import { packTag } from "../state/stamp.ts";
+import { packTag, stampedPieces, type StampPiece } from "../state/stamp.ts";
 
 /** Bits of the first byte. Without `COMPACT` the rest is the record's JSON. */
 const COMPACT = 1, HAS_STAMP = 2, HAS_ONLY_A_NAME = 4;
@@ -18,17 +19,17 @@ const ID_BYTES = 8, SHA256_BYTES = 32;
 /** Numbers below it can be subtracted and doubled exactly. */
 const LARGEST = 2 ** 50;
 /** For all numbers and the stamp, and for most texts too. */
-const SCRATCH_BYTES = 4096;
+const USUAL_BYTES = 4096;
+/** Encoded records share buffers of this size: a buffer for each costs more than encoding it. */
+const POOL_BYTES = 1 << 16;
 
 type Rest = Pick<InodeRecord, "links" | "xattrs" | "rdev" | "project" | "retention" | "target">;
 
 class Cursor {
-  at = 0;
-
-  constructor(readonly bytes: Uint8Array) {}
+  constructor(readonly bytes: Uint8Array, public at = 0) {}
 
   putNumber(value: number): void {
-    for (; value >= 128; value = Math.floor(value / 128)) this.bytes[this.at++] = value % 128 | 128;
+    for (; value >= 128; value = Math.floor(value / 128)) this.bytes[this.at++] = value & 127 | 128;
     this.bytes[this.at++] = value;
   }
 
@@ -42,7 +43,7 @@ class Cursor {
 
   /** As its difference from `base`, which is mostly small. */
   putTime(time: StoredTime, base: StoredTime): void {
-    for (const i of [0, 1]) {
+    for (let i = 0; i < 2; i++) {
       const step = time[i] - base[i];
       this.putNumber(step < 0 ? -2 * step - 1 : 2 * step);
     }
@@ -53,8 +54,12 @@ class Cursor {
     return [sec + step(this.number()), nsec + step(this.number())];
   }
 
+  /** `text` has lowercase digits only. */
   putHex(text: string): void {
-    this.at += this.bytes.subarray(this.at).setFromHex(text).written;
+    const digit = (code: number) => (code & 15) + 9 * (code >> 6), { bytes } = this;
+    for (let i = 0; i < text.length; i += 2) {
+      bytes[this.at++] = digit(text.charCodeAt(i)) << 4 | digit(text.charCodeAt(i + 1));
+    }
   }
 
   hex(bytes: number): string {
@@ -62,7 +67,7 @@ class Cursor {
   }
 }
 
-const scratch = new Uint8Array(SCRATCH_BYTES);
+let pool = new Cursor(new Uint8Array(POOL_BYTES));
 const encoder = new TextEncoder(), decoder = new TextDecoder("utf-8", { ignoreBOM: true });
 const EPOCH: StoredTime = [0, 0];
 
@@ -75,31 +80,59 @@ function tagOf(pack: string): string {
 
 /** The usual stamp and its tag, and the other attributes. */
 function splitStamp({ xattrs, version, size }: InodeRecord) {
-  const piece = xattrs.find(([name]) => name === PREFIX + version);
+  const pieceName = PREFIX + version, piece = xattrs.find((pair) => pair[0] === pieceName);
   const stamp = piece === undefined ? null : WHOLE_FILE.exec(piece[1]);
   const tag = stamp?.[2] === `${size}`
-    ? xattrs.find(([name, value]) => name === tagOf(stamp[3]) && value === stamp[2])
+    ? xattrs.find((pair) => pair[0] === tagOf(stamp[3]) && pair[1] === stamp[2])
     : undefined;
   if (tag === undefined) return { stamp: null, others: xattrs };
   return { stamp, others: xattrs.filter((pair) => pair !== piece && pair !== tag) };
 }
 
-function withText({ bytes, at }: Cursor, text: string): Uint8Array {
-  const room = 3 * text.length, all = room > bytes.length - at ? new Uint8Array(at + room) : bytes;
-  if (all !== bytes) all.set(bytes.subarray(0, at));
-  return all.slice(0, at + encoder.encodeInto(text, all.subarray(at)).written);
+/** The index asks twice for each record that it adds: to encode it, and for its pieces. */
+let lastSplit: { record: InodeRecord; split: ReturnType<typeof splitStamp> } | null = null;
+function splitOf(record: InodeRecord): ReturnType<typeof splitStamp> {
+  if (lastSplit?.record !== record) lastSplit = { record, split: splitStamp(record) };
+  return lastSplit.split;
+}
+
+/** As `stampedPieces`, and several times as fast for a file that has nothing but the usual stamp. */
+export function piecesIn(record: InodeRecord): StampPiece[] {
+  const { stamp, others } = splitOf(record), { size } = record;
+  if (others.length > 0) return stampedPieces(new Map(record.xattrs));
+  if (stamp === null) return [];
+  const piece = {
+    offset: 0,
+    bytes: size,
+    pack: stamp[3],
+    at: +stamp[4],
+    length: size,
+    sha256: stamp[5],
+  };
+  return [{ dataVersion: BigInt(record.version), dataSeq: +stamp[1], size, piece }];
+}
+
+/** Ends the record that begins at `start` of the pool with `text`, and returns it. */
+function withText(start: number, text: string): Uint8Array {
+  const { bytes, at } = pool;
+  if (3 * text.length > bytes.length - at) {
+    return Buffer.concat([bytes.subarray(start, at), encoder.encode(text)]);
+  }
+  pool.at += encoder.encodeInto(text, bytes.subarray(at)).written;
+  return bytes.subarray(start, pool.at);
 }
 
 /** Without its inode number. */
 export function encodeRecord(record: InodeRecord): Uint8Array {
   const { mode, uid, gid, size, atime, mtime, ctime, crtime, links } = record;
-  const out = new Cursor(scratch), version = Number(record.version);
+  if (pool.at > POOL_BYTES - USUAL_BYTES) pool = new Cursor(new Uint8Array(POOL_BYTES));
+  const out = pool, start = out.at, version = Number(record.version);
   const numbers = [size, version, atime[0], mtime[0], ctime[0], crtime[0]];
   if (numbers.some((n) => Math.abs(n) >= LARGEST)) {
     out.putNumber(0);
-    return withText(out, JSON.stringify(record));
+    return withText(start, JSON.stringify(record));
   }
-  const { stamp, others } = splitStamp(record), { rdev, project, retention, target } = record;
+  const { stamp, others } = splitOf(record), { rdev, project, retention, target } = record;
   const hasOnlyAName = links.length === 1 && links[0][1].isWellFormed() && others.length === 0 &&
     (rdev ?? project ?? retention ?? target) === undefined;
   out.putNumber(COMPACT | (stamp ? HAS_STAMP : 0) | (hasOnlyAName ? HAS_ONLY_A_NAME : 0));
@@ -110,14 +143,15 @@ export function encodeRecord(record: InodeRecord): Uint8Array {
     const [, dataSeq, , pack, at, sha256] = stamp;
     out.putNumber(+dataSeq);
     out.putNumber(+at);
-    out.putHex(pack + sha256);
+    out.putHex(pack);
+    out.putHex(sha256);
   }
   if (!hasOnlyAName) {
     const rest: Rest = { links, xattrs: others, rdev, project, retention, target };
-    return withText(out, JSON.stringify(rest));
+    return withText(start, JSON.stringify(rest));
   }
   out.putNumber(links[0][0]);
-  return withText(out, links[0][1]);
+  return withText(start, links[0][1]);
 }
 
 export function decodeRecord(ino: number, bytes: Uint8Array): InodeRecord {

@@ -35,7 +35,8 @@ import type { ReadOptions, Source, Target } from "../base/target.ts";
 const CHUNK = 4 << 20;
 /** Many such reads run at once, and a pair of chunks for each costs more than the read. */
 const SMALL_READ = 1 << 20;
-const SPARE_PAIRS = 3;
+/** As many as the catalog is read with at once: making a pair costs more than reading a head. */
+const SPARE_PAIRS = 8;
 const INCOMING = ".incoming";
 const AT_FDCWD = -100, RENAME_NOREPLACE = 1;
 

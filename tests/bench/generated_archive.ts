@@ -15,7 +15,6 @@ import type { WholeInode } from "../../fs/live/volume.ts";
 import { type PointHead, POINTS, segmentKey } from "../../archive/catalog/documents.ts";
 import { InodeSet } from "../../archive/catalog/inode_set.ts";
 import { encodeDocument, encodeSegment, type Segment } from "../../archive/catalog/objects.ts";
-import { type InodeRecord, timeOf } from "../../archive/catalog/record.ts";
 import { packKey } from "../../archive/pack/manifest.ts";
 import { type Archive, PREFIX, PRIVATE_DIRECTORY } from "../../archive/state/home.ts";
 import { ensure } from "../../archive/state/inodes.ts";
@@ -31,22 +30,40 @@ export interface Shape {
 const FIRST_INO = 2 ** 32;
 const FILE_BYTES = 100_000_000, PER_DIRECTORY = 100, SEGMENT_CHARS = 1 << 20;
 
-/** Such as `generated/12/345/IMG_0001234567.dat`. */
-export function generatedPath(nr: number): string {
+function directoryOf(nr: number): string {
   const dir = Math.floor(nr / PER_DIRECTORY);
-  return `generated/${Math.floor(dir / 1000)}/${dir % 1000}/IMG_${`${nr}`.padStart(10, "0")}.dat`;
+  return `generated/${Math.floor(dir / 1000)}/${dir % 1000}`;
 }
 
+const nameOf = (nr: number): string => `IMG_${`${nr}`.padStart(10, "0")}.dat`;
+
+/** Such as `generated/12/345/IMG_0001234567.dat`. */
+export const generatedPath = (nr: number): string => `${directoryOf(nr)}/${nameOf(nr)}`;
+
 const hash = (text: string): string => hashOnce("sha256", text);
+
+const SUM_DIGITS = 64;
+let digits = "", usedDigits = 0;
+
+/** A checksum for each file would take as long as all the rest. */
+function randomSum(): string {
+  if (usedDigits === digits.length) {
+    [digits, usedDigits] = [crypto.getRandomValues(new Uint8Array(1 << 16)).toHex(), 0];
+  }
+  return digits.slice(usedDigits, usedDigits += SUM_DIGITS);
+}
 
 class Generator {
   #nextIno = FIRST_INO;
   #files = 0;
+  #parent = ROOT_INO;
   #pack = { id: "", tag: "" };
   readonly #dirs = new Map<string, number>([["", ROOT_INO]]);
   readonly #lines: string[] = [];
   readonly #packInodes: WholeInode[] = [];
   readonly #folders = new Map<string, number>();
+  /** The directories of the target that exist. */
+  readonly #made = new Set<string>();
   #chars = 0;
   #point = { id: "", records: [] as Segment[], inodes: new InodeSet(), segments: 0 };
 
@@ -59,13 +76,18 @@ class Generator {
 
   /** Returns the head of the last point, and its number. */
   async run(head: PointHead, nr: number): Promise<[PointHead, number]> {
-    const { files, points } = this.shape;
+    const { files, packs, points } = this.shape, perPack = Math.ceil(files / packs);
     for (let i = 0, doomed = 0; i < points; i++, nr++) {
       const id = hash(`point ${i}`).slice(0, 16), deleted = new InodeSet();
       this.#point = { id, records: [], inodes: new InodeSet(), segments: 0 };
       if (doomed > 0) deleted.add(doomed);
       doomed = 0;
-      while (this.#files < files / 2 * (1 + i / (points - 1))) doomed = await this.#addFile();
+      while (this.#files < files / 2 * (1 + i / (points - 1))) {
+        if (this.#files % perPack === 0) {
+          await this.#addPack(Math.min(perPack, files - this.#files));
+        }
+        doomed = this.#addFile(perPack);
+      }
       this.#flush();
       const [inodes, ended] = [this.#point.inodes, deleted]
         .map((set) => [...set.encode().map((plain) => this.#segment(plain))]);
@@ -80,14 +102,15 @@ class Generator {
     return [head, nr];
   }
 
-  async #addFile(): Promise<number> {
-    const nr = this.#files++, { files, packs } = this.shape, perPack = Math.ceil(files / packs);
-    if (nr % perPack === 0) await this.#addPack(Math.min(perPack, files - nr));
-    const { id, tag } = this.#pack, size = FILE_BYTES + nr % 1000, path = generatedPath(nr);
+  #addFile(perPack: number): number {
+    const nr = this.#files++;
+    const { id, tag } = this.#pack, size = FILE_BYTES + nr % 1000;
     const at = 1024 + nr % perPack * (FILE_BYTES + 2048);
-    const sha256 = hash(path);
+    const sha256 = randomSum();
     const stamp = `1 ${nr >> 12} ${size} ${size} ${id} ${at} ${size} ${sha256}`;
-    return this.#record(path, S_IFREG | 0o644, size, [[tag, `${size}`], [`${PREFIX}1`, stamp]]).ino;
+    const xattrs = `[["${tag}","${size}"],["${PREFIX}1","${stamp}"]]`;
+    if (nr % PER_DIRECTORY === 0) this.#parent = this.#directory(directoryOf(nr));
+    return this.#record(this.#parent, nameOf(nr), S_IFREG | 0o644, size, xattrs);
   }
 
   async #addPack(pieces: number): Promise<void> {
@@ -103,15 +126,17 @@ class Generator {
     ];
     this.#pack = { id, tag: packTag(id) };
     this.#store(key, new Uint8Array());
-    const record = this.#record(
-      `generated-packs/${id.slice(0, 2)}/${id}`,
-      S_IFREG | 0o600,
+    const mode = S_IFREG | 0o600, link = { parent: await this.#folder(id), name: id };
+    this.#record(
+      this.#directory(`generated-packs/${id.slice(0, 2)}`),
+      id,
+      mode,
       0,
-      xattrs,
+      JSON.stringify(xattrs),
     );
-    const time = timeOf(record.mtime), link = { parent: await this.#folder(id), name: id };
+    const time = { sec: this.#second, nsec: 0 };
     const times = { atime: time, mtime: time, ctime: time, crtime: time };
-    const fields = { mode: record.mode, uid: 0, gid: 0, project: 0n, retention: true };
+    const fields = { mode, uid: 0, gid: 0, project: 0n, retention: true };
     const inode = { ...fields, ...times, link, offline: undefined, xattrs };
     if (this.#packInodes.push(inode) === 256) await this.#makePackInodes();
   }
@@ -131,23 +156,31 @@ class Generator {
     }
   }
 
-  #record(path: string, mode: number, size: number, xattrs: InodeRecord["xattrs"]): InodeRecord {
-    const cut = path.lastIndexOf("/"), above = path.slice(0, Math.max(0, cut));
-    if (!this.#dirs.has(above)) {
-      this.#dirs.set(above, this.#record(above, S_IFDIR | 0o755, 0, []).ino);
+  get #second(): number {
+    return 1_700_000_000 + Math.floor(this.#files / 10);
+  }
+
+  /** Returns its inode, which is recorded if it is new. */
+  #directory(path: string): number {
+    if (!this.#dirs.has(path)) {
+      const cut = path.lastIndexOf("/"), parent = this.#directory(path.slice(0, Math.max(0, cut)));
+      this.#dirs.set(path, this.#record(parent, path.slice(cut + 1), S_IFDIR | 0o755, 0, "[]"));
     }
-    const ino = this.#nextIno++, sec = 1_700_000_000 + Math.floor(this.#files / 10);
-    const time = (salt: number) => [sec + salt, (ino * 7919 + salt * 104_729_331) % 1e9] as const;
-    const record: InodeRecord = {
-      ...{ ino, mode, uid: 1000 + ino % 7, gid: 1000, size, version: size > 0 ? "1" : "0" },
-      ...{ atime: time(0), mtime: time(1), ctime: time(1), crtime: time(0) },
-      ...{ links: [[this.#dirs.get(above)!, path.slice(cut + 1)] as const], xattrs },
-    };
-    const line = `${JSON.stringify(record)}\n`;
+    return this.#dirs.get(path)!;
+  }
+
+  /** Returns the new inode. Its line is put together as text, in a third of the time of an object. */
+  #record(parent: number, name: string, mode: number, size: number, xattrs: string): number {
+    const ino = this.#nextIno++, sec = this.#second, nsec = (ino - FIRST_INO) * 7919 % 8e8 | 0;
+    const made = `[${sec},${nsec}]`, written = `[${sec + 1},${nsec + 104_729_331}]`;
+    const line =
+      `{"ino":${ino},"mode":${mode},"uid":${1000 + nsec % 7},"gid":1000,"size":${size},` +
+      `"version":"${size > 0 ? 1 : 0}","atime":${made},"mtime":${written},"ctime":${written},` +
+      `"crtime":${made},"links":[[${parent},"${name}"]],"xattrs":${xattrs}}\n`;
     this.#point.inodes.add(ino);
     this.#lines.push(line);
     if ((this.#chars += line.length) >= SEGMENT_CHARS) this.#flush();
-    return record;
+    return ino;
   }
 
   #flush(): void {
@@ -166,7 +199,9 @@ class Generator {
   }
 
   #store(key: string, bytes: Uint8Array): void {
-    Deno.mkdirSync(dirname(`${this.directory}/${key}`), { recursive: true });
+    const folder = dirname(`${this.directory}/${key}`);
+    if (!this.#made.has(folder)) Deno.mkdirSync(folder, { recursive: true });
+    this.#made.add(folder);
     Deno.writeFileSync(`${this.directory}/${key}`, bytes);
   }
 }
