@@ -212,11 +212,14 @@ class PointApplier {
   #finish(damage: FsError | null): IndexedPoint {
     const { found, before } = this, { id, era, seq, serial, time, partial, volume } = found.head;
     const isNext = found.editions[0].copies.every(({ head }) => head.previous?.id === before?.id);
+    const isFork = before?.era === era && found.editions.flatMap(({ copies }) => copies)
+      .every(({ head: { previous } }) => previous !== null && previous.id !== before.id);
     const point = {
       ...{ id, era, seq, serial, time, partial, volume, ...this.#place },
       census: found.head.census,
       tellsDeletions: found.head.deleted !== undefined,
       isNext,
+      isFork,
       isBase: isWrittenBase(found),
       holders: holdersOf(found),
       damage: damage?.message ?? null,

@@ -16,7 +16,7 @@ import { EntryTables } from "./loose_entries.ts";
 import { PackTables } from "./packs.ts";
 
 /** Raise it when the tables or the meaning of their rows change. Other versions are built anew. */
-const INDEX_VERSION = 1;
+const INDEX_VERSION = 2;
 
 export interface IndexedPoint extends Order, Place, Pick<PointHead, "time" | "partial" | "volume"> {
   readonly census: boolean;
@@ -24,6 +24,8 @@ export interface IndexedPoint extends Order, Place, Pick<PointHead, "time" | "pa
   readonly tellsDeletions: boolean;
   /** It adds to the point before it in the index. Two processes can each add one to the same. */
   readonly isNext: boolean;
+  /** On no target does it add to the point before it, as after a snapshot that only some targets noticed. */
+  readonly isFork: boolean;
   /** Some target has it as a base that was written from the volume. */
   readonly isBase: boolean;
   /** The names of the targets that have it. */

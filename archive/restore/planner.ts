@@ -94,12 +94,15 @@ class EraPlanner {
     const top = found?.record ?? null;
     await this.#loadManifests();
     // Packs come first: what they add is newer than the point.
-    await this.#addPacked((found?.isFormer ?? true) && path !== "" && at === undefined);
+    // If no point has the path, whatever was copied under it is its last state.
+    const isAll = (found?.isFormer ?? true) && path !== "" && at === undefined;
+    await this.#addPacked((version) => isAll || this.#isNew(version) && !this.#isRecorded(version));
     if (point === undefined) return;
     if (path === "") {
       plan.add("", this.era, top && { record: top, pieces: [] }, point.partial);
       await this.#addBelow(point, ROOT_INO, "");
-      return await this.#addOrphans(point);
+      await this.#addOrphans(point);
+      return await this.#addAbandoned();
     }
     if (found?.isFormer && plan.typeAt(path) === null) {
       tell({ kind: "note", path, message: `it was ${this.#history.pathOf(point, top!)} then` });
@@ -159,23 +162,44 @@ class EraPlanner {
       (time > point.time || at === undefined && ino > this.#history.highestIno(point));
   }
 
-  /** `isAll`: no point has the path, so whatever was copied under it is its last state. */
-  async #addPacked(isAll: boolean): Promise<void> {
+  /**
+   * Adds the files that were copied after a snapshot and before it was put back, in packs of which no
+   * point knows. A target that could not tell has taken points from the snapshot, and these do not mean
+   * that the files were deleted. They are older than the point, so they only get paths that are free.
+   */
+  async #addAbandoned(): Promise<void> {
+    const { inventory: { packs }, at } = this.planning, { points } = this.#history;
+    const forkedAt = points.reduce(
+      (time, point, i) =>
+        point.isFork && point.era === this.era
+          ? Math.max(time, point.time, points[i - 1]?.time ?? 0)
+          : time,
+      0,
+    );
+    if (forkedAt === 0 || at !== undefined) return;
+    await this.#addPacked((version) =>
+      version.time <= forkedAt && !this.#isNew(version) && !this.#isRecorded(version) &&
+      version.pieces.every(({ pack }) => packs.get(pack).since === Infinity)
+    );
+  }
+
+  async #addPacked(isWanted: (version: PackedVersion) => boolean): Promise<void> {
     const { inventory: { packed }, pause } = this.planning, { era } = this;
     for (const ino of packed.inodesWithin(era, this.path)) {
       await pause();
       await packed.loadInode(era, ino);
-      for (const versions of packed.files(era, ino)) await this.#addPackedFile(versions, isAll);
+      for (const versions of packed.files(era, ino)) await this.#addPackedFile(versions, isWanted);
     }
   }
 
-  async #addPackedFile(versions: readonly PackedVersion[], isAll: boolean): Promise<void> {
+  async #addPackedFile(
+    versions: readonly PackedVersion[],
+    isWanted: (version: PackedVersion) => boolean,
+  ): Promise<void> {
     const { inventory, at = Infinity } = this.planning;
     const isOurs = (path: string) => isWithin(path, this.path);
     const version = versions.find((v) => v.time <= at && v.paths.some(isOurs));
-    if (version === undefined || !isAll && (!this.#isNew(version) || this.#isRecorded(version))) {
-      return;
-    }
+    if (version === undefined || !isWanted(version)) return;
     const item = await inventory.itemOf(this.era, version.record, () => false);
     for (const path of version.paths.filter(isOurs)) {
       // Half a copy must not displace the file that had the name before.

@@ -191,6 +191,31 @@ Deno.test("a snapshot too young to be noticed mixes up no files that have one in
   assert.equal((await y.texts()).theirs, "BBBB");
 });
 
+Deno.test("a point on a target that has not noticed a snapshot hides no file that only a pack has", async () => {
+  const y = await Yard.begin(["a", "b"]), { a, b } = y.places;
+  await y.pack("x");
+  const snapshot = y.disk.snapshot();
+  b.fault = "away";
+  y.put("recorded", "");
+  await y.point();
+  b.fault = null;
+  for (const name of ["packed", "taken"]) y.put(name, "before");
+  await y.copy();
+  y.disk = snapshot;
+  y.now += 1000;
+  a.fault = "away";
+  for (const name of ["one", "two", "three"]) y.put(name, "");
+  y.put("taken", "after");
+  await y.copy();
+  await y.point();
+  a.fault = null;
+  const { packed, taken } = await y.textsAt();
+  assert.deepEqual([packed, taken], ["before", "after"], "if the volume is lost now");
+  await adopt(y.env());
+  await y.restore();
+  assert.equal((await y.texts()).packed, "before");
+});
+
 Deno.test("a file that only a pack has does not get the contents of a later one with its number", async () => {
   const y = await Yard.begin();
   await y.pack("x");
