@@ -34,8 +34,12 @@ function agentCommands(c: Command, perform: Perform): void {
     .option("--directory <path>", "with --mount: the directory that gets the copies")
     .option("--spool <path>", "with --mount: where packs are assembled")
     .option("--replace <target>", "its copies are lost: label the empty place and fill it again")
+    .option("--format <number>", "of a new archive: 1 if older agents are to use it (default: 2)")
     .option(...DRY_RUN)
     .action((o) => perform(async (r) => (await import("./archive/init.ts")).init(r, o)));
+  c.command("upgrade").description("Bring the archive to format 2, which older agents refuse")
+    .option(...DRY_RUN)
+    .action((o) => perform(async (r) => (await import("./archive/upgrade.ts")).upgradeAll(r, o)));
   c.command("run").description("Run the agent in the foreground")
     .option("--once", "copy what is due, release, write a catalog point and exit")
     .option("--stage-only", "only stage for this node's readers: never copy or be the keeper")

@@ -7,6 +7,7 @@ import { isCount, isId, isListOf, isText } from "../base/json.ts";
 import { MAX_OBJECT_BYTES, type Segment, Series } from "./objects.ts";
 
 export interface Owner {
+  readonly format: number;
   readonly archive: string;
   /** The fsid. */
   readonly volume: string;

@@ -9,11 +9,11 @@
 import { zstdCompressSync, zstdDecompressSync } from "node:zlib";
 import { bytesOfText, textOfBytes } from "../../format/text.ts";
 import { DamageError, isTargetFailure, NotUnderstoodError } from "../base/errors.ts";
+import { NEWEST_FORMAT } from "../base/format.ts";
 import { isCount, parseJson } from "../base/json.ts";
 import { sha256Of } from "../pack/manifest.ts";
 import { sourceOf, type Target } from "../base/target.ts";
 
-export const CATALOG_FORMAT = 1;
 /** Of any object, stored or decompressed. */
 export const MAX_OBJECT_BYTES = 256 << 20;
 const SUM_LINE_BYTES = 65;
@@ -66,8 +66,9 @@ export async function storeVerified(target: Target, key: string, bytes: Uint8Arr
   throw damage(target, key, "does not read back as it was stored");
 }
 
+/** Labels and heads have the `format` of their archive. Other documents are the same in all. */
 export function encodeDocument(fields: object): Uint8Array {
-  const line = `${JSON.stringify({ format: CATALOG_FORMAT, ...fields })}\n`;
+  const line = `${JSON.stringify({ format: 1, ...fields })}\n`;
   return bytesOfText(`${line}${sha256Of(bytesOfText(line))}\n`);
 }
 
@@ -82,7 +83,7 @@ export async function readDocument<T>(
     throw damage(target, key, "has a wrong checksum");
   }
   const value = parseJson<T & { format: number }>(textOfBytes(line), (v) => isCount(v.format));
-  if (value !== null && value.format > CATALOG_FORMAT) {
+  if (value !== null && value.format > NEWEST_FORMAT) {
     const what = `${key} has format ${value.format}: it needs a newer scoutfs`;
     throw new NotUnderstoodError(`target ${target.name}: ${what}`);
   }

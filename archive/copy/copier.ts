@@ -4,7 +4,8 @@
  *
  * Invariants:
  * - Only committed contents are copied, and the version is the same after the read. A crash takes an
- *   uncommitted version back, and its number comes again with other bytes.
+ *   uncommitted version back, and its number comes again with other bytes. What `addChanging` copies
+ *   is marked, and is never taken for the contents of a version.
  * - A version that has a checksum never gets another. It is copied again in the same pieces, and data
  *   that differs is damage.
  */
@@ -12,12 +13,13 @@
 import { SM_SIZE } from "../../format/constants.ts";
 import { EFBIG, EIO, ENODATA, ENOENT, ESTALE } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import type { InodeChange } from "../../fs/live/volume.ts";
+import type { InodeChange, Range } from "../../fs/live/volume.ts";
 import { loadedAhead } from "../base/ahead.ts";
 import { DamageError, SpoolError, survivable, TargetError } from "../base/errors.ts";
-import { MismatchError, OnlinePieces } from "../data/compare.ts";
-import type { PackedFile, Piece } from "../pack/manifest.ts";
-import { lengthOf } from "../pack/sparse_map.ts";
+import { MismatchError, OnlinePieces, without } from "../data/compare.ts";
+import type { Piece } from "../pack/manifest.ts";
+import { clipped, lengthOf } from "../pack/sparse_map.ts";
+import type { Cut } from "../pack/writer.ts";
 import { DAMAGE_ALERT, markingDamaged } from "../state/damage.ts";
 import { changeAll } from "../state/inodes.ts";
 import { TO_COPY } from "../state/queues.ts";
@@ -25,10 +27,11 @@ import { Copies } from "../data/copies.ts";
 import { CutReader, cutsOf, wholeCut } from "../data/cuts.ts";
 import type { Agent } from "../data/destinations.ts";
 import { type Fetched, Fetcher } from "../data/fetch.ts";
-import { currentStamp, replaceableNames, type Stamp } from "../state/stamp.ts";
-import { Blocked, type OpenPack, OpenPacks } from "./open_packs.ts";
+import { currentStamp, type Stamp } from "../state/stamp.ts";
+import { FileCopy } from "./file_copy.ts";
+import { Blocked, OpenPacks } from "./open_packs.ts";
 import { Pacer } from "./pacer.ts";
-import { placeForReleasing } from "../data/release.ts";
+import { unchangedPieces } from "./unchanged.ts";
 import { retryNames, tryingAgain } from "../data/retries.ts";
 import { stageFile } from "../data/stage_file.ts";
 import { nameOf, outcome, type Subject, survey, type Tell } from "../data/survey.ts";
@@ -36,8 +39,6 @@ import { nameOf, outcome, type Subject, survey, type Tell } from "../data/survey
 /** Files up to this size are read many at a time, and so many bytes of them. */
 const SMALL_BYTES = 256 << 10;
 const GROUP_BYTES = 8 << 20;
-/** Of a file's further names, and of its attributes, in a pack. The catalog has them all. */
-const MAX_EXTRA_CHARS = 128 << 10;
 /** After so long another process may have copied what a survey found without a copy. */
 const SURVEY_MS = 300_000;
 
@@ -94,6 +95,16 @@ export class Copier implements AsyncDisposable {
     await this.packs.closeOld();
   }
 
+  /**
+   * Copies files that never rest, as they are while they are read. Their versions must have been
+   * committed since they were surveyed.
+   */
+  async addChanging(files: readonly Subject[], copies: Copies): Promise<void> {
+    for (const file of files) await this.#attempt(file, () => this.#copyLarge(file, copies, true));
+    await changeAll(this.agent.volume, this.#changes.splice(0));
+    await this.packs.closeOld();
+  }
+
   [Symbol.asyncDispose](): Promise<void> {
     return this.packs[Symbol.asyncDispose]();
   }
@@ -116,7 +127,8 @@ export class Copier implements AsyncDisposable {
   #isSmall({ info, verdict }: Subject): boolean {
     const { size, offlineBlocks, onlineBlocks } = info;
     return offlineBlocks === 0 && onlineBlocks * SM_SIZE >= size && currentStamp(info) === null &&
-      size <= Math.min(SMALL_BYTES, this.packs.pieceLimit(verdict!.copies));
+      size <=
+        Math.min(SMALL_BYTES, this.agent.policy.chunkBytes, this.packs.pieceLimit(verdict!.copies));
   }
 
   *#groups(files: readonly Subject[]): Iterable<Subject[]> {
@@ -126,14 +138,20 @@ export class Copier implements AsyncDisposable {
     }
   }
 
-  async #copy(file: Subject, copies: Copies, contents: Uint8Array | FsError | null): Promise<void> {
-    this.agent.signal.throwIfAborted();
-    try {
+  #copy(file: Subject, copies: Copies, contents: Uint8Array | FsError | null): Promise<void> {
+    return this.#attempt(file, async () => {
       if (contents instanceof FsError) throw contents;
       if (contents !== null) return await this.#copySmall(file, contents);
       const stamp = await copies.recordedStamp(file.info);
       if (stamp === null) await this.#copyLarge(file, copies);
       else await this.#copyAgain(file, stamp, copies);
+    });
+  }
+
+  async #attempt(file: Subject, copy: () => Promise<void>): Promise<void> {
+    this.agent.signal.throwIfAborted();
+    try {
+      await copy();
     } catch (e) {
       if (e instanceof SpoolError) throw e;
       this.#failed(file, survivable(e));
@@ -142,29 +160,35 @@ export class Copier implements AsyncDisposable {
 
   async #copySmall(file: Subject, contents: Uint8Array): Promise<void> {
     const pack = await this.packs.roomFor(file.verdict!.copies, contents.length);
-    const piece = await pack.writer.add(packedFile(file), wholeCut(contents.length), contents);
-    this.#packed(file, pack, [piece], pack);
+    await new FileCopy(this.agent, file).add(pack, wholeCut(contents.length), contents);
     await this.#pacer.count(contents.length);
   }
 
-  async #copyLarge(file: Subject, copies: Copies): Promise<void> {
-    const { info } = file, names = file.verdict!.copies, pieces: Piece[] = [];
+  /** Stores the parts of the file that the targets do not have yet. */
+  async #copyLarge(file: Subject, copies: Copies, isChanging = false): Promise<void> {
+    const { agent, packs } = this, { info } = file, names = file.verdict!.copies;
     // It was grown while it was offline (`stampForStaging`), or released without a copy.
-    if (info.offlineBlocks > 0) await stageFile(this.agent, file, copies);
-    await using open = await this.agent.volume.open(info.ino);
-    let first: OpenPack | null = null;
-    for await (const cut of cutsOf(open.dataRanges(), info.size, this.packs.pieceLimit(names))) {
-      const pack = await this.packs.roomFor(names, lengthOf(cut.ranges));
-      first ??= pack;
-      const data = this.#counted(this.#reader.read(open, info, cut));
-      pieces.push(await pack.writer.add(packedFile(file), cut, data));
-      if (cut.offset + cut.bytes === info.size) this.#packed(file, pack, pieces, first);
+    if (info.offlineBlocks > 0) await stageFile(agent, file, copies);
+    await using open = await agent.volume.open(info.ino);
+    const version = isChanging ? null : info.dataVersion, pieceLimit = packs.pieceLimit(names);
+    const read = (cut: Cut) => this.#counted(this.#reader.read(open, version, cut));
+    let ranges: Promise<Range[]> | undefined;
+    const dataRanges = () => ranges ??= Array.fromAsync(open.dataRanges());
+    const kept = await unchangedPieces(agent, copies, { ...file, dataRanges, read, pieceLimit });
+    const copy = new FileCopy(agent, file, kept, isChanging),
+      all = { offset: 0, length: info.size };
+    const taken = kept.map(({ offset, bytes }) => ({ offset, length: bytes }));
+    for (const part of kept.length === 0 ? [all] : without([all], taken)) {
+      const data = kept.length === 0 ? open.dataRanges() : clipped(await dataRanges(), part);
+      for await (const cut of cutsOf(data, part, pieceLimit)) {
+        await copy.add(await packs.roomFor(names, lengthOf(cut.ranges)), cut, read(cut));
+      }
     }
   }
 
   /** Takes each piece from the volume if it is online and has its checksum, else from its old pack. */
   async #copyAgain(file: Subject, { pieces: old }: Stamp, copies: Copies): Promise<void> {
-    const { info } = file, names = file.verdict!.copies, pieces: Piece[] = [];
+    const { info } = file, names = file.verdict!.copies, copy = new FileCopy(this.agent, file);
     if (old.some(({ length }) => length > this.agent.spool.freeBytes() / 2)) {
       throw new FsError(EFBIG, "the spool is too small for the pieces of its earlier copy");
     }
@@ -172,14 +196,10 @@ export class Copier implements AsyncDisposable {
     const isOffline = info.onlineBlocks === 0 && info.offlineBlocks > 0;
     await using open = isOffline ? null : await this.agent.volume.open(info.ino);
     const online = open && new OnlinePieces(open, info, (p) => fetcher.rangesOf(p), this.#reader);
-    let first: OpenPack | null = null;
     for (const piece of old) {
       const pack = await this.packs.roomFor(names, piece.length), { offset, bytes } = piece;
-      first ??= pack;
-      const add: AddPiece = async ({ ranges, data }) => {
-        const cut = { offset, bytes, ranges, nr: pieces.length + 1 };
-        pieces.push(await pack.writer.add(packedFile(file), cut, this.#counted(data)));
-      };
+      const add: AddPiece = ({ ranges, data }) =>
+        copy.add(pack, { offset, bytes, ranges }, this.#counted(data));
       if (online === null || await online.stateOf(piece) !== "online") {
         await fetcher.fetch(piece, add);
       } else {
@@ -187,7 +207,6 @@ export class Copier implements AsyncDisposable {
           this.#addInsteadOfDamaged(file, e, () => fetcher.fetch(piece, add))
         );
       }
-      if (pieces.length === old.length) this.#packed(file, pack, pieces, first);
     }
   }
 
@@ -220,18 +239,6 @@ export class Copier implements AsyncDisposable {
       await this.#pacer.count(chunk.length);
       yield chunk;
     }
-  }
-
-  /** `pack` has the last piece. */
-  #packed(file: Subject, pack: OpenPack, pieces: readonly Piece[], first: OpenPack): void {
-    const { dataVersion, dataSeq, size } = file.info;
-    pack.files.push({
-      outcome: outcome(file, "done"),
-      stamp: { dataVersion, dataSeq, size, pieces },
-      had: replaceableNames(file.info),
-      lastUse: placeForReleasing(file, this.agent.clock.now()),
-      begun: first.writer.head.created,
-    });
   }
 
   // ---- files that go into no pack ----
@@ -268,18 +275,4 @@ export class Copier implements AsyncDisposable {
     this.#changes.push(tryingAgain(file.info, e.message, this.agent.clock.now()));
     this.tell(outcome(file, e instanceof TargetError ? "later" : "failed", e.message));
   }
-}
-
-function packedFile({ info, paths }: Subject): PackedFile {
-  const { ino, size, mode, uid, gid, mtime, crtime } = info, version = `${info.dataVersion}`;
-  const visible = [...info.xattrs].filter(([name]) => !name.startsWith("scoutfs."));
-  // Sorted, ACLs come before users' attributes, and so are not the ones left out.
-  const xattrs = within(visible.sort(), ([name, value]) => name.length + value.length);
-  const links = within(paths.slice(1), (path) => path.length);
-  return { path: paths[0], links, ino, version, size, mode, uid, gid, mtime, crtime, xattrs };
-}
-
-function within<T>(all: T[], charsOf: (element: T) => number): T[] {
-  let chars = 0;
-  return all.filter((element) => (chars += charsOf(element) + 32) <= MAX_EXTRA_CHARS);
 }

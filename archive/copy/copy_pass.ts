@@ -14,6 +14,7 @@ import type { Archive } from "../state/home.ts";
 import { millisecondsOf } from "../state/inodes.ts";
 import { FOREVER, isBefore, TO_COPY } from "../state/queues.ts";
 import { noteChanges, oldestNote } from "./ages.ts";
+import { copyChanging } from "./changing.ts";
 import { Copier } from "./copier.ts";
 import { Copies } from "../data/copies.ts";
 import { copyCursor, Cursor, judgedUpTo } from "./cursor.ts";
@@ -177,6 +178,7 @@ async function copyChanged(agent: Agent, settleMs: number, team?: Team): Promise
   if (trouble === null) monitor.clear("reading inodes");
   else monitor.raise("reading inodes", trouble);
   if (!cursor.isHeld) oldest = oldestOf(unsettled);
+  await copyChanging(agent, logFailure(agent));
   await noteChanges(agent);
   const times = [oldest, await oldestNote(agent)].filter((time) => time !== null);
   monitor.since.oldestUncopied = times.length > 0 ? Math.min(...times) : null;

@@ -13,11 +13,17 @@ import { FsError } from "../../fs/io/errors.ts";
 import type { InodeChange, Position } from "../../fs/live/volume.ts";
 import { newId } from "../base/env.ts";
 import { SpoolError, survivable } from "../base/errors.ts";
-import { PACK_FORMAT } from "../pack/manifest.ts";
 import { MAX_PIECE_BYTES, PackWriter } from "../pack/writer.ts";
+import { changeAll } from "../state/inodes.ts";
 import { PackRecords } from "../state/pack_records.ts";
-import { CHANGED, isBefore, RELEASABLE, START } from "../state/queues.ts";
-import { type Stamp, stamping } from "../state/stamp.ts";
+import { CHANGED, CHANGING, isBefore, RELEASABLE, START } from "../state/queues.ts";
+import {
+  isChanging,
+  type Stamp,
+  stamping,
+  type StampPiece,
+  unfinishedAttributes,
+} from "../state/stamp.ts";
 import type { Agent } from "../data/destinations.ts";
 import { retryNames } from "../data/retries.ts";
 import { Slots } from "../base/slots.ts";
@@ -42,6 +48,8 @@ const OVER_QUOTA = "copy.over_quota";
 export interface Packed {
   readonly outcome: Outcome;
   readonly stamp: Stamp;
+  /** The data of the pieces that were stored for it, and not shared. */
+  readonly storedBytes: number;
   /** The names of its attributes. */
   readonly had: readonly string[];
   /** Its place in the queue for releasing, if it is to get one. */
@@ -53,6 +61,8 @@ export interface Packed {
 export interface OpenPack {
   readonly writer: PackWriter;
   readonly files: Packed[];
+  /** By inode: the pieces of files that go on in a later pack. */
+  readonly unfinished: Map<number, StampPiece[]>;
   /** `OpenPacks.position` when it was opened. */
   readonly since: Position;
 }
@@ -145,7 +155,7 @@ export class OpenPacks implements AsyncDisposable {
     await this.#requireRecordable(key);
     const era = (await this.agent.home.get("era"))!;
     const writer = new PackWriter(spool.create(), {
-      format: PACK_FORMAT,
+      format: await this.agent.home.format(),
       archive: id,
       volume: volume.fsid,
       era,
@@ -153,7 +163,7 @@ export class OpenPacks implements AsyncDisposable {
       created: clock.now(),
       targets: names,
     });
-    const pack = { writer, files: [], since: this.position };
+    const pack = { writer, files: [], unfinished: new Map(), since: this.position };
     this.#open.set(key, pack);
     return pack;
   }
@@ -208,11 +218,12 @@ export class OpenPacks implements AsyncDisposable {
     this.#open.delete(key);
   }
 
-  async #settle(key: string, { files, writer, since }: OpenPack): Promise<void> {
+  async #settle(key: string, pack: OpenPack): Promise<void> {
+    const { files, writer } = pack;
     try {
       if (writer.pieces > 0 && !this.#blocked.has(key)) await this.#store(key, writer);
       const reason = this.#blocked.get(key)?.message;
-      if (reason === undefined) await this.#beginStamping(files, since);
+      if (reason === undefined) await this.#beginStamping(pack);
       else for (const { outcome } of files) this.tell({ ...outcome, result: "later", reason });
     } catch (e) {
       if (e instanceof FsError && e.errno === EDQUOT) {
@@ -244,15 +255,15 @@ export class OpenPacks implements AsyncDisposable {
     if (record.copies.size === targets.length) await records.setComplete(record);
   }
 
-  async #beginStamping(files: Packed[], since: Position): Promise<void> {
+  async #beginStamping(pack: OpenPack): Promise<void> {
     await this.#stamping?.done;
-    const done = this.#stamp(files).then(() => void (this.#stamping = null));
+    const done = this.#stamp(pack).then(() => void (this.#stamping = null));
     done.catch(() => {}); // `finish` throws it.
-    this.#stamping = { since, done };
+    this.#stamping = { since: pack.since, done };
   }
 
   /** Also a file that has changed since: a restore gives it its last copied contents. */
-  async #stamp(files: Packed[]): Promise<void> {
+  async #stamp({ files, unfinished }: OpenPack): Promise<void> {
     const { volume, monitor } = this.agent;
     files.sort((a, b) => a.outcome.ino - b.outcome.ino);
     for (let i = 0; i < files.length; i += STAMP_BATCH) {
@@ -260,15 +271,19 @@ export class OpenPacks implements AsyncDisposable {
       this.#requireUnreclaimed(batch);
       (await volume.change(batch.map(changeOf))).forEach((failure, k) => {
         if (failure?.errno === ENOENT) return;
-        const { outcome, stamp } = batch[k];
+        const { outcome, storedBytes } = batch[k];
         if (failure) {
           throw new FsError(failure.errno, `stamping ${outcome.path}: ${failure.message}`);
         }
         monitor.done.copied.files++;
-        for (const { length } of stamp.pieces) monitor.stampedBytes += length;
+        monitor.stampedBytes += storedBytes;
         this.tell(outcome);
       });
     }
+    await changeAll(
+      volume,
+      [...unfinished].map(([ino, pieces]) => ({ ino, set: unfinishedAttributes(pieces) })),
+    );
     await volume.sync();
   }
 
@@ -291,9 +306,15 @@ export class OpenPacks implements AsyncDisposable {
 
 function changeOf({ outcome, stamp, had, lastUse }: Packed): InodeChange {
   const { set, remove } = stamping(stamp, had);
+  const noted = had.filter((name) => CHANGED.isEntry(name)), { ino } = outcome;
+  // Such a copy leaves the file in need of another, so it stays among the retries.
+  if (isChanging(stamp.pieces)) {
+    return { ino, set: [CHANGING.entry(0), ...set], remove: [...remove, ...noted] };
+  }
+  const changing = had.filter((name) => CHANGING.isEntry(name));
   return {
-    ino: outcome.ino,
+    ino,
     set: lastUse === null ? set : [...set, RELEASABLE.entry(lastUse)],
-    remove: [...remove, ...retryNames(had), ...had.filter((name) => CHANGED.isEntry(name))],
+    remove: [...remove, ...retryNames(had), ...noted, ...changing],
   };
 }

@@ -10,7 +10,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import type { InodeInfo, Range, Volume, VolumeFile } from "../../fs/live/volume.ts";
 import { DamageError, TargetError } from "../base/errors.ts";
 import { type Piece, sha256Of } from "../pack/manifest.ts";
-import { encodeMap, endOf, lengthOf } from "../pack/sparse_map.ts";
+import { clipped, encodeMap, endOf, lengthOf } from "../pack/sparse_map.ts";
 import { CutReader } from "./cuts.ts";
 
 /** The file's data is not what the checksum says. No `DamageError`: the copies may be good. */
@@ -62,10 +62,7 @@ export class OnlinePieces {
   /** Where the file has data within the piece now, counted from the piece's beginning. */
   async presentRanges({ offset, bytes }: Piece): Promise<Range[]> {
     this.#dataRanges ??= await Array.fromAsync(this.open.dataRanges());
-    return this.#dataRanges.flatMap((range) => {
-      const from = Math.max(range.offset, offset), to = Math.min(endOf(range), offset + bytes);
-      return from < to ? [{ offset: from - offset, length: to - from }] : [];
-    });
+    return clipped(this.#dataRanges, { offset, length: bytes });
   }
 
   /**
@@ -89,7 +86,7 @@ export class OnlinePieces {
 
   /** The data of `ranges`, unchecked. */
   read({ offset, bytes }: Piece, ranges: readonly Range[]): AsyncIterable<Uint8Array> {
-    return this.reader.read(this.open, this.info, { offset, bytes, ranges, nr: 1 });
+    return this.reader.read(this.open, this.info.dataVersion, { offset, bytes, ranges });
   }
 
   /** The data of `recordedRanges`. It ends with a MismatchError unless it has the piece's checksum. */

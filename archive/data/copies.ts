@@ -77,15 +77,14 @@ export class Copies {
   async needsPacking({ verdict, stamp }: Subject): Promise<boolean> {
     if (verdict?.copies.length === 0) return false;
     if (verdict === null || stamp === null) return true;
-    for (const { pack } of stamp.pieces) {
-      const record = await this.records.get(pack);
-      if (record === null || !this.#serves(record, verdict.copies)) return true;
-    }
+    for (const { pack } of stamp.pieces) if (!await this.serves(pack, verdict.copies)) return true;
     return false;
   }
 
-  #serves(record: PackRecord, names: readonly string[]): boolean {
-    if (!names.every((name) => this.belongs(name, record))) return false;
+  /** Whether the pack has a good copy, and is on all of these targets or is to get there. */
+  async serves(pack: string, names: readonly string[]): Promise<boolean> {
+    const record = await this.records.get(pack);
+    if (record === null || !names.every((name) => this.belongs(name, record))) return false;
     for (const name of this.ids.keys()) if (this.isVerified(name, record)) return true;
     return false;
   }

@@ -2,7 +2,7 @@
 
 import { ESTALE } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import type { FileVersion, Range, VolumeFile } from "../../fs/live/volume.ts";
+import type { Range, VolumeFile } from "../../fs/live/volume.ts";
 import { loadedAhead } from "../base/ahead.ts";
 import { endOf, lengthOf, MAX_RANGES } from "../pack/sparse_map.ts";
 import type { Cut } from "../pack/writer.ts";
@@ -10,25 +10,32 @@ import type { Cut } from "../pack/writer.ts";
 const CHUNK_BYTES = 4 << 20;
 
 export const wholeCut = (size: number): Cut => (
-  { offset: 0, bytes: size, ranges: [{ offset: 0, length: size }], nr: 1 }
+  { offset: 0, bytes: size, ranges: [{ offset: 0, length: size }] }
 );
 
-/** Cuts with at most `limit` bytes of data each, a multiple of the block size. They cover the file. */
-export async function* cutsOf(data: AsyncIterable<Range>, size: number, limit: number) {
-  let offset = 0, nr = 1, room = limit, ranges: Range[] = [];
+/**
+ * Cuts with at most `limit` bytes of data each, a multiple of the block size. They cover `part` of a
+ * file, and `data` is counted from the beginning of that part.
+ */
+export async function* cutsOf(
+  data: AsyncIterable<Range> | Iterable<Range>,
+  part: Range,
+  limit: number,
+): AsyncIterable<Cut> {
+  let from = 0, room = limit, ranges: Range[] = [];
   for await (const range of data) {
-    for (let at = range.offset, end = Math.min(endOf(range), size); at < end;) {
+    for (let at = range.offset, end = Math.min(endOf(range), part.length); at < end;) {
       if (room <= 0 || ranges.length === MAX_RANGES) {
-        yield { offset, bytes: at - offset, ranges, nr: nr++ } satisfies Cut;
-        [offset, room, ranges] = [at, limit, []];
+        yield { offset: part.offset + from, bytes: at - from, ranges };
+        [from, room, ranges] = [at, limit, []];
       }
       const length = Math.min(end - at, room);
-      ranges.push({ offset: at - offset, length });
+      ranges.push({ offset: at - from, length });
       at += length;
       room -= length;
     }
   }
-  yield { offset, bytes: size - offset, ranges, nr } satisfies Cut;
+  yield { offset: part.offset + from, bytes: part.length - from, ranges };
 }
 
 function* chunksOf(cut: Cut): Iterable<Range> {
@@ -45,8 +52,8 @@ const changed = (): FsError => new FsError(ESTALE, "it changed while it was read
 export class CutReader {
   #buffers = [new Uint8Array(0), new Uint8Array(0)];
 
-  /** The cut's data. Ends with ESTALE unless all of it was of that version. */
-  async *read(file: VolumeFile, { dataVersion }: FileVersion, cut: Cut) {
+  /** The cut's data. Ends with ESTALE unless all of it was of that version; null takes any. */
+  async *read(file: VolumeFile, dataVersion: bigint | null, cut: Cut) {
     const most = Math.min(CHUNK_BYTES, lengthOf(cut.ranges));
     if (this.#buffers[0].length < most) this.#buffers = [0, 1].map(() => new Uint8Array(most));
     const read = async ({ offset, length }: Range) => {
@@ -55,6 +62,6 @@ export class CutReader {
       return chunk;
     };
     for await (const [, chunk] of loadedAhead(chunksOf(cut), read)) yield chunk;
-    if (await file.version() !== dataVersion) throw changed();
+    if (dataVersion !== null && await file.version() !== dataVersion) throw changed();
   }
 }

@@ -9,7 +9,7 @@
 import { DamageError, obstacleAmong, TargetError } from "../base/errors.ts";
 import { unreadable } from "../base/first_readable.ts";
 import type { Tables } from "../base/tables.ts";
-import { contentsOf } from "../pack/editions.ts";
+import { contentsOf, movedTo } from "../pack/editions.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { type ListedPack, readListedManifest } from "./listing.ts";
 
@@ -89,7 +89,7 @@ export class Editions {
           this.#failures.set(edition, unreadable(e) as TargetError | DamageError);
         }
       }
-      if (found) return found;
+      if (found) return movedTo(piece, found);
       const failure = this.#failures.get(edition);
       if (failure instanceof TargetError) obstacles.push(failure);
     }

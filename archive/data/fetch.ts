@@ -5,7 +5,7 @@ import type { Range } from "../../fs/live/volume.ts";
 import { DamageError, TargetError } from "../base/errors.ts";
 import { firstReadable } from "../base/first_readable.ts";
 import { type Piece, sha256Of } from "../pack/manifest.ts";
-import { decodeMap } from "../pack/sparse_map.ts";
+import { clipped, decodeMap } from "../pack/sparse_map.ts";
 import type { Archive } from "../state/home.ts";
 import { readRange, type Target } from "../base/target.ts";
 import type { Copies } from "./copies.ts";
@@ -21,11 +21,14 @@ export interface Fetched {
 
 /** Where the piece has data, from the map in one copy of its pack. */
 export async function readRanges(target: Target, key: string, piece: Piece): Promise<Range[]> {
-  const { map, at, bytes, length } = piece;
-  if (map === undefined) return [{ offset: 0, length }];
-  const found = await readRange(target, key, { offset: at - map.length, length: map.length });
-  if (sha256Of(found) === map.sha256) return decodeMap(found, bytes, length);
-  throw new DamageError(`the map of holes before byte ${at} has a wrong checksum`);
+  if (piece.map === undefined) return [{ offset: 0, length: piece.length }];
+  const { map, at, offset, bytes, length } = piece.within ?? piece;
+  const found = await readRange(target, key, { offset: at - map!.length, length: map!.length });
+  if (sha256Of(found) !== map!.sha256) {
+    throw new DamageError(`the map of holes before byte ${at} has a wrong checksum`);
+  }
+  const own = { offset: piece.offset - offset, length: piece.bytes };
+  return clipped(decodeMap(found, bytes, length), own);
 }
 
 async function* dataOf(target: Target, key: string, { at, length, sha256 }: Piece) {

@@ -38,8 +38,9 @@ export async function findStrays(index: CatalogIndex, { usable }: Sources): Prom
 function isInPoints(index: CatalogIndex, eraNr: number, entry: ManifestEntry): boolean {
   return index.inodes.recordsOf(eraNr, entry.ino).some(({ record, since, until }) =>
     since < until && record.version === entry.version &&
-    stampedPieces(new Map(record.xattrs)).some(({ dataVersion, piece }) =>
-      `${dataVersion}` === entry.version && stemOf(piece.pack) === stemOf(entry.piece.pack) &&
+    stampedPieces(new Map(record.xattrs)).some(({ dataVersion, piece, isUnfinished }) =>
+      !isUnfinished && `${dataVersion}` === entry.version &&
+      stemOf(piece.pack) === stemOf(entry.piece.pack) &&
       contentsOf(piece) === contentsOf(entry.piece)
     )
   );

@@ -10,7 +10,7 @@ import { NotUnderstoodError } from "../base/errors.ts";
 import { isCount, isId, isListOf, isText } from "../base/json.ts";
 import type { InodeRecord } from "../catalog/record.ts";
 import { isSoundEdition, spaceOf, stemOf } from "../pack/editions.ts";
-import { packOfKey } from "../pack/manifest.ts";
+import { packOfKey, type Piece } from "../pack/manifest.ts";
 import { type Copy, type PackFacts, type PackRecord, recordOf } from "../state/pack_records.ts";
 import type { StampPiece } from "../state/stamp.ts";
 import { type Database, Table } from "./database.ts";
@@ -203,9 +203,14 @@ export class PackTables {
 const piecesOf = (record: InodeRecord | null): StampPiece[] =>
   record === null ? [] : piecesIn(record);
 
-/** A file that was changed keeps the stamp of earlier contents, of which it does not tell the times. */
+/**
+ * A file that was changed keeps the stamp of earlier contents, of which it does not tell the times.
+ * A piece that it shares was stored for such contents too.
+ */
 const ofVersion = (pieces: StampPiece[], record: InodeRecord | null): StampPiece[] =>
-  pieces.filter(({ dataVersion }) => `${dataVersion}` === record!.version);
+  pieces.filter(({ dataVersion, piece, isUnfinished }) =>
+    `${dataVersion}` === record!.version && !isUnfinished && piece.within === undefined
+  );
 
 const keyOf = ({ dataVersion, piece }: StampPiece): string =>
   `${dataVersion} ${piece.pack} ${piece.at} ${piece.offset}`;
@@ -214,6 +219,15 @@ function without(pieces: StampPiece[], others: readonly StampPiece[]): StampPiec
   if (pieces.length === 0 || others.length === 0) return pieces;
   const keys = new Set(others.map(keyOf));
   return pieces.filter((piece) => !keys.has(keyOf(piece)));
+}
+
+/** The members of packs that `pieces` need and `others` do not, each once. */
+function membersOnlyIn(pieces: readonly StampPiece[], others: readonly StampPiece[]): Piece[] {
+  if (pieces.length <= 1 && others.length === 0) return pieces.map(({ piece }) => piece);
+  const memberKey = (piece: Piece) => `${piece.pack} ${(piece.within ?? piece).at}`;
+  const members = new Map(pieces.map(({ piece }) => [memberKey(piece), piece]));
+  for (const { piece } of others) members.delete(memberKey(piece));
+  return [...members.values()];
 }
 
 /** Follows the changes of inodes of one point, within one transaction that ends with `save`. */
@@ -228,7 +242,7 @@ export class PackChanges {
   /** An inode's record was replaced. Null: it had none, or it was deleted. */
   replace(replaced: Recorded | null, after: InodeRecord | null): void {
     const before = replaced?.record ?? null, had = piecesOf(before), has = piecesOf(after);
-    for (const { piece } of without(has, had)) this.#pack(piece.pack).bytes += spaceOf(piece);
+    for (const piece of membersOnlyIn(has, had)) this.#pack(piece.pack).bytes += spaceOf(piece);
     for (const { piece } of without(ofVersion(has, after), ofVersion(had, before))) {
       const offsets = this.#offsets.get(piece.pack)?.add(piece.at);
       if (offsets === undefined) this.#offsets.set(piece.pack, new Set([piece.at]));
@@ -240,7 +254,7 @@ export class PackChanges {
       pack.pieces--;
       if (pack.facts !== null) pack.unread = 1;
     }
-    for (const { piece } of without(had, has)) {
+    for (const piece of membersOnlyIn(had, has)) {
       this.#dropped.set(piece.pack, (this.#dropped.get(piece.pack) ?? 0) + spaceOf(piece));
     }
     const record = packRecordIn(after ?? before!);

@@ -9,6 +9,7 @@ import { DamageError } from "../base/errors.ts";
 import { manifestPath, MAX_MANIFEST_BYTES, parseManifest } from "./manifest.ts";
 import { MAX_MAP_BYTES } from "./sparse_map.ts";
 import {
+  announcesList,
   announcesSparse,
   beginsWith,
   MAX_PAX_BYTES,
@@ -108,7 +109,7 @@ function atMost(n: number, limit: number, { position }: Bytes): number {
 
 /** Up to and with the header that has the name `last`; returns that member's size. */
 async function readMembers(bytes: Bytes, seal: Hash, last: string, seen: Seen[]): Promise<number> {
-  for (let isSparse = false, isExtended = false;;) {
+  for (let isSparse = false, isList = false, isExtended = false;;) {
     const start = bytes.position, block = await bytes.take(TAR_BLOCK);
     const { type, size } = parseHeader(block, start);
     seal.update(block);
@@ -118,6 +119,12 @@ async function readMembers(bytes: Bytes, seal: Hash, last: string, seen: Seen[])
       const body = await bytes.take(atMost(size, MAX_PAX_BYTES, bytes) + paddingOf(size));
       seal.update(body);
       isSparse = isExtended && announcesSparse(body);
+      isList = isExtended && announcesList(body);
+      continue;
+    }
+    if (isList) {
+      await bytes.pass(size + paddingOf(size), (part) => seal.update(part));
+      isList = false;
       continue;
     }
     const length = size - (isSparse ? await readMap(bytes, seal, size) : 0);

@@ -8,29 +8,42 @@
 
 import { createHash } from "node:crypto";
 import { textOfBytes } from "../../format/text.ts";
-import type { Time } from "../../fs/live/volume.ts";
+import { SM_SIZE } from "../../format/constants.ts";
+import type { Range, Time } from "../../fs/live/volume.ts";
 import { DamageError, isColdFailure, isTargetFailure, NotUnderstoodError } from "../base/errors.ts";
+import { NEWEST_FORMAT } from "../base/format.ts";
 import { readRange, type Target } from "../base/target.ts";
 import { MAX_MAP_BYTES } from "./sparse_map.ts";
 
-export const PACK_FORMAT = 1;
 export const MAX_MANIFEST_BYTES = 32 << 20;
+/** Of one file in format 2, where one entry lists them all. */
+export const MAX_PIECES = 30_000;
 /** The trailer, its padding and the end of the tar file lie within it. */
 const TAIL_BYTES = 2048;
 const NEWLINE = 10;
 
-/** A range of a file, and where in a pack it is. */
-export interface Piece {
+/** A range of a file, and where its data is in a pack. */
+export interface Extent {
   /** In the file, holes included. */
   readonly offset: number;
   readonly bytes: number;
   /** In the pack: the data without holes. */
-  readonly pack: string;
   readonly at: number;
   readonly length: number;
   readonly sha256: string;
-  /** Of a piece with holes; it ends at `at`. */
+  /** Of one with holes. It ends at `at`; a slice's is cut from that of its member. */
   readonly map?: { readonly length: number; readonly sha256: string };
+}
+
+/** What a file's contents consist of: a member of a pack, or a slice of one (chunks.ts). */
+export interface Piece extends Extent {
+  readonly pack: string;
+  /** The member's table of chunks, if it has one. */
+  readonly table?: { readonly chunkBytes: number; readonly sha256: string };
+  /** The member, for a piece that is shared with the version for which that was stored. */
+  readonly within?: Extent;
+  /** The file was being changed while this version of it was read. */
+  readonly changing?: true;
 }
 
 export interface PackHead {
@@ -66,6 +79,13 @@ export interface PackedFile {
 
 export interface ManifestEntry extends PackedFile {
   readonly piece: Piece;
+  /** The number in the member's name, if the piece has a table and such a name. */
+  readonly part?: number | undefined;
+  /** The piece's table, and its ranges of data if it also has holes. */
+  readonly chunks?: readonly string[] | undefined;
+  readonly ranges?: readonly Range[] | undefined;
+  /** Of the last of several pieces with tables: all the others, in order. */
+  readonly before?: readonly Piece[] | undefined;
 }
 
 export interface Trailer {
@@ -112,19 +132,42 @@ const isHead = (h: PackHead): boolean =>
 const isTrailer = (t: Trailer): boolean =>
   isCount(t.length) && t.length <= MAX_MANIFEST_BYTES && isSum(t.sha256) && isSum(t.seal);
 
-function isPiece({ offset, bytes, at, length, sha256, map }: Piece, size: number): boolean {
+function isExtent({ offset, bytes, at, length, sha256, map }: Extent): boolean {
   const fitsMap = map === undefined ? length === bytes : isCount(map?.length) &&
     map.length <= Math.min(at, MAX_MAP_BYTES) && isSum(map.sha256) && length <= bytes;
-  return [offset, bytes, at, length].every(isCount) && offset + bytes <= size && isSum(sha256) &&
-    fitsMap;
+  return [offset, bytes, at, length].every(isCount) && isSum(sha256) && fitsMap;
 }
+
+const isTable = (table: Piece["table"]): boolean =>
+  isCount(table?.chunkBytes) && table!.chunkBytes > 0 && table!.chunkBytes % SM_SIZE === 0 &&
+  isSum(table!.sha256);
+
+const isSlice = ({ offset, bytes, at, length, map, table, within }: Piece): boolean =>
+  isTable(table) && within !== null && isExtent(within!) && (!map || !!within!.map) &&
+  offset >= within!.offset &&
+  offset + bytes <= within!.offset + within!.bytes && at >= within!.at &&
+  at + length <= within!.at + within!.length && (at - within!.at) % table!.chunkBytes === 0;
+
+const isPiece = (piece: Piece, size: number): boolean =>
+  isText(piece?.pack) && /^[0-9a-f]{16}$/.test(piece.pack) && isExtent(piece) &&
+  piece.offset + piece.bytes <= size && (piece.table === undefined || isTable(piece.table)) &&
+  (piece.within === undefined || isSlice(piece)) && (piece.changing ?? true) === true;
+
+const isAbsentOrListOf = <T>(list: readonly T[] | undefined, isSound: (one: T) => boolean) =>
+  list === undefined || Array.isArray(list) && list.every(isSound);
+
+const hasSoundLists = ({ part = 0, chunks, ranges, before, size }: ManifestEntry): boolean =>
+  isCount(part) && isAbsentOrListOf(chunks, isSum) &&
+  isAbsentOrListOf(ranges, (range) => isCount(range?.offset) && isCount(range.length)) &&
+  isAbsentOrListOf(before, (piece) => isPiece(piece, size));
 
 const isEntry = (e: ManifestEntry, pack: string): boolean =>
   isText(e.path) && isTexts(e.links) && isText(e.version) && /^\d{1,20}$/.test(e.version) &&
   [e.ino, e.size, e.mode, e.uid, e.gid].every(isCount) && isTime(e.mtime) &&
   (e.crtime === undefined || isTime(e.crtime)) && Array.isArray(e.xattrs) &&
   e.xattrs.every((pair) => isTexts(pair) && pair.length === 2) &&
-  e.piece?.pack === pack && isPiece(e.piece, e.size);
+  e.piece?.pack === pack && isPiece(e.piece, e.size) && e.piece.within === undefined &&
+  hasSoundLists(e);
 
 function parseLine<T>(line: string, what: string, isSound: (value: T) => boolean): T {
   try {
@@ -149,7 +192,7 @@ export function parseManifest(bytes: Uint8Array, pack: string): Manifest {
   }
   const [first, ...lines] = textOfBytes(body).slice(0, -1).split("\n");
   const { format } = parseLine(first, "head", (h: PackHead) => isCount(h.format));
-  if (format !== PACK_FORMAT) {
+  if (format < 1 || format > NEWEST_FORMAT) {
     throw new NotUnderstoodError(`pack ${pack} has format ${format}: it needs a newer scoutfs`);
   }
   const head = parseLine(first, "head", isHead);

@@ -13,6 +13,23 @@ export const endOf = ({ offset, length }: Range): number => offset + length;
 export const lengthOf = (ranges: readonly Range[]): number =>
   ranges.reduce((sum, range) => sum + range.length, 0);
 
+/** The parts of sorted `ranges` that lie within `window`, counted from its beginning. */
+export function clipped(ranges: readonly Range[], window: Range): Range[] {
+  let first = 0;
+  for (let end = ranges.length; first < end;) {
+    const middle = (first + end) >>> 1;
+    if (endOf(ranges[middle]) <= window.offset) first = middle + 1;
+    else end = middle;
+  }
+  const parts: Range[] = [];
+  for (let i = first; i < ranges.length && ranges[i].offset < endOf(window); i++) {
+    const from = Math.max(ranges[i].offset, window.offset);
+    const to = Math.min(endOf(ranges[i]), endOf(window));
+    if (from < to) parts.push({ offset: from - window.offset, length: to - from });
+  }
+  return parts;
+}
+
 /** In whole blocks of tar. An empty range at the end tells GNU tar of a last hole. */
 export function encodeMap(ranges: readonly Range[], size: number): Uint8Array {
   const last = ranges.at(-1);

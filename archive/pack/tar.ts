@@ -31,6 +31,10 @@ export interface Member {
   /** Makes it a sparse file (GNU 1.0) of that size. */
   readonly sparseSize?: number | undefined;
   readonly xattrs?: readonly (readonly [string, string])[] | undefined;
+  /** Lines that are to end where the extended header does, with its last block. */
+  readonly table?: string | undefined;
+  /** Marks it as a list of parts (names.ts), which is no file's data. */
+  readonly isList?: true;
 }
 
 export const paddingOf = (size: number): number => (TAR_BLOCK - size % TAR_BLOCK) % TAR_BLOCK;
@@ -58,7 +62,8 @@ const fits = (n: number, limit: number): boolean => n >= 0 && n < limit;
 /** What the fixed fields cannot hold. */
 function paxRecords(m: Member): string {
   const { path, linkTo = "", mtime } = m;
-  let text = path.isWellFormed() && linkTo.isWellFormed() ? "" : paxRecord("hdrcharset", "BINARY");
+  let text = m.isList ? LIST : "";
+  if (!path.isWellFormed() || !linkTo.isWellFormed()) text += paxRecord("hdrcharset", "BINARY");
   if (m.sparseSize !== undefined) {
     text += paxRecord("GNU.sparse.major", "1") + paxRecord("GNU.sparse.minor", "0") +
       paxRecord("GNU.sparse.name", path) + paxRecord("GNU.sparse.realsize", `${m.sparseSize}`);
@@ -70,10 +75,20 @@ function paxRecords(m: Member): string {
     text += paxRecord(`SCHILY.xattr.${name.replace(/[%=]/g, encodeURIComponent)}`, value);
   }
   // A fraction of a second is not worth 1 KiB for every file: manifest and catalog have it.
-  if ((mtime.nsec !== 0 && text !== "") || !fits(mtime.sec, MAX_NUMBER)) {
+  const isExtended = text !== "" || m.table !== undefined;
+  if ((mtime.nsec !== 0 && isExtended) || !fits(mtime.sec, MAX_NUMBER)) {
     text += paxRecord("mtime", decimalOf(mtime));
   }
-  return text;
+  return m.table === undefined ? text : text + commentToEnd(m.table, text.length);
+}
+
+/** A comment, which every tar ignores. Blanks in front make it end with a block, after `used` bytes. */
+function commentToEnd(lines: string, used: number): string {
+  const record = (blanks: number) => paxRecord("comment", " ".repeat(blanks) + lines.slice(0, -1));
+  let blanks = paddingOf(used + record(0).length);
+  // The blanks can give the record's length a further digit.
+  while (paddingOf(used + record(blanks).length) > 0) blanks++;
+  return record(blanks);
 }
 
 function putText(to: Uint8Array, at: number, latin1: string, most = latin1.length): void {
@@ -147,3 +162,7 @@ const BINARY_SPARSE = paxRecord("hdrcharset", "BINARY") + SPARSE;
 /** Of an extended header of ours. */
 export const announcesSparse = (pax: Uint8Array): boolean =>
   beginsWith(pax, SPARSE) || beginsWith(pax, BINARY_SPARSE);
+
+const LIST = paxRecord("comment", "scoutfs parts");
+
+export const announcesList = (pax: Uint8Array): boolean => beginsWith(pax, LIST);

@@ -10,6 +10,7 @@ import { assert } from "../../fs/io/errors.ts";
 import type { Range } from "../../fs/live/volume.ts";
 import type { SpoolFile } from "../base/env.ts";
 import type { Source } from "../base/target.ts";
+import { chunkCount, ChunkHasher, tableSum, tableText } from "./chunks.ts";
 import {
   headPath,
   manifestPath,
@@ -19,6 +20,7 @@ import {
   type Piece,
   sha256Of,
 } from "./manifest.ts";
+import { changePath, listPath, partPath, partsList, piecePath } from "./names.ts";
 import { encodeMap, lengthOf } from "./sparse_map.ts";
 import { headerOf, paddingOf, TAR_BLOCK } from "./tar.ts";
 
@@ -30,6 +32,7 @@ export const MAX_PIECE_BYTES = 4 * 2 ** 30;
  */
 const MAX_PATH_CHARS = 64 << 10;
 const BUFFER_BYTES = 1 << 20;
+const NO_SUM = "0".repeat(64);
 const ZEROS = new Uint8Array(3 * TAR_BLOCK);
 
 /** The part of a file that becomes one member. */
@@ -38,8 +41,17 @@ export interface Cut {
   readonly bytes: number;
   /** Its data, counted from `offset`. */
   readonly ranges: readonly Range[];
-  /** Counted from 1. */
-  readonly nr: number;
+}
+
+/** A cut, and how it is stored. */
+export interface PackedCut extends Cut {
+  /** Its number among the file's pieces, from 1. Absent: they are not all stored for this version. */
+  readonly part?: number | undefined;
+  /** Gives it a table. */
+  readonly chunkBytes?: number | undefined;
+  /** Of a file's last piece: the others, for the list of its parts. */
+  readonly before?: readonly Piece[] | undefined;
+  readonly isChanging?: boolean | undefined;
 }
 
 export interface SealedPack extends Source {
@@ -81,21 +93,25 @@ export class PackWriter implements Disposable {
   /** `data`: all bytes of the cut's ranges. */
   async add(
     given: PackedFile,
-    cut: Cut,
+    cut: PackedCut,
     data: Uint8Array | AsyncIterable<Uint8Array>,
   ): Promise<Piece> {
     const file = given.path.length <= MAX_PATH_CHARS
       ? given
       : { ...given, path: `.scoutfs-long-path/${given.ino}` };
-    const { offset, bytes } = cut, length = lengthOf(cut.ranges), start = this.size;
+    const { offset, bytes, chunkBytes } = cut, length = lengthOf(cut.ranges), start = this.size;
     const map = length === bytes ? null : encodeMap(cut.ranges, bytes);
-    const isWhole = bytes === file.size, header = memberHeader(file, cut, length, map);
+    const hasher = chunkBytes === undefined ? null : new ChunkHasher(chunkBytes);
+    // The table comes before the data, and is filled in afterwards.
+    let chunks = chunkBytes ? Array(chunkCount(length, chunkBytes)).fill(NO_SUM) : undefined;
+    let header = memberHeader(file, cut, map, chunks), sha256: string;
     const at = start + header.length + (map?.length ?? 0);
-    let sha256: string;
     try {
       await this.#append(header);
       if (map !== null) await this.#append(map);
-      sha256 = await this.#appendData(data);
+      sha256 = await this.#appendData(data, hasher);
+      chunks = hasher?.finish();
+      if (chunks) await this.#overwrite(header = memberHeader(file, cut, map, chunks), start);
     } catch (e) {
       this.#written = Math.min(this.#written, start);
       this.#buffered = start - this.#written;
@@ -105,13 +121,30 @@ export class PackWriter implements Disposable {
     this.#seal.update(header);
     if (map !== null) this.#seal.update(map);
     if (paddingOf(length) > 0) await this.#frame(padding(length));
-    for (const path of isWhole ? file.links : []) {
-      await this.#frame(headerOf({ ...file, path, linkTo: file.path, size: 0, xattrs: [] }));
-    }
-    const dense = { offset, bytes, pack: this.head.pack, at, length, sha256 };
-    const piece = map ? { ...dense, map: { length: map.length, sha256: sha256Of(map) } } : dense;
-    this.#list({ ...file, piece });
+    const piece: Piece = {
+      ...{ offset, bytes, pack: this.head.pack, at, length, sha256 },
+      ...map && { map: { length: map.length, sha256: sha256Of(map) } },
+      ...chunks && { table: { chunkBytes: chunkBytes!, sha256: tableSum(chunks) } },
+      ...cut.isChanging && { changing: true },
+    };
+    if (chunks || file.links.length > 0) await this.#addNames(file, cut, piece);
+    const lists = chunks &&
+      { part: cut.part, chunks, ranges: map ? cut.ranges : undefined, before: cut.before };
+    this.#list({ ...file, piece, ...lists });
     return piece;
+  }
+
+  /** The hard links to the member that was just added, and the list of its file's parts. */
+  async #addNames(file: PackedFile, cut: PackedCut, piece: Piece): Promise<void> {
+    const links = cut.bytes === file.size ? file.links : [], linkTo = memberPath(file, cut);
+    for (const path of piece.table ? [...links, piecePath(piece)] : links) {
+      await this.#frame(headerOf({ ...file, path, linkTo, size: 0, xattrs: [] }));
+    }
+    if (cut.before === undefined) return;
+    const list = partsList([...cut.before, piece]), size = list.length;
+    await this.#frame(headerOf({ ...file, path: listPath(file.path), size, isList: true }));
+    await this.#frame(list);
+    await this.#frame(padding(size));
   }
 
   /** Good until the writer is disposed of. */
@@ -145,19 +178,30 @@ export class PackWriter implements Disposable {
   }
 
   /** Returns its sum. */
-  async #appendData(data: Uint8Array | AsyncIterable<Uint8Array>): Promise<string> {
+  async #appendData(
+    data: Uint8Array | AsyncIterable<Uint8Array>,
+    chunks: ChunkHasher | null,
+  ): Promise<string> {
     if (data instanceof Uint8Array) {
       await this.#append(data);
+      chunks?.update(data);
       return sha256Of(data);
     }
     const hash = createHash("sha256");
-    for await (const chunk of data) {
+    for await (const part of data) {
       // Hashed while another thread writes it.
-      const appended = this.#append(chunk);
-      hash.update(chunk);
+      const appended = this.#append(part);
+      hash.update(part);
+      chunks?.update(part);
       await appended;
     }
     return hash.digest("hex");
+  }
+
+  /** Replaces what one call of `#append` has put at `at`. */
+  #overwrite(bytes: Uint8Array, at: number): void | Promise<void> {
+    if (at < this.#written) return this.file.write(bytes, at);
+    this.#buffer.set(bytes, at - this.#written);
   }
 
   #frame(bytes: Uint8Array): void | Promise<void> {
@@ -189,16 +233,14 @@ export class PackWriter implements Disposable {
 
 const padding = (size: number): Uint8Array => ZEROS.subarray(0, paddingOf(size));
 
-function memberHeader(file: PackedFile, cut: Cut, length: number, map: Uint8Array | null) {
-  const { mode, uid, gid, mtime, xattrs } = file, size = length + (map?.length ?? 0);
-  const path = cut.bytes === file.size ? file.path : partPath(file.path, cut.nr);
-  const sparseSize = map === null ? undefined : cut.bytes;
-  return headerOf({ path, mode, uid, gid, mtime, xattrs, size, sparseSize });
+function memberPath({ path, size }: PackedFile, { bytes, part }: PackedCut): string {
+  if (bytes === size) return path;
+  return part === undefined ? changePath(path) : partPath(path, part);
 }
 
-/** A name that has no room for the suffix becomes a directory of parts. */
-function partPath(path: string, nr: number): string {
-  const suffix = `.scoutfs-part-${`${nr}`.padStart(6, "0")}`;
-  const name = bytesOfText(path.slice(path.lastIndexOf("/") + 1));
-  return name.length + suffix.length <= 255 ? path + suffix : `${path}/${suffix}`;
+function memberHeader(file: PackedFile, cut: PackedCut, map: Uint8Array | null, chunks?: string[]) {
+  const { mode, uid, gid, mtime, xattrs } = file, size = lengthOf(cut.ranges) + (map?.length ?? 0);
+  const path = memberPath(file, cut), table = chunks && tableText(chunks);
+  const sparseSize = map === null ? undefined : cut.bytes;
+  return headerOf({ path, mode, uid, gid, mtime, xattrs, size, sparseSize, table });
 }

@@ -16,7 +16,7 @@ import { newId } from "../base/env.ts";
 import { isTargetFailure, survivable } from "../base/errors.ts";
 import { followClock, SKEW_MS } from "../state/clock.ts";
 import type { Archive } from "../state/home.ts";
-import { FOREVER, START } from "../state/queues.ts";
+import { CHANGING, FOREVER, START } from "../state/queues.ts";
 import { IndexError } from "../index/database.ts";
 import { KeptIndex } from "../index/open.ts";
 import { Baseline } from "./baseline.ts";
@@ -222,6 +222,9 @@ class PointWriter {
     // The second walk finds what was being changed during the first.
     const seq = await this.#walkAfter(await this.#walkAfter(this.#cursor));
     await this.#recorder.record(await this.archive.home.get("catalog.failed") ?? []);
+    for await (const entries of CHANGING.walk(this.archive.volume, FOREVER)) {
+      await this.#recorder.record(entries.map(({ ino }) => ino));
+    }
     return { known, seq, alive: known && await this.#census(known) };
   }
 
@@ -325,7 +328,9 @@ class PointWriter {
       if (id !== null) targets.push([name, id]);
     }
     const era = (await home.get("era"))!, census = alive !== null;
-    const owner = { archive: this.archive.id, volume: volume.fsid, era };
+    // Read after the records, so that it covers every stamp among them.
+    const format = await home.format();
+    const owner = { format, archive: this.archive.id, volume: volume.fsid, era };
     const segments = {
       records,
       census,

@@ -36,8 +36,11 @@ export interface Config {
 export type UserLookup = (name: string) => number | null;
 
 const TAPE_KEYS = ["changer", "drives", "barcodes"];
-/** From `above` to a `down_to` that is not given. */
 const CHEAP_AUDIT_INODES = 10_000;
+const CHUNK_BYTES = 4 << 20;
+/** Of a `copy_within` that is not given. */
+const LEAST_COPY_WITHIN_MS = 10_000;
+/** From `above` to a `down_to` that is not given. */
 const WATERMARK_GAP = 0.15;
 export const IN_THE_VOLUME = "must not be inside the volume that is archived";
 
@@ -180,7 +183,9 @@ export function parseConfig(name: string, bytes: Uint8Array, uidOf: UserLookup):
   const rules = given.rule.length > 0 ? given.rule : [{ release: true }];
   const policy: Policy = {
     settleMs: given.settle,
+    copyWithinMs: given.copy_within ?? Math.max(3 * given.settle, LEAST_COPY_WITHIN_MS),
     packBytes: given.pack_size,
+    chunkBytes: CHUNK_BYTES,
     keepers: given.keeper ?? null,
     takeoverMs: given.takeover,
     copyRate: given.copy_rate ?? Infinity,

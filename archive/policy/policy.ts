@@ -21,6 +21,8 @@ export interface Rule {
 
 export interface Policy {
   readonly settleMs: number;
+  /** A file that has not rested for so long is copied while it changes. */
+  readonly copyWithinMs: number;
   /** Used shares of the data device, 0 to 1. */
   readonly release: { readonly above: number; readonly downTo: number };
   readonly catalog: {
@@ -50,6 +52,8 @@ export interface Policy {
   };
   /** A pack is closed at this size. */
   readonly packBytes: number;
+  /** A larger file is checked, staged and shared with its earlier versions in chunks of this size. */
+  readonly chunkBytes: number;
   /** The hosts whose agents may be the keeper; null: all. */
   readonly keepers: readonly string[] | null;
   /** An agent that gives no sign of life for so long is replaced. */

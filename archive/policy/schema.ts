@@ -45,6 +45,7 @@ const TOP_KEYS = [
   "mount",
   "spool",
   "settle",
+  "copy_within",
   "pack_size",
   "metrics",
   "release",
@@ -159,6 +160,12 @@ export const FILE = table({
   spool: v.optional(path, DEFAULT_SPOOL),
   index: v.optional(path),
   settle: v.optional(duration, "10m"),
+  copy_within: v.optional(
+    scalar(
+      'a duration of at least "1s", or "never"',
+      (text) => text === "never" ? Infinity : within(1000, Infinity, parseDuration)(text),
+    ),
+  ),
   pack_size: v.optional(
     scalar("a size from 1 MiB to 4 GiB", within(2 ** 20, 2 ** 32, parseBytes)),
     "4 GiB",

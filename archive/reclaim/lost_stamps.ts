@@ -18,7 +18,7 @@ import { findSources } from "../state/sources.ts";
 import type { Archive } from "../state/home.ts";
 import { changeAll, millisecondsOf } from "../state/inodes.ts";
 import { UNSTAMPED } from "../state/queues.ts";
-import { newestStamp, type Stamp, stampForStaging, stamping } from "../state/stamp.ts";
+import { isChanging, newestStamp, type Stamp, stampForStaging, stamping } from "../state/stamp.ts";
 
 const BATCH = 1024;
 
@@ -55,7 +55,9 @@ async function findStamp(
   );
   if (!pieces?.length) return null;
   const stamp = { dataVersion: BigInt(version), size, pieces };
-  if (wanted !== undefined) return newestStamp(info.xattrs) ? null : { ...stamp, dataSeq: 0 };
+  if (wanted !== undefined || isChanging(pieces)) {
+    return newestStamp(info.xattrs) ? null : { ...stamp, dataSeq: 0 };
+  }
   const wasNeverRemade = inventory.history.recordsOf(era, record.ino)
     .every(({ crtime }) => `${crtime}` === `${record.crtime}`);
   const isCopyOfState = inventory.packed.versions(era, record.ino).some((packed) =>

@@ -159,7 +159,8 @@ export class Mending {
     if (hadHistory !== undefined) return hadHistory;
     const files = (await Array.fromAsync(dependentsOf(this.agent, id))).flat();
     const all = files.flatMap(({ info }) => stampForStaging(info)!.pieces);
-    return all.filter(({ pack }) => pack === id).length !== pieces;
+    // A file that shares a member may not need all of it.
+    return all.filter(({ pack, within }) => pack === id && within === undefined).length !== pieces;
   }
 }
 

@@ -11,7 +11,7 @@ import type { Volume } from "../../fs/live/volume.ts";
 import { batchesOf } from "../catalog/inode_set.ts";
 import type { SpoolFile } from "../base/env.ts";
 import { DamageError } from "../base/errors.ts";
-import { contentsOf, nextEditionId } from "../pack/editions.ts";
+import { contentsOf, movedTo, nextEditionId } from "../pack/editions.ts";
 import type { Manifest, ManifestEntry, Piece } from "../pack/manifest.ts";
 import { decodeMap } from "../pack/sparse_map.ts";
 import { PackWriter } from "../pack/writer.ts";
@@ -38,7 +38,7 @@ async function* dataOf(file: SpoolFile, { at, length }: Piece): AsyncIterable<Ui
   }
 }
 
-/** Only the member's name has it, in the headers between the entry `before` and its data. */
+/** Of a piece without a table only the member's name has it, in the headers between the entry `before` and its data. */
 async function partNumber(file: SpoolFile, { path, piece, size }: ManifestEntry, before?: Piece) {
   if (piece.bytes === size) return 1;
   const from = before ? before.at + before.length : 0;
@@ -58,12 +58,18 @@ async function copyEntries(
 ) {
   const taken: string[] = [];
   for (const [i, entry] of entries.entries()) {
-    const { piece, ...packed } = entry, { offset, bytes, at, length, map } = piece;
+    const { piece, part, before, chunks: _, ranges: __, ...packed } = entry;
+    const { offset, bytes, at, length, map } = piece;
     if (!wanted.has(contentsOf(piece))) continue;
     const ranges = map === undefined
       ? [{ offset: 0, length }]
       : decodeMap(await bytesAt(file, at - map.length, map.length), bytes, length);
-    const cut = { offset, bytes, ranges, nr: await partNumber(file, entry, entries[i - 1]?.piece) };
+    const cut = {
+      ...{ offset, bytes, ranges, before },
+      part: piece.table ? part : await partNumber(file, entry, entries[i - 1]?.piece),
+      chunkBytes: piece.table?.chunkBytes,
+      isChanging: piece.changing,
+    };
     if (contentsOf(await to.add(packed, cut, dataOf(file, piece))) !== contentsOf(piece)) {
       throw new DamageError(`${entry.path} has changed in the spool`);
     }
@@ -123,10 +129,13 @@ export async function restamp(stock: Stock, ids: readonly string[], to: Stocked)
   for (const id of ids) {
     for await (const files of filesIn(volume, id)) {
       signal.throwIfAborted();
-      const movedTo = (piece: Piece) => places.get(contentsOf(piece));
+      const moved = (piece: Piece) => {
+        const member = places.get(contentsOf(piece));
+        return member && movedTo(piece, member);
+      };
       await changeAll(
         volume,
-        files.map(({ ino, pieces }) => ({ ino, ...restamping(pieces, id, movedTo) })),
+        files.map(({ ino, pieces }) => ({ ino, ...restamping(pieces, id, moved) })),
       );
     }
   }

@@ -9,7 +9,7 @@ import { type Archive, Home } from "../state/home.ts";
 import { claim, requireDistinct, requireOwnedByListing } from "../state/ownership.ts";
 import { isCovered } from "./coverage.ts";
 import type { Adoption } from "./results.ts";
-import { attach, findSources, type Source, type Sources } from "../state/sources.ts";
+import { attach, findSources, formatOf, type Source, type Sources } from "../state/sources.ts";
 
 /** Those of the usable targets that refuse this volume. */
 export async function foreignSources(env: ArchiveEnv, sources: Sources): Promise<Source[]> {
@@ -26,6 +26,7 @@ export async function foreignSources(env: ArchiveEnv, sources: Sources): Promise
 /** The new era follows all earlier ones, whatever the clock says. Its first point is a base. */
 async function beginEra(env: ArchiveEnv, sources: Sources, isPartial: boolean): Promise<Archive> {
   const archive = await attach(env, sources);
+  await archive.home.raiseFormat(formatOf(sources));
   if (isPartial) await archive.home.set("partial", true);
   let newest = (await archive.home.get("era"))!, lastActive = 0;
   for (const { target, labelling } of sources.usable) {

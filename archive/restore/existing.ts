@@ -12,7 +12,7 @@ import type { InodeRecord } from "../catalog/record.ts";
 import { compareOnline } from "../data/compare.ts";
 import { readRanges } from "../data/fetch.ts";
 import { cheapestFirst } from "../data/listing.ts";
-import { contentsOf } from "../pack/editions.ts";
+import { dataKeyOf } from "../pack/editions.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { REPAIR_ADVICE } from "../state/damage.ts";
 import { isFile } from "../state/inodes.ts";
@@ -60,9 +60,9 @@ async function compareContents(
   if (info.size === 0) return SAME;
   if (pieces === null) return uncompared("it has no copy");
   const stamp = info.offlineBlocks > 0 ? stampForStaging(info) : trustedStamp(info);
-  const own = new Map(stamp?.pieces.map((piece) => [cutOf(piece), contentsOf(piece)]));
+  const own = new Map(stamp?.pieces.map((piece) => [cutOf(piece), dataKeyOf(piece)]));
   const isOther = (piece: Piece) =>
-    (own.get(cutOf(piece)) ?? contentsOf(piece)) !== contentsOf(piece);
+    (own.get(cutOf(piece)) ?? dataKeyOf(piece)) !== dataKeyOf(piece);
   if (pieces.some(isOther)) return OTHER_CONTENTS;
   const readMap = (piece: Piece) =>
     firstReadable(

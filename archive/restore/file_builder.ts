@@ -11,6 +11,7 @@ import { survivable } from "../base/errors.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { markingDamaged } from "../state/damage.ts";
 import { changeAll } from "../state/inodes.ts";
+import { isChanging } from "../state/stamp.ts";
 import { type Building, type Found, IMAGINED, linkOf, type Place } from "./building.ts";
 import { compareExisting } from "./existing.ts";
 import { UNFINISHED } from "../index/inodes.ts";
@@ -170,6 +171,9 @@ export class FileBuilder {
       building.tell("damage", path, `it may be unreadable: pack ${bad.pack} has no good copy`);
     }
     if (wanted) building.tell("outdated", path, "has earlier contents: the last ones have no copy");
+    if (isChanging(pieces ?? [])) {
+      building.tell("outdated", path, "was copied while it was being changed: check its contents");
+    }
     return Boolean(lost || bad);
   }
 }

@@ -7,7 +7,7 @@ import type { ArchiveEnv } from "../base/env.ts";
 import { Editions, SpooledManifests } from "../data/editions.ts";
 import type { CatalogIndex } from "../index/catalog_index.ts";
 import type { Findings } from "../index/update.ts";
-import { contentsOf } from "../pack/editions.ts";
+import { dataKeyOf } from "../pack/editions.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { isFile, millisecondsOf } from "../state/inodes.ts";
 import { newestStamp, type Stamp, stampedPieces } from "../state/stamp.ts";
@@ -69,9 +69,9 @@ function belongingTo(record: InodeRecord, all: readonly PackedVersion[]): Packed
 
 /** Whether a version in the manifests has the item's version number and checksums. */
 export function isCopyOf(packed: PackedVersion, { record, pieces }: Item): boolean {
-  const contents = new Set(packed.pieces.map(contentsOf));
+  const contents = new Set(packed.pieces.map(dataKeyOf));
   return packed.record.version === record.version && pieces!.length > 0 &&
-    pieces!.every((piece) => contents.has(contentsOf(piece)));
+    pieces!.every((piece) => contents.has(dataKeyOf(piece)));
 }
 
 /** The stamp of the record's contents or of the last before them, among all records of its inode. */
@@ -245,7 +245,13 @@ export class Inventory implements Disposable {
     const { size } = version.record, whole = joined(version.pieces, size), sound: Piece[] = [];
     const hasChoice = all.length > 1 || whole?.length !== version.pieces.length;
     if (whole === null || this.history.points.length === 0 && !hasChoice) return whole;
-    for (const piece of version.pieces) if (await this.packs.isSound(piece.pack)) sound.push(piece);
+    for (const piece of version.pieces) {
+      // An entry goes on naming the packs of its file's other pieces after those were repacked.
+      const isSound = await this.packs.isSound(piece.pack) ||
+        piece.table !== undefined &&
+          await this.packs.isSound((await this.#inLatestEdition(piece)).pack);
+      if (isSound) sound.push(piece);
+    }
     return joined(sound, size);
   }
 }

@@ -13,6 +13,7 @@ import { orderThaw } from "../data/thaw.ts";
 import type { Database } from "../index/database.ts";
 import { EntryTables, timedEntries, type TimedEntry } from "../index/loose_entries.ts";
 import { temporaryDatabase } from "../index/open.ts";
+import { dataKeyOf } from "../pack/editions.ts";
 import type { ManifestEntry, Piece } from "../pack/manifest.ts";
 import { inFlight } from "../base/in_flight.ts";
 import type { KnownPack, KnownPacks } from "./known_packs.ts";
@@ -64,6 +65,12 @@ export function joined(pieces: readonly Piece[], size: number): Piece[] | null {
   }
   return chain;
 }
+
+/** A file's last entry lists pieces that have entries of their own too. */
+const distinct = (pieces: Piece[]): Piece[] =>
+  pieces.length === 1
+    ? pieces
+    : [...new Map(pieces.map((piece) => [`${piece.pack} ${dataKeyOf(piece)}`, piece])).values()];
 
 export interface Manifests {
   readonly packs: KnownPacks;
@@ -155,13 +162,15 @@ export class PackedFiles implements Disposable {
     for (const { time, entry } of entries.sort((a, b) => a.time - b.time)) {
       const paths = [entry.path, ...entry.links];
       // After a snapshot was put back, one inode number and version can mean two files.
-      const key = JSON.stringify([entry.version, entry.size, entry.mtime, entry.crtime]);
+      const { size, mtime, crtime, piece, before = [] } = entry;
+      const key = JSON.stringify([entry.version, size, mtime, crtime, piece.changing]);
       const version = versions.get(key) ??
         { time, record: recordOf(entry), hasCrtime: entry.crtime !== undefined, paths, pieces: [] };
-      version.pieces.push(entry.piece);
+      version.pieces.push(...before, piece);
       versions.set(key, version);
     }
     return [...versions.values()]
+      .map((version) => ({ ...version, pieces: distinct(version.pieces) }))
       .sort((a, b) =>
         Number(BigInt(b.record.version) - BigInt(a.record.version)) || b.time - a.time
       );

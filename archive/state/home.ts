@@ -12,6 +12,8 @@ import { S_IFDIR, S_IFREG } from "../../format/linux.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { Link, Volume } from "../../fs/live/volume.ts";
 import type { ArchiveEnv } from "../base/env.ts";
+import { NotUnderstoodError } from "../base/errors.ts";
+import { NEWEST_FORMAT } from "../base/format.ts";
 import type { HomeValues } from "./home_values.ts";
 import { changeOne, describeOne, ensure, isDirectory, unlessRetained } from "./inodes.ts";
 
@@ -72,6 +74,18 @@ export class Home {
   /** Fails if the volume takes no change now. Ask before storing what only a record would find. */
   requireWritable(): Promise<void> {
     return this.set("probe", 0);
+  }
+
+  /** The archive's format. It rises only after every target has a label of the new one. */
+  async format(): Promise<number> {
+    const format = await this.get("format") ?? 1;
+    if (format <= NEWEST_FORMAT) return format;
+    throw new NotUnderstoodError(`the archive has format ${format}: it needs a newer scoutfs`);
+  }
+
+  /** Never takes it back. */
+  async raiseFormat(format: number): Promise<void> {
+    if (format > await this.format()) await this.set("format", format);
   }
 
   /** Read anew each time: other processes change it. */

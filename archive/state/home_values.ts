@@ -11,6 +11,8 @@ export interface HomeValues {
   /** Of the archive. */
   "id": string;
   "era": number;
+  /** In which the volume writes to the archive. Absent: 1. */
+  "format": number;
   /** The volume has adopted the archive, and may lack files of it. */
   "partial": boolean;
   /** Set only to learn whether the volume takes changes. */

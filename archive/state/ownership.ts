@@ -8,6 +8,9 @@
  *   makes a volume a stranger to its own target.
  */
 
+import { EINVAL } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { NEWEST_FORMAT } from "../base/format.ts";
 import { type Label, type Labelling, LABELS, POINTS, readLabelling } from "../catalog/documents.ts";
 import { hasObject } from "../catalog/objects.ts";
 import { type ArchiveEnv, newId } from "../base/env.ts";
@@ -105,6 +108,9 @@ async function requireOwnCatalog(archive: Archive): Promise<void> {
 const damagedLabel = (target: Target): TargetError =>
   foreign(target, "its label is damaged: if it is this volume's, run `scoutfs archive adopt`");
 
+const outdatedLabel = (target: Target, { format }: Label): TargetError =>
+  foreign(target, `it is still in format ${format}: run \`scoutfs archive upgrade\``);
+
 /** The id of a target that this volume may write to and rely on. Four small requests to it. */
 export async function requireOwned(archive: Archive, name: string): Promise<string> {
   const target = archive.targets.get(name);
@@ -122,6 +128,8 @@ export async function requireOwned(archive: Archive, name: string): Promise<stri
     const advice = "if that is intended, run `scoutfs archive init`";
     throw foreign(target, `it is not the place that had this name: ${advice}`);
   }
+  // Older agents would take it for theirs, and remove what only stamps of the new format need.
+  if (label.format < await archive.home.format()) throw outdatedLabel(target, label);
   await requireOwnPoints(archive, target, label.target);
   if (!archive.policy.catalog.targets.includes(name)) await requireOwnCatalog(archive);
   return label.target;
@@ -169,7 +177,15 @@ export async function hasWrittenLast(
 export async function claim(archive: Archive, target: Target, found: Labelling): Promise<string> {
   const { home, volume, random } = archive, id = found.label?.target ?? newId(random);
   const era = (await home.get("era"))!;
-  const label = { archive: archive.id, volume: volume.fsid, era, target: id, claim: newId(random) };
+  const format = Math.max(await home.format(), found.label?.format ?? 1);
+  const label = {
+    format,
+    archive: archive.id,
+    volume: volume.fsid,
+    era,
+    target: id,
+    claim: newId(random),
+  };
   await home.set(`claim.${id}`, label.claim);
   const last = (await POINTS.numbers(target)).at(-1) ?? 0;
   await forget(archive, await attemptsOn(archive, id));
@@ -189,7 +205,7 @@ export function requireDistinct(names: Map<string, string>, target: Target, id: 
   names.set(id, target.name);
 }
 
-async function requireOursOrEmpty(archive: Archive, target: Target): Promise<Labelling> {
+export async function requireOursOrEmpty(archive: Archive, target: Target): Promise<Labelling> {
   const found = await readLabelling(target);
   if (found.label !== null) {
     await requireOwnLabel(archive, target, found.label);
@@ -227,10 +243,21 @@ async function giveUpCopies(archive: Archive, target: Target, isWanted: boolean)
   }
 }
 
-/** Can be repeated, also to add a target. `replace`: the name of one that was lost. */
-export async function initArchive(env: ArchiveEnv, replace?: string): Promise<Archive> {
+/**
+ * Can be repeated, also to add a target. `replace`: the name of one that was lost. `format`: of a new
+ * archive.
+ */
+export async function initArchive(
+  env: ArchiveEnv,
+  replace?: string,
+  format?: number,
+): Promise<Archive> {
   const home = await Home.make(env.volume), known = await home.get("id");
   const archive = { ...env, home, id: known ?? newId(env.random) };
+  if (known !== null && format !== undefined && format !== await home.format()) {
+    const what = `the archive has format ${await home.format()}`;
+    throw new FsError(EINVAL, `${what}, which only \`scoutfs archive upgrade\` changes`);
+  }
   // All are tried first: a volume that is refused must stay free to restore their archive.
   for (const target of env.targets.values()) {
     const found = await requireOursOrEmpty(archive, target).catch((e) => {
@@ -243,6 +270,7 @@ export async function initArchive(env: ArchiveEnv, replace?: string): Promise<Ar
   }
   await setRootOnly(env, known === null);
   if (known === null) {
+    await home.set("format", format ?? NEWEST_FORMAT);
     await home.set("era", env.clock.now());
     await home.set("id", archive.id);
   }

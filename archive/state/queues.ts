@@ -92,3 +92,5 @@ export const OLDEST_READ = new Queue(169);
 export const NEWEST_READ = new Queue(170);
 /** Records of packs, by their kind (tally.ts). */
 export const BY_KIND = new Queue(171);
+/** Files whose last copy was made during changes. No walk of meta_seq is sure to meet them. */
+export const CHANGING = new Queue(172);

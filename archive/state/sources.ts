@@ -14,6 +14,7 @@ export interface Source {
   readonly target: Target;
   readonly labelling: Labelling;
   readonly archive: string;
+  readonly format: number;
 }
 
 export interface Sources {
@@ -23,14 +24,14 @@ export interface Sources {
 }
 
 /** For a target that has lost its labels. */
-async function archiveByContents(target: Target): Promise<string> {
+async function archiveByContents(target: Target): Promise<Pick<Source, "archive" | "format">> {
   for (const nr of (await POINTS.numbers(target)).toReversed()) {
     const head = await POINTS.find(target, nr);
-    if (head !== null) return head.archive;
+    if (head !== null) return head;
   }
   for await (const key of target.list("packs/")) {
     try {
-      if (packOfKey(key) !== null) return (await readManifest(target, key)).head.archive;
+      if (packOfKey(key) !== null) return (await readManifest(target, key)).head;
     } catch (e) {
       if (!isLost(e)) throw e;
     }
@@ -49,7 +50,7 @@ export async function findSources(env: ArchiveEnv, only?: string): Promise<Sourc
     if (only !== undefined && target.name !== only) continue;
     try {
       const labelling = await readLabelling(target);
-      const archive = labelling.label?.archive ?? await archiveByContents(target);
+      const { archive, format } = labelling.label ?? await archiveByContents(target);
       if (own !== null && archive !== own) {
         throw new TargetError(
           target.name,
@@ -57,7 +58,7 @@ export async function findSources(env: ArchiveEnv, only?: string): Promise<Sourc
           "it holds another archive than this volume's",
         );
       }
-      usable.push({ target, labelling, archive });
+      usable.push({ target, labelling, archive, format });
     } catch (e) {
       if (!(e instanceof TargetError)) throw e;
       unusable.push(e);
@@ -72,10 +73,14 @@ export async function findSources(env: ArchiveEnv, only?: string): Promise<Sourc
   );
 }
 
+export const formatOf = ({ usable }: Sources): number =>
+  Math.max(...usable.map(({ format }) => format));
+
 /** Gives a new volume the archive's id and its targets' ids, by which it stages. It owns nothing. */
 export async function attach(env: ArchiveEnv, sources: Sources): Promise<Archive> {
   const home = await Home.make(env.volume);
   if (await home.get("id") === null) {
+    await home.raiseFormat(formatOf(sources));
     await setRootOnly(env, true);
     await home.set("partial", true);
     await home.set("era", env.clock.now());

@@ -6,6 +6,8 @@
  * - A piece is named by its offset, and pieces are set from the last to the first. So whatever
  *   follows a piece is there, after any crash and also when two processes cut a file differently.
  * - The pieces of a version go only when later contents have their stamp.
+ * - Pieces that are unfinished, or were read during changes, have names of their own. They keep their
+ *   packs, but are never the stamp of a present version, and never replace a piece of one.
  * - "Later" goes by data_seq first: an inode that fsck has made anew counts its versions from 1 again.
  */
 
@@ -16,7 +18,7 @@ import {
   valueOf,
   type Volume,
 } from "../../fs/live/volume.ts";
-import type { Piece } from "../pack/manifest.ts";
+import type { Extent, Piece } from "../pack/manifest.ts";
 import { PREFIX } from "./home.ts";
 
 export interface Stamp {
@@ -30,16 +32,24 @@ export interface Stamp {
 /** One attribute of a stamp. */
 export interface StampPiece extends Omit<Stamp, "pieces"> {
   readonly piece: Piece;
+  /** Its copy has not got to the end of the file. */
+  readonly isUnfinished?: true;
 }
+
+/** What follows the offset in the name of a piece. */
+type Suffix = "" | ".changing" | ".unfinished";
 
 type Xattrs = InodeInfo["xattrs"];
 
 /** The first number of our totals: "ARCH". */
 const TOTALS = 1095910216n;
 const PACK_TAG = `scoutfs.hide.srch.totl.archive.${TOTALS}.`;
-const PIECE_NAME = /^scoutfs\.hide\.archive\.(\d+)(?:\.(\d+))?$/;
-const PIECE_VALUE =
-  /^1 (\d+) (\d+) (\d+) ([0-9a-f]{16}) (\d+) (\d+) ([0-9a-f]{64})(?: (\d+) ([0-9a-f]{64}))?$/;
+const PIECE_NAME = /^scoutfs\.hide\.archive\.(\d+)(?:\.(\d+)(\.changing|\.unfinished)?)?$/;
+const SUM = "[0-9a-f]{64}", DATA = `\\d+ \\d+ ${SUM}(?: \\d+ ${SUM})?`;
+const PIECE_VALUE = new RegExp(
+  `^([12]) (\\d+) (\\d+) (\\d+) ([0-9a-f]{16}) (${DATA})` +
+    `(?: table ([1-9]\\d*) (${SUM})(?: within (\\d+) (\\d+) (${DATA}))?)?$`,
+);
 
 /** Whether an attribute is one of those that the archive sets. */
 export const isArchiveXattr = (name: string): boolean =>
@@ -59,42 +69,68 @@ export async function* packsInUse(volume: Volume, prefix = ""): AsyncIterable<st
   }
 }
 
-const pieceName = (version: bigint, offset: number): string =>
-  offset === 0 ? `${PREFIX}${version}` : `${PREFIX}${version}.${offset}`;
+const pieceName = (version: bigint, offset: number, suffix: Suffix): string =>
+  offset === 0 && suffix === "" ? `${PREFIX}${version}` : `${PREFIX}${version}.${offset}${suffix}`;
+
+const dataText = ({ at, length, sha256, map }: Extent): string =>
+  `${at} ${length} ${sha256}${map === undefined ? "" : ` ${map.length} ${map.sha256}`}`;
+
+function extentOf(offset: number, bytes: number, data: string): Extent {
+  const [at, length, sha256, mapLength, mapSum] = data.split(" ");
+  const dense = { offset, bytes, at: +at, length: +length, sha256 };
+  return mapSum ? { ...dense, map: { length: +mapLength, sha256: mapSum } } : dense;
+}
 
 function newAttributeOf(
   { dataVersion, size }: Omit<Stamp, "dataSeq" | "pieces">,
-  p: Piece,
+  piece: Piece,
+  suffix: Suffix,
 ): NewXattr {
-  const map = p.map === undefined ? "" : ` ${p.map.length} ${p.map.sha256}`;
-  const rest = ` ${size} ${p.bytes} ${p.pack} ${p.at} ${p.length} ${p.sha256}${map}`;
-  return [pieceName(dataVersion, p.offset), "1 ", rest];
+  const { table, within } = piece;
+  let rest = ` ${size} ${piece.bytes} ${piece.pack} ${dataText(piece)}`;
+  if (table) rest += ` table ${table.chunkBytes} ${table.sha256}`;
+  if (within) rest += ` within ${within.offset} ${within.bytes} ${dataText(within)}`;
+  return [pieceName(dataVersion, piece.offset, suffix), table ? "2 " : "1 ", rest];
 }
 
 function attributeOf(one: StampPiece): [string, string] {
-  const xattr = newAttributeOf(one, one.piece);
+  const suffix = one.isUnfinished ? ".unfinished" : one.piece.changing ? ".changing" : "";
+  const xattr = newAttributeOf(one, one.piece, suffix);
   return [xattr[0], valueOf(xattr, one.dataSeq)];
 }
 
-function pieceAt(xattrs: Xattrs, dataVersion: bigint, offset: number): StampPiece | null {
-  const match = PIECE_VALUE.exec(xattrs.get(pieceName(dataVersion, offset)) ?? "");
+function pieceAt(
+  xattrs: Xattrs,
+  dataVersion: bigint,
+  offset: number,
+  suffix: Suffix,
+): StampPiece | null {
+  const match = PIECE_VALUE.exec(xattrs.get(pieceName(dataVersion, offset, suffix)) ?? "");
   if (match === null) return null;
-  const [, dataSeq, size, bytes, pack, at, length, sha256, mapLength, mapSum] = match;
-  const dense = { offset, bytes: +bytes, pack, at: +at, length: +length, sha256 };
-  const piece = mapSum ? { ...dense, map: { length: +mapLength, sha256: mapSum } } : dense;
-  return { dataVersion, dataSeq: +dataSeq, size: +size, piece };
+  const [, format, dataSeq, size, bytes, pack, data, chunkBytes, tableSum, ...within] = match;
+  if ((format === "2") !== (tableSum !== undefined)) return null;
+  const piece: Piece = {
+    pack,
+    ...extentOf(offset, +bytes, data),
+    ...tableSum && { table: { chunkBytes: +chunkBytes, sha256: tableSum } },
+    ...within[0] && { within: extentOf(+within[0], +within[1], within[2]) },
+    ...suffix === ".changing" && { changing: true },
+  };
+  const found = { dataVersion, dataSeq: +dataSeq, size: +size, piece };
+  return suffix === ".unfinished" ? { ...found, isUnfinished: true } : found;
 }
 
 /** Undefined for an attribute that is no piece; null for a piece that cannot be understood. */
 function pieceNamed(xattrs: Xattrs, name: string): StampPiece | null | undefined {
   const match = PIECE_NAME.exec(name);
-  return match === null ? undefined : pieceAt(xattrs, BigInt(match[1]), +(match[2] ?? 0));
+  if (match === null) return undefined;
+  return pieceAt(xattrs, BigInt(match[1]), +(match[2] ?? 0), (match[3] ?? "") as Suffix);
 }
 
-function stampOfVersion(xattrs: Xattrs, dataVersion: bigint): Stamp | null {
+function stampOfVersion(xattrs: Xattrs, dataVersion: bigint, suffix: Suffix = ""): Stamp | null {
   const pieces: Piece[] = [];
   for (let offset = 0, size: number | undefined;;) {
-    const found = pieceAt(xattrs, dataVersion, offset);
+    const found = pieceAt(xattrs, dataVersion, offset, suffix);
     if (found === null || found.size !== (size ??= found.size)) return null;
     pieces.push(found.piece);
     offset += found.piece.bytes;
@@ -103,15 +139,20 @@ function stampOfVersion(xattrs: Xattrs, dataVersion: bigint): Stamp | null {
   }
 }
 
+/** Whether the contents were read while the file was being changed. */
+export const isChanging = (pieces: readonly Piece[]): boolean => pieces[0]?.changing === true;
+
 /** The stamps that have all of their pieces. */
 function wholeStamps(xattrs: Xattrs): Stamp[] {
   const stamps: Stamp[] = [];
   for (const name of xattrs.keys()) {
-    const match = PIECE_NAME.exec(name);
-    const stamp = match && match[2] === undefined ? stampOfVersion(xattrs, BigInt(match[1])) : null;
-    if (stamp !== null) stamps.push(stamp);
+    const [, version, offset, suffix = ""] = PIECE_NAME.exec(name) ?? [];
+    const isFirst = suffix === "" ? offset === undefined : suffix === ".changing" && offset === "0";
+    const stamp = version && isFirst && stampOfVersion(xattrs, BigInt(version), suffix as Suffix);
+    if (stamp) stamps.push(stamp);
   }
-  return stamps;
+  // Of two stamps of one version, `newestStamp` takes the first.
+  return stamps.sort((a, b) => +isChanging(a.pieces) - +isChanging(b.pieces));
 }
 
 type Age = Pick<Stamp, "dataSeq" | "dataVersion">;
@@ -130,9 +171,11 @@ export function stampedPieces(xattrs: Xattrs): StampPiece[] {
     pieces.map((piece) => ({ ...stamp, piece }))
   );
   for (const name of xattrs.keys()) {
-    const version = PIECE_NAME.exec(name)?.[1];
+    const [, version, , suffix] = PIECE_NAME.exec(name) ?? [];
+    const isItsStamp = ({ dataVersion, pieces }: Stamp) =>
+      dataVersion === BigInt(version) && suffix === (isChanging(pieces) ? ".changing" : undefined);
     // Beside a whole stamp, other pieces of its version are left from a copy that was cut otherwise.
-    if (version === undefined || stamps.some((s) => s.dataVersion === BigInt(version))) continue;
+    if (version === undefined || stamps.some(isItsStamp)) continue;
     const found = pieceNamed(xattrs, name);
     if (found) all.push(found);
   }
@@ -169,7 +212,8 @@ export function stampForStaging(file: Stamped): Stamp | null {
   const current = currentStamp(file);
   if (current !== null) return current;
   const stamp = newestStamp(file.xattrs);
-  return stamp?.dataSeq === file.dataSeq && stamp.size <= file.size ? stamp : null;
+  if (stamp === null || isChanging(stamp.pieces)) return null;
+  return stamp.dataSeq === file.dataSeq && stamp.size <= file.size ? stamp : null;
 }
 
 type XattrChanges = Required<Pick<InodeChange, "set" | "remove">>;
@@ -193,20 +237,35 @@ export function replaceableNames(file: Stamped): string[] {
 /** Returns the changes that install `stamp`, and drop the other stamps among `replaceableNames`. */
 export function stamping({ pieces, ...stamp }: Stamp, had: readonly string[]): XattrChanges {
   const tags = tagsOf(pieces), version = `${stamp.dataVersion}`;
-  const isOutdated = (name: string) =>
-    name.startsWith(PACK_TAG)
-      ? !tags.has(name)
-      : (PIECE_NAME.exec(name)?.[1] ?? version) !== version;
+  const isOutdated = (name: string) => {
+    if (name.startsWith(PACK_TAG)) return !tags.has(name);
+    const [, other, , suffix] = PIECE_NAME.exec(name) ?? [];
+    const isOfThisStamp = other === version &&
+      suffix === (isChanging(pieces) ? ".changing" : undefined);
+    return other !== undefined && !isOfThisStamp;
+  };
   return {
     set: [...tags, ...pieces.toReversed().map((piece) => attributeOf({ ...stamp, piece }))],
     remove: had.filter(isOutdated),
   };
 }
 
-/** The attributes that stamp a file which is about to be made, and so has no data_seq yet. */
+/** The attributes that note pieces in one pack, of a copy that goes on in other packs. */
+export const unfinishedAttributes = (all: readonly StampPiece[]): [string, string][] => [
+  ...tagsOf(all.map(({ piece }) => piece)),
+  ...all.map((one) => attributeOf({ ...one, isUnfinished: true })),
+];
+
+export const unfinishedName = ({ dataVersion, piece }: StampPiece): string =>
+  pieceName(dataVersion, piece.offset, ".unfinished");
+
+/**
+ * The attributes that stamp a file which is about to be made, and so has no data_seq yet. It has exactly
+ * these contents, also if they were read during changes.
+ */
 export const stampOfNewFile = (stamp: Omit<Stamp, "dataSeq">): NewXattr[] => [
   ...tagsOf(stamp.pieces),
-  ...stamp.pieces.toReversed().map((piece) => newAttributeOf(stamp, piece)),
+  ...stamp.pieces.toReversed().map((piece) => newAttributeOf(stamp, piece, "")),
 ];
 
 /** Returns the changes that move a file's pieces out of the pack `from`, as far as `movedTo` knows them. */

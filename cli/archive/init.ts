@@ -2,6 +2,7 @@
 
 import { dirname, resolve } from "node:path";
 import { isTargetFailure } from "../../archive/base/errors.ts";
+import { NEWEST_FORMAT } from "../../archive/base/format.ts";
 import { parseConfig } from "../../archive/policy/config.ts";
 import { DEFAULT_SPOOL } from "../../archive/policy/schema.ts";
 import { initArchive } from "../../archive/state/ownership.ts";
@@ -18,6 +19,7 @@ interface InitOptions extends DryRun {
   readonly directory?: string;
   readonly spool?: string;
   readonly replace?: string;
+  readonly format?: string;
 }
 
 function quoted(path: string): string {
@@ -80,17 +82,20 @@ function writeNew(path: string, text: string): boolean {
   throw invalidValue(`${path} exists: edit it, and run init without --mount and --directory`);
 }
 
-async function initialize(env: HostEnv, replace: string | undefined): Promise<string> {
+async function initialize(env: HostEnv, replace?: string, format?: number): Promise<string> {
   using trial = env.spool.create();
   await trial.write(new Uint8Array(1), 0);
-  return (await initArchive(env, replace)).id;
+  return (await initArchive(env, replace, format)).id;
 }
 
 export async function init(
   report: Report,
-  { mount, directory, spool, replace, dryRun }: InitOptions,
+  { mount, directory, spool, replace, format, dryRun }: InitOptions,
 ): Promise<void> {
-  const path = report.options.config;
+  if (format !== undefined && !(/^[1-9]$/.test(format) && +format <= NEWEST_FORMAT)) {
+    throw invalidValue(`--format ${format}: the formats are 1 to ${NEWEST_FORMAT}`);
+  }
+  const path = report.options.config, wanted = format === undefined ? undefined : +format;
   const text = mount && directory ? configText(mount, directory, spool || DEFAULT_SPOOL) : null;
   if (text === null && (mount ?? directory ?? spool) !== undefined) {
     throw new UsageError("writing a configuration needs both --mount and --directory");
@@ -103,7 +108,7 @@ export async function init(
   const facts = { config: path, mount: config.mount, targets: [...config.targets.keys()] };
   if (dryRun) return report.result(facts, ...(text ?? `${path} is valid`).trimEnd().split("\n"));
   const isNew = text !== null && writeNew(path, text);
-  const archive = await initialize(env, replace).catch((e: unknown) => {
+  const archive = await initialize(env, replace, wanted).catch((e: unknown) => {
     // The file is what a restore from another volume's target needs.
     if (isNew && isTargetFailure(e, "foreign")) report.note(`wrote ${path}`);
     else if (isNew) removeFile(path);

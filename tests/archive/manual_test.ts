@@ -4,7 +4,9 @@ import assert from "node:assert/strict";
 import { adminTest } from "../helpers/admin.ts";
 
 const page = Deno.readTextFileSync(new URL("../../docs/archiving.md", import.meta.url));
-const [setUp, cycle, undelete, recover, unpack, ...rest] = [...page.matchAll(/```sh\n([^]*?)```/g)]
+const [setUp, cycle, undelete, recover, unpack, join, ...rest] = [
+  ...page.matchAll(/```sh\n([^]*?)```/g),
+]
   .map(([, script]) =>
     script.replaceAll("/mnt/vol", "$MNT").replaceAll("/srv/archive", "$TOP/archive")
       .replace("--mount", "--spool $TOP/spool --mount")
@@ -28,7 +30,7 @@ adminTest(
   staged mnt/project/report
   pack=$(grep -l '^99999$' archive/packs/*/*.tar | tail -1); repaired=\${pack%.tar}.1.tar
   cp $pack $repaired; echo spoilt | dd of=$pack bs=1 seek=50000 conv=notrunc
-  (cd out; ${unpack})
+  (cd out; ${unpack}${join})
   mv $repaired $pack
   cmp report out/project/report
   ${rest.join("")}

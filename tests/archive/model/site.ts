@@ -42,12 +42,14 @@ export class Site {
     this.disk = this.newDisk();
     this.policy = {
       settleMs: 0,
+      copyWithinMs: Infinity,
       release: { above: 0.85, downTo: 0.7 },
       catalog: { targets: names, everyMs: 60_000, keepMs: 2 ** 40 },
       reclaim: { everyMs: null, graceMs: 7 * 86_400_000, waste: 0.05, paidMs: new Map() },
       verify: { everyMs: 90 * 86_400_000, bytesPerSecond: 10 << 20 },
       audit: { everyMs: 7 * 86_400_000, share: 0.1, cheapInodes: 10_000 },
       packBytes: 1 << 20,
+      chunkBytes: 4 << 20,
       keepers: null,
       takeoverMs: 60_000,
       copyRate: Infinity,

@@ -27,7 +27,7 @@ const UNPACK = {
 const LIST = `
 import hashlib, os
 for top, _, names in os.walk(b"."):
-    for path in [os.path.join(top, name)[2:] for name in names if top != b"./.archive"]:
+    for path in [os.path.join(top, name)[2:] for name in names if not top.startswith(b"./.archive")]:
         print(path.hex(), hashlib.sha256(open(path, "rb").read()).hexdigest())`;
 
 async function oddFiles(): Promise<Rig> {

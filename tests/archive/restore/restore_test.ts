@@ -262,7 +262,7 @@ Deno.test("paths in a manifest lead nowhere else", async () => {
   using writer = new PackWriter(memoryFile(), { ...head, pack, created: s.now });
   for (const [i, path] of [...bad, "odd/symlink/x"].entries()) {
     const file = { ...entry, path, links: [], ino: 900 + i, size: 0 };
-    await writer.add(file, { offset: 0, bytes: 0, ranges: [], nr: 1 }, new Uint8Array());
+    await writer.add(file, { offset: 0, bytes: 0, ranges: [] }, new Uint8Array());
   }
   await target.store(packKey(pack), await writer.finish());
   assert.deepEqual(await s.restore(), [...bad.map(() => "damage"), "differs odd/symlink"]);

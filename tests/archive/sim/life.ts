@@ -86,6 +86,7 @@ export class Life {
       ...site.policy,
       settleMs: users.pick([0, 0, 3000]),
       packBytes: users.pick([16 << 10, 64 << 10, 1 << 20]),
+      chunkBytes: users.pick([4 << 10, 8 << 10, 4 << 20]),
       catalog: { ...site.policy.catalog, everyMs: 2000 },
       audit: { ...site.policy.audit, everyMs: users.pick([1000, 2 ** 40]) },
       rules: [rule("scratch/", []), rule("solo/", ["b"]), rule("", ["a", "b"])],

@@ -28,9 +28,12 @@ export class Holdings {
       for (const key of place.packs()) {
         const pack = place.objects.get(key)!;
         for (const stored of piecesIn(asIf.get(pack) ?? pack, packOfKey(key)!)) {
-          const { offset, pack } = stored.piece;
-          if (!this.#pieces.has(offset)) this.#pieces.set(offset, []);
-          this.#pieces.get(offset)!.push({ stem: stemOf(pack), data: dataOf(stored) });
+          const { offset, pack, length, table } = stored.piece, step = table?.chunkBytes ?? length;
+          // A later version can share any of a piece's chunks.
+          for (let at = 0; at < length; at += step) {
+            const held = { stem: stemOf(pack), data: dataOf(stored).subarray(at, at + step) };
+            this.#pieces.set(offset + at, [...this.#pieces.get(offset + at) ?? [], held]);
+          }
         }
       }
     }
@@ -47,7 +50,15 @@ export class Holdings {
     const stamp = stampForStaging(node);
     return stamp?.size === version.bytes.length &&
       stamp.pieces.every(({ offset, length, pack }) =>
-        this.#at(version, offset).some((p) => p.stem === stemOf(pack) && p.data.length === length)
+        this.#has(version, stemOf(pack), offset, offset + length)
+      );
+  }
+
+  #has(version: Version, stem: string, from: number, to: number): boolean {
+    return from === to ||
+      this.#at(version, from).some((held) =>
+        held.stem === stem && from + held.data.length <= to &&
+        this.#has(version, stem, from + held.data.length, to)
       );
   }
 

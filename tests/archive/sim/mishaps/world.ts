@@ -30,6 +30,7 @@ export class World {
       ...site.policy,
       settleMs: this.pick([0, 0, 3000]),
       packBytes: this.pick([32 << 10, 1 << 20]),
+      chunkBytes: this.pick([4 << 10, 8 << 10]),
       catalog: { ...site.policy.catalog, everyMs: 5000, keepMs: 2 * HOUR_MS },
       reclaim: { ...site.policy.reclaim, graceMs: HOUR_MS / 2 },
       audit: {

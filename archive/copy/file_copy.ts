@@ -1,0 +1,104 @@
+/**
+ * One file on its way into packs, from its first piece to its last.
+ *
+ * Invariant: the pack of the last piece stamps the file. In format 2 each earlier pack notes its piece
+ * on the file as *unfinished*, which keeps that pack and lets an interrupted copy resume.
+ */
+
+import { EFBIG } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import type { Agent } from "../data/destinations.ts";
+import { placeForReleasing } from "../data/release.ts";
+import { outcome, type Subject } from "../data/survey.ts";
+import { MAX_PIECES, type PackedFile, type Piece } from "../pack/manifest.ts";
+import type { Cut } from "../pack/writer.ts";
+import { replaceableNames, unfinishedName } from "../state/stamp.ts";
+import type { OpenPack } from "./open_packs.ts";
+
+/** Of a file's further names, and of its attributes, in a pack. The catalog has them all. */
+const MAX_EXTRA_CHARS = 128 << 10;
+
+export class FileCopy {
+  readonly #pieces: Piece[] = [];
+  readonly #unfinished: string[] = [];
+  #begun: number | null = null;
+  #storedBytes = 0;
+  #nextKept = 0;
+
+  /**
+   * `kept`: the pieces that the targets have already, sorted. `isChanging`: the file may change while it
+   * is read.
+   */
+  constructor(
+    private readonly agent: Agent,
+    private readonly file: Subject,
+    private readonly kept: readonly Piece[] = [],
+    private readonly isChanging = false,
+  ) {}
+
+  /** Adds the next piece that is not among the kept ones. */
+  async add(pack: OpenPack, cut: Cut, data: Uint8Array | AsyncIterable<Uint8Array>): Promise<void> {
+    const { agent: { policy }, file: { info }, kept, isChanging } = this, pieces = this.#pieces;
+    this.#takeKeptBefore(cut.offset);
+    const { format, created } = pack.writer.head, isLast = cut.offset + cut.bytes === info.size;
+    const hasTable = format >= 2 && (cut.bytes < info.size || info.size > policy.chunkBytes);
+    if (hasTable && pieces.length >= MAX_PIECES) {
+      const advice = "raise pack_size, or give the spool more room";
+      throw new FsError(EFBIG, `it would have more than ${MAX_PIECES} pieces: ${advice}`);
+    }
+    const piece = await pack.writer.add(packedFile(this.file), {
+      ...cut,
+      part: kept.some(({ within }) => within !== undefined) ? undefined : pieces.length + 1,
+      chunkBytes: hasTable ? policy.chunkBytes : undefined,
+      before: hasTable && isLast && pieces.length > 0 ? [...pieces] : undefined,
+      isChanging,
+    }, data);
+    pieces.push(piece);
+    this.#begun ??= created;
+    this.#storedBytes += piece.length;
+    if (isLast) this.#finish(pack);
+    else if (hasTable) this.#noteUnfinished(pack, piece);
+  }
+
+  #takeKeptBefore(offset: number): void {
+    for (let piece; (piece = this.kept.at(this.#nextKept)) && piece.offset < offset;) {
+      this.#pieces.push(this.isChanging ? { ...piece, changing: true } : piece);
+      this.#nextKept++;
+    }
+  }
+
+  #noteUnfinished(pack: OpenPack, { changing, ...piece }: Piece): void {
+    const { ino, dataVersion, dataSeq, size } = this.file.info;
+    // No file has the data_seq 0, so what was read during changes is compared before it is used.
+    const one = { dataVersion, dataSeq: changing ? 0 : dataSeq, size, piece };
+    pack.unfinished.set(ino, [...pack.unfinished.get(ino) ?? [], one]);
+    this.#unfinished.push(unfinishedName(one));
+  }
+
+  #finish(pack: OpenPack): void {
+    const { agent, file } = this, { ino, dataVersion, dataSeq, size } = file.info;
+    pack.unfinished.delete(ino);
+    pack.files.push({
+      outcome: outcome(file, "done"),
+      stamp: { dataVersion, dataSeq, size, pieces: this.#pieces },
+      storedBytes: this.#storedBytes,
+      had: [...new Set([...replaceableNames(file.info), ...this.#unfinished])],
+      lastUse: placeForReleasing(file, agent.clock.now()),
+      begun: this.#begun!,
+    });
+  }
+}
+
+function packedFile({ info, paths }: Subject): PackedFile {
+  const { ino, size, mode, uid, gid, mtime, crtime } = info, version = `${info.dataVersion}`;
+  const visible = [...info.xattrs].filter(([name]) => !name.startsWith("scoutfs."));
+  // Sorted, ACLs come before users' attributes, and so are not the ones left out.
+  const xattrs = within(visible.sort(), ([name, value]) => name.length + value.length);
+  const links = within(paths.slice(1), (path) => path.length);
+  return { path: paths[0], links, ino, version, size, mode, uid, gid, mtime, crtime, xattrs };
+}
+
+function within<T>(all: T[], charsOf: (element: T) => number): T[] {
+  let chars = 0;
+  return all.filter((element) => (chars += charsOf(element) + 32) <= MAX_EXTRA_CHARS);
+}

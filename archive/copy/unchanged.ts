@@ -1,0 +1,204 @@
+/**
+ * Finds the parts of a file that the targets have already: what an interrupted copy has stored, and the
+ * chunks that have not changed since an earlier version.
+ *
+ * Invariants:
+ * - A part is shared only if the file has those bytes and holes now: it is of this very version, or it
+ *   was read and has the checksum.
+ * - The file's last chunk is never shared. So each version has an entry of its own in some manifest.
+ */
+
+import { createHash } from "node:crypto";
+import { SM_SIZE } from "../../format/constants.ts";
+import type { Range } from "../../fs/live/volume.ts";
+import { DamageError } from "../base/errors.ts";
+import { unreadable } from "../base/first_readable.ts";
+import type { Copies } from "../data/copies.ts";
+import type { Agent } from "../data/destinations.ts";
+import { PackReader } from "../data/pack_reader.ts";
+import { nameOf, type Subject } from "../data/survey.ts";
+import { chunksOf, type MappedPiece, sliceOf, tableSum } from "../pack/chunks.ts";
+import { contentsOf, memberOf } from "../pack/editions.ts";
+import { type ManifestEntry, type Piece, readManifest, sha256Of } from "../pack/manifest.ts";
+import { clipped, encodeMap, endOf } from "../pack/sparse_map.ts";
+import type { Cut } from "../pack/writer.ts";
+import { stampedPieces, type StampPiece } from "../state/stamp.ts";
+
+/** A member stays whole on the targets while any of it is shared, so this much of it must be. */
+const LEAST_SHARE = 0.5;
+/** Reading a file may load a cartridge for each pack. So many may hold little of it. */
+const MOST_SMALL_PACKS = 32, SMALL_PACK_BYTES = 256 << 20;
+/** Each piece is an attribute of the file. So many may be slices, or small. */
+const MOST_FRAGMENTS = 1024;
+
+/** The file as it is being copied. */
+export interface OpenSubject extends Subject {
+  /** Where it has data. */
+  readonly dataRanges: () => Promise<readonly Range[]>;
+  readonly read: (cut: Cut) => AsyncIterable<Uint8Array>;
+  /** The most data that a new piece of it may have. */
+  readonly pieceLimit: number;
+}
+
+const rangeOf = ({ offset, bytes }: Piece): Range => ({ offset, length: bytes });
+const byOffset = (a: Piece, b: Piece): number => a.offset - b.offset;
+
+/** Sorted pieces that do not overlap. */
+export async function unchangedPieces(
+  agent: Agent,
+  copies: Copies,
+  file: OpenSubject,
+): Promise<Piece[]> {
+  const { info, verdict } = file, stored: StampPiece[] = [];
+  for (const one of stampedPieces(info.xattrs)) {
+    const { table, pack } = one.piece;
+    if (table !== undefined && await copies.serves(pack, verdict!.copies)) stored.push(one);
+  }
+  const isResumed = (one: StampPiece) =>
+    one.isUnfinished === true && one.dataVersion === info.dataVersion &&
+    one.dataSeq === info.dataSeq && one.size === info.size;
+  const resumed: Piece[] = [];
+  for (const piece of stored.filter(isResumed).map(({ piece }) => piece).sort(byOffset)) {
+    // Two processes may have cut the file differently.
+    if (resumed.length === 0 || piece.offset >= endOf(rangeOf(resumed.at(-1)!))) {
+      resumed.push(piece);
+    }
+  }
+  const earlier = stored.filter((one) => !isResumed(one)).map(({ piece }) => piece).sort(byOffset);
+  const shared = await new Comparison(agent, copies, file, resumed).sharedOf(earlier);
+  return [...resumed, ...fewEnough(shared, file.pieceLimit)].sort(byOffset);
+}
+
+class Comparison {
+  /** The ranges of the file that have a piece already, sorted. */
+  #taken: Range[];
+  #manifest: { pack: string; entries: readonly ManifestEntry[] } | null = null;
+
+  constructor(
+    private readonly agent: Agent,
+    private readonly copies: Copies,
+    private readonly file: OpenSubject,
+    resumed: readonly Piece[],
+  ) {
+    this.#taken = resumed.map(rangeOf);
+  }
+
+  async sharedOf(pieces: readonly Piece[]): Promise<Piece[]> {
+    const shared: Piece[] = [];
+    // By pack, so that each manifest is read once.
+    for (const ofPack of Map.groupBy(pieces, ({ pack }) => pack).values()) {
+      for (const ofMember of Map.groupBy(ofPack, contentsOf).values()) {
+        const slices = await this.#unchangedIn(ofMember);
+        shared.push(...slices);
+        this.#taken = [...this.#taken, ...slices.map(rangeOf)].sort((a, b) => a.offset - b.offset);
+      }
+    }
+    return shared;
+  }
+
+  /** `pieces` lie in one member. Returns the runs of their chunks that the file still has. */
+  async #unchangedIn(pieces: readonly Piece[]): Promise<Piece[]> {
+    const member = memberOf(pieces[0]);
+    const found = member.offset < this.file.info.size ? await this.#tableOf(member) : null;
+    if (found === null) return [];
+    const mapped = { piece: member, ranges: found.ranges }, present = await this.file.dataRanges();
+    const chunks = chunksOf(mapped, found.sums).filter((chunk) =>
+      pieces.some(({ offset, bytes }) =>
+        offset <= chunk.piece.offset && chunk.piece.offset < offset + bytes
+      ) && this.#mayBeShared(chunk, present)
+    );
+    const runs: { first: Piece; end: number; hash: ReturnType<typeof createHash> }[] = [];
+    let hoped = chunks.reduce((sum, { piece }) => sum + piece.length, 0);
+    for (const chunk of chunks) {
+      if (hoped < LEAST_SHARE * member.length) break;
+      const { piece } = chunk, run = runs.at(-1)?.end === piece.offset ? runs.at(-1) : undefined;
+      const own = createHash("sha256"), ofRun = run?.hash.copy();
+      for await (const data of this.file.read({ ...piece, ranges: chunk.ranges })) {
+        own.update(data);
+        ofRun?.update(data);
+      }
+      const longer = { end: piece.offset + piece.bytes, hash: ofRun ?? own.copy() };
+      if (own.digest("hex") !== piece.sha256) hoped -= piece.length;
+      else if (run === undefined) runs.push({ first: piece, ...longer });
+      else Object.assign(run, longer);
+    }
+    if (hoped < LEAST_SHARE * member.length) return [];
+    return runs.map(({ first: { offset, at }, end, hash }) =>
+      sliceOf(mapped, { offset, bytes: end - offset, at, sha256: hash.digest("hex") }).piece
+    );
+  }
+
+  #mayBeShared({ piece, ranges }: MappedPiece, present: readonly Range[]): boolean {
+    const range = rangeOf(piece);
+    return endOf(range) < this.file.info.size && piece.bytes % SM_SIZE === 0 &&
+      clipped(this.#taken, range).length === 0 &&
+      JSON.stringify(merged(clipped(present, range))) === JSON.stringify(merged(ranges));
+  }
+
+  /** From the manifest, which no target needs a cartridge or a thaw for. */
+  async #tableOf(
+    member: Piece,
+  ): Promise<{ sums: readonly string[]; ranges: readonly Range[] } | null> {
+    const entry = (await this.#entriesOf(member.pack))
+      .find(({ piece }) => contentsOf(piece) === contentsOf(member));
+    if (entry === undefined) return null;
+    const { chunks: sums = [], ranges = [{ offset: 0, length: member.length }] } = entry;
+    const mapSum = member.map && sha256Of(encodeMap(ranges, member.bytes));
+    if (tableSum(sums) === member.table!.sha256 && mapSum === member.map?.sha256) {
+      return { sums, ranges };
+    }
+    this.#warn(member.pack, new DamageError("its manifest does not agree with the file's stamp"));
+    return null;
+  }
+
+  async #entriesOf(id: string): Promise<readonly ManifestEntry[]> {
+    if (this.#manifest?.pack === id) return this.#manifest.entries;
+    const { agent, copies } = this, record = await copies.records.get(id);
+    const entries = await new PackReader(agent, copies)
+      .read({ id, record }, async ({ target, key }) => (await readManifest(target, key)).entries)
+      .catch((e: unknown) => {
+        this.#warn(id, unreadable(e));
+        return [];
+      });
+    this.#manifest = { pack: id, entries };
+    return entries;
+  }
+
+  #warn(pack: string, { message }: Error): void {
+    const what = `what ${nameOf(this.file)} has in pack ${pack} is stored again`;
+    this.agent.monitor.log(`warning: ${what}: ${message}`);
+  }
+}
+
+/** Ranges that touch become one, and empty ones go. */
+function merged(ranges: readonly Range[]): [from: number, to: number][] {
+  const all: [number, number][] = [];
+  for (const range of ranges.filter(({ length }) => length > 0)) {
+    if (all.at(-1)?.[1] === range.offset) all.at(-1)![1] = endOf(range);
+    else all.push([range.offset, endOf(range)]);
+  }
+  return all;
+}
+
+const dataOf = (pieces: readonly Piece[]): number => pieces.reduce((n, p) => n + p.length, 0);
+
+/** Past `most` groups, only the larger half of `most` stays, so that this is not needed each time. */
+function largest(groups: readonly Piece[][], most: number): Piece[] {
+  if (groups.length <= most) return groups.flat();
+  return groups.toSorted((a, b) => dataOf(b) - dataOf(a)).slice(0, most / 2).flat();
+}
+
+/** Leaves out the smallest shares if a file would lie in too many packs or pieces. */
+function fewEnough(shared: readonly Piece[], pieceLimit: number): Piece[] {
+  const smallBytes = Math.min(SMALL_PACK_BYTES, pieceLimit / 2);
+  const packs = [...Map.groupBy(shared, ({ pack }) => pack).values()];
+  const pieces = [
+    ...packs.filter((pieces) => dataOf(pieces) >= smallBytes).flat(),
+    ...largest(packs.filter((pieces) => dataOf(pieces) < smallBytes), MOST_SMALL_PACKS),
+  ];
+  const isFragment = ({ length, within }: Piece) => length < Math.max(smallBytes, within!.length);
+  return [
+    ...pieces.filter((piece) => !isFragment(piece)),
+    ...largest(pieces.filter(isFragment).map((piece) => [piece]), MOST_FRAGMENTS),
+  ];
+}
