@@ -32,7 +32,9 @@ Deno.test("a full file, with any line ends and byte order mark", () => {
   for (const { policy } of [parse(FULL), parse(windows), parse(windows, "utf16le")]) {
     assert.deepEqual({ ...policy, rules: [] }, {
       settleMs: 600_000,
+      copyWithinMs: 1_800_000,
       packBytes: 2 ** 32,
+      chunkBytes: 4 << 20,
       keepers: null,
       takeoverMs: 60_000,
       copyRate: Infinity,
@@ -59,6 +61,15 @@ Deno.test("without rules, all goes to all targets", () => {
   const { policy } = parse(LEAST);
   assert.deepEqual(judge(policy, FILE, ["a"]), { rules: [1], copies: ["nas"], release: true });
   assert.deepEqual(policy.catalog.targets, ["nas"]);
+});
+
+Deno.test("copy_within follows settle unless it is given", () => {
+  const within = (line: string) => parse(`${line}\n${LEAST}`).policy.copyWithinMs;
+  assert.deepEqual(
+    ['settle = "1h"', 'settle = "0s"', 'copy_within = "2m"', 'copy_within = "never"'].map(within),
+    [10_800_000, 10_000, 120_000, Infinity],
+  );
+  assert.throws(() => within('copy_within = "0s"'), /f:1: copy_within: .*at least "1s"/);
 });
 
 Deno.test("a rule matches when all its conditions hold", () => {
