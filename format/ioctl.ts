@@ -75,6 +75,8 @@ export const IOC_SEARCH_XATTRS_OFLAG_END = 1;
 export const IOC_WAIT_OP_READ = 1;
 export const IOC_WAIT_OP_WRITE = 2;
 export const IOC_WAIT_OP_CHANGE_SIZE = 4;
+/** Ours: a flag of DATA_WAITING, with which its entries also have `needsAll` and `uid`. */
+export const IOC_DATA_WAITING_DETAILS = 1n << 63n;
 
 // Flags of an alloc_detail entry
 export const IOC_ALLOC_DETAIL_META = 1;

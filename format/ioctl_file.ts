@@ -184,6 +184,8 @@ checkSize(IocDataWaiting.SIZE, 8 + 8 + 8 + 8 + 2 + 6, "IocDataWaiting");
  *      8 le64             iblock
  *     16 u8               op
  *     17 u8[7]            pad
+ *
+ * With IOC_DATA_WAITING_DETAILS, byte 17 is `needsAll`, and the last four are `uid`.
  */
 export class IocDataWaitingEntry extends View {
   static readonly SIZE = 24;
@@ -205,6 +207,20 @@ export class IocDataWaitingEntry extends View {
   }
   set op(n: number) {
     this.v.setUint8(this.o + 16, n);
+  }
+  /** 1 if some waiter goes on only when the whole file is online. */
+  get needsAll(): number {
+    return this.v.getUint8(this.o + 17);
+  }
+  set needsAll(n: number) {
+    this.v.setUint8(this.o + 17, n);
+  }
+  /** Of the one that has waited longest. */
+  get uid(): number {
+    return this.v.getUint32(this.o + 20, true);
+  }
+  set uid(n: number) {
+    this.v.setUint32(this.o + 20, n, true);
   }
 }
 checkSize(IocDataWaitingEntry.SIZE, 8 + 8 + 1 + 7, "IocDataWaitingEntry");

@@ -32,6 +32,12 @@ export interface WaitingEntry {
   op: number;
 }
 
+export interface WaiterDetails {
+  uid: number;
+  /** It goes on only when the whole file is online. */
+  needsAll: boolean;
+}
+
 const FIRST_PAUSE_MS = 10;
 const LAST_PAUSE_MS = 1_000;
 
@@ -40,6 +46,7 @@ export class Waiter {
   #error: FsError | null = null;
   /** Ends the present look with the wait. One for each: what races with it stays as long as it. */
   ended = new Cancel();
+  readonly details: WaiterDetails = { uid: 0, needsAll: false };
   #sleep: PromiseWithResolvers<void> | null = null;
 
   constructor(
@@ -196,6 +203,16 @@ export class DataWaiters {
       else merged.push(e);
     }
     return merged;
+  }
+
+  /** By block, as `list` merges them: the uid is that of the waiter who came first. */
+  detailsOf(ino: number): Map<number, WaiterDetails> {
+    const found = new Map<number, WaiterDetails>();
+    for (const { iblock, details } of this.#of(ino)) {
+      const first = found.get(iblock) ?? details;
+      found.set(iblock, { uid: first.uid, needsAll: first.needsAll || details.needsAll });
+    }
+    return found;
   }
 
   #end(w: Waiter, errno: number): void {

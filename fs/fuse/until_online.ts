@@ -20,5 +20,7 @@ export async function untilOnline(
       return offlineIn(op, fs, h, Math.floor(from / SM_SIZE), blocksOf(to ?? h.inode.size));
     });
   const wait = await look();
-  if (wait !== null) await retryAfterWait(fs, { ino, id: req.unique }, waitOp, wait, look);
+  if (wait !== null) {
+    await retryAfterWait(fs, { ino, id: req.unique, caller: req }, waitOp, wait, look);
+  }
 }

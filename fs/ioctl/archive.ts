@@ -4,6 +4,7 @@
  */
 
 import {
+  IOC_DATA_WAITING_DETAILS,
   IOC_MOVE_BLOCKS_STAGE,
   IocDataWaitErr,
   IocDataWaiting,
@@ -172,14 +173,20 @@ export async function moveBlocksIoctl(fs: Fs, rq: IoctlRequest): Promise<IoctlRe
 /** interfaces §9.6: this mount's waiters after a position. */
 export async function dataWaiting(fs: Fs, rq: IoctlRequest): Promise<IoctlReply> {
   const arg = argument(rq, IocDataWaiting);
-  if (arg.flags !== 0n) throw errnoError(EINVAL);
+  const hasDetails = arg.flags === IOC_DATA_WAITING_DETAILS && !fs.options.referenceIoctls;
+  if (arg.flags !== 0n && !hasDetails) throw errnoError(EINVAL);
+  if (hasDetails) requireCapability(fs, rq, CAP_SYS_ADMIN);
   const found = fs.waiters.list(clampU64(arg.afterIno), clampU64(arg.afterIblock), arg.entsNr);
   const out = new Uint8Array(found.length * IocDataWaitingEntry.SIZE);
+  const inos = new Set(hasDetails ? found.map(({ ino }) => ino) : []);
+  const details = new Map(inos.values().map((ino) => [ino, fs.waiters.detailsOf(ino)]));
   found.forEach((w, i) => {
     const entry = IocDataWaitingEntry.at(out, i * IocDataWaitingEntry.SIZE);
     entry.ino = w.ino;
     entry.iblock = w.iblock;
     entry.op = w.op;
+    const more = details.get(w.ino)?.get(w.iblock);
+    if (more !== undefined) [entry.uid, entry.needsAll] = [more.uid, Number(more.needsAll)];
   });
   await fs.callerMemory.write(rq.caller.pid, arg.entsPtr, out);
   return returns(found.length);

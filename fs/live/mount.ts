@@ -30,6 +30,9 @@ export interface Waiter {
   readonly ino: number;
   readonly iblock: number;
   readonly ops: readonly WaitOp[];
+  /** Only with `details`: the user who came first, and whether one needs the whole file. */
+  readonly uid?: number;
+  readonly needsAll?: boolean;
 }
 
 /** By default of all that wait for the file. */
@@ -153,9 +156,17 @@ export class LiveMount extends Descriptor {
     return Array.from(inos.subarray(0, count), Number);
   }
 
-  /** The offline blocks that programs on this node wait for, after a position. */
-  async *waiters(afterIno: U64 = 0, afterBlock: U64 = 0): AsyncGenerator<Waiter[]> {
+  /**
+   * The offline blocks that programs on this node wait for, after a position. `details` needs
+   * CAP_SYS_ADMIN, and is EINVAL on the kernel module's mounts and those of our older versions.
+   */
+  async *waiters(
+    afterIno: U64 = 0,
+    afterBlock: U64 = 0,
+    { details = false } = {},
+  ): AsyncGenerator<Waiter[]> {
     const arg = ioc.IocDataWaiting.alloc();
+    if (details) arg.flags = ioc.IOC_DATA_WAITING_DETAILS;
     arg.entsNr = 256;
     const buffer = new Uint8Array(arg.entsNr * ioc.IocDataWaitingEntry.SIZE);
     arg.entsPtr = addressOf(buffer);
@@ -167,9 +178,11 @@ export class LiveMount extends Descriptor {
         "data_waiting ioctl",
       );
       if (count === 0) return;
-      yield find.entriesOf(ioc.IocDataWaitingEntry, buffer, count).map(({ ino, iblock, op }) => {
+      yield find.entriesOf(ioc.IocDataWaitingEntry, buffer, count).map((entry) => {
+        const { ino, iblock, op, uid, needsAll } = entry;
         [afterIno, afterBlock] = [ino, iblock];
-        return { ino, iblock, ops: WAIT_OPS.filter((name) => (op & WAIT_BITS[name]) !== 0) };
+        const ops = WAIT_OPS.filter((name) => (op & WAIT_BITS[name]) !== 0);
+        return { ino, iblock, ops, ...details && { uid, needsAll: needsAll !== 0 } };
       });
     }
   }

@@ -65,7 +65,7 @@ export function fallocate(fs: Fs, rq: FallocateRequest): void | Promise<void> {
   const { ino, id = 0 } = rq;
   const attempt = () => fs.claims.withExclusive(ino, () => fallocateClaimed(fs, rq));
   return Promise.resolve(attempt()).then((wait) =>
-    wait && retryAfterWait(fs, { ino, id }, WAIT_CHANGE_SIZE, wait, attempt)
+    wait && retryAfterWait(fs, { ino, id, caller: rq.caller }, WAIT_CHANGE_SIZE, wait, attempt)
   );
 }
 

@@ -5,6 +5,7 @@ import { EINVAL, EISDIR } from "../../format/errno.ts";
 import { LOCK_READ } from "../../format/wire.ts";
 import type { Inode } from "../../format/items.ts";
 import { assert, errnoError } from "../io/errors.ts";
+import type { Caller } from "../engine/caller.ts";
 import type { Fs } from "../engine/fs.ts";
 import { getInode, type InodeHandle, isDir } from "./inode.ts";
 import type { Op } from "../engine/op.ts";
@@ -29,6 +30,8 @@ export class OfflineWait {
     readonly iblock: number,
     /** `DataWaiters.changes` under the lock. */
     readonly changes: number,
+    /** The operation needs all blocks of the file. */
+    readonly needsAll: boolean,
   ) {}
 }
 
@@ -45,19 +48,21 @@ export function offlineIn(
 ): OfflineWait | null {
   if (h.inode.offlineBlocks === 0) return null;
   const map = { next: (block: number) => nextExtent(op, fs, h, block) };
-  const block = firstOffline(map, first, Math.min(end, blocksOf(h.inode.size)));
-  return block < 0 ? null : new OfflineWait(block, fs.waiters.changes);
+  const blocks = blocksOf(h.inode.size), block = firstOffline(map, first, Math.min(end, blocks));
+  if (block < 0) return null;
+  return new OfflineWait(block, fs.waiters.changes, first === 0 && end >= blocks);
 }
 
 /** Repeats `attempt` until it no longer meets offline data. Call it with nothing claimed. */
 export async function retryAfterWait<T>(
   fs: Fs,
-  rq: { ino: number; id: RequestId },
+  rq: { ino: number; id: RequestId; caller: Pick<Caller, "uid"> | null },
   waitOp: number,
   first: OfflineWait,
   attempt: () => T | OfflineWait | Promise<T | OfflineWait>,
 ): Promise<T> {
   const waiter = fs.waiters.add(rq.ino, first.iblock, waitOp, rq.id, first.changes);
+  Object.assign(waiter.details, { uid: rq.caller?.uid ?? 0, needsAll: first.needsAll });
   // Under the READ lock: writers that wait on two nodes must not take the lock from each other.
   const stillOffline = (op: Op) =>
     offlineIn(op, fs, getFile(op, fs, rq.ino, LOCK_READ), waiter.iblock, waiter.iblock + 1);
@@ -67,6 +72,7 @@ export async function retryAfterWait<T>(
       const result = await fs.runner.run(stillOffline, null, waiter.ended) ?? await attempt();
       if (!(result instanceof OfflineWait)) return result;
       waiter.iblock = result.iblock;
+      waiter.details.needsAll ||= result.needsAll;
     }
   } finally {
     fs.waiters.remove(waiter);

@@ -56,7 +56,9 @@ export async function punchHole(fs: Fs, rq: PunchRequest): Promise<void> {
   const { ino, id = 0 } = rq;
   const attempt = () => fs.claims.withExclusive(ino, () => punchClaimed(fs, rq));
   const wait = await attempt();
-  if (wait !== undefined) await retryAfterWait(fs, { ino, id }, WAIT_WRITE, wait, attempt);
+  if (wait !== undefined) {
+    await retryAfterWait(fs, { ino, id, caller: rq.caller }, WAIT_WRITE, wait, attempt);
+  }
 }
 
 async function punchClaimed(fs: Fs, rq: PunchRequest): Promise<OfflineWait | undefined> {

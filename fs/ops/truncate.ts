@@ -57,7 +57,7 @@ export function truncate(
   const attempt = () => fs.claims.withExclusive(ino, () => truncateClaimed(fs, ino, size, caller));
   const settle = (r: OfflineWait | void) =>
     r instanceof OfflineWait
-      ? retryAfterWait<void>(fs, { ino, id }, WAIT_CHANGE_SIZE, r, attempt)
+      ? retryAfterWait<void>(fs, { ino, id, caller }, WAIT_CHANGE_SIZE, r, attempt)
       : undefined;
   const result = attempt();
   return result instanceof Promise ? result.then(settle) : settle(result);

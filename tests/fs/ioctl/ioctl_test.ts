@@ -14,6 +14,7 @@ import {
 import {
   IOC_ALLOC_DETAIL,
   IOC_DATA_WAITING,
+  IOC_DATA_WAITING_DETAILS,
   IOC_GET_ALLOCATED_INOS,
   IOC_GET_ATTR_X,
   IOC_GET_REFERRING_ENTRIES,
@@ -303,9 +304,11 @@ Deno.test("LISTXATTR_HIDDEN: hidden names only, in chunks", async () => {
 
 Deno.test("DATA_WAITING lists waiters after a position", async () => {
   const b = await bench();
-  const ends = [5, 6].map((iblock, i) =>
-    b.m.fs.waiters.add(9, iblock, 1, 100 + i, b.m.fs.waiters.changes).next().catch(errnoOf)
-  );
+  const ends = [5, 6].map((iblock, i) => {
+    const waiter = b.m.fs.waiters.add(9, iblock, 1, 100 + i, b.m.fs.waiters.changes);
+    waiter.details.uid = 7;
+    return waiter.next().catch(errnoOf);
+  });
   const arg = IocDataWaiting.alloc();
   arg.entsPtr = FakeMemory.BASE;
   arg.entsNr = 10;
@@ -315,6 +318,15 @@ Deno.test("DATA_WAITING lists waiters after a position", async () => {
   arg.afterIno = 9n;
   arg.afterIblock = 5n;
   assert.equal((await b.call(IOC_DATA_WAITING, arg.bytes)).result, 1);
+  const later = b.m.fs.waiters.add(9, 6, 2, 102, b.m.fs.waiters.changes);
+  Object.assign(later.details, { uid: 8, needsAll: true });
+  const first = IocDataWaitingEntry.at(b.memory.bytes, 0);
+  await b.call(IOC_DATA_WAITING, arg.bytes);
+  assert.deepEqual([first.op, first.uid, first.needsAll], [3, 0, 0]);
+  arg.flags = IOC_DATA_WAITING_DETAILS;
+  await b.call(IOC_DATA_WAITING, arg.bytes);
+  assert.deepEqual([first.op, first.uid, first.needsAll], [3, 7, 1]);
+  await fails(b.call(IOC_DATA_WAITING, arg.bytes, { caller: user }), EPERM);
   arg.flags = 1n;
   await fails(b.call(IOC_DATA_WAITING, arg.bytes), EINVAL);
   b.m.fs.waiters.close(5);
