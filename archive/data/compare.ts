@@ -23,7 +23,7 @@ export class MismatchError extends FsError {
 /** Reads from a pack where a piece has data. It is needed only if the file has lost its holes. */
 export type MapReader = (piece: Piece) => Promise<readonly Range[]>;
 
-export const blocksOf = ({ offset, bytes }: Piece): Range => (
+export const blocksOf = ({ offset, bytes }: Pick<Piece, "offset" | "bytes">): Range => (
   { offset, length: Math.ceil(bytes / SM_SIZE) * SM_SIZE }
 );
 
@@ -121,6 +121,9 @@ export interface Comparison {
   readonly doubt: string | null;
 }
 
+/** The doubt of a file that was read in part, or whose rule keeps its beginning. It is no failure. */
+export const PARTLY_OFFLINE = "a piece of it is partly offline";
+
 /** Reads all that is online of the file. ESTALE or ENODATA: it was changed or released meanwhile. */
 export async function compareOnline(
   volume: Volume,
@@ -139,7 +142,7 @@ export async function compareOnline(
     const state = await online.stateOf(piece);
     try {
       if (state === "offline") offline.push(piece);
-      else if (state !== "online") doubt = "a piece of it is partly offline";
+      else if (state !== "online") doubt ??= PARTLY_OFFLINE;
       else if (!await online.check(piece)) doubt = "no copy tells any more where its holes were";
     } catch (e) {
       if (e instanceof TargetError) doubt = e.message;

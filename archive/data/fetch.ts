@@ -44,15 +44,16 @@ async function* dataOf(target: Target, key: string, { at, length, sha256 }: Piec
   }
 }
 
-/** Decides when `read` may read a piece from the copy at `key`. */
+/** Decides when `read` may read from the copy at `key`, within the bytes `span`. */
 export type Via = <T>(
   target: Target,
   key: string,
-  piece: Piece,
+  span: Range,
   read: () => Promise<T>,
 ) => Promise<T>;
 
-type Use<T> = (fetched: Fetched) => Promise<T>;
+/** Reads from one copy. `piece` is as it lies there, which may be in another edition of its pack. */
+type ReadCopy<T> = (target: Target, key: string, piece: Piece) => Promise<T>;
 
 export class Fetcher {
   readonly #reader: PackReader;
@@ -62,7 +63,7 @@ export class Fetcher {
     private readonly archive: Archive,
     private readonly copies: Copies,
     preferred: readonly string[] = [],
-    private readonly via: Via = (_target, _key, _piece, read) => read(),
+    private readonly via: Via = (_target, _key, _span, read) => read(),
   ) {
     this.#reader = new PackReader(archive, copies, preferred);
   }
@@ -71,7 +72,22 @@ export class Fetcher {
    * Calls `use` with one copy after another until it returns. DamageError: all copies are bad.
    * TargetError: one that may be good cannot be read now.
    */
-  async fetch<T>(piece: Piece, use: Use<T>): Promise<T> {
+  fetch<T>(piece: Piece, use: (fetched: Fetched) => Promise<T>): Promise<T> {
+    const spanOf = ({ at, length }: Piece) => ({ offset: at, length });
+    return this.fromCopies(piece, spanOf, async (target, key, found) => {
+      const ranges = await readRanges(target, key, found);
+      return await use({ ranges, data: dataOf(target, key, found) });
+    });
+  }
+
+  /** As `fetch`, for a caller that reads and checks by itself, within the bytes of `spanOf`. */
+  async fromCopies<T>(
+    piece: Piece,
+    spanOf: (piece: Piece) => Range,
+    read: ReadCopy<T>,
+  ): Promise<T> {
+    const use: ReadCopy<T> = (target, key, found) =>
+      this.via(target, key, spanOf(found), () => read(target, key, found));
     try {
       return await this.#fromRecorded(piece, use);
     } catch (e) {
@@ -88,7 +104,7 @@ export class Fetcher {
     return this.fetch(piece, ({ ranges }) => Promise.resolve(ranges));
   }
 
-  async #fromRecorded<T>(piece: Piece, use: Use<T>): Promise<T> {
+  async #fromRecorded<T>(piece: Piece, use: ReadCopy<T>): Promise<T> {
     const record = await this.copies.records.get(piece.pack);
     return await this.#read({ id: piece.pack, record }, piece, use);
   }
@@ -97,7 +113,7 @@ export class Fetcher {
    * Looks where the record does not lead. The pack may have been drained or repacked since its record
    * and the stamp were read, or since the volume's snapshot was taken.
    */
-  async #fromListed<T>(piece: Piece, use: Use<T>): Promise<T> {
+  async #fromListed<T>(piece: Piece, use: ReadCopy<T>): Promise<T> {
     const { records, editions } = this.copies, listing = new PackListing((pack) => pack);
     const tried = this.#reader.targetsOf(await records.get(piece.pack));
     const likely = this.#reader.targetsOf(await records.reread(piece.pack));
@@ -121,11 +137,7 @@ export class Fetcher {
     });
   }
 
-  #read<T>(pack: PackToRead, piece: Piece, use: Use<T>): Promise<T> {
-    return this.#reader.read(pack, ({ target, key }) =>
-      this.via(target, key, piece, async () => {
-        const ranges = await readRanges(target, key, piece);
-        return await use({ ranges, data: dataOf(target, key, piece) });
-      }));
+  #read<T>(pack: PackToRead, piece: Piece, use: ReadCopy<T>): Promise<T> {
+    return this.#reader.read(pack, ({ target, key }) => use(target, key, piece));
   }
 }

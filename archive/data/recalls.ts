@@ -4,7 +4,9 @@
  * Staging a file is simply tried. When it comes to a piece on tape it is broken off, and begun again
  * when the tape is at that piece. So a file that waits has no buffer, descriptor or slot.
  *
- * Invariant: within a *sweep* of a cartridge the position only grows.
+ * Invariants:
+ * - Within a *sweep* of a cartridge the position only grows.
+ * - Users whose programs wait get cartridges loaded in turns, however many each of them needs.
  */
 
 import { DamageError, TargetError } from "../base/errors.ts";
@@ -17,7 +19,7 @@ const POLL_MS = 50;
 const GATHER_POLLS = 200;
 /** At its end it waits so many polls for a program that reads one file after another. */
 const LINGER_POLLS = 20;
-/** From then on a sweep serves only programs that wait, if any do. */
+/** From then on a sweep serves only programs that wait, if any do, and gives way to other users. */
 const PATIENCE_MS = 600_000;
 
 interface Position {
@@ -25,7 +27,20 @@ interface Position {
   readonly at: number;
 }
 
+/** For whom something is staged. */
+export interface Claimant {
+  /** Null for a request. */
+  readonly user: number | null;
+  /** A program waits for it now. */
+  readonly isWaiter: boolean;
+  /** Takes it out of the queue. */
+  readonly signal?: AbortSignal;
+  /** Called when it begins to wait for a cartridge. */
+  readonly onTape?: () => void;
+}
+
 interface Recall extends Position {
+  readonly user: Claimant["user"];
   /** Gets the function that ends its turn. */
   readonly turn: PromiseWithResolvers<() => void>;
 }
@@ -61,29 +76,49 @@ function takeNext(lists: readonly Recall[][], position: Position): Recall | unde
 class Sweeps {
   /** By barcode, in the order of their turns. */
   readonly #backlogs = new Map<string, Backlog>();
+  /** The number of the last sweep that served each user. */
+  readonly #lastSweeps = new Map<Claimant["user"], number>();
+  #sweeps = 0;
   #running = 0;
   #arrivals = 0;
 
   constructor(private readonly archive: Archive, private readonly tapes: Tapes) {}
 
   /** Resolves with the function that ends the turn. */
-  turn(barcode: string, position: Position, isWaiter: boolean): Promise<() => void> {
+  turn(barcode: string, position: Position, claimant: Claimant): Promise<() => void> {
+    const { user, isWaiter, signal } = claimant;
+    if (signal?.aborted) return Promise.reject(signal.reason);
     const backlog = this.#backlogs.get(barcode) ?? { waiters: [], requests: [], isSwept: false };
     const list = isWaiter ? backlog.waiters : backlog.requests;
-    const turn = Promise.withResolvers<() => void>();
-    list.splice(indexOf(list, position), 0, { ...position, turn });
+    const turn = Promise.withResolvers<() => void>(), recall = { ...position, user, turn };
+    const leave = () => {
+      if (!list.includes(recall)) return;
+      list.splice(list.indexOf(recall), 1);
+      const isEmpty = backlog.waiters.length + backlog.requests.length === 0;
+      if (isEmpty && !backlog.isSwept) this.#backlogs.delete(barcode);
+      turn.reject(signal!.reason);
+    };
+    signal?.addEventListener("abort", leave);
+    list.splice(indexOf(list, position), 0, recall);
     this.#backlogs.set(barcode, backlog);
     this.#arrivals++;
     if (!backlog.isSwept) this.#begin();
-    return turn.promise;
+    return turn.promise.finally(() => signal?.removeEventListener("abort", leave));
   }
 
   #begin(): void {
     while (this.#running < this.tapes.drives) {
       const due = [...this.#backlogs].filter(([, { isSwept }]) => !isSwept);
       if (due.length === 0) return;
-      void this.#run(...due.find(([, { waiters }]) => waiters.length > 0) ?? due[0]);
+      const ranks = due.map(([, backlog]) => this.#lastSweepFor(backlog));
+      void this.#run(...due[ranks.indexOf(Math.min(...ranks))]);
     }
+  }
+
+  /** Of the cartridge's waiters, the one whose user was served longest ago. Infinity without any. */
+  #lastSweepFor({ waiters }: Backlog): number {
+    const lastSweep = ({ user }: Recall) => this.#lastSweeps.get(user) ?? 0;
+    return waiters.reduce((least, recall) => Math.min(least, lastSweep(recall)), Infinity);
   }
 
   async #run(barcode: string, backlog: Backlog): Promise<void> {
@@ -104,6 +139,8 @@ class Sweeps {
 
   async #sweep(barcode: string, backlog: Backlog): Promise<void> {
     const { clock, signal } = this.archive, { waiters, requests } = backlog;
+    const nr = ++this.#sweeps;
+    for (const { user } of waiters) this.#lastSweeps.set(user, nr);
     signal.throwIfAborted();
     await this.tapes.load(barcode);
     for (let polls = 0, seen = -1; polls < GATHER_POLLS && seen !== this.#arrivals; polls++) {
@@ -113,13 +150,16 @@ class Sweeps {
     const began = clock.now(), hadWaiters = waiters.length > 0;
     const isAwaited = (other: Backlog) =>
       other.waiters.length > 0 && (other === backlog || !other.isSwept);
+    const isOthersTurn = (other: Backlog) => !other.isSwept && this.#lastSweepFor(other) < nr;
     for (let position: Position = { file: 0, at: 0 }, idle = 0;;) {
       signal.throwIfAborted();
       const hurries = Math.abs(clock.now() - began) >= PATIENCE_MS &&
         this.#backlogs.values().some(isAwaited);
+      if (hurries && this.#backlogs.values().some(isOthersTurn)) return;
       const next = takeNext(hurries ? [waiters] : [waiters, requests], position);
       if (next !== undefined) {
         [position, idle] = [next, 0];
+        this.#lastSweeps.set(next.user, Math.max(nr, this.#lastSweeps.get(next.user) ?? 0));
         await new Promise<void>((end) => next.turn.resolve(end));
       } else if (hurries || !hadWaiters || waiters.length > 0 || ++idle > LINGER_POLLS) return;
       else await clock.sleep(POLL_MS);
@@ -145,18 +185,18 @@ export class Recalls {
   /** Calls `stage` until it is not broken off: at once, and then in turns. */
   async run<T>(
     stage: (via: Via, isTurn: boolean) => Promise<T>,
-    { isWaiter, onWaiting }: { isWaiter: boolean; onWaiting?: (() => void) | undefined },
+    claimant: Claimant,
   ): Promise<T> {
     // A copy that has had its turn and failed must let the next one have its own.
     const failures = new Map<string, unknown>();
     let granted: string | null = null, endTurn = () => {};
-    const via: Via = async (target, key, piece, read) => {
+    const via: Via = async (target, key, { offset: at, length }, read) => {
       const tapes = tapesOf(target), place = tapes?.placeOf(key);
       if (!tapes || !place) return await read();
-      const id = `${target.name} ${key} ${piece.at}`;
+      const id = `${target.name} ${key} ${at} ${length}`;
       if (failures.has(id)) throw failures.get(id);
       if (id !== granted) {
-        throw new OnTape(id, tapes, place.barcode, { file: place.file, at: piece.at });
+        throw new OnTape(id, tapes, place.barcode, { file: place.file, at });
       }
       return await read().catch((e: unknown) => {
         if (e instanceof DamageError || e instanceof TargetError) failures.set(id, e);
@@ -170,12 +210,12 @@ export class Recalls {
       } catch (e) {
         if (!(e instanceof OnTape)) throw e;
         // Before this turn ends: the next piece of a file is often the next on the tape.
-        turn = this.#sweepsOf(e.tapes).turn(e.barcode, e.position, isWaiter);
+        turn = this.#sweepsOf(e.tapes).turn(e.barcode, e.position, claimant);
         granted = e.id;
       } finally {
         endTurn();
       }
-      onWaiting?.();
+      claimant.onTape?.();
       endTurn = await turn;
     }
   }

@@ -9,20 +9,34 @@ import { SM_SIZE } from "../../format/constants.ts";
 import { ENOENT, ENOSPC, ESTALE } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { nullFor } from "../../fs/live/descriptor.ts";
-import type { InodeChange, Position } from "../../fs/live/volume.ts";
+import type { InodeChange, Position, Range, Volume } from "../../fs/live/volume.ts";
 import { survivable } from "../base/errors.ts";
+import { inFlight } from "../base/in_flight.ts";
+import { endOf } from "../pack/sparse_map.ts";
 import { isDamaged, REPAIR_ADVICE } from "../state/damage.ts";
-import { changeAll, millisecondsOf } from "../state/inodes.ts";
+import { changeAll, describeOne, millisecondsOf } from "../state/inodes.ts";
 import type { PackRecord } from "../state/pack_records.ts";
 import { FOREVER, RELEASABLE, START, TO_COPY } from "../state/queues.ts";
+import { blocksOf, without } from "./compare.ts";
 import { Copies } from "./copies.ts";
 import { checkSize, markBad, proofOfDamage } from "./copy_checks.ts";
 import { type Agent } from "./destinations.ts";
 import { type Outcome, outcome, type Subject, survey, type Tell } from "./survey.ts";
 
-const spaceOf = ({ info }: Subject): number => info.onlineBlocks * SM_SIZE;
-const isForReleasing = ({ info, verdict }: Subject): boolean =>
-  info.onlineBlocks > 0 && (verdict === null || (verdict.release && verdict.copies.length > 0));
+/** Files whose beginning stays online are released one by one. */
+const FILES_AT_ONCE = 8;
+
+/** The beginning that the file's rule keeps online. */
+const headOf = ({ verdict }: Subject): Range =>
+  blocksOf({ offset: 0, bytes: verdict?.keepOnline ?? 0 });
+/** What a release frees. It takes the beginning for online, since asking would cost calls. */
+const spaceOf = (file: Subject): number =>
+  Math.max(0, file.info.onlineBlocks * SM_SIZE - headOf(file).length);
+
+function isForReleasing(file: Subject): boolean {
+  const { verdict } = file;
+  return spaceOf(file) > 0 && (verdict === null || (verdict.release && verdict.copies.length > 0));
+}
 
 /** Where a copied file is to enter the queue; null if it does not belong there, or is there. */
 export function placeForReleasing(file: Subject, now: number): number | null {
@@ -43,6 +57,7 @@ class Proofs {
     if (info.onlineBlocks === 0) return outcome(file, "already");
     if (verdict === null) return outcome(file, "later", "its directory is being moved");
     if (verdict.copies.length === 0) return outcome(file, "excluded", "no rule asks for a copy");
+    if (spaceOf(file) === 0) return outcome(file, "already");
     if (stamp === null) return outcome(file, "later", "it has no copy yet");
     if (isDamaged(info)) return outcome(file, "excluded", `it is damaged: ${REPAIR_ADVICE}`);
     for (const record of await this.copies.packsOf(stamp)) {
@@ -102,16 +117,52 @@ export async function releaseBatch(
 
 /** A stamp is committed with its file's release at the latest: both are under the file's lock. */
 async function release({ volume }: Agent, files: readonly Subject[]): Promise<(FsError | null)[]> {
-  const failures = await volume.change(files.map(({ info }) => (
-    { ino: info.ino, release: info.dataVersion, remove: RELEASABLE.entriesOf(info) }
-  )));
+  const headed = new Map<Subject, FsError | null>();
+  await inFlight(FILES_AT_ONCE, files.filter((file) => headOf(file).length > 0), async (file) => {
+    headed.set(
+      file,
+      await releaseExcept(volume, file, [headOf(file)]).then(() => null, survivable),
+    );
+  });
+  const changed = await volume.change(files.map((file) => {
+    const { ino, dataVersion } = file.info, remove = RELEASABLE.entriesOf(file.info);
+    if (!headed.has(file)) return { ino, release: dataVersion, remove };
+    return { ino, remove: headed.get(file) ? [] : remove };
+  }));
+  const failures = files.map((file, i) => headed.get(file) ?? changed[i]);
   await volume.sync();
   if (!failures.some((e) => e?.errno === ENOSPC)) return failures;
   // On a full metadata device the release works, and only the entry in the queue stays.
   const infos = await volume.describe(files.map(({ info }) => info.ino));
   return infos.map((info, i) =>
-    info instanceof FsError || info.onlineBlocks > 0 ? failures[i] : null
+    info instanceof FsError || spaceOf({ ...files[i], info }) > 0 ? failures[i] : null
   );
+}
+
+/** `kept` is sorted. ESTALE: the file has changed. */
+async function releaseExcept(volume: Volume, { info }: Subject, kept: readonly Range[]) {
+  await using open = await volume.open(info.ino);
+  if (await open.version() !== info.dataVersion) throw new FsError(ESTALE, "it was changed");
+  for (const range of without([blocksOf({ offset: 0, bytes: info.size })], kept)) {
+    await open.release(info.dataVersion, range);
+  }
+}
+
+/**
+ * Releases a file that is being read, except for `kept`, if the watermarks may release it. Returns
+ * whether that freed anything.
+ */
+export async function releaseAround(agent: Agent, file: Subject, kept: Range): Promise<boolean> {
+  const { volume, monitor } = agent, { info } = file;
+  if (!isForReleasing(file)) return false;
+  if (await new Proofs(agent, await Copies.of(agent)).obstacle(file) !== null) return false;
+  const head = headOf(file), offset = Math.max(kept.offset, head.length);
+  const rest = offset < endOf(kept) ? [{ offset, length: endOf(kept) - offset }] : [];
+  await releaseExcept(volume, file, [head, ...rest]);
+  await volume.sync();
+  const freed = info.onlineBlocks - (await describeOne(volume, info.ino)).onlineBlocks;
+  monitor.done.released.bytes += Math.max(0, freed) * SM_SIZE;
+  return freed > 0;
 }
 
 /**

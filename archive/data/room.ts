@@ -2,7 +2,7 @@
  * Makes room on the data device for a file that is to be staged.
  *
  * Invariants:
- * - Nothing is fetched or released for a file unless all of it can fit.
+ * - Nothing is fetched or released for a file, or for a part of one, unless all of that can fit.
  * - Staging leaves writers their share of the device (`writersRoom`). Where so much cannot be made
  *   free, it leaves them half of what can.
  */
@@ -109,7 +109,7 @@ export async function roomFor(
   bytesNow: () => Promise<number>,
 ): Promise<Room> {
   const { staging } = agent;
-  const fitting = () => bytes <= Math.max(0, staging.budget) ? claim(agent, ino, bytes) : null;
+  const fitting = () => spareRoomFor(agent, ino, bytes);
   const inTurn = async () => {
     const ready = fitting();
     if (ready !== null) return ready;
@@ -128,11 +128,9 @@ export async function roomFor(
   }
 }
 
-/** Room below the watermark, for which nothing is released now or later. Null if there is none. */
-export async function idleRoomFor(agent: Agent, ino: number, bytes: number): Promise<Room | null> {
-  const { total, free } = await freeSpace(agent);
-  return free - bytes >= (1 - agent.policy.release.above) * total ? claim(agent, ino, bytes) : null;
-}
+/** Room that is known to be free, for which nothing is released. Null if there is none. */
+export const spareRoomFor = (agent: Agent, ino: number, bytes: number): Room | null =>
+  bytes <= Math.max(0, agent.staging.budget) ? claim(agent, ino, bytes) : null;
 
 /** After ENOSPC: writers or other nodes have taken the room that was made. */
 export async function makeRoomAgain(agent: Agent, bytes: number): Promise<void> {

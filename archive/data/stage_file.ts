@@ -1,9 +1,9 @@
 /**
- * Brings the offline data of one file back.
+ * Brings offline data of one file back.
  *
- * Invariant: no byte is staged before its piece's sum was checked, since readers get it at once. A
- * small piece waits for that in memory, a large one in a scratch file whose blocks are then moved.
- * Where a quota or a full metadata device allows no scratch file, it waits in the spool.
+ * Invariant: no byte is staged before its checksum was checked, since readers get it at once. A chunk or
+ * a small piece waits for that in memory. A large piece without a table waits in a scratch file whose
+ * blocks are then moved, or in the spool where a quota or a full metadata device allows no such file.
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
@@ -18,18 +18,20 @@ import type {
   VolumeFile,
 } from "../../fs/live/volume.ts";
 import { DamageError, SpoolError } from "../base/errors.ts";
+import type { MappedPiece } from "../pack/chunks.ts";
 import type { Piece } from "../pack/manifest.ts";
-import { endOf } from "../pack/sparse_map.ts";
+import { clipped, endOf } from "../pack/sparse_map.ts";
 import type { Archive } from "../state/home.ts";
 import { isDamaged, unmarkingDamaged } from "../state/damage.ts";
 import { changeAll, describeOne } from "../state/inodes.ts";
 import { DAMAGED, RELEASABLE } from "../state/queues.ts";
 import { type Stamp, stampForStaging } from "../state/stamp.ts";
-import { blocksOf } from "./compare.ts";
+import { readChunks } from "./chunk_reader.ts";
+import { blocksOf, without } from "./compare.ts";
 import { Copies } from "./copies.ts";
 import type { Agent } from "./destinations.ts";
 import { type Fetched, Fetcher, type Via } from "./fetch.ts";
-import { idleRoomFor, makeRoomAgain, type Room, roomFor } from "./room.ts";
+import { makeRoomAgain, type Room, roomFor } from "./room.ts";
 import type { Subject } from "./survey.ts";
 import { thawFile } from "./thaw.ts";
 
@@ -40,70 +42,115 @@ const GRACE_MS = 60_000;
 const TRIES = 4;
 const ZEROS = new Uint8Array(1 << 20);
 
-const roundUp = (bytes: number): number => Math.ceil(bytes / SM_SIZE) * SM_SIZE;
+export const roundUp = (bytes: number): number => Math.ceil(bytes / SM_SIZE) * SM_SIZE;
 
 /** What staging takes of the data device. A restored file's holes are offline too, and take nothing. */
-function bytesLacking({ offlineBlocks, onlineBlocks }: InodeInfo, { pieces }: Stamp): number {
-  const data = pieces.reduce((sum, { length }) => sum + roundUp(length), 0);
-  return Math.max(0, Math.min(offlineBlocks * SM_SIZE, data - onlineBlocks * SM_SIZE));
+export function bytesLacking(info: InodeInfo, stamp = stampForStaging(info)): number {
+  const data = stamp?.pieces.reduce((sum, { length }) => sum + roundUp(length), 0) ?? 0;
+  return Math.max(0, Math.min(info.offlineBlocks * SM_SIZE, data - info.onlineBlocks * SM_SIZE));
 }
 
-function requireStamp(info: InodeInfo): Stamp {
+export function requireStamp(info: InodeInfo): Stamp {
   const stamp = stampForStaging(info);
   if (stamp === null) throw new DamageError("it is offline, and the archive has no copy of it");
   return stamp;
 }
 
-const indexAt = ({ pieces }: Stamp, byte: number): number =>
-  Math.max(0, pieces.findLastIndex((piece) => piece.offset <= byte));
+export const pieceAt = ({ pieces }: Stamp, byte: number): Piece =>
+  pieces.findLast((piece) => piece.offset <= byte)!;
 
-/**
- * `wanted`: the byte that somebody waits for; its piece comes first. DamageError: no good copy.
- * NoRoomError: it does not fit, and nothing was fetched.
- */
+/** The size of the chunks in which a piece is staged; null if it is staged whole. */
+export const chunkBytesOf = ({ table }: Piece): number | null =>
+  table !== undefined && table.chunkBytes <= IN_MEMORY_BYTES ? table.chunkBytes : null;
+
+export interface StageOptions {
+  /** The byte that somebody waits for. Staging begins there. */
+  readonly wanted?: number;
+  readonly via?: Via;
+  /** Called as bytes arrive. It ends the staging by throwing. */
+  readonly onData?: (bytes: number) => void;
+}
+
+/** The staging of one file, or of a part of it. */
+interface Job extends StageOptions {
+  readonly stamp: Stamp;
+  /** The contents that are staged. */
+  readonly info: InodeInfo;
+  /** The same file, with the counts and the entries in queues that it has now. */
+  readonly current: InodeInfo;
+  readonly fetcher: Fetcher;
+}
+
+async function jobOf(agent: Agent, file: Subject, copies: Copies, options: StageOptions) {
+  const { info, verdict } = file, stamp = requireStamp(info);
+  const fetcher = new Fetcher(agent, copies, verdict?.copies, options.via);
+  // From tape each piece is a call of its own, and `info` is older than the earlier ones.
+  const hasParts = stamp.pieces.length > 1 || stamp.pieces[0].table !== undefined;
+  const current = hasParts ? await describeOne(agent.volume, info.ino) : info;
+  return { ...options, stamp, info, current, fetcher } satisfies Job;
+}
+
+/** DamageError: no good copy. NoRoomError: it does not fit, and nothing was fetched. */
 export async function stageFile(
   agent: Agent,
   file: Subject,
   copies: Copies,
-  wanted = 0,
-  via?: Via,
-) {
-  const { info, verdict } = file, { ino } = info, stamp = requireStamp(info);
-  const fetcher = new Fetcher(agent, copies, verdict?.copies, via);
-  const bytesNow = async () => bytesLacking(await describeOne(agent.volume, ino), stamp);
-  // From tape each piece is a call of its own, and `info` is older than the earlier ones.
-  const current = stamp.pieces.length > 1 ? await describeOne(agent.volume, ino) : info;
-  using room = await roomFor(agent, ino, bytesLacking(current, stamp), bytesNow);
-  // The damage went with the data that was released, and its mark would count again from now on.
-  if (DAMAGED.has(current) && !isDamaged(current)) {
-    await changeAll(agent.volume, [unmarkingDamaged(current)]).catch(nullFor(ENOSPC));
-  }
-  if (await stageInOneCall(agent, info, stamp, fetcher)) room.bytes = 0;
+  options: StageOptions = {},
+): Promise<void> {
+  const job = await jobOf(agent, file, copies, options), { ino } = file.info;
+  const bytesNow = async () => bytesLacking(await describeOne(agent.volume, ino), job.stamp);
+  using room = await roomFor(agent, ino, bytesLacking(job.current, job.stamp), bytesNow);
+  await stageAll(agent, job, room);
+}
+
+/** As `stageFile`, for a caller that has the room. */
+export async function stageInto(
+  agent: Agent,
+  file: Subject,
+  copies: Copies,
+  room: Room,
+  options: StageOptions,
+): Promise<void> {
+  await stageAll(agent, await jobOf(agent, file, copies, options), room);
+}
+
+/** Stages the chunks that `range` touches, and all of each piece without a table that it touches. */
+export async function stageRange(
+  agent: Agent,
+  file: Subject,
+  copies: Copies,
+  range: Range,
+  room: Room,
+  options: StageOptions,
+): Promise<void> {
+  const job = await jobOf(agent, file, copies, options);
+  const pieces = job.stamp.pieces.filter((piece) => clipped([blocksOf(piece)], range).length > 0);
+  await forgetDamage(agent, job.current);
+  await stagePieces(agent, job, room, pieces, range);
+  const { offlineBlocks } = await describeOne(agent.volume, job.info.ino);
+  if (offlineBlocks === 0) agent.monitor.done.staged.files++;
+}
+
+async function stageAll(agent: Agent, job: Job, room: Room): Promise<void> {
+  const { stamp, wanted = 0 } = job, { pieces } = stamp;
+  await forgetDamage(agent, job.current);
+  if (await stageInOneCall(agent, job)) room.bytes = 0;
   else {
-    const first = indexAt(stamp, wanted), { pieces } = stamp;
-    const inOrder = [...pieces.slice(first), ...pieces.slice(0, first)];
-    await stagePieces(agent, { info, stamp, fetcher, room }, inOrder, current);
+    const inOrder = rotated(pieces, pieces.indexOf(pieceAt(stamp, wanted)));
+    await stagePieces(agent, job, room, inOrder, { offset: 0, length: roundUp(stamp.size) });
   }
   agent.monitor.done.staged.files++;
 }
 
-/**
- * For a file that does not fit: stages only the piece with the byte `wanted`, provided that this pushes
- * nothing out.
- */
-export async function stageOnePiece(
-  agent: Agent,
-  { info, verdict }: Subject,
-  copies: Copies,
-  wanted: number,
-  via: Via,
-): Promise<"staged" | "no room" | "online"> {
-  const stamp = requireStamp(info), piece = stamp.pieces[indexAt(stamp, wanted)];
-  using room = await idleRoomFor(agent, info.ino, roundUp(piece.length));
-  if (room === null) return "no room";
-  const fetcher = new Fetcher(agent, copies, verdict?.copies, via);
-  await stagePieces(agent, { info, stamp, fetcher, room }, [piece], info);
-  return room.bytes === 0 ? "staged" : "online";
+const rotated = <T>(all: readonly T[], first: number): T[] => [
+  ...all.slice(first),
+  ...all.slice(0, first),
+];
+
+/** The damage went with the data that was released, and its mark would count again from now on. */
+async function forgetDamage({ volume }: Agent, info: InodeInfo): Promise<void> {
+  if (!DAMAGED.has(info) || isDamaged(info)) return;
+  await changeAll(volume, [unmarkingDamaged(info)]).catch(nullFor(ENOSPC));
 }
 
 /** Puts a staged file into the queue for releasing. Should that fail, requeue.ts does it. */
@@ -113,61 +160,78 @@ function enqueuing({ clock }: Agent, ino: number, entries: readonly string[]) {
 }
 
 /** Of a small file without holes. False leaves it to `stagePieces`, which knows what failures mean. */
-async function stageInOneCall(agent: Agent, info: InodeInfo, stamp: Stamp, fetcher: Fetcher) {
+async function stageInOneCall(agent: Agent, { info, stamp, fetcher, onData }: Job) {
   const { size, dataVersion } = info, [piece] = stamp.pieces;
   if (size > ONE_CALL_BYTES || piece.length !== size || info.onlineBlocks > 0) return false;
-  const data = new Uint8Array(size);
-  await fetcher.fetch(piece, (fetched) => receive(agent, fetched.data, (c, at) => data.set(c, at)));
+  if (piece.table !== undefined) return false;
+  const data = new Uint8Array(size), count = counting(agent, onData);
+  await fetcher.fetch(piece, (fetched) => receive(fetched.data, count, (c, at) => data.set(c, at)));
   const change = enqueuing(agent, info.ino, RELEASABLE.entriesOf(info));
   return await agent.change({ ...change, stage: { dataVersion, data } }) === null;
 }
 
-/** `current`: the file with the entries that it has in the queue now. */
 async function stagePieces(
   agent: Agent,
-  { info, stamp, fetcher, room }: { info: InodeInfo; stamp: Stamp; fetcher: Fetcher; room: Room },
+  { info, current, stamp, fetcher, wanted = 0, onData }: Job,
+  room: Room,
   pieces: readonly Piece[],
-  current: InodeInfo,
+  range: Range,
 ) {
   await using open = await agent.volume.open(info.ino);
-  const staging = new Staging(agent, open, info, fetcher), end = roundUp(stamp.size);
-  let entries = RELEASABLE.entriesOf(current);
+  const staging = new Staging(agent, open, info, fetcher, onData), end = roundUp(stamp.size);
+  let entries = RELEASABLE.entriesOf(current), isInQueue = true;
+  const onStaged = (bytes: number) => {
+    room.bytes = Math.max(0, room.bytes - roundUp(bytes));
+    isInQueue = false;
+  };
   for (const piece of pieces) {
     const offline = piece.bytes === 0 ? [] : await open.offlineRanges(blocksOf(piece));
-    if (offline.length === 0) continue;
-    await withRoom(agent, piece, () => staging.stage(piece));
-    room.bytes = Math.max(0, room.bytes - roundUp(piece.length));
-    // After each piece: a file that gets stuck must give way, or two that fit only alone both wait.
-    const change = enqueuing(agent, info.ino, entries);
-    await agent.change(change);
-    entries = change.set.map(([name]) => name);
+    if (clipped(offline, range).length === 0) continue;
+    try {
+      const bytes = () => Math.min(piece.length, room.bytes);
+      await withRoom(agent, bytes, () => staging.stage(piece, { range, wanted, onStaged }));
+    } finally {
+      // After each piece: a file that gets stuck must give way, or two that fit only alone both wait.
+      if (!isInQueue) {
+        const change = enqueuing(agent, info.ino, entries);
+        await agent.change(change);
+        [entries, isInQueue] = [change.set.map(([name]) => name), true];
+      }
+    }
   }
   if (info.size > end) await staging.clear({ offset: end, length: roundUp(info.size) - end });
 }
 
+type Count = (bytes: number) => void;
+
+const counting = ({ signal, monitor }: Archive, onData?: Count): Count => (bytes) => {
+  signal.throwIfAborted();
+  onData?.(bytes);
+  monitor.done.staged.bytes += bytes;
+};
+
 async function receive(
-  { signal, monitor }: Archive,
   data: Fetched["data"],
+  count: Count,
   keep: (chunk: Uint8Array, at: number) => unknown,
 ) {
   let at = 0;
   for await (const chunk of data) {
-    signal.throwIfAborted();
+    count(chunk.length);
     await keep(chunk, at);
     at += chunk.length;
-    monitor.done.staged.bytes += chunk.length;
   }
 }
 
 /** Also tries again after EINVAL: another process has staged some of the blocks. */
-async function withRoom(agent: Agent, { length }: Piece, stage: () => Promise<void>) {
+async function withRoom(agent: Agent, bytes: () => number, stage: () => Promise<void>) {
   for (let tries = 1;; tries++) {
     try {
       return await stage();
     } catch (e) {
       const mayPass = [ENOSPC, EINVAL].includes(errnoOf(e)) && !(e instanceof SpoolError);
       if (tries === TRIES || !mayPass) throw e;
-      if (errnoOf(e) === ENOSPC) await makeRoomAgain(agent, length);
+      if (errnoOf(e) === ENOSPC) await makeRoomAgain(agent, bytes());
     }
   }
 }
@@ -187,26 +251,82 @@ export async function punchHoles(archive: Archive, ino: number, stamp: Stamp): P
 /** Stages `range` of the file from the byte `from` of a piece's checked data. */
 type Put = (range: Range, from: number) => Promise<void>;
 
+/** What is asked of a piece. */
+interface Demand {
+  /** Of the file. A piece without a table is staged whole all the same. */
+  readonly range: Range;
+  readonly wanted: number;
+  readonly onStaged: Count;
+}
+
 class Staging {
+  readonly #count: Count;
+
   constructor(
     private readonly archive: Archive,
     private readonly open: VolumeFile,
     private readonly file: FileVersion,
     private readonly fetcher: Fetcher,
-  ) {}
+    onData?: Count,
+  ) {
+    this.#count = counting(archive, onData);
+  }
 
-  async stage(piece: Piece): Promise<void> {
+  async stage(piece: Piece, demand: Demand): Promise<void> {
+    if (chunkBytesOf(piece) !== null && await this.#stageChunks(piece, demand)) return;
+    await this.#stageWhole(piece);
+    demand.onStaged(piece.length);
+  }
+
+  /** Returns false if no copy has the piece's table. Its data may be whole all the same. */
+  #stageChunks(piece: Piece, { range, wanted, onStaged }: Demand): Promise<boolean> {
+    return readChunks(this.fetcher, piece, {
+      choose: async (chunks, ranges, canJump) => {
+        const offline = await this.clearHoles(piece, ranges);
+        const needed = clipped(offline, range).map((r) => ({
+          ...r,
+          offset: r.offset + range.offset,
+        }));
+        const chosen = chunks.filter((chunk) => clipped(needed, blocksOf(chunk.piece)).length > 0);
+        const first = chosen.findIndex((chunk) => endOf(blocksOf(chunk.piece)) > wanted);
+        return rotated(chosen, canJump ? Math.max(0, first) : 0);
+      },
+      onData: this.#count,
+      take: async (chunk, data) => {
+        await this.#putChecked(chunk, data);
+        onStaged(chunk.piece.length);
+      },
+    });
+  }
+
+  /** `data` is filled with zeros to whole blocks. */
+  async #putChecked({ piece, ranges }: MappedPiece, data: Uint8Array): Promise<void> {
+    const { dataVersion } = this.file;
     try {
-      if (piece.length <= IN_MEMORY_BYTES) {
-        return await this.fetcher.fetch(piece, (fetched) => this.#throughMemory(piece, fetched));
-      }
+      const put: Put = ({ offset, length }, from) =>
+        this.open.stage(dataVersion, offset, data.subarray(from, from + length));
+      await this.#place(piece, ranges, put);
     } catch (e) {
       if (errnoOf(e) !== ETXTBSY) throw e;
+      await using scratch = await this.#scratchFile();
+      await scratch.write(data.subarray(0, piece.length), 0);
+      await this.#moveIn(piece, ranges, scratch);
     }
-    await this.fetcher.fetch(piece, async (fetched) => {
+  }
+
+  #stageWhole(piece: Piece): Promise<void> {
+    return this.fetcher.fetch(piece, async ({ ranges, data }) => {
+      if (piece.length <= IN_MEMORY_BYTES) {
+        const all = new Uint8Array(roundUp(piece.length));
+        await receive(data, this.#count, (chunk, at) => all.set(chunk, at));
+        await this.clearHoles(piece, ranges);
+        return await this.#putChecked({ piece, ranges }, all);
+      }
       await using scratch = await this.#scratchFile().catch(nullFor(EDQUOT, ENOSPC));
-      if (scratch === null) await this.#throughSpool(piece, fetched);
-      else await this.#throughScratch(piece, fetched, scratch);
+      if (scratch === null) return await this.#throughSpool(piece, { ranges, data });
+      await receive(data, this.#count, (chunk, at) => scratch.write(chunk, at));
+      await this.clearHoles(piece, ranges);
+      await this.#moveIn(piece, ranges, scratch);
     });
   }
 
@@ -225,7 +345,8 @@ class Staging {
       throw new SpoolError(ENOSPC, "neither the volume nor the spool has room to check its data");
     }
     using held = spool.create();
-    await receive(this.archive, data, (chunk, at) => held.write(chunk, at));
+    await receive(data, this.#count, (chunk, at) => held.write(chunk, at));
+    await this.clearHoles(piece, ranges);
     const buffer = new Uint8Array(ZEROS.length);
     await this.#place(piece, ranges, async ({ offset, length }, from) => {
       for (let done = 0; done < length; done += buffer.length) {
@@ -237,21 +358,9 @@ class Staging {
     });
   }
 
-  async #throughMemory(piece: Piece, { ranges, data }: Fetched): Promise<void> {
-    const all = new Uint8Array(roundUp(piece.length)), { dataVersion } = this.file;
-    await receive(this.archive, data, (chunk, at) => all.set(chunk, at));
-    const put: Put = ({ offset, length }, from) =>
-      this.open.stage(dataVersion, offset, all.subarray(from, from + length));
-    await this.#place(piece, ranges, put);
-  }
-
-  async #throughScratch(
-    piece: Piece,
-    { ranges, data }: Fetched,
-    scratch: ScratchFile,
-  ): Promise<void> {
+  /** `scratch` has the piece's checked data. */
+  async #moveIn(piece: Piece, ranges: readonly Range[], scratch: ScratchFile): Promise<void> {
     const { dataVersion, size } = this.file;
-    await receive(this.archive, data, (chunk, at) => scratch.write(chunk, at));
     // A file that has grown needs its old last block filled.
     const filler = Math.min(
       roundUp(piece.length) - piece.length,
@@ -262,9 +371,7 @@ class Staging {
     await this.#place(piece, ranges, put);
   }
 
-  /** Holes first: staging reserves space ahead, and blocks with space cannot be punched. */
   async #place(piece: Piece, ranges: readonly Range[], put: Put): Promise<void> {
-    await this.clearHoles(piece, ranges);
     let from = 0;
     for (const { offset, length } of ranges) {
       const blocks = { offset: piece.offset + offset, length: roundUp(length) };
@@ -275,15 +382,21 @@ class Staging {
     }
   }
 
-  async clearHoles(piece: Piece, ranges: readonly Range[]): Promise<void> {
-    let at = 0;
-    for (const range of [...ranges, { offset: roundUp(piece.bytes), length: 0 }]) {
-      if (range.offset % SM_SIZE !== 0) throw new DamageError("a hole ends within a block");
-      if (range.offset > at) {
-        await this.clear({ offset: piece.offset + at, length: range.offset - at });
-      }
-      at = roundUp(endOf(range));
+  /**
+   * Returns the piece's offline data. It comes before any data is staged: staging reserves space ahead,
+   * and blocks with space cannot be punched.
+   */
+  async clearHoles(piece: Piece, ranges: readonly Range[]): Promise<Range[]> {
+    if (ranges.some(({ offset }) => offset % SM_SIZE !== 0)) {
+      throw new DamageError("a hole ends within a block");
     }
+    const data = ranges.map((r) => ({
+      offset: piece.offset + r.offset,
+      length: roundUp(r.length),
+    }));
+    const offline = await this.open.offlineRanges(blocksOf(piece)), holes = without(offline, data);
+    for (const hole of holes) await this.clear(hole);
+    return without(offline, holes);
   }
 
   /** Makes the offline blocks of a range read as zeros: by a hole where the volume allows one. */

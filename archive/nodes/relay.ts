@@ -8,9 +8,10 @@
 
 import { EIO } from "../../format/errno.ts";
 import { S_IFREG } from "../../format/linux.ts";
-import type { Volume } from "../../fs/live/volume.ts";
 import { Copies } from "../data/copies.ts";
 import { nameOf, type Subject } from "../data/survey.ts";
+import type { Waiters } from "../data/waiter_service.ts";
+import type { Waiter } from "../data/waits.ts";
 import type { Archive } from "../state/home.ts";
 import { stampForStaging } from "../state/stamp.ts";
 import { ElsewhereTarget } from "../base/elsewhere.ts";
@@ -27,11 +28,11 @@ interface Request {
 }
 
 /** What a stager serves, in place of its mount's waiters. */
-export class Relay implements Pick<Volume, "waiters" | "failWaiters"> {
+export class Relay implements Waiters {
   readonly #folder: Folder;
   readonly #elsewhere: string[];
-  /** This agent's, by inode. */
-  readonly #asked = new Map<number, { name: string; path: string }>();
+  /** This agent's, by name. */
+  readonly #asked = new Map<string, { waiter: Waiter; path: string }>();
   /** Those of others, while this agent is the keeper. */
   #requests: Request[] = [];
   /** Agents that had requests and no entry at the last look. */
@@ -43,27 +44,37 @@ export class Relay implements Pick<Volume, "waiters" | "failWaiters"> {
     this.#elsewhere = all.filter((t) => t instanceof ElsewhereTarget).map((t) => t.name);
   }
 
-  async waiters(): Promise<{ ino: number; offset: number }[]> {
-    const own = await this.archive.volume.waiters();
-    if (this.#requests.length === 0) return own;
-    return [...new Map([...this.#requests, ...own].map((one) => [one.ino, one])).values()];
+  async waiters(): Promise<Waiter[]> {
+    const relayed = this.#requests.map(({ ino, offset }): Waiter => (
+      { ino, offset, needsAll: false, uid: null, isRelayed: true }
+    ));
+    // Of two that wait for one block the later counts, and the rules have let a request pass.
+    return [...await this.archive.volume.waiters(), ...relayed];
   }
 
-  async failWaiters(ino: number, errno: number): Promise<void> {
-    await this.archive.volume.failWaiters(ino, errno);
-    for (const { name } of this.#requests.filter((request) => request.ino === ino)) {
+  async failWaiters(ino: number, errno: number, offset?: number): Promise<void> {
+    await this.archive.volume.failWaiters(ino, errno, offset);
+    // Other errors are what this node's rules or devices have to say.
+    if (errno !== EIO) return;
+    const isMeant = (one: Request) => one.ino === ino && one.offset === (offset ?? one.offset);
+    for (const { name } of this.#requests.filter(isMeant)) {
       await this.#folder.rename(name, name + FAILED);
     }
-    this.#requests = this.#requests.filter((request) => request.ino !== ino);
+    this.#requests = this.#requests.filter((request) => !isMeant(request));
   }
 
-  /** The stager could not serve a waiter now. */
-  async postponed(file: Subject, offset: number): Promise<void> {
-    const { ino } = file.info, stamp = stampForStaging(file.info);
-    if (this.#elsewhere.length === 0 || this.#asked.has(ino) || stamp === null) return;
+  /** The stager could not serve a waiter now. Returns whether the keeper is asked to. */
+  async postponed(file: Subject, waiter: Waiter): Promise<boolean> {
+    const stamp = stampForStaging(file.info);
+    const name = `${waiter.ino}.${waiter.offset}.${this.member.id}`;
+    if (this.#elsewhere.length === 0 || stamp === null) return false;
+    if (this.#asked.has(name)) return true;
     const copies = await Copies.of(this.archive), packs = await copies.packsOf(stamp);
-    if (!packs.some((p) => p === null || this.#elsewhere.some((n) => copies.belongs(n, p)))) return;
-    this.#asked.set(ino, { name: `${ino}.${offset}.${this.member.id}`, path: nameOf(file) });
+    if (!packs.some((p) => p === null || this.#elsewhere.some((n) => copies.belongs(n, p)))) {
+      return false;
+    }
+    this.#asked.set(name, { waiter, path: nameOf(file) });
+    return true;
   }
 
   /** Called a few times a second. */
@@ -77,20 +88,20 @@ export class Relay implements Pick<Volume, "waiters" | "failWaiters"> {
   async #ask(): Promise<void> {
     const { volume, monitor } = this.archive, folder = this.#folder, asked = [...this.#asked];
     const standing = await folder.list();
-    const waiting = new Set((await volume.waiters()).map(({ ino }) => ino));
-    for (const [ino, { name, path }] of asked) {
+    const waiting = Map.groupBy(await volume.waiters(), ({ ino }) => ino);
+    for (const [name, { waiter: { ino, offset, needsAll }, path }] of asked) {
       const hasFailed = standing.has(name + FAILED);
-      if (waiting.has(ino) && !hasFailed) {
+      if (waiting.get(ino)?.some((one) => one.offset === offset) && !hasFailed) {
         if (!standing.has(name)) await folder.add(name, { mode: S_IFREG | 0o600 });
         continue;
       }
       if (hasFailed) {
         monitor.log(`error: cannot stage ${path}: the keeper has no good copy, see its log`);
-        await volume.failWaiters(ino, EIO);
+        await volume.failWaiters(ino, EIO, needsAll ? undefined : offset);
         await folder.remove(name + FAILED);
       }
       await folder.remove(name);
-      this.#asked.delete(ino);
+      this.#asked.delete(name);
     }
   }
 

@@ -161,6 +161,9 @@ function ruleOf(context: Context, rule: RuleSettings, nr: number): Rule {
   return {
     copies: targetNames(context, ["rule", nr, "copies"], rule.copies),
     release: rule.release,
+    stage: rule.stage === "chunks" ? undefined : rule.stage,
+    keepOnline: rule.keep_online,
+    stagePerDay: rule.stage_per_day,
     usesPath: globs !== undefined,
     isAlikeBelow: (a, b) => comparisons.every((isAlike) => isAlike(a, b)),
     matches: ({ path, size, uid, project }) =>

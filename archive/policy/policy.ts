@@ -17,6 +17,12 @@ export interface Rule {
   readonly copies: readonly string[];
   /** False: watermarks leave such files online. */
   readonly release: boolean;
+  /** What a program gets that meets offline data: the whole file, or an error. Absent: chunks. */
+  readonly stage?: "whole" | "explicit" | undefined;
+  /** Bytes at the beginning of a file that no release frees. */
+  readonly keepOnline?: number | undefined;
+  /** The most bytes that are staged for the programs of one user in a day. */
+  readonly stagePerDay?: number | undefined;
 }
 
 export interface Policy {
@@ -68,9 +74,11 @@ export interface Policy {
   readonly rules: readonly Rule[];
 }
 
-export interface Verdict extends Pick<Rule, "copies" | "release"> {
+export interface Verdict extends Pick<Rule, "copies" | "release" | "stage" | "keepOnline"> {
   /** Counted from 1. */
   readonly rules: readonly number[];
+  /** The lowest limit, and the rule that sets it. */
+  readonly stagePerDay?: { readonly rule: number; readonly bytes: number };
 }
 
 /** A file with several names gets what any of them asks for: a link must not cost it its copies. */
@@ -89,7 +97,19 @@ export function judge(
     copies.push(...rule.copies.filter((name) => !copies.includes(name)));
     release &&= rule.release;
   }
-  return { rules, copies, release };
+  return { rules, copies, release, ...stagingBy(policy, rules) };
+}
+
+/** A link must not get a file round a limit either: of its rules, the strictest counts. */
+function stagingBy(policy: Policy, rules: readonly number[]) {
+  const found: { -readonly [K in keyof Verdict]?: Verdict[K] } = {};
+  for (const rule of rules) {
+    const { stage, keepOnline = 0, stagePerDay: bytes = Infinity } = policy.rules[rule - 1];
+    if (stage !== undefined && found.stage !== "explicit") found.stage = stage;
+    if (keepOnline > (found.keepOnline ?? 0)) found.keepOnline = keepOnline;
+    if (bytes < (found.stagePerDay?.bytes ?? Infinity)) found.stagePerDay = { rule, bytes };
+  }
+  return found;
 }
 
 /** Whether every file is sure to keep its rule when its directory moves from one path to the other. */

@@ -151,6 +151,9 @@ const RULE = table({
   project: v.optional(some(scalar("a number", (text) => /^\d+$/.test(text) ? BigInt(text) : null))),
   copies: v.optional(list(text)),
   release: v.optional(flag, true),
+  stage: v.optional(word("chunks", "whole", "explicit")),
+  keep_online: v.optional(scalar('a size such as "64 KiB"', parseBytes)),
+  stage_per_day: v.optional(scalar('a size such as "500 GiB"', parseBytes)),
 });
 
 export const DEFAULT_SPOOL = "/var/spool/scoutfs";

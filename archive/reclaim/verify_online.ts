@@ -14,7 +14,7 @@ import { nullFor } from "../../fs/live/descriptor.ts";
 import type { InodeInfo, VolumeFile } from "../../fs/live/volume.ts";
 import { newId } from "../base/env.ts";
 import { survivable } from "../base/errors.ts";
-import { blocksOf, compareOnline, type Comparison } from "../data/compare.ts";
+import { blocksOf, compareOnline, type Comparison, PARTLY_OFFLINE } from "../data/compare.ts";
 import { Copies } from "../data/copies.ts";
 import { type Agent, agentOf } from "../data/destinations.ts";
 import { Fetcher } from "../data/fetch.ts";
@@ -40,7 +40,7 @@ export interface FileFinding {
   /** `unchecked`: it has no checksum yet, was changed meanwhile, or could not be compared. */
   readonly result: "good" | "repaired" | "damaged" | "unchecked";
   readonly reason: string | null;
-  /** Of `unchecked`: something failed. A file that is new or being changed is no failure. */
+  /** Of `unchecked`: something failed. A file that is new, being changed or partly staged is no failure. */
   readonly isFailure?: true;
   /** Of `repaired`: the files with the damaged bytes, from the volume's root. */
   readonly aside?: readonly string[];
@@ -120,6 +120,7 @@ async function examine(
     if (stamp === null) return { result: "unchecked", reason: "it has no copy yet" };
     const { damaged, doubt } = await compare(info, stamp.pieces), pieces = [...damaged.keys()];
     if (pieces.length === 0) {
+      if (doubt === PARTLY_OFFLINE) return { result: "unchecked", reason: doubt };
       return doubt === null ? GOOD : { result: "unchecked", reason: doubt, isFailure: true };
     }
     reason = damaged.get(pieces[0])!;

@@ -9,11 +9,13 @@ import { Slots } from "../../archive/base/slots.ts";
 import { survivable } from "../../archive/base/errors.ts";
 import { HOME_NAME } from "../../format/archive_names.ts";
 import { isDirectory, isFile } from "../../archive/state/inodes.ts";
+import { STAGE_LOCK_BYTE } from "../../archive/state/stage_lock.ts";
 import { ROOT_INO, SM_SIZE } from "../../format/constants.ts";
-import { EINVAL, ENOSYS, ENOTTY, EOPNOTSUPP, strerror } from "../../format/errno.ts";
+import { EAGAIN, EINVAL, ENOSYS, ENOTTY, EOPNOTSUPP, strerror } from "../../format/errno.ts";
 import { O_NOFOLLOW, O_PATH } from "../../format/linux.ts";
 import { jsonText } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { lockByteOf } from "../../fs/live/byte_locks.ts";
 import { nullFor } from "../../fs/live/descriptor.ts";
 import { type LiveFile, openFile, type StatMore } from "../../fs/live/file.ts";
 import { entriesOf } from "../../fs/live/names.ts";
@@ -103,8 +105,10 @@ async function nextOffline(file: LiveFile, start: number): Promise<number | null
   return null;
 }
 
-/** The agent stages what a reader waits for. */
+/** The agent stages what a reader waits for, and the whole file for one who has this lock. */
 async function readOffline(file: LiveFile): Promise<void> {
+  // Beside a program that has locked the whole file, it is staged as for any reader.
+  await lockByteOf(file, STAGE_LOCK_BYTE).catch(nullFor(EAGAIN));
   for (let at: number | null = 0; (at = await nextOffline(file, at)) !== null; at += SM_SIZE) {
     await file.read(new Uint8Array(1), at);
   }

@@ -16,6 +16,7 @@ import { type LiveMount, openMount } from "./mount.ts";
 import { VolumeNames } from "./names.ts";
 import { each, type InodeCalls, setFields, singleCalls } from "./single_calls.ts";
 import {
+  type DataWaiter,
   EVERYWHERE,
   type InodeFields,
   type Link,
@@ -76,6 +77,8 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
   readonly lookupAll: Volume["lookupAll"];
   readonly make: Volume["make"];
   readonly finishDirectory: Volume["finishDirectory"];
+  /** False once the mount has refused to give the details of its waiters. */
+  #tellsOfWaiters = true;
 
   constructor(
     readonly mount: LiveMount,
@@ -193,18 +196,21 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
     return await openScratchFile(found.file);
   }
 
-  async waiters(): Promise<{ ino: number; offset: number }[]> {
-    const found: { ino: number; offset: number }[] = [];
-    for await (const waiters of this.mount.waiters()) {
-      for (const { ino, iblock } of waiters) {
-        if (found.at(-1)?.ino !== ino) found.push({ ino, offset: iblock * SM_SIZE });
-      }
-    }
-    return found;
+  async waiters(): Promise<DataWaiter[]> {
+    const list = (details: boolean) => Array.fromAsync(this.mount.waiters(0, 0, { details }));
+    const detailed = this.#tellsOfWaiters ? await list(true).catch(nullFor(EINVAL)) : null;
+    this.#tellsOfWaiters = detailed !== null;
+    return (detailed ?? await list(false)).flat().map(({ ino, iblock, ops, uid, needsAll }) => ({
+      ino,
+      offset: iblock * SM_SIZE,
+      needsAll: needsAll ?? ops.some((op) => op !== "read"),
+      uid: uid ?? null,
+    }));
   }
 
-  async failWaiters(ino: number, errno: number): Promise<void> {
-    await this.mount.failWaiters({ ino, errno }).catch(nullFor(ESTALE));
+  async failWaiters(ino: number, errno: number, offset?: number): Promise<void> {
+    const block = offset === undefined ? {} : { offset, length: SM_SIZE };
+    await this.mount.failWaiters({ ino, errno, ...block }).catch(nullFor(ESTALE));
   }
 
   lockByte(ino: number, byte: number): Promise<AsyncDisposable> {

@@ -135,6 +135,17 @@ export interface XattrTotal {
   readonly count: bigint;
 }
 
+/** The programs that wait for one block of a file. */
+export interface DataWaiter {
+  readonly ino: number;
+  /** The block's first byte. */
+  readonly offset: number;
+  /** One of them goes on only when the whole file is online, as a writer does. */
+  readonly needsAll: boolean;
+  /** The user of the first one. Null where the mount does not tell. */
+  readonly uid: number | null;
+}
+
 export interface VolumeFile extends AsyncDisposable {
   /** Fills `into`, up to the end of the file; returns the bytes read. */
   read(into: Uint8Array, offset: number): Promise<number>;
@@ -221,10 +232,10 @@ export interface Volume {
   open(ino: number): Promise<VolumeFile>;
   scratchFile(dir: number): Promise<ScratchFile>;
 
-  /** What programs on this node wait for: each file once, with the first byte of a block. */
-  waiters(): Promise<{ ino: number; offset: number }[]>;
-  /** All that wait for the file get `errno`; none is no error. */
-  failWaiters(ino: number, errno: number): Promise<void>;
+  /** What programs on this node wait for. */
+  waiters(): Promise<DataWaiter[]>;
+  /** All that wait for the file, or for its block at `offset`, get `errno`; none is no error. */
+  failWaiters(ino: number, errno: number, offset?: number): Promise<void>;
 
   /** A shared lock, which also goes when the process ends or its node is fenced. */
   lockByte(ino: number, byte: number): Promise<AsyncDisposable>;

@@ -22,6 +22,7 @@ refused() {
   has "$(<refusal)" "$1" && is "$(<refusal)" "$(head -1 refusal)" && is $status 1
 }
 is_online() { is "$(scoutfs stat -s offline_blocks "$1")" 0; }
+online_blocks() { scoutfs stat -s online_blocks "$1"; }
 spoil() { printf spoilt | dd of="$1" bs=1 seek="$2" conv=notrunc status=none; }
 
 head -c 3000000 /dev/urandom >original

@@ -133,22 +133,29 @@ archiveTest(
 );
 
 archiveTest(
-  "users see and stage only what they may read",
+  "users see and stage only what they may read, and as the rules allow",
   String.raw`
   '${Deno.execPath()}' eval "import { copyProgram } from '${
     import.meta.resolve("../../cli/install/program.ts")
   }'
     copyProgram('program')"
   mkdir home; chown 1234 home; chmod 755 .; chmod -R a+rX program
-  user() {
-    DENO_DIR=$PWD/home setpriv --reuid=1234 --regid=1234 --clear-groups \
-      program/packaging/launcher.sh archive "$@"
-  }
-  configure nas; chmod 600 $TOML; archive init
+  as_user() { setpriv --reuid=1234 --regid=1234 --clear-groups "$@"; }
+  user() { DENO_DIR=$PWD/home as_user program/packaging/launcher.sh archive "$@"; }
+  configure nas; chmod 600 $TOML
+  printf '%s\n' '[[rule]]' 'path = "vault"' 'stage = "explicit"' 'keep_online = "8K"' \
+    '[[rule]]' 'path = "limited"' 'stage_per_day = "5M"' '[[rule]]' >>$TOML
+  archive init
   install -Dm644 original $MNT/d/open; install -m600 original $MNT/d/secret
+  cat original{,,} >long; for name in vault limited written; do install -m644 long $MNT/$name; done
   archive release -r --wait $MNT; start_agent --stage-only
   has "$(user status $MNT/d/open)" "offline.*$(sha256sum <original | cut -c-64)"
   fails 1 '^error: [^ ]* to open [^ ]*secret.: Permission denied .13.$' user status $MNT/d/secret
+  cmp -n 8192 long $MNT/vault; refused 'No data available' cat $MNT/vault
+  user stage $MNT/vault; cmp long $MNT/vault
+  as_user cmp -n 1 long $MNT/limited; is $(online_blocks $MNT/limited) 1024
+  refused 'quota exceeded' as_user cat $MNT/limited; cmp long $MNT/limited
+  echo more >>$MNT/written; cmp -n 9000000 long $MNT/written
   refused 'secret.*Permission denied' user stage -r $MNT
   is_online $MNT/d/open; fails 1 'is not' is_online $MNT/d/secret
   refused 'only root' user versions $MNT/d/secret
@@ -163,10 +170,12 @@ archiveTest(
     import { openMountedVolume } from '${import.meta.resolve("../../fs/live/mounted_volume.ts")}';
     await using volume = await openMountedVolume('$MNT');
     assert(volume.referenceCalls);
-    await assert.rejects(volume.mount.walk('committed_data_seq').next(), { errno: 22 })"
+    await assert.rejects(volume.mount.walk('committed_data_seq').next(), { errno: 22 });
+    await assert.rejects(volume.mount.waiters(0, 0, { details: true }).next(), { errno: 22 })"
   configure nas; sed -i /settle/d $TOML; archive init; start_agent
-  cp original $MNT/large; echo small >$MNT/small; archive release --wait $MNT/large $MNT/small
-  cmp original $MNT/large; is "$(<$MNT/small)" small
+  cat original{,,} >long; cp long $MNT/large; echo small >$MNT/small; archive release --wait $MNT/large $MNT/small
+  cmp -n 1 long $MNT/large; is $(online_blocks $MNT/large) 1024
+  echo more >>$MNT/large; cmp -n 9000000 long $MNT/large; is "$(<$MNT/small)" small
   # A slow machine makes fewer calls in the time that really passes, so it cannot fail this.
   sample() { sed -n 's/^requests //p' $MNT/.scoutfs/state/all; }
   began=$(date +%s%3N); first=$(sample); sleep ${IDLE_SECONDS}; last=$(sample); ended=$(date +%s%3N)

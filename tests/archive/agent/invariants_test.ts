@@ -99,14 +99,19 @@ Deno.test("3: a file is not stamped when an earlier piece was not stored", async
   assert.equal(f.stamp(), null);
 });
 
-for (const size of [5000, 500_000, LARGE]) {
-  Deno.test(`4: none of ${size} bytes is staged when the last one is wrong`, async () => {
+/** The last has a good chunk before the wrong one. Format 1 has no chunks. */
+const WRONG_ENDS = [[5000, 2, 0], [500_000, 2, 0], [LARGE, 1, 0], [LARGE, 2, 1024]];
+
+for (const [size, format, goodBlocks] of WRONG_ENDS) {
+  const name = `4: of ${size} bytes in format ${format}, none beside a wrong last one is staged`;
+  Deno.test(name, async () => {
     const rig = await Rig.make(["a"], ROOMY), f = rig.file("f", size), { a } = rig.places;
+    await (await rig.archive()).home.set("format", format);
     await rig.release({ wait: true });
     const flip = () => a.spoil(a.packs()[0], f.stamp()!.pieces[0].at + size - 1);
     flip();
     assert.match(await rig.stage(), /^f failed: no good copy in pack/);
-    assert.equal(onlineBlocks(rig.disk.get(f.ino)), 0);
+    assert.equal(onlineBlocks(rig.disk.get(f.ino)), goodBlocks);
     flip();
     assert.equal(await rig.stage(), "f done");
     f.reads();

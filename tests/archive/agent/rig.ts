@@ -4,6 +4,8 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { runAgent, runOnce } from "../../../archive/agent/agent.ts";
 import { copyFiles, releaseFiles, stageFiles } from "../../../archive/agent/commands.ts";
+import { agentOf } from "../../../archive/data/destinations.ts";
+import { Stager } from "../../../archive/data/stager.ts";
 import type { Finding } from "../../../archive/reclaim/mend.ts";
 import { verify } from "../../../archive/reclaim/verify.ts";
 import type { Monitor } from "../../../archive/base/monitor.ts";
@@ -73,6 +75,14 @@ export class Rig extends Site {
     const all: Finding[] = [];
     await verify(await this.archive(), { dryRun }, (finding) => all.push(finding));
     return all.filter((f) => f.pack !== "catalog").map((f) => `${f.target} ${f.result}`).join(", ");
+  }
+
+  /** Runs only the service of waiters, whose steps go through `step`. */
+  async whileServing(work: (monitor: Monitor) => Promise<void>): Promise<void> {
+    const env = this.env({ step: (what) => this.step(what) });
+    const ended = new Stager(agentOf(await openArchive(env))).serveWaiters().catch((e) => e);
+    await Promise.race([work(env.monitor), ended]).finally(env.kill);
+    assert.equal(await ended, KILLED);
   }
 
   async whileRunning(work: (monitor: Monitor) => Promise<void>): Promise<void> {

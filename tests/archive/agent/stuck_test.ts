@@ -98,19 +98,13 @@ for (const [blocks, pinned] of [[200, 0], [60, 50]]) {
   });
 }
 
-Deno.test("a waiter for what does not fit gets a piece, an alert, and all when it fits", async () => {
+Deno.test("a writer of what does not fit gets an alert, and all when it fits", async () => {
   const { rig, large, other, scratch } = await crowded(60, 50), { disk } = rig;
   disk.waiting.add(large.ino);
   await rig.whileRunning(async ({ alerts, done }) => {
     await rig.sleep(200_000);
-    assert.deepEqual([done.staged.bytes, other.isOffline()], [10 * BLOCK, false]);
-    assert.deepEqual(disk.read(large.ino, 59 * BLOCK), large.data.subarray(59 * BLOCK));
+    assert.deepEqual([done.staged.bytes, other.isOffline()], [0, false]);
     assert.match(alerts.get("staging")!, /^large waits: it needs/);
-    // Its piece goes, as when writers fill the device.
-    await rig.env().volume.change([{ ino: large.ino, release: disk.get(large.ino).dataVersion }]);
-    const before = done.staged.bytes;
-    await rig.sleep(100_000);
-    assert.equal(done.staged.bytes, before);
     assert.deepEqual(rig.log.filter((line) => /working again/.test(line)), []);
     disk.truncate(scratch.ino, 0);
     await rig.sleep(31_000);

@@ -32,6 +32,13 @@ export interface Node extends Writable<Omit<InodeInfo, "onlineBlocks" | "offline
   entries: Map<string, number>;
 }
 
+export interface Reader {
+  readonly ino: number;
+  readonly offset: number;
+  readonly uid: number;
+  errno?: number;
+}
+
 export const onlineBlocks = (node: Node) => node.blocks.values().reduce((n, b) => b ? n + 1 : n, 0);
 export const offlineBlocks = (node: Node) => node.blocks.size - onlineBlocks(node);
 
@@ -46,8 +53,10 @@ export class ModelDisk {
   isMetaFull = false;
   /** No inode can be made (EDQUOT), as under a quota that does not spare the archive's own files. */
   isOverQuota = false;
-  /** Files that a program waits for, and the errors that such programs got. */
+  /** Files that a program needs whole, and the errors that waiting programs got. */
   readonly waiting = new Set<number>();
+  /** Programs that wait for one block. They leave when it is online, or with an `errno`. */
+  readonly reading = new Set<Reader>();
   readonly failed: number[] = [];
   /** As `SCOPE.INO.BYTE`. */
   readonly locks = new Set<string>();
@@ -84,6 +93,7 @@ export class ModelDisk {
     }
     this.#before.clear();
     this.waiting.clear();
+    this.reading.clear();
     this.locks.clear();
     this.seq++;
     this.life++;

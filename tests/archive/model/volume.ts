@@ -170,6 +170,7 @@ function make(disk: ModelDisk, inode: WholeInode): number {
 
 /** What is a mount's own. */
 export interface ModelMount extends Pick<ModelDisk, "waiting" | "failed"> {
+  readonly reading?: ModelDisk["reading"];
   /** Without it, its locks hold everywhere. */
   readonly scope?: string;
   /** It cannot make an inode in one step, like a mount of the kernel module. */
@@ -199,7 +200,7 @@ export function modelVolume(
   batch = 1024,
   mount: ModelMount = disk,
 ): Volume {
-  const { life } = disk, { waiting, failed, scope = EVERYWHERE } = mount;
+  const { life } = disk, { waiting, reading, failed, scope = EVERYWHERE } = mount;
   const call: Call = async (what, act) => {
     await step(what);
     if (disk.life !== life) throw errnoError(ENOTCONN);
@@ -335,9 +336,34 @@ export function modelVolume(
         for (const ino of waiting) {
           if (!disk.nodes.has(ino) || offlineBlocks(disk.get(ino)) === 0) waiting.delete(ino);
         }
-        return [...waiting].map((ino) => ({ ino, offset: disk.get(ino).size - 1 & -BLOCK }));
+        for (const reader of reading ?? []) {
+          const block = disk.nodes.get(reader.ino)?.blocks.get(reader.offset / BLOCK);
+          if (block !== OFFLINE) reading!.delete(reader);
+        }
+        return [
+          ...[...waiting].map((ino) => (
+            { ino, offset: disk.get(ino).size - 1 & -BLOCK, needsAll: true, uid: null }
+          )),
+          ...[...reading ?? []].map(({ ino, offset, uid }) => ({
+            ino,
+            offset,
+            needsAll: false,
+            uid,
+          })),
+        ];
       }),
-    failWaiters: (ino) => call("failWaiters", () => void (waiting.delete(ino) && failed.push(ino))),
+    failWaiters: (ino, errno, offset) =>
+      call("failWaiters", () => {
+        const isMeant = (at: number) => (offset ?? at) === at;
+        const last = (disk.nodes.get(ino)?.size ?? 0) - 1 & -BLOCK;
+        if (isMeant(last) && waiting.delete(ino)) failed.push(ino);
+        for (const reader of reading ?? []) {
+          if (reader.ino !== ino || !isMeant(reader.offset)) continue;
+          reader.errno = errno;
+          reading!.delete(reader);
+          failed.push(ino);
+        }
+      }),
     lockByte: (ino, byte) =>
       call("lockByte", () => {
         const lock = `${scope}.${ino}.${byte}`;

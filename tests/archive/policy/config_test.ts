@@ -81,6 +81,20 @@ Deno.test("a rule matches when all its conditions hold", () => {
   assert.ok(![{ size: 1023 }, { size: 2048 }, { uid: 0 }, { project: 0n }].some(isKept));
 });
 
+Deno.test("of the rules of a file's names, the strictest says how it is staged", () => {
+  const { policy } = parse(`${LEAST}
+    [[rule]]\npath = "a"\nstage = "explicit"\nkeep_online = "4K"\nstage_per_day = "2G"
+    [[rule]]\npath = "b"\nstage = "whole"\nkeep_online = "64 KiB"\nstage_per_day = "1G"
+    [[rule]]\nstage = "chunks"`);
+  const staging = (...paths: string[]) => {
+    const { stage, keepOnline, stagePerDay } = judge(policy, FILE, paths);
+    return [stage, keepOnline, stagePerDay];
+  };
+  assert.deepEqual(staging("c"), [undefined, undefined, undefined]);
+  assert.deepEqual(staging("c", "b"), ["whole", 65536, { rule: 2, bytes: 2 ** 30 }]);
+  assert.deepEqual(staging("a", "b"), ["explicit", 65536, { rule: 2, bytes: 2 ** 30 }]);
+});
+
 Deno.test("a mistake is one line, with its place and the nearest right word", () => {
   const cases: [string, string, RegExp][] = [
     ["mount", "muont", /^f:1: muont: unknown key; did you mean 'mount'\?$/],
@@ -107,6 +121,8 @@ Deno.test("a mistake is one line, with its place and the nearest right word", ()
     ['"GLACIER"', "SECRET", /^f:8: /],
     ['class = "GLACIER"', 'encryption = "aes-256"', /^f:8: .*'AES256'/],
     ["copies = []", 'settle = "1m"', /^f:11: .*move it above/],
+    ["copies = []", 'stage = "hole"', /^f:11: .*did you mean 'whole'/],
+    ["copies = []", 'keep_online = "some"', /^f:11: .*not a size/],
     ["copies = []", 'user = "wwx"', /^f:11: .*unknown user 'wwx'/],
     ['["cloud", "nas"]', '[\n"nas",\n"clowd",\n]', /^f:15: .*did you mean 'cloud'/],
     ['["cloud", "nas"]', '["nas", "nas"]', /^f:13: .*twice/],

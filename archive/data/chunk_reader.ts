@@ -1,0 +1,151 @@
+/**
+ * Reads chunks of one piece from the copies of its pack.
+ *
+ * Invariant: a chunk's bytes are handed on only after they had the checksum that the piece's table
+ * gives, and the table the checksum that the stamp gives.
+ */
+
+import { createHash } from "node:crypto";
+import { SM_SIZE } from "../../format/constants.ts";
+import type { Range } from "../../fs/live/volume.ts";
+import { DamageError } from "../base/errors.ts";
+import { isAtHand, readRange, type Target } from "../base/target.ts";
+import { chunksOf, decodeTable, type MappedPiece, tableRange } from "../pack/chunks.ts";
+import type { Piece } from "../pack/manifest.ts";
+import { type Fetcher, readRanges } from "./fetch.ts";
+
+export interface ChunkUser {
+  /**
+   * Returns the chunks to read from the next copy, in the order in which they are wanted. `ranges` are
+   * those of the piece's data. `canJump`: reading them out of order costs little.
+   */
+  choose(
+    chunks: readonly MappedPiece[],
+    ranges: readonly Range[],
+    canJump: boolean,
+  ): Promise<MappedPiece[]>;
+  /** Called as bytes arrive, before they are checked. */
+  onData(bytes: number): void;
+  /** Gets one chunk at a time, filled with zeros to whole blocks, while the next one is read. */
+  take(chunk: MappedPiece, data: Uint8Array): Promise<void>;
+}
+
+/**
+ * A spoilt chunk does not keep the others of its copy from being used, so copies that are bad in
+ * different chunks give a whole piece. Fails as `Fetcher.fetch` does. Returns false, having read no
+ * chunk, if no copy has the table any more.
+ */
+export async function readChunks(
+  fetcher: Fetcher,
+  piece: Piece,
+  user: ChunkUser,
+): Promise<boolean> {
+  let sums: string[] | null = null, tablesRead = 0;
+  const read = () =>
+    fetcher.fromCopies(piece, readSpan, async (target, key, found) => {
+      // The table lies before the map, and a tape reads forward.
+      if (sums === null) {
+        tablesRead++;
+        sums = decodeTable(await readRange(target, key, tableRange(found)), found);
+      }
+      const ranges = await readRanges(target, key, found);
+      const chunks = chunksOf({ piece: found, ranges }, sums);
+      await readFromCopy(target, key, await user.choose(chunks, ranges, isAtHand(target)), user);
+    });
+  try {
+    await read();
+  } catch (e) {
+    if (!(e instanceof DamageError)) throw e;
+    if (sums === null) return false;
+    if (tablesRead === 1) throw e;
+    // The copies that were passed over for their table may have the chunks that are still missing.
+    await read();
+  }
+  return true;
+}
+
+/** The bytes of the pack from a piece's table to the end of its data. */
+function readSpan(piece: Piece): Range {
+  const { offset } = tableRange(piece);
+  return { offset, length: piece.at + piece.length - offset };
+}
+
+async function readFromCopy(
+  target: Target,
+  key: string,
+  chunks: readonly MappedPiece[],
+  user: ChunkUser,
+): Promise<void> {
+  let taking = Promise.resolve(), spoilt: Piece | undefined;
+  const most = chunks.reduce((longest, { piece }) => Math.max(longest, piece.length), 0);
+  const padded = (bytes: number) => Math.ceil(bytes / SM_SIZE) * SM_SIZE;
+  /** One is being filled while the other is being taken. */
+  const buffers: Uint8Array[] = [];
+  try {
+    for (const run of runsOf(chunks)) {
+      await using stream = new RunStream(target, key, run);
+      for (const chunk of run) {
+        const { length, sha256 } = chunk.piece;
+        const buffer = buffers[0] ??= new Uint8Array(padded(most));
+        if (await stream.fill(buffer.subarray(0, length), user.onData) !== sha256) {
+          spoilt ??= chunk.piece;
+          continue;
+        }
+        await taking;
+        taking = user.take(chunk, buffer.subarray(0, padded(length)).fill(0, length));
+        taking.catch(() => {}); // Thrown where it is awaited.
+        [buffers[0], buffers[1]] = [buffers[1], buffer];
+      }
+    }
+  } finally {
+    await taking;
+  }
+  if (spoilt) throw new DamageError(`the data at byte ${spoilt.at} has a wrong checksum`);
+}
+
+/** Groups the chunks that follow each other in the pack. */
+function runsOf(chunks: readonly MappedPiece[]): MappedPiece[][] {
+  const runs: MappedPiece[][] = [];
+  let end = -1;
+  for (const chunk of chunks) {
+    if (chunk.piece.at !== end) runs.push([]);
+    runs.at(-1)!.push(chunk);
+    end = chunk.piece.at + chunk.piece.length;
+  }
+  return runs;
+}
+
+/** The bytes of a run of chunks, from one read of the target. */
+class RunStream implements AsyncDisposable {
+  readonly #parts: AsyncIterator<Uint8Array>;
+  #unused: Uint8Array = new Uint8Array(0);
+
+  constructor(target: Target, key: string, run: readonly MappedPiece[]) {
+    const length = run.reduce((sum, { piece }) => sum + piece.length, 0);
+    const range = { offset: run[0].piece.at, length };
+    this.#parts = target.read(key, { range })[Symbol.asyncIterator]();
+  }
+
+  /** Returns the checksum of the bytes that it has put into `into`; null if the copy ends before. */
+  async fill(into: Uint8Array, onData: (bytes: number) => void): Promise<string | null> {
+    const hash = createHash("sha256");
+    for (let at = 0; at < into.length;) {
+      if (this.#unused.length === 0) {
+        const next = await this.#parts.next();
+        if (next.done) return null;
+        this.#unused = next.value;
+      }
+      const part = this.#unused.subarray(0, into.length - at);
+      this.#unused = this.#unused.subarray(part.length);
+      into.set(part, at);
+      hash.update(part);
+      at += part.length;
+      onData(part.length);
+    }
+    return hash.digest("hex");
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#parts.return?.();
+  }
+}

@@ -1,0 +1,363 @@
+/**
+ * Serves the programs that wait for offline data.
+ *
+ * Invariant: a waiter gets an error only when no copy can ever serve it, or when a rule refuses it. For
+ * a target that is away, a pack that thaws or a full device it goes on waiting.
+ */
+
+import { SM_SIZE } from "../../format/constants.ts";
+import { EDQUOT, EIO, ENODATA, ENOENT, ENOSPC } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { nullFor } from "../../fs/live/descriptor.ts";
+import type { Volume } from "../../fs/live/volume.ts";
+import { isColdFailure, survivable, TargetError } from "../base/errors.ts";
+import { isAtHand } from "../base/target.ts";
+import { together } from "../base/together.ts";
+import { isAskedFor } from "../state/stage_lock.ts";
+import { stampForStaging } from "../state/stamp.ts";
+import { Allowances } from "./allowances.ts";
+import { Copies } from "./copies.ts";
+import type { Agent } from "./destinations.ts";
+import type { Via } from "./fetch.ts";
+import { Neighbours } from "./neighbours.ts";
+import { NoRoomError, spareRoomFor } from "./room.ts";
+import { outcomeOfStaging, type Scheduler } from "./scheduler.ts";
+import {
+  bytesLacking,
+  IN_MEMORY_BYTES,
+  stageFile,
+  stageInto,
+  type StageOptions,
+} from "./stage_file.ts";
+import { partsAt, stagePart } from "./stage_part.ts";
+import { nameOf, type Subject, survey } from "./survey.ts";
+import { thawFile } from "./thaw.ts";
+import { type Recall, type Wait, type Waiter, Waits, WHOLE_FILE } from "./waits.ts";
+
+/**
+ * The mount cannot tell us of a new waiter, so we ask. The pause is a twentieth of the time since
+ * there was one, within these bounds.
+ */
+const POLL = { leastMs: 10, mostMs: 50, share: 1 / 20 };
+/** Staging needs no path. Tracing that of a very deep file would hold up the other waiters. */
+const MAX_DEPTH = 64;
+const RECORDS_MS = 1000;
+/** A `grep -r` can be refused a million files. One line for a user in this time says enough. */
+const REFUSALS_MS = 60_000;
+
+/** The programs that wait: those of the mount, and perhaps of other nodes. */
+export interface Waiters extends Pick<Volume, "failWaiters"> {
+  waiters(): Promise<Waiter[]>;
+  /** This agent cannot serve them now. Returns whether another agent is asked to. */
+  postponed?(file: Subject, waiter: Waiter): Promise<boolean>;
+}
+
+/** Ends a recall that nobody waits for. No `FsError`, so that nothing takes it for a failure. */
+const DESERTED = Symbol("nobody waits for it");
+
+/** The next copy to try needs a cartridge or a thaw, which this work is not worth. */
+class NotAtHandError extends FsError {
+  constructor() {
+    super(EIO, "it is on tape or in cold storage");
+  }
+}
+
+const atHandOnly = (via: Via): Via => (target, ...rest) =>
+  isAtHand(target) ? via(target, ...rest) : Promise.reject(new NotAtHandError());
+
+/** A rule does not let this user's program stage the file. The program gets the errno. */
+class RefusalError extends FsError {}
+
+/** One waiter, while it is being served. */
+interface Case {
+  readonly wait: Wait;
+  readonly waiter: Waiter;
+  readonly recall: Recall;
+  readonly file: Subject;
+  readonly copies: Copies;
+  readonly user: number;
+}
+
+export class WaiterService {
+  readonly #waits = new Waits();
+  readonly #allowances: Allowances;
+  readonly #neighbours: Neighbours;
+  /** Files that are to be fetched ahead, and have no slot yet. */
+  readonly #queuedAhead = new Set<number>();
+  /** When each user was last named in the log for a refusal. */
+  readonly #refusedAt = new Map<number, number>();
+  readonly #working = new Set<Promise<unknown>>();
+  readonly #thrown: unknown[] = [];
+  #recent: { copies: Copies; at: number } | null = null;
+
+  constructor(
+    private readonly agent: Agent,
+    private readonly scheduler: Scheduler,
+    private readonly waiters: Waiters,
+  ) {
+    this.#allowances = new Allowances(agent.clock);
+    this.#neighbours = new Neighbours(agent.volume, agent.clock);
+  }
+
+  /** Ends only by throwing, when the agent stops or the mount is lost, and after its work has. */
+  async run(): Promise<never> {
+    try {
+      for (let quietMs = 0; this.#thrown.length === 0;) {
+        await this.#poll();
+        if (!this.#waits.isIdle) quietMs = 0;
+        const pause = Math.min(Math.max(POLL.leastMs, quietMs * POLL.share), POLL.mostMs);
+        await this.agent.clock.sleep(pause);
+        quietMs += pause;
+      }
+      throw this.#thrown[0];
+    } finally {
+      while (this.#working.size > 0) await Promise.all(this.#working);
+      this.#thrown.length = 0;
+    }
+  }
+
+  #spawn(work: Promise<void>): void {
+    const ended: Promise<unknown> = work.catch((e: unknown) => this.#thrown.push(e))
+      .then(() => this.#working.delete(ended));
+    this.#working.add(ended);
+  }
+
+  async #poll(): Promise<void> {
+    const { clock, monitor } = this.agent, waits = this.#waits;
+    // Not thrown: no waiter would be served until all recalls from tape have ended.
+    const waiters = await this.waiters.waiters().catch(survivable), now = clock.now();
+    if (waiters instanceof FsError) {
+      return monitor.raise("listing waiters", `listing waiters: ${waiters.message}`);
+    }
+    monitor.clear("listing waiters");
+    for (const wait of waits.update(waiters, now)) {
+      const neighbour = waits.recallFor(wait.waiter)?.neighbour;
+      if (waits.isDue(wait, now)) this.#spawn(this.#serve(wait, now));
+      else if (neighbour && wait.since === now) {
+        this.#spawn(this.#fetchAhead(wait.waiter, neighbour));
+      }
+    }
+    for (const [recall, waiter] of waits.deserted(now)) {
+      this.#spawn(this.#endIfVain(recall, waiter));
+    }
+    monitor.since.oldestWaiter = waits.since;
+    if (waits.isIdle) monitor.clear("staging");
+  }
+
+  /** A reader that has left without its data was killed. One that got it may well read on. */
+  async #endIfVain(recall: Recall, waiter: Waiter): Promise<void> {
+    const isVain = waiter.needsAll || recall.isForAll ||
+      await this.#lacksBlock(waiter).catch(survivable);
+    // In doubt the recall goes on, and reports what is wrong with the file.
+    if (isVain !== true || recall.last !== null) return;
+    recall.end.abort(DESERTED);
+    this.#waits.forget(recall);
+  }
+
+  async #lacksBlock({ ino, offset }: Waiter): Promise<boolean> {
+    await using open = await this.agent.volume.open(ino).catch(nullFor(ENOENT));
+    return open === null || (await open.offlineRanges({ offset, length: SM_SIZE })).length > 0;
+  }
+
+  async #serve(wait: Wait, now: number): Promise<void> {
+    const { clock, monitor } = this.agent, { waiter } = wait, { ino, offset } = waiter;
+    const recall = this.#waits.begin(ino, { last: { waiter, at: now } });
+    this.#queuedAhead.delete(ino);
+    let isDone = false;
+    try {
+      const { file, broken, copies } = await this.#look(ino);
+      if (broken) throw broken.error;
+      if (file === undefined) {
+        monitor.log(`error: cannot stage inode ${ino}: it was removed`);
+        await this.waiters.failWaiters(ino, EIO);
+      } else if (file.info.offlineBlocks > 0) {
+        const user = waiter.uid ?? file.info.uid;
+        if (!await this.#answer({ wait, waiter, recall, file, copies, user })) return;
+      }
+      isDone = true;
+    } catch (e) {
+      if (e === DESERTED) return;
+      monitor.raise("staging", `cannot stage inode ${ino}: ${survivable(e).message}`);
+    } finally {
+      this.#waits.forget(recall);
+      this.#waits.pause(wait, offset, isDone, clock.now());
+    }
+  }
+
+  /** Returns whether the waiter has its data or an error. */
+  async #answer(one: Case): Promise<boolean> {
+    const { agent } = this, { waiter, file, recall } = one, failure = await this.#stage(one);
+    // Other blocks of the file may have a good copy, and other users an allowance.
+    const fail = (errno: number) => this.waiters.failWaiters(waiter.ino, errno, waiter.offset);
+    if (failure instanceof RefusalError) {
+      this.#logRefusal(one, failure);
+      await fail(failure.errno);
+      return true;
+    }
+    const isNoRoom = failure instanceof NoRoomError, isPatient = !(recall.isForAll && isNoRoom);
+    const { result, path, reason, isThawing } = await outcomeOfStaging(
+      agent,
+      file,
+      failure,
+      isPatient,
+    );
+    if (result === "failed") {
+      agent.monitor.log(`error: cannot stage ${path}: ${reason}`);
+      // The damage may lie in what was fetched ahead, while the mount still lists this reader.
+      if (waiter.needsAll || await this.#lacksBlock(waiter)) await fail(isNoRoom ? ENOSPC : EIO);
+    } else if (result === "later" && !isThawing) {
+      agent.monitor.raise("staging", `${path} waits: ${reason}`);
+    }
+    return result !== "later";
+  }
+
+  #logRefusal({ user, file }: Case, { message }: RefusalError): void {
+    const { clock, monitor } = this.agent, now = clock.now();
+    if (Math.abs(now - (this.#refusedAt.get(user) ?? -Infinity)) < REFUSALS_MS) return;
+    this.#refusedAt.set(user, now);
+    monitor.log(`warning: ${nameOf(file)} is not staged for user ${user}: ${message}`);
+  }
+
+  /** Stages as much of the file as the waiter and the rule call for. Returns the failure. */
+  async #stage(one: Case): Promise<FsError | null> {
+    const { agent } = this, { waiter, file, recall, copies } = one, { info, verdict } = file;
+    const hasParts = !waiter.needsAll && stampForStaging(info) !== null &&
+      info.size > agent.policy.chunkBytes;
+    const isExplicit = verdict?.stage === "explicit" && !waiter.isRelayed;
+    recall.isForAll = (hasParts || isExplicit) && await isAskedFor(agent.volume, info.ino);
+    if (isExplicit && !recall.isForAll) {
+      return new RefusalError(ENODATA, 'its rule has stage = "explicit"');
+    }
+    if (!recall.isForAll) this.#spawn(this.#fetchAhead(waiter, file));
+    const mayBePart = hasParts && !recall.isForAll;
+    // A relayed waiter may be a writer, and its agent has tried the copies that are at hand.
+    if (mayBePart && verdict?.stage === undefined && !waiter.isRelayed) {
+      const failure = await this.#stagePart(one, { isAtHandOnly: true });
+      if (!(failure instanceof NotAtHandError)) return failure;
+    }
+    recall.range = WHOLE_FILE;
+    const failure = await this.#attempt(
+      one,
+      bytesLacking(info),
+      (options) => stageFile(agent, file, copies, options),
+    );
+    const isTooLarge = failure instanceof NoRoomError || failure instanceof RefusalError;
+    return mayBePart && isTooLarge ? await this.#stagePart(one, { isAtHandOnly: false }) : failure;
+  }
+
+  /** Stages the best part that has room and that the user's allowance covers. */
+  async #stagePart(one: Case, { isAtHandOnly }: { isAtHandOnly: boolean }) {
+    const { agent } = this, { file, copies, recall, waiter } = one;
+    let failure: FsError | null = null;
+    const parts = await partsAt(agent, file, waiter.offset, !isAtHandOnly).catch(survivable);
+    if (parts instanceof FsError) return parts;
+    for (const part of parts) {
+      recall.range = part;
+      failure = await this.#attempt(one, part.bytes, (options) => {
+        const via = isAtHandOnly ? atHandOnly(options.via) : options.via;
+        return stagePart(agent, file, copies, part, { ...options, via });
+      });
+      if (!(failure instanceof NoRoomError || failure instanceof RefusalError)) break;
+    }
+    return failure;
+  }
+
+  /** Runs `stage` in the user's turn, and charges the user for it. */
+  async #attempt(
+    { wait, waiter, recall: { end: { signal } }, file, copies, user }: Case,
+    bytes: number,
+    stage: (options: Required<StageOptions>) => Promise<void>,
+  ): Promise<FsError | null> {
+    const { agent } = this, isFree = wait.isPaid || waiter.isRelayed;
+    const settle = this.#allowances.charge(user, isFree ? null : file.verdict, bytes);
+    if (settle === null) return new RefusalError(EDQUOT, "that would exceed stage_per_day");
+    let fetched = 0;
+    const onData = (length: number) => {
+      signal.throwIfAborted();
+      fetched += length;
+    };
+    try {
+      const failure = await this.scheduler.run(
+        { user, isWaiter: true, signal },
+        bytes,
+        (via) =>
+          stage({ wanted: waiter.offset, via, onData })
+            .catch((e) => thawFile(agent, copies, file.info, e)),
+      );
+      const isRelayed = failure instanceof TargetError &&
+        await this.waiters.postponed?.(file, waiter);
+      if (isRelayed || isColdFailure(failure)) [wait.isPaid, fetched] = [true, bytes];
+      return failure;
+    } finally {
+      settle(fetched);
+    }
+  }
+
+  /** Stages the small files that the waiter's program is likely to read after `file`. */
+  async #fetchAhead(waiter: Waiter, file: Subject): Promise<void> {
+    const { agent } = this, user = waiter.uid ?? file.info.uid;
+    if (waiter.isRelayed) return;
+    try {
+      const inos = await this.#neighbours.after(user, file.info);
+      const entries = inos.filter((ino) => !this.#queuedAhead.has(ino)).map((ino) => ({ ino }));
+      if (entries.length === 0) return;
+      const { files } = await survey(agent, entries, MAX_DEPTH),
+        copies = await this.#recentCopies();
+      await Promise.all(
+        files.filter(isWorthFetching).map((next) => {
+          this.#queuedAhead.add(next.info.ino);
+          const stage = (via: Via) => this.#stageAhead(user, next, copies, atHandOnly(via));
+          // A failure is left to the file's reader, who may never come, and meets it again if so.
+          return this.scheduler.run({ user, isWaiter: false }, 0, stage);
+        }),
+      );
+    } catch (e) {
+      if (survivable(e).errno === ENOENT) return;
+      agent.monitor.log(
+        `warning: cannot fetch the files after ${nameOf(file)}: ${survivable(e).message}`,
+      );
+    }
+  }
+
+  /** It takes only room that is free already: a guess is no reason to release another file. */
+  async #stageAhead(user: number, file: Subject, copies: Copies, via: Via): Promise<void> {
+    const { agent } = this, { info, verdict } = file, bytes = bytesLacking(info);
+    if (!this.#queuedAhead.delete(info.ino) || this.#waits.has(info.ino)) return;
+    using room = spareRoomFor(agent, info.ino, bytes);
+    const settle = room && this.#allowances.charge(user, verdict, bytes);
+    if (room === null || settle === null) return;
+    const recall = this.#waits.begin(info.ino, { last: null, neighbour: file });
+    let fetched = 0;
+    try {
+      await stageInto(agent, file, copies, room, { via, onData: (length) => fetched += length });
+    } finally {
+      settle(fetched);
+      this.#waits.forget(recall);
+    }
+  }
+
+  readonly #look = together(async (inos: number[]) => {
+    const { files, unreadable } = await survey(this.agent, inos.map((ino) => ({ ino })), MAX_DEPTH);
+    const found = new Map(files.map((file) => [file.info.ino, file]));
+    const copies = await this.#recentCopies();
+    return inos.map((ino) => ({
+      file: found.get(ino),
+      broken: unreadable.find((u) => u.ino === ino),
+      copies,
+    }));
+  });
+
+  /** Neighbours are mostly in one pack. An outdated record only changes which copy is tried first. */
+  async #recentCopies(): Promise<Copies> {
+    const now = this.agent.clock.now();
+    if (this.#recent === null || Math.abs(now - this.#recent.at) > RECORDS_MS) {
+      this.#recent = { copies: await Copies.of(this.agent), at: now };
+    }
+    return this.#recent.copies;
+  }
+}
+
+/** A program may want only a little of a larger file. */
+const isWorthFetching = ({ info, verdict }: Subject): boolean =>
+  info.offlineBlocks > 0 && info.size <= IN_MEMORY_BYTES && verdict?.stage !== "explicit" &&
+  stampForStaging(info) !== null;

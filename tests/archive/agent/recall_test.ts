@@ -1,0 +1,184 @@
+/** Recall for many users: neighbours, fair shares, limits, and readers that are killed. */
+
+import assert from "node:assert/strict";
+import type { Rule } from "../../../archive/policy/policy.ts";
+import { DAY_MS } from "../../../archive/policy/units.ts";
+import { STAGE_LOCK_BYTE } from "../../../archive/state/stage_lock.ts";
+import { EDQUOT, ENODATA, ENOSPC } from "../../../format/errno.ts";
+import { BLOCK } from "../model/disk.ts";
+import { rule } from "../model/site.ts";
+import { readAll, readAt } from "./readers.ts";
+import { Rig } from "./rig.ts";
+
+const LATENCY_MS = 50;
+
+async function released(paths: string[], size = 100, more: Partial<Rule> = {}) {
+  const rules = [rule("free", ["a"]), { ...rule("", ["a"]), ...more }];
+  const rig = await Rig.make(["a"], { rules, chunkBytes: 2 * BLOCK });
+  const files = paths.map((path) => rig.file(path, size));
+  await rig.release({ wait: true });
+  const online = () => files.filter((file) => !file.isOffline()).length;
+  rig.step = (what) => /^a: read packs/.test(what) ? rig.sleep(LATENCY_MS) : undefined;
+  return { rig, files, online };
+}
+
+/** Names whose order is not that in which the files are made. */
+const names = (count: number, dir = "d") =>
+  Array.from({ length: count }, (_, i) => `${dir}/${`${i * 37 % count}`.padStart(3, "0")}`);
+
+for (const order of ["as listed", "by name", "through a tree"]) {
+  Deno.test(`files that are read ${order} are fetched ahead, each once`, async () => {
+    const paths = order === "through a tree"
+      ? Array.from({ length: 10 }, (_, i) => names(20, `d/${i}`)).flat()
+      : names(200);
+    const { rig, files } = await released(paths);
+    const inOrder = order === "by name"
+      ? paths.toSorted().map((p) => files[paths.indexOf(p)])
+      : files;
+    await rig.whileServing(async ({ done }) => {
+      const began = rig.now;
+      for (const file of inOrder) assert.equal(await readAll(rig, file), 0);
+      const trips = (rig.now - began) / LATENCY_MS;
+      assert.ok(trips < 50, `it waited for ${trips} round trips of virtual time`);
+      assert.equal(done.staged.bytes, 200 * 100);
+    });
+  });
+}
+
+Deno.test("one file, files at random and large files get few neighbours or none", async () => {
+  const { rig, files, online } = await released(names(400));
+  const large = ["l/1", "l/2", "l/3"].map((path) => rig.file(path, (4 << 20) + 1));
+  rig.set({ chunkBytes: 1 << 20, packBytes: 16 << 20 });
+  await rig.release({ wait: true });
+  await rig.whileServing(async () => {
+    await readAll(rig, files[0]);
+    await readAll(rig, files[1], { uid: 7 });
+    await rig.sleep(5000);
+    assert.equal(online(), 2);
+    for (let i = 1; i <= 10; i++) await readAll(rig, files[i * 157 % 400]);
+    for (const file of large.slice(0, 2)) await readAt(rig, file, 0);
+    await rig.sleep(5000);
+    assert.deepEqual([online(), rig.disk.usedBytes], [12, 12 * BLOCK + (2 << 20)]);
+  });
+});
+
+Deno.test("neighbours order no thaw, and fail nobody", async () => {
+  const { rig, files } = await released(["d/1", "d/2"]), { a } = rig.places, warm = a.packs();
+  const cold = rig.file("d/3");
+  await rig.release({ wait: true });
+  a.aged.add(a.packs().find((key) => !warm.includes(key))!);
+  const behind = rig.file("d/4");
+  await rig.release({ wait: true });
+  await rig.whileServing(async ({ alerts }) => {
+    for (const file of files) await readAll(rig, file);
+    await rig.sleep(5000);
+    assert.deepEqual([cold.isOffline(), behind.isOffline()], [true, false]);
+    assert.deepEqual([a.thawed.size, alerts.size, rig.disk.failed], [0, 0, []]);
+  });
+});
+
+Deno.test("one user's file does not wait behind another user's many", async () => {
+  const paths = Array.from({ length: 61 }, (_, i) => `${i}/f`);
+  const { rig, files: [one, ...many], online } = await released(paths);
+  rig.step = (what) => /^a: read packs/.test(what) ? rig.sleep(10_000) : undefined;
+  await rig.whileServing(async () => {
+    const others = Promise.all(many.map((file) => readAll(rig, file, { uid: 1 })));
+    await rig.sleep(1000);
+    await readAll(rig, one, { uid: 2 });
+    assert.ok(online() <= 17, `${online() - 1} of the other user's files came first`);
+    await others;
+  });
+});
+
+Deno.test("users with many files get equal shares", async () => {
+  const { rig, files } = await released(Array.from({ length: 200 }, (_, i) => `${i}/f`));
+  const [first, second] = [files.slice(0, 150), files.slice(150)];
+  await rig.whileServing(async () => {
+    const early = Promise.all(first.map((file) => readAll(rig, file, { uid: 1 })));
+    await rig.sleep(20);
+    await Promise.all(second.map((file) => readAll(rig, file, { uid: 2 })));
+    const served = first.filter((file) => !file.isOffline()).length;
+    assert.ok(served >= 50 && served <= 85, `${served} beside the other's 50`);
+    await early;
+  });
+});
+
+Deno.test("stage_per_day limits each user, with what is fetched ahead, for a day", async () => {
+  const paths = [...names(20), "free"];
+  const { rig, files, online } = await released(paths, BLOCK, { stagePerDay: 5 * BLOCK });
+  await rig.whileServing(async () => {
+    // Tries that fetch nothing cost nothing.
+    rig.places.a.fault = "away";
+    const first = readAll(rig, files[0]);
+    await rig.sleep(10_000);
+    rig.places.a.fault = null;
+    const errnos = [await first];
+    for (const file of files.slice(1, 7)) errnos.push(await readAll(rig, file));
+    assert.deepEqual([errnos, online()], [[0, 0, 0, 0, 0, EDQUOT, EDQUOT], 5]);
+    assert.equal(await readAll(rig, files[20]), 0);
+    assert.equal(await readAll(rig, files[10], { uid: 7 }), 0);
+    rig.now += DAY_MS - 60_000;
+    assert.equal(await readAll(rig, files[19]), EDQUOT);
+    rig.now += 2 * 3_600_000;
+    assert.equal(await readAll(rig, files[19]), 0);
+  });
+  assert.equal(rig.log.filter((line) => /user 1000: .*stage_per_day/.test(line)).length, 2);
+});
+
+Deno.test("stage_per_day lets a user read that much of a larger file", async () => {
+  const { rig, files: [file] } = await released(["f"], 100 * BLOCK, { stagePerDay: 22 * BLOCK });
+  await rig.whileServing(async ({ done }) => {
+    assert.equal(await readAll(rig, file), EDQUOT);
+    assert.equal(done.staged.bytes, 22 * BLOCK);
+  });
+});
+
+Deno.test('with stage = "explicit" programs fail at once, and `stage` works', async () => {
+  const { rig, files, online } = await released(names(4), 10 * BLOCK, { stage: "explicit" });
+  const { volume } = rig.env();
+  await rig.whileServing(async ({ alerts }) => {
+    const { step } = rig;
+    rig.step = (what) => assert.doesNotMatch(what, /^a:/);
+    for (const file of files) assert.equal(await readAll(rig, file), ENODATA);
+    // As a lock of the whole file does.
+    await using _before = await volume.lockByte(files[1].ino, STAGE_LOCK_BYTE - 1);
+    await using _at = await volume.lockByte(files[1].ino, STAGE_LOCK_BYTE);
+    assert.equal(await readAll(rig, files[1]), ENODATA);
+    rig.step = step;
+    await using _asking = await volume.lockByte(files[0].ino, STAGE_LOCK_BYTE);
+    assert.equal(await readAt(rig, files[0], 0), 0);
+    await rig.sleep(500);
+    assert.deepEqual([online(), alerts.size], [1, 0]);
+  });
+  await rig.stage();
+  assert.equal(online(), 4);
+});
+
+Deno.test("a user's `stage` of a file that cannot fit fails", async () => {
+  const { rig, files: [file] } = await released(["f"], 100 * BLOCK);
+  rig.disk.capacity = 50 * BLOCK;
+  await using _asking = await rig.env().volume.lockByte(file.ino, STAGE_LOCK_BYTE);
+  await rig.whileServing(async () => assert.equal(await readAt(rig, file, 0), ENOSPC));
+  assert.equal(rig.disk.usedBytes, 0);
+});
+
+Deno.test("the recall of a killed program ends; that of a served reader goes on", async () => {
+  const rules = [{ ...rule("", ["a"]), stage: "whole" as const }];
+  const rig = await Rig.make(["a"], { rules, chunkBytes: BLOCK, packBytes: 2 * BLOCK });
+  const { disk } = rig, files = ["r/f", "w/f", "s/f"].map((path) => rig.file(path, 20 * BLOCK));
+  const [read, written, served] = files;
+  await rig.release({ wait: true });
+  rig.step = (what) => /^a: read packs/.test(what) ? rig.sleep(5000) : undefined;
+  await rig.whileServing(async ({ done, alerts }) => {
+    disk.reading.add({ ino: read.ino, offset: 0, uid: 1 });
+    disk.waiting.add(written.ino);
+    await rig.sleep(1000);
+    disk.reading.clear();
+    disk.waiting.clear();
+    await readAt(rig, served, 0);
+    await rig.sleep(300_000);
+    served.reads();
+    assert.deepEqual([done.staged.bytes, alerts.size], [20 * BLOCK, 0]);
+    assert.equal(await readAt(rig, read, 0), 0);
+  });
+});
