@@ -1,7 +1,8 @@
 /**
  * One seeded life of a volume and its archive. Before any step of an agent or a command, users may
- * change files, a target may begin to fail or lie, a copy may rot, and the process or the mount may
- * crash. Storms alternate with calms, in which one `run --once` must catch up with everything.
+ * change files or read parts of them, a target may begin to fail or lie, a copy may rot (also in the
+ * very chunk that is waited for), and the process or the mount may crash.
+ * Storms alternate with calms, in which one `run --once` must catch up with everything.
  *
  * Demanded: no wrong byte is ever readable; no waiter gets an error; in the end every file reads right;
  * each point of a calm restores exactly its tree, and each other point only contents that were written;
@@ -14,12 +15,13 @@ import { FsError } from "../../../fs/io/errors.ts";
 import { runAgent, runOnce } from "../../../archive/agent/agent.ts";
 import { copyFiles, releaseFiles, stageFiles } from "../../../archive/agent/commands.ts";
 import { verify } from "../../../archive/reclaim/verify.ts";
-import { sha256Of } from "../../../archive/pack/manifest.ts";
+import { packKey, sha256Of } from "../../../archive/pack/manifest.ts";
 import { restore } from "../../../archive/restore/restore.ts";
 import { type Archive, openArchive } from "../../../archive/state/home.ts";
 import { isFile } from "../../../archive/state/inodes.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
-import type { ModelDisk, Node } from "../model/disk.ts";
+import { newestStamp } from "../../../archive/state/stamp.ts";
+import { BLOCK, type ModelDisk, type Node, OFFLINE, type Reader } from "../model/disk.ts";
 import { KILLED, rule, Site } from "../model/site.ts";
 import { FAULTS } from "../model/target.ts";
 import { IndexCheck } from "./index_check.ts";
@@ -27,6 +29,7 @@ import { Users } from "./users.ts";
 
 const NOW = { wait: false, dryRun: false };
 const STORMS = 2, PROCESSES = 5;
+const KEPT_BYTES = 5000;
 const quiet = () => {};
 
 const COMMANDS: ((archive: Archive) => Promise<unknown>)[] = [
@@ -42,6 +45,10 @@ export const newTally = () => ({
   crashes: 0,
   released: 0,
   staged: 0,
+  /** Commits that left a piece partly online. */
+  partlyStaged: 0,
+  /** Those that a reader was waiting for. */
+  spoiltChunks: 0,
   badCopies: 0,
   points: 0,
   indexedPoints: 0,
@@ -69,6 +76,16 @@ function picture(disk: ModelDisk, contents: (node: Node) => Uint8Array): string[
   });
 }
 
+/** Some piece has offline blocks, and online ones beyond those that `keepOnline` leaves. */
+function isPartlyStaged(node: Node): boolean {
+  return (newestStamp(node.xattrs)?.pieces ?? []).some(({ offset, bytes }) => {
+    const within = [...node.blocks].filter(([nr]) =>
+      nr * BLOCK >= Math.max(offset, KEPT_BYTES) && nr * BLOCK < offset + bytes
+    );
+    return new Set(within.map(([, block]) => block === OFFLINE)).size === 2;
+  });
+}
+
 export class Life {
   readonly site: Site;
   readonly #users: Users;
@@ -89,9 +106,16 @@ export class Life {
       chunkBytes: users.pick([4 << 10, 8 << 10, 4 << 20]),
       catalog: { ...site.policy.catalog, everyMs: 2000 },
       audit: { ...site.policy.audit, everyMs: users.pick([1000, 2 ** 40]) },
-      rules: [rule("scratch/", []), rule("solo/", ["b"]), rule("", ["a", "b"])],
+      rules: [rule("scratch/", []), rule("solo/", ["b"]), {
+        ...rule("", ["a", "b"]),
+        stage: users.pick([undefined, undefined, "whole"] as const),
+        keepOnline: users.pick([0, 0, 0, KEPT_BYTES]),
+      }],
     };
-    site.disk.onCommit = (changed) => changed.forEach((node) => users.check(node));
+    site.disk.onCommit = (changed) => {
+      for (const node of changed) users.check(node);
+      if (changed.some((node) => isPartlyStaged(node))) tally.partlyStaged++;
+    };
   }
 
   async run(): Promise<void> {
@@ -147,12 +171,30 @@ export class Life {
     if (random.oneIn(400)) users.pick([a, b]).fault = users.pick(FAULTS);
     if (random.oneIn(50)) users.pick([a, b]).fault = null;
     this.#hasMisread ||= b.fault === "misreads";
+    const reader = random.oneIn(20) ? users.read() : null;
+    if (reader !== null && random.oneIn(8)) this.#spoilChunkOf(reader);
     if (!random.oneIn(300)) return;
-    // Only what the other target has whole rots: nobody can help the loss of all copies.
-    const key = users.pick(a.packs()), [own, other] = [a, b].map((place) => place.objects.get(key));
-    if (!own || !other || Buffer.compare(own, other) !== 0) return;
+    const key = users.pick(a.packs());
+    if (!this.#mayRot(key)) return;
     if (random.oneIn(3)) a.objects.delete(key);
-    else a.spoil(key, random.below(own.length));
+    else a.spoil(key, random.below(a.objects.get(key)!.length));
+  }
+
+  /** Only what the other target has whole rots: nobody can help the loss of all copies. */
+  #mayRot(key: string): boolean {
+    const [own, other] = Object.values(this.site.places).map((place) => place.objects.get(key));
+    return own !== undefined && other !== undefined && Buffer.compare(own, other) === 0;
+  }
+
+  #spoilChunkOf({ ino, offset }: Reader): void {
+    const { disk, places: { a } } = this.site;
+    const piece = newestStamp(disk.get(ino).xattrs)?.pieces.findLast((p) => p.offset <= offset);
+    // In a piece with holes the byte is that of a later chunk, if of any.
+    if (piece?.table === undefined || offset - piece.offset >= piece.length) return;
+    const key = packKey(piece.pack);
+    if (!this.#mayRot(key)) return;
+    a.spoil(key, piece.at + offset - piece.offset);
+    this.tally.spoiltChunks++;
   }
 
   async #calm(): Promise<void> {

@@ -6,7 +6,7 @@ import { S_IFLNK } from "../../../format/linux.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { sha256Of } from "../../../archive/pack/manifest.ts";
 import { isFile } from "../../../archive/state/inodes.ts";
-import { BLOCK, type Node, OFFLINE, offlineBlocks } from "../model/disk.ts";
+import { BLOCK, type Node, OFFLINE, offlineBlocks, type Reader } from "../model/disk.ts";
 import type { Site } from "../model/site.ts";
 
 const DIRS = ["", "d/", "d/e/", "solo/", "scratch/", "\udcff\n/"];
@@ -55,6 +55,21 @@ export class Users {
     } catch (e) {
       if (!(e instanceof FsError)) throw e;
     }
+  }
+
+  /** A program begins to wait for one offline block. Returns null if there is none. */
+  read(): Reader | null {
+    const { disk, random } = this.site;
+    const blocks = [...disk.tree().values()].flatMap(({ ino, blocks }) =>
+      [...blocks].filter(([, block]) => block === OFFLINE).map(([nr]) => ({
+        ino,
+        offset: nr * BLOCK,
+      }))
+    );
+    if (blocks.length === 0) return null;
+    const reader = { ...this.pick(blocks), uid: random.below(3) };
+    disk.reading.add(reader);
+    return reader;
   }
 
   #wrote(ino: number): void {
