@@ -33,6 +33,7 @@ import type { Agent } from "./destinations.ts";
 import { type Fetched, Fetcher, type Via } from "./fetch.ts";
 import { makeRoomAgain, type Room, roomFor } from "./room.ts";
 import type { Subject } from "./survey.ts";
+import { inTapeOrder, rotated } from "./tape_order.ts";
 import { thawFile } from "./thaw.ts";
 
 export const IN_MEMORY_BYTES = 4 << 20;
@@ -78,16 +79,20 @@ interface Job extends StageOptions {
   readonly info: InodeInfo;
   /** The same file, with the counts and the entries in queues that it has now. */
   readonly current: InodeInfo;
+  readonly copies: Copies;
+  /** The names of the targets that are read first. */
+  readonly preferred: readonly string[];
   readonly fetcher: Fetcher;
 }
 
 async function jobOf(agent: Agent, file: Subject, copies: Copies, options: StageOptions) {
   const { info, verdict } = file, stamp = requireStamp(info);
-  const fetcher = new Fetcher(agent, copies, verdict?.copies, options.via);
+  const preferred = verdict?.copies ?? [];
+  const fetcher = new Fetcher(agent, copies, preferred, options.via);
   // From tape each piece is a call of its own, and `info` is older than the earlier ones.
   const hasParts = stamp.pieces.length > 1 || stamp.pieces[0].table !== undefined;
   const current = hasParts ? await describeOne(agent.volume, info.ino) : info;
-  return { ...options, stamp, info, current, fetcher } satisfies Job;
+  return { ...options, stamp, info, current, copies, preferred, fetcher } satisfies Job;
 }
 
 /** DamageError: no good copy. NoRoomError: it does not fit, and nothing was fetched. */
@@ -136,16 +141,12 @@ async function stageAll(agent: Agent, job: Job, room: Room): Promise<void> {
   await forgetDamage(agent, job.current);
   if (await stageInOneCall(agent, job)) room.bytes = 0;
   else {
-    const inOrder = rotated(pieces, pieces.indexOf(pieceAt(stamp, wanted)));
+    const fromWanted = rotated(pieces, pieces.indexOf(pieceAt(stamp, wanted)));
+    const inOrder = await inTapeOrder(agent, job.copies, job.preferred, fromWanted);
     await stagePieces(agent, job, room, inOrder, { offset: 0, length: roundUp(stamp.size) });
   }
   agent.monitor.done.staged.files++;
 }
-
-const rotated = <T>(all: readonly T[], first: number): T[] => [
-  ...all.slice(first),
-  ...all.slice(0, first),
-];
 
 /** The damage went with the data that was released, and its mark would count again from now on. */
 async function forgetDamage({ volume }: Agent, info: InodeInfo): Promise<void> {

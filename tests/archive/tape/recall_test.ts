@@ -60,3 +60,24 @@ Deno.test("tape: a file twice the size of the data device is read from end to en
   });
   assert.deepEqual([loadsOf(site), site.library.sum("backwards")], [[1], 0]);
 });
+
+Deno.test("tape: a file whose pieces alternate between cartridges loads each once", async () => {
+  await using site = await TapeSite.begin({ capacity: 6 * MIB });
+  site.set({ chunkBytes: 16 * BLOCK, packBytes: MIB });
+  const file = site.file("f", 2 * MIB);
+  await site.copy({ wait: true });
+  site.file("filler", 4 * MIB);
+  await site.copy({ wait: true });
+  for (const chunk of [3, 9, 20]) site.disk.write(file.ino, chunk * 16 * BLOCK, site.bytes(9));
+  const data = site.disk.read(file.ino);
+  await site.release({ wait: true });
+  await site.endAll();
+  assert.ok(file.stamp()!.pieces.length > 6);
+  site.leastSleepMs = 1000;
+  await site.whileServing(async () => {
+    await readAt(site, { ...file, data }, 0);
+    await site.until(() => !file.isOffline());
+  });
+  file.reads(data);
+  assert.deepEqual(loadsOf(site), [1, 1]);
+});
