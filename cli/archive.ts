@@ -124,16 +124,18 @@ const TAPE_COMMANDS = [
   ["save", null, "Write the catalog to tape now"],
   ["rebuild", "[barcode...]", "Rebuild the records of cartridges by reading them"],
   ["forget", "<barcode...>", "Drop the records of cartridges that are lost"],
+  ["test", "<barcode...>", "Try all drives with blank cartridges, and measure their speed"],
 ] as const;
 
 function tapeCommands(c: Command, perform: Perform): void {
-  const tape = c.command("tape").description("Label, list and move cartridges");
+  const tape = c.command("tape").description("Label, list and move cartridges; test drives");
   for (const [verb, barcodes, description] of TAPE_COMMANDS) {
     const sub = tape.command(verb).description(description)
       .option("--target <name>", "the tape target, if there are several");
     if (barcodes !== null) sub.argument(barcodes);
     if (verb === "label") sub.option("--reuse", "erase cartridges that have no pack any more");
-    if (verb !== "list") sub.option(...DRY_RUN);
+    if (verb === "test") sub.option("--size <bytes>", "how much each drive writes", "20GiB");
+    else if (verb !== "list") sub.option(...DRY_RUN);
     sub.action(() =>
       perform(async (r) => (await import("./archive/tape.ts")).tape(r, verb, sub.args, sub.opts()))
     );

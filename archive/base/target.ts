@@ -5,6 +5,7 @@
  * Invariant: an object is there whole and durably or not at all, and is never overwritten.
  */
 
+import type { FsError } from "../../fs/io/errors.ts";
 import type { Range } from "../../fs/live/volume.ts";
 
 /** Bytes that can be read again and in any order. */
@@ -29,6 +30,24 @@ export interface Media {
   drain(barcode: string, options: { dryRun: boolean }): Promise<{ objects: number; bytes: number }>;
 }
 
+/** Gets the bytes of an object as the medium has them, and throws a `DamageError` if they are wrong. */
+export type CheckObject = (chunks: AsyncIterable<Uint8Array>) => Promise<unknown>;
+
+/** Packs that are made durable and read back together. It is used once. */
+export interface StoreBatch {
+  /** So many calls of `add` should be under way at once. */
+  readonly atOnce: number;
+  /** It has become long enough to be finished. */
+  readonly isDue: boolean;
+  /** Returns when `source` is no longer needed. The pack may still get lost. No key comes twice. */
+  add(key: string, source: Source, check: CheckObject): Promise<void>;
+  /**
+   * Call it when no `add` is under way. Returns the packs that are lost or failed their check, by key.
+   * All others are durable and have passed it.
+   */
+  finish(): Promise<ReadonlyMap<string, FsError>>;
+}
+
 /** What reading a pack takes, the cheapest first: a request, loading a cartridge, or a billed thaw. */
 const READ_COSTS = ["request", "cartridge", "thaw"] as const;
 export type ReadCost = typeof READ_COSTS[number];
@@ -43,6 +62,8 @@ export interface Target extends Disposable {
   /** For `init`: makes the place if need be, and proves that it keeps the promises above. */
   prepare(): Promise<void>;
   store(key: string, source: Source): Promise<void>;
+  /** Only of a target that is slow if each pack is stored and read back by itself. */
+  beginBatch?(): StoreBatch;
   sizeOf(key: string): Promise<number>;
   /**
    * Chunks of at most 4 MiB, each good until the next is asked for. It never orders a thaw: a cold

@@ -69,6 +69,9 @@ function tapeOf(file: TomlDocument, name: string, value: unknown): TapeSettings 
   const { drives, changer } = settings, place = ["target", name, "drives"];
   if (new Set(drives).size < drives.length) refuse(file, place, "a drive is listed twice");
   if (changer === undefined && drives.length > 1) refuse(file, place, "several need a changer");
+  if ((settings.write_drives ?? 0) > drives.length) {
+    refuse(file, ["target", name, "write_drives"], `\`drives\` lists only ${drives.length}`);
+  }
   return settings;
 }
 

@@ -122,6 +122,9 @@ export const tapeSchema = (name: string) =>
     changer: v.optional(path),
     barcodes: v.optional(some(barcodes), "*"),
     records: v.optional(path, `/var/lib/scoutfs/tape/${name}.db`),
+    write_drives: v.optional(
+      scalar("a number of drives", (text) => /^[1-9]\d{0,3}$/.test(text) ? Number(text) : null),
+    ),
     save_every: v.optional(interval, "1d"),
   });
 

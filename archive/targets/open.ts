@@ -4,6 +4,7 @@ import type { ArchiveEnv } from "../base/env.ts";
 import type { TargetSettings } from "../policy/config.ts";
 import { isCold, type S3Settings, type TapeSettings } from "../policy/schema.ts";
 import { DirectoryTarget } from "./directory.ts";
+import { isCleaningCartridge } from "./tape/hardware.ts";
 import { systemHost } from "./tape/host.ts";
 import { TapeTarget } from "./tape/target.ts";
 import type { Target } from "../base/target.ts";
@@ -25,10 +26,10 @@ export const openTapes = (name: string, settings: TapeSettings, env: Surrounding
     ...env,
     name,
     host: systemHost(settings, env.runtimeDir),
-    // CLN begins the barcodes of cleaning cartridges.
     owns: (barcode) =>
-      !barcode.startsWith("CLN") && settings.barcodes.some((pattern) => pattern.test(barcode)),
+      !isCleaningCartridge(barcode) && settings.barcodes.some((pattern) => pattern.test(barcode)),
     saveEveryMs: settings.save_every,
+    writeDrives: settings.write_drives ?? settings.drives.length,
   });
 
 /** The SDK takes longer to load than many commands take to run. */

@@ -2,10 +2,13 @@
 
 import { suggestion } from "../../archive/policy/document.ts";
 import type { TapeSettings } from "../../archive/policy/schema.ts";
+import { parseBytes } from "../../archive/policy/units.ts";
 import { ElsewhereTarget } from "../../archive/base/elsewhere.ts";
 import { openTapes } from "../../archive/targets/open.ts";
 import { DirectorySpool } from "../../archive/targets/spool.ts";
 import { type Deed, type Listed, TapeAdmin } from "../../archive/targets/tape/admin.ts";
+import { testDrives } from "../../archive/targets/tape/self_test.ts";
+import type { Shelf } from "../../archive/targets/tape/shelf.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { runtimeDir } from "../mount/paths.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
@@ -17,9 +20,18 @@ import { systemWallClock } from "./wall_clock.ts";
 export interface TapeOptions extends DryRun {
   readonly target?: string;
   readonly reuse?: boolean;
+  readonly size?: string;
 }
 
-export type TapeVerb = "label" | "list" | "export" | "import" | "save" | "rebuild" | "forget";
+export type TapeVerb =
+  | "label"
+  | "list"
+  | "export"
+  | "import"
+  | "save"
+  | "rebuild"
+  | "forget"
+  | "test";
 
 function chosen(path: string, all: Map<string, TapeSettings>, name?: string) {
   const names = [...all.keys()];
@@ -48,7 +60,7 @@ function listRow({ barcode, state, place, packs, bytes, written, trouble }: List
 async function perform(
   report: Report,
   admin: TapeAdmin,
-  verb: TapeVerb,
+  verb: Exclude<TapeVerb, "test">,
   barcodes: readonly string[],
   { reuse = false, dryRun = false }: TapeOptions,
 ): Promise<void> {
@@ -62,6 +74,25 @@ async function perform(
       done = `${dryRun ? "would write" : "wrote"} the catalog to tape`;
     report.result({ saved }, saved ? done : "the catalog is on tape already");
   } else await admin[verb](barcodes);
+}
+
+const LEAST_TEST_BYTES = 1 << 20;
+
+/** Prints all of its report on standard output, failures too, so that it can be sent as it is. */
+async function test(report: Report, shelf: Shelf, barcodes: readonly string[], size: string) {
+  const bytes = parseBytes(size);
+  if (bytes === null || bytes < LEAST_TEST_BYTES) {
+    throw invalidValue(`--size: '${size}' is not a size of 1 MiB or more`);
+  }
+  const versions = { deno: Deno.version.deno, linux: Deno.osRelease() };
+  report.result(versions, Object.entries(versions).map((pair) => pair.join(" ")).join(", "));
+  let failures = 0;
+  await testDrives(shelf, barcodes, bytes, (found) => {
+    const { device, step, result, message } = found;
+    if (result === "failed") failures++;
+    report.result(found, `${result.padEnd(6)} ${device} ${step}: ${message}`);
+  });
+  if (failures > 0) report.problem(`steps that failed: ${failures}`);
 }
 
 export async function tape(
@@ -86,6 +117,9 @@ export async function tape(
   });
   const here = asSeenFromHere(target, config);
   if (here instanceof ElsewhereTarget) throw here.refusal;
+  if (verb === "test") {
+    return await target.attempt(() => test(report, target.shelf, barcodes, options.size!));
+  }
   let deeds = 0;
   const tell = (deed: Deed) => {
     deeds++;

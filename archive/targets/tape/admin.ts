@@ -2,7 +2,8 @@
  * What an administrator does with cartridges. Each is told of by itself, so that one that fails
  * holds up no other.
  *
- * Invariant: a label is written only on a blank tape, or on one of this set that has no pack.
+ * Invariant: a label is written only on a blank or scratch tape, or on one of this set that has no
+ * pack.
  */
 
 import { newId } from "../../base/env.ts";
@@ -11,8 +12,10 @@ import type { Lease } from "./drives.ts";
 import { type Element, TapeError } from "./hardware.ts";
 import { type Head, isBarcode } from "./layout.ts";
 import { freeIn, Library } from "./loader.ts";
+import { readManifests } from "./manifests.ts";
 import type { Cartridge } from "./records.ts";
 import { command, describe, type Shelf } from "./shelf.ts";
+import { isScratch } from "./tape.ts";
 import { NoCartridge, type Writer } from "./writer.ts";
 
 export interface Deed {
@@ -136,10 +139,11 @@ export class TapeAdmin {
     if (this.dryRun) return ["done", "would be labelled if it is blank"];
     using lease = await shelf.drives.lease({ barcode, purpose: "label" });
     const { label } = lease.tape, set = records.exist() ? records.get("set") : null;
-    if (label === "blank") return await this.#writeLabel(lease, barcode);
+    if (isScratch(label)) return await this.#writeLabel(lease, barcode);
     if (typeof label === "object" && label.set === set) {
       await shelf.requireOwn(lease, barcode);
       await shelf.readToEnd(lease.tape);
+      await readManifests(shelf.env, records, lease.tape);
       return ["already", "it was labelled already, and is in the records now"];
     }
     await lease.unload();
@@ -257,6 +261,7 @@ export class TapeAdmin {
     const { shelf } = this;
     using lease = await shelf.drives.lease({ barcode, purpose: "read" });
     if ((await shelf.requireOwn(lease, barcode)).isUnread) await shelf.readToEnd(lease.tape);
+    await readManifests(shelf.env, shelf.records, lease.tape);
     shelf.note(barcode, { trouble: null, writeFailures: 0 });
   }
 
@@ -277,7 +282,7 @@ export class TapeAdmin {
   /**
    * Reads the named cartridges, then those in the library that may have what the records lack. The
    * highest barcode is likely to have the newest checkpoint, after which the full ones need only show
-   * their labels.
+   * their labels and their manifests.
    */
   async rebuild(named: readonly string[]): Promise<void> {
     const { shelf } = this, { records } = shelf;
@@ -321,13 +326,15 @@ export class TapeAdmin {
     using lease = await shelf.drives.lease({ barcode, purpose: "read" });
     if (records.cartridge(barcode)?.id === NO_LABEL_YET.id) records.forget(barcode);
     const { label } = lease.tape;
-    if (typeof label === "object" && records.get("set") === null) records.set("set", label.set);
+    const isOfASet = typeof label === "object" && !isScratch(label);
+    if (isOfASet && records.get("set") === null) records.set("set", label.set);
     const set = records.get("set");
     if (records.cartridge(barcode) === null && (label as Head).set !== set) {
       return ["already", `it is ${describe(label, set)}`];
     }
     const { isUnread } = await shelf.requireOwn(lease, barcode);
     if (isUnread || isNamed) await shelf.readToEnd(lease.tape);
+    await readManifests(shelf.env, records, lease.tape);
     return ["done", `read; packs on it: ${records.amountOn(barcode).objects}`];
   }
 }

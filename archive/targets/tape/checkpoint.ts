@@ -1,6 +1,7 @@
 /**
  * The records as a file on tape: an index of all cartridges, packs and held objects, and the held
- * objects that this cartridge does not have yet. So one cartridge has the whole catalog.
+ * objects that this cartridge does not have yet. So one cartridge has the whole catalog. Manifests
+ * that their packs' cartridges have collected (manifests.ts) are left out.
  *
  * Invariants:
  * - Nothing of a checkpoint counts before its sum was checked.
@@ -8,83 +9,50 @@
  */
 
 import { bytesOfText, textOfBytes } from "../../../format/text.ts";
-import { DamageError } from "../../base/errors.ts";
-import { paddingOf, parseHeader, TAR_BLOCK, TYPE_PAX } from "../../pack/tar.ts";
-import { FOLDER, type Head, memberHeader } from "./layout.ts";
+import { FOLDER, type Head } from "./layout.ts";
+import { IS_COLLECTED } from "./manifests.ts";
+import { member, memberSink, OBJECTS } from "./members.ts";
 import { type Cartridge, PAGE_ROWS, type Place, type Records } from "./records.ts";
 import type { Sink } from "./tape.ts";
 
-const OBJECTS = "objects/", INDEX = "index/";
+const INDEX = "index/";
 
 type Line = ["cartridge", Cartridge] | ["pack", Place] | ["held", string];
 
+function cartridgeLine(cartridge: Cartridge): Line {
+  const { barcode, id, serial, state, files, last, bytes, isUnread, manifests } = cartridge;
+  const optional = { ...isUnread && { isUnread }, ...manifests && { manifests } };
+  return ["cartridge", { barcode, id, serial, state, files, last, bytes, ...optional }];
+}
+
 /** Of the held objects it lists those up to the id `upTo`, and includes those above `after`. */
 export function* checkpointBody(records: Records, head: Head, after: number, upTo: number) {
-  function* member(name: string, bytes: Uint8Array) {
-    yield* [memberHeader(name, bytes.length, head), bytes, new Uint8Array(paddingOf(bytes.length))];
-  }
   let pages = 0;
   const page = (lines: Line[]) =>
     member(
       `${INDEX}${head.serial}.${pages++}.jsonl`,
       bytesOfText(lines.map((line) => `${JSON.stringify(line)}\n`).join("")),
+      head,
     );
-  yield* page(
-    records.cartridges().map(({ barcode, id, serial, state, files, last, bytes, isUnread }) => [
-      "cartridge",
-      { barcode, id, serial, state, files, last, bytes, ...isUnread && { isUnread } },
-    ]),
-  );
+  yield* page(records.cartridges().map(cartridgeLine));
   const packs = `SELECT * FROM packs WHERE key > ? ORDER BY key LIMIT ${PAGE_ROWS}`;
   for (let rows, key = ""; (rows = records.all<Place>(packs, key)).length > 0;) {
     yield* page(rows.map((place) => ["pack", place]));
     key = rows.at(-1)!.key;
   }
-  const held = `SELECT id, key FROM held WHERE id > ? AND id <= ? ORDER BY id LIMIT ${PAGE_ROWS}`;
+  const held = `SELECT id, key FROM held WHERE id > ? AND id <= ? AND NOT ${IS_COLLECTED}
+    ORDER BY id LIMIT ${PAGE_ROWS}`;
   for (let last = 0;;) {
     const rows = records.all<{ id: number; key: string }>(held, last, upTo), lines: Line[] = [];
     if (rows.length === 0) return;
     for (const { id, key } of rows) {
       const bytes = id > after ? records.held(key) : null;
-      if (bytes !== null) yield* member(OBJECTS + key, bytes);
+      if (bytes !== null) yield* member(OBJECTS + key, bytes, head);
       lines.push(["held", key]);
       last = id;
     }
     yield* page(lines);
   }
-}
-
-/** Takes a tar archive of ours apart. It stops at the end, or at damage, which the file's sum tells. */
-function memberSink(keep: (path: string, bytes: Uint8Array) => void): Sink {
-  const block = new Uint8Array(TAR_BLOCK);
-  let member: { type: string; size: number } | null = null, longPath: string | null = null;
-  let into: Uint8Array | null = block, filled = 0;
-  const advance = (full: Uint8Array): Uint8Array | null => {
-    if (member === null) {
-      try {
-        member = parseHeader(block, 0);
-        return new Uint8Array(member.size + paddingOf(member.size));
-      } catch (e) {
-        if (!(e instanceof DamageError)) throw e;
-        return null;
-      }
-    }
-    const bytes = full.subarray(0, member.size), isPax = member.type === TYPE_PAX;
-    if (!isPax) keep(longPath ?? textOfBytes(block.subarray(0, 100)).replace(/\0+$/, ""), bytes);
-    longPath = isPax ? / path=(.*)/.exec(textOfBytes(bytes))?.[1] ?? null : null;
-    member = null;
-    return block;
-  };
-  return (chunk) => {
-    for (let at = 0; into !== null;) {
-      const part: Uint8Array = chunk.subarray(at, at + into.length - filled);
-      into.set(part, filled);
-      at += part.length;
-      if ((filled += part.length) < into.length) return;
-      into = advance(into);
-      filled = 0;
-    }
-  };
 }
 
 /** Whether the records have yet to learn what a checkpoint says. */
@@ -94,8 +62,8 @@ export const isNews = (records: Records, head: Head): boolean =>
 /** Keeps the members of a checkpoint aside, for `takeOver`. */
 export function arrivalOf(records: Records, { serial }: Head): Sink {
   records.run("DELETE FROM arriving WHERE serial = ?", serial);
-  return memberSink((path, bytes) => {
-    records.runLazily("REPLACE INTO arriving VALUES (?, ?, ?)", serial, path, bytes);
+  return memberSink((name, bytes) => {
+    records.runLazily("REPLACE INTO arriving VALUES (?, ?, ?)", serial, FOLDER + name, bytes);
   });
 }
 
@@ -144,7 +112,10 @@ export function takeOver(records: Records, head: Head): string[] {
     records.run("REPLACE INTO listed VALUES (?)", value);
     if (records.sizeOf(value) === null) lacking.push(value);
   }
-  records.run("DELETE FROM held WHERE id <= ? AND key NOT IN listed", lastStale);
+  records.run(
+    `DELETE FROM held WHERE id <= ? AND key NOT IN listed AND NOT ${IS_COLLECTED}`,
+    lastStale,
+  );
   records.run("DELETE FROM listed");
   records.run("DELETE FROM arriving WHERE serial <= ?", head.serial);
   records.set("checkpoint", head.serial);

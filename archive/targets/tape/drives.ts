@@ -10,6 +10,7 @@
 import { ageOf, POLL_MS, type TapeEnv, TapeError, turnstileOf } from "./hardware.ts";
 import type { Loader } from "./loader.ts";
 import type { Tape } from "./tape.ts";
+import type { TapeAlerts } from "./tape_alert.ts";
 
 const MINUTE_MS = 60_000;
 /** Changing cartridges takes minutes. Readers wait for one turn of copying, at most. */
@@ -18,6 +19,8 @@ const TURN_MS = 5 * MINUTE_MS, RECALL_TURN_MS = 60 * MINUTE_MS;
 const LINGER_MS = 3000;
 /** An idle drive is kept open so long: opening it anew means a rewind to the label. */
 const KEEP_MS = 5 * MINUTE_MS;
+/** For so long after a failure, a drive is used only for work that cannot do without it. */
+const SHUNNED_MS = 60 * MINUTE_MS;
 
 export interface Want {
   readonly barcode: string;
@@ -25,10 +28,22 @@ export interface Want {
   readonly purpose: "read" | "recall" | "write" | "label";
   /** It ends what the last lease began, so it gets into a turn that has had its time. */
   readonly continues?: boolean;
+  /** Only this drive will do. The cartridge must not be in another. */
+  readonly drive?: number;
+  /** It takes no drive from other work, and fails with `NoSpareDrive` instead of waiting. */
+  readonly isOptional?: boolean;
 }
+
+export class NoSpareDrive extends TapeError {}
 
 export interface Lease extends Disposable {
   readonly tape: Tape;
+  /** For how long the drive had been without a lease before this one. */
+  readonly idleMs: number;
+  /** Acts on the drive's TapeAlert flags. */
+  checkAlerts(): Promise<void>;
+  /** After a write has failed: other drives are tried first from now on. */
+  shunDrive(): void;
   /** Takes the cartridge out of the drive. */
   unload(): Promise<void>;
 }
@@ -54,16 +69,11 @@ class Bay {
   mounted: { readonly barcode: string; readonly tape: Tape } | null = null;
   isBusy = false;
   usedAt = 0;
-  /** When loading failed last: other drives are tried first. */
+  /** When loading and writing failed last: other drives are tried first. */
   failedAt = 0;
+  writeFailedAt = 0;
 
   constructor(readonly nr: number) {}
-
-  async close(): Promise<void> {
-    const { mounted } = this;
-    this.mounted = null;
-    await mounted?.tape.drive.close();
-  }
 }
 
 interface Ticket {
@@ -82,13 +92,17 @@ export class Drives implements Disposable {
   /** Why nothing more is granted. */
   #end: { reason: unknown } | null = null;
 
-  constructor(private readonly env: TapeEnv, private readonly loader: Loader) {
+  constructor(
+    private readonly env: TapeEnv,
+    private readonly loader: Loader,
+    private readonly alerts: TapeAlerts,
+  ) {
     this.#bays = env.host.drives.map((_, nr) => new Bay(nr));
   }
 
-  /** Whether this process has a cartridge in a drive, at the end where it is written. */
-  get isWriting(): boolean {
-    return this.#bays.some(({ turn }) => turn?.purpose === "write");
+  /** The cartridges that this process has in drives for writing. */
+  writing(): string[] {
+    return this.#bays.flatMap(({ turn }) => turn?.purpose === "write" ? turn.barcode : []);
   }
 
   /** Whether this process has the cartridge in a drive. */
@@ -106,10 +120,43 @@ export class Drives implements Disposable {
       const held = granted.move();
       const unload = async () => {
         bay.turn = null;
-        await bay.close();
+        await this.#close(bay);
         await this.loader.unload(bay.nr);
       };
-      return { tape, unload, [Symbol.dispose]: () => held.dispose() };
+      return {
+        tape,
+        idleMs: ageOf(this.env.clock, bay.usedAt),
+        unload,
+        checkAlerts: () => this.#checkAlerts(bay),
+        shunDrive: () => void (bay.writeFailedAt = this.env.clock.now()),
+        [Symbol.dispose]: () => held.dispose(),
+      };
+    }
+  }
+
+  /** The work goes on without the flags if they cannot be read. */
+  async #checkAlerts({ nr, mounted }: Bay, isAfterLoad = false): Promise<void> {
+    if (mounted === null || this.#end !== null) return;
+    try {
+      await this.alerts.check(nr, mounted.tape.drive, mounted.barcode, isAfterLoad);
+    } catch (e) {
+      if (!(e instanceof TapeError)) throw e;
+      // After a reset the driver refuses this too, and that failure has been told.
+      if (!mounted.tape.isLost) {
+        this.env.monitor.log(`warning: target ${this.env.name}: ${e.message}`);
+      }
+      // A drive reports a reset only once, by failing a command. This may have been the one.
+      mounted.tape.losePosition();
+    }
+  }
+
+  async #close(bay: Bay): Promise<void> {
+    const { mounted } = bay;
+    try {
+      await this.#checkAlerts(bay);
+    } finally {
+      bay.mounted = null;
+      await mounted?.tape.drive.close();
     }
   }
 
@@ -126,17 +173,22 @@ export class Drives implements Disposable {
   }
 
   async #mount(bay: Bay, { barcode, purpose }: Want): Promise<Tape | null> {
+    await this.alerts.cleanIfDue(bay.nr, () => this.#close(bay));
     const { mounted, turn } = bay, isToBeLabelled = purpose === "label";
     if (mounted?.barcode === barcode && !mounted.tape.isLost && !isToBeLabelled) {
       return mounted.tape;
     }
     try {
-      await bay.close();
+      await this.#close(bay);
+      // What an operator has done while the drive was closed is not known.
+      const isLoad = this.env.host.changer === null ||
+        await this.loader.driveOf(barcode) !== bay.nr;
       const tape = await this.loader.mount(bay.nr, barcode, isToBeLabelled);
       bay.mounted = tape && { barcode, tape };
       // Else a slow load would use up the turn.
       if (mounted?.barcode !== barcode) turn!.since = this.env.clock.now();
       bay.failedAt = 0;
+      await this.#checkAlerts(bay, isLoad);
       return tape;
     } catch (e) {
       bay.failedAt = this.env.clock.now();
@@ -178,7 +230,9 @@ export class Drives implements Disposable {
     });
     for (const bay of this.#bays) {
       if (!awaited.has(bay)) bay.turnstile = unlock(bay.turnstile);
-      if (bay.lock !== null && !bay.isBusy && this.#isToBeReleased(bay)) void this.#release(bay);
+      if (bay.lock !== null && !bay.isBusy && this.#isToBeReleased(bay)) {
+        this.#release(bay).catch((reason: unknown) => this.#stop(reason));
+      }
     }
   }
 
@@ -189,15 +243,17 @@ export class Drives implements Disposable {
     const purpose = want.purpose === "recall" ? "read" : want.purpose;
     const joins = own?.turn?.purpose === purpose;
     const isThere = at !== null && (this.#bays[at].mounted ?? want).barcode === want.barcode;
-    const bays = own ? [own] : isThere ? [this.#bays[at]] : this.#byPreference();
+    const only = own?.nr ?? (isThere ? at : want.drive);
+    const bays = only === undefined ? this.#byPreference() : [this.#bays[only]];
     const bay = bays.find((bay) => {
-      if (bay.isBusy) return false;
+      if (bay.isBusy || (want.isOptional && !joins && !this.#isSpare(bay))) return false;
       if (joins && (want.continues || !this.#hasHadItsTime(bay))) return true;
       if (awaited.has(bay)) return false;
       if (bay.lock === null) return this.#tryToLock(bay);
       return (joins || this.#isFree(bay)) && !this.#isWantedElsewhere(bay);
     });
     if (bay === undefined) {
+      if (want.isOptional) throw new NoSpareDrive("no drive is free");
       for (const bay of bays) awaited.add(bay);
       if (bays.every(({ lock }) => lock === null)) this.#tellOfWaiting(ticket);
       return false;
@@ -218,7 +274,14 @@ export class Drives implements Disposable {
   }
 
   #byPreference(): Bay[] {
-    return this.#bays.toSorted((a, b) => a.failedAt - b.failedAt || a.usedAt - b.usedAt);
+    const failedAt = (bay: Bay) => Math.max(bay.failedAt, bay.writeFailedAt);
+    return this.#bays.toSorted((a, b) => failedAt(a) - failedAt(b) || a.usedAt - b.usedAt);
+  }
+
+  #isSpare({ turn, usedAt, failedAt, writeFailedAt }: Bay): boolean {
+    const { clock } = this.env;
+    return ageOf(clock, Math.max(failedAt, writeFailedAt)) >= SHUNNED_MS &&
+      (turn === null || ageOf(clock, usedAt) >= LINGER_MS);
   }
 
   #hasHadItsTime({ turn }: Bay): boolean {
@@ -268,7 +331,7 @@ export class Drives implements Disposable {
   async #release(bay: Bay): Promise<void> {
     bay.isBusy = true;
     bay.turn = null;
-    await bay.close();
+    await this.#close(bay);
     bay.lock = unlock(bay.lock);
     bay.isBusy = false;
   }

@@ -23,14 +23,29 @@ export interface OpenDrive {
   read(into: Uint8Array): Promise<number | "mark" | "end">;
   /** Destroys all that follows. ENOSPC: the cartridge is full. */
   write(record: Uint8Array): Promise<void>;
-  /** Returns when all before it is on the tape. */
+  /** The drive keeps streaming: like the records before it, the mark may only be in its buffer. */
   writeMark(): Promise<void>;
+  /** Returns when all that was written is on the tape. */
+  flush(): Promise<void>;
+  /** Returns the TapeAlert flags that are set, which clears them. Null: the drive has none. */
+  alerts(): Promise<number[] | null>;
   eject(): Promise<void>;
   close(): Promise<void>;
 }
 
+/** What a device says of itself. Null stands for what it does not say. */
+export interface Identity {
+  /** Vendor, product and firmware. */
+  readonly model: string | null;
+  readonly serial: string | null;
+}
+
 export interface Drive {
   readonly path: string;
+  /** It needs no lock, and works while another process has the drive open. */
+  identity(): Identity;
+  /** Whether it holds no cartridge at all, not even one that is getting ready. It must be closed. */
+  isEmpty(): Promise<boolean>;
   /** The same for all names of one device. */
   lockName(): string;
   /** Null: no cartridge is ready in it. It can be open only once. */
@@ -49,7 +64,10 @@ export interface Element {
 
 export interface Changer {
   lockName(): string;
+  identity(): Identity;
   status(): Promise<Element[]>;
+  /** By the number of the drive: a text that ends in its serial number, if the library tells it. */
+  driveIdentifiers(): Promise<(string | null)[]>;
   move(from: Element, to: Element): Promise<void>;
 }
 
@@ -74,7 +92,11 @@ export interface TapeEnv extends Pick<ArchiveEnv, "clock" | "monitor" | "random"
   readonly owns: (barcode: string) => boolean;
   /** How long a change of the records may stay off the tapes. */
   readonly saveEveryMs: number;
+  /** How many drives may write at once. */
+  readonly writeDrives: number;
 }
+
+export const isCleaningCartridge = (barcode: string): boolean => barcode.startsWith("CLN");
 
 export const POLL_MS = 250;
 

@@ -21,8 +21,11 @@ export const FOLDER = ".archive/tape/";
 
 export const isBarcode = (text: unknown): boolean => isText(text) && /^[\w-]{1,32}$/.test(text);
 
+/** `test`: a file of `scoutfs archive tape test`, which belongs to no set. */
+const KINDS_WITHOUT_KEY = ["label", "checkpoint", "manifests", "test"] as const;
+
 export type Contents =
-  | { readonly kind: "label" | "checkpoint" }
+  | { readonly kind: typeof KINDS_WITHOUT_KEY[number] }
   | { readonly kind: "pack"; readonly key: string; readonly size: number };
 
 export type Head = Contents & {
@@ -41,7 +44,7 @@ const isHead = (h: Head): boolean =>
   isCount(h.serial) &&
   (h.kind === "pack"
     ? isText(h.key) && isKey(h.key) && isCount(h.size)
-    : h.kind === "label" || h.kind === "checkpoint");
+    : KINDS_WITHOUT_KEY.includes(h.kind));
 
 export const memberHeader = (name: string, size: number, { serial }: Head): Uint8Array =>
   headerOf({

@@ -1,7 +1,11 @@
-/** A library's changer through mtx(1). */
+/** A library's changer through mtx(1), which tells all but the serial numbers of the drives. */
 
-import { type Changer, type Element, TapeError } from "./hardware.ts";
-import { deviceNumbers } from "./st.ts";
+import { strerror } from "../../../format/errno.ts";
+import { callInThread } from "../../../fs/sys/call_threads.ts";
+import { O_RDWR } from "../../../fs/sys/libc.ts";
+import { deviceNumbers, identityOf, openDevice } from "./device.ts";
+import { type Changer, type Element, type Identity, TapeError } from "./hardware.ts";
+import { readDriveIdentifiers } from "./scsi.ts";
 
 const SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin";
 const ELEMENT = /^\s*(Data Transfer|Storage) Element (\d+)( IMPORT\/EXPORT)?:(Full|Empty)(.*)$/gm;
@@ -24,6 +28,18 @@ export class MtxChanger implements Changer {
 
   lockName(): string {
     return `changer-${deviceNumbers(this.path).join("-")}`;
+  }
+
+  identity(): Identity {
+    return identityOf(this.path);
+  }
+
+  /** Call it after `status`, which proves that the device is a changer. */
+  async driveIdentifiers(): Promise<(string | null)[]> {
+    const { path } = this, fd = await openDevice(callInThread, path, O_RDWR);
+    if (fd < 0) throw new TapeError(`cannot open ${path}: ${strerror(-fd)}`);
+    return await readDriveIdentifiers({ path, fd, call: callInThread })
+      .finally(() => callInThread("close", [fd]));
   }
 
   async status(): Promise<Element[]> {

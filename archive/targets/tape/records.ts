@@ -20,6 +20,8 @@ export interface Cartridge {
   readonly files: number;
   readonly last: number;
   readonly bytes: number;
+  /** Its files that collect manifests, in ascending order. */
+  readonly manifests?: readonly number[];
   /** It may have packs behind `files`: a checkpoint told of it, and it has not been read. */
   readonly isUnread?: boolean;
   /** Only checkpoints have told of it: it may have been labelled anew since. */

@@ -10,8 +10,10 @@ import { Drives, type Lease, type Want } from "./drives.ts";
 import { ageOf, type TapeEnv, TapeError } from "./hardware.ts";
 import type { Head } from "./layout.ts";
 import { Library, type Loader, Operator } from "./loader.ts";
+import { renewManifest } from "./manifests.ts";
 import { type Cartridge, Records } from "./records.ts";
 import type { Found, Tape } from "./tape.ts";
+import { TapeAlerts } from "./tape_alert.ts";
 
 /** The records say by now what is wrong with the cartridge, so another may be tried. */
 export class UnfitCartridge extends TapeError {}
@@ -25,6 +27,7 @@ export const command = (words: string): string => `\`scoutfs archive tape ${word
 export function describe(label: Tape["label"], set: string | null): string {
   if (label === "blank") return "a blank tape";
   if (label === "foreign") return "a tape of another program";
+  if (label.kind === "test") return "a scratch tape of `tape test`";
   if (label.set !== set) return `a tape of another archive (${label.barcode})`;
   return `a tape that was labelled ${label.barcode}`;
 }
@@ -32,6 +35,7 @@ export function describe(label: Tape["label"], set: string | null): string {
 export class Shelf implements Disposable {
   readonly records: Records;
   readonly loader: Loader;
+  readonly alerts: TapeAlerts;
   readonly drives: Drives;
   /** Subjects of the alerts that `showTroubles` has raised. */
   #alerts = new Set<string>();
@@ -40,7 +44,10 @@ export class Shelf implements Disposable {
     const { changer } = env.host;
     this.records = new Records(env);
     this.loader = changer === null ? new Operator(env) : new Library(env, changer);
-    this.drives = new Drives(env, this.loader);
+    this.alerts = new TapeAlerts(env, this.loader, (barcode, reason) => {
+      if (this.records.exist()) this.noteDamage(barcode, new Error(reason));
+    });
+    this.drives = new Drives(env, this.loader, this.alerts);
   }
 
   /** Fails unless the records can be relied on. */
@@ -172,10 +179,17 @@ export class Shelf implements Disposable {
     if (known?.files !== file) return;
     records.update(barcode, { files: file + 1 });
     if (head === null) return;
+    // It never becomes `last`: releases that do not know this kind of file could not append.
+    if (head.kind === "manifests") {
+      return records.update(barcode, { manifests: [...known.manifests ?? [], file] });
+    }
     const bytes = known.bytes + (head.kind === "pack" ? head.size : 0);
     records.update(barcode, { last: file, bytes });
     records.set("serial", Math.max(head.serial, records.get("serial") ?? 0));
-    if (head.kind === "pack") records.addPlace(head);
+    if (head.kind === "pack") {
+      renewManifest(records, head.key);
+      records.addPlace(head);
+    }
     const [lacking] = isNews(records, head) ? takeOver(records, head) : [];
     if (lacking === undefined) return;
     monitor.log(`warning: target ${name}: objects such as ${lacking} were in an unreadable file`);

@@ -3,7 +3,8 @@
  * record, which often has the next file's data too.
  *
  * Invariants:
- * - It writes only where the drive has just said that nothing is recorded, but for `overwrite`.
+ * - It writes only where the drive has said that nothing is recorded, or directly behind a file that it
+ *   has just written, but for `overwrite`.
  * - No byte of a file is returned before its head was read and is the expected one.
  * - Only a read that fails twice, on a drive that reads the label before and after, proves damage.
  */
@@ -31,6 +32,10 @@ export class UnreadableLabel extends TapeError {}
 const isDriveFailure = (e: unknown): e is TapeError => e instanceof TapeError && e.errno === EIO;
 export const isFull = (e: unknown): boolean => e instanceof TapeError && e.errno === ENOSPC;
 
+/** Whether the tape holds nothing of value. */
+export const isScratch = (label: Tape["label"]): boolean =>
+  label === "blank" || (label !== "foreign" && label.kind === "test");
+
 export class Tape {
   /** A head of the cartridge, which says whose it is. */
   label: Head | "blank" | "foreign" = "foreign";
@@ -42,6 +47,8 @@ export class Tape {
   /** `#buffer` has the record before `#at`. */
   #isBuffered = false;
   #isAtEnd = false;
+  /** The files that were appended since the last flush, while the tape has made no other move. */
+  #unflushed: Head[] = [];
   /** The highest file whose head was found where it belongs. */
   #recognized = -1;
   /** By place: trying costs two passes over the tape. */
@@ -66,6 +73,22 @@ export class Tape {
     return this.#at === null;
   }
 
+  /** For when the drive may have moved the tape by itself. */
+  losePosition(): void {
+    this.#at = null;
+    this.#isBuffered = this.#isAtEnd = false;
+    this.#unflushed = [];
+  }
+
+  get unflushed(): readonly Head[] {
+    return this.#unflushed;
+  }
+
+  /** The number of the next file, if the tape stands where that is to be appended. */
+  get nextFile(): number | null {
+    return this.#isAtEnd && this.#at?.record === 0 ? this.#at.file : null;
+  }
+
   async #identify(): Promise<Tape["label"]> {
     this.#at = null;
     try {
@@ -82,8 +105,7 @@ export class Tape {
   /** The position is unknown meanwhile, and stays so after a failure. */
   async #move(call: () => Promise<void>, file: number, record: number): Promise<void> {
     if (file !== this.#at?.file) this.#head = null;
-    this.#at = null;
-    this.#isBuffered = this.#isAtEnd = false;
+    this.losePosition();
     await call();
     this.#at = { file, record };
   }
@@ -105,8 +127,7 @@ export class Tape {
 
   async #next(): Promise<"record" | "other" | "mark" | "end"> {
     const { file, record } = this.#at!;
-    this.#at = null;
-    this.#isBuffered = this.#isAtEnd = false;
+    this.losePosition();
     const result = await this.drive.read(this.#buffer);
     this.#isBuffered = result === RECORD_BYTES;
     this.#isAtEnd = result === "end";
@@ -210,6 +231,13 @@ export class Tape {
     }
   }
 
+  /** Asks the drive again: one that was reset without the driver's notice has rewound. */
+  async confirmEnd(): Promise<void> {
+    if (await this.#next() === "end") return;
+    this.losePosition();
+    throw new TapeError("the drive has moved the tape by itself");
+  }
+
   /** Ends an `unmarked` file. */
   async mark(): Promise<void> {
     assert(this.#isAtEnd, "a file mark is written before the end of a tape");
@@ -217,30 +245,53 @@ export class Tape {
     this.#isAtEnd = true;
   }
 
-  /** Returns when it is on the tape. */
+  /**
+   * The file is on the tape only after `flush`. If the tape is full, the file is cut off, and those
+   * before it can still be flushed unless `isLost`.
+   */
   async append(head: Head, body: Body): Promise<void> {
-    const isThere = this.#isAtEnd && this.#at?.file === head.file && this.#at.record === 0;
-    assert(isThere, "a file is written before the end of a tape");
-    let writing = Promise.resolve();
+    assert(this.nextFile === head.file, "a file is written before the end of a tape");
+    const before = this.#unflushed;
+    let full: unknown = null;
     const write = async () => {
-      try {
-        // The next record is made while the drive takes this one.
-        for await (const record of recordsOf(head, body)) {
-          await writing;
-          writing = this.drive.write(record);
-          writing.catch(() => {}); // It is awaited next, unless the body fails first.
-        }
-        await writing;
-      } catch (e) {
-        // The first failure is the one to tell, once the drive is at rest.
-        await writing.catch(() => {});
-        // So that tar's user gets past it. `scan` does without.
-        if (isFull(e)) await this.drive.writeMark().catch(() => {});
-        throw e;
-      }
-      await this.drive.writeMark();
+      await this.#writeRecords(head, body).catch((e: unknown) => {
+        if (!isFull(e)) throw e;
+        full = e;
+      });
+      // Also behind a cut-off file, so that tar's user gets past it. `scan` does without.
+      await this.drive.writeMark().catch((e: unknown) => Promise.reject(full ?? e));
     };
     await this.#move(write, head.file + 1, 0);
+    this.#unflushed = before;
+    if (full !== null) throw full;
+    this.#unflushed.push(head);
+    this.#isAtEnd = true;
+  }
+
+  async #writeRecords(head: Head, body: Body): Promise<void> {
+    let writing = Promise.resolve();
+    try {
+      // The next record is made while the drive takes this one.
+      for await (const record of recordsOf(head, body)) {
+        await writing;
+        writing = this.drive.write(record);
+        writing.catch(() => {}); // It is awaited next, unless the body fails first.
+      }
+      await writing;
+    } catch (e) {
+      // The first failure is the one to tell, once the drive is at rest.
+      await writing.catch(() => {});
+      throw e;
+    }
+  }
+
+  /** Returns the files that were unflushed, once they are on the tape. */
+  async flush(): Promise<readonly Head[]> {
+    const heads = this.#unflushed, wasAtEnd = this.#isAtEnd;
+    if (heads.length === 0) return [];
+    await this.#move(() => this.drive.flush(), this.#at!.file, 0);
+    this.#isAtEnd = wasAtEnd;
+    return heads;
   }
 
   /** Begins the cartridge anew: all that it had is lost. */
@@ -250,6 +301,8 @@ export class Tape {
     this.#damages.clear();
     this.label = label;
     this.#recognized = -1;
+    this.#unflushed = [];
     await this.append(label, []);
+    await this.flush();
   }
 }

@@ -10,8 +10,10 @@
 import { DamageError, TargetError } from "../../base/errors.ts";
 import { manifestKey, packOfKey, packPrefix } from "../../pack/manifest.ts";
 import { checkedKey } from "../../base/keys.ts";
-import type { ReadOptions, Source, Target } from "../../base/target.ts";
+import type { ReadOptions, Source, StoreBatch, Target } from "../../base/target.ts";
+import { TapeBatch } from "./batch.ts";
 import { drain } from "./drain.ts";
+import type { Want } from "./drives.ts";
 import { ageOf, type TapeEnv, TapeError } from "./hardware.ts";
 import type { Tapes } from "../../base/media.ts";
 import { isPackKey, PAGE_ROWS, type Place } from "./records.ts";
@@ -73,6 +75,12 @@ export class TapeTarget implements Target, Tapes {
     });
   }
 
+  beginBatch(): StoreBatch {
+    // In the turn of the writing, so that the cartridge keeps its drive.
+    const readBack = (key: string) => this.#readPack(key, 0, Infinity, true, { purpose: "write" });
+    return new TapeBatch(this.shelf, this.writer, readBack);
+  }
+
   async #hold(key: string, source: Source): Promise<void> {
     const records = this.shelf.requireRecords(), bytes = new Uint8Array(source.size);
     const isLabel = key.startsWith("labels/");
@@ -115,7 +123,9 @@ export class TapeTarget implements Target, Tapes {
     const { offset, length } = range ?? { offset: 0, length: Infinity };
     try {
       if (isPackKey(checkedKey(this.name, key))) {
-        return yield* this.#readPack(key, offset, length, uncached);
+        const continues = uncached && this.#unchecked.delete(key);
+        const want = { purpose: continues ? "write" : "read", continues } as const;
+        return yield* this.#readPack(key, offset, length, uncached, want);
       }
       const all = this.shelf.requireRecords().held(key) ?? this.#missing(key);
       const bytes = all.subarray(offset, offset + length);
@@ -127,15 +137,19 @@ export class TapeTarget implements Target, Tapes {
     }
   }
 
-  async *#readPack(key: string, offset: number, most: number, uncached: boolean) {
-    const continues = uncached && this.#unchecked.delete(key);
+  async *#readPack(
+    key: string,
+    offset: number,
+    most: number,
+    uncached: boolean,
+    want: Omit<Want, "barcode">,
+  ) {
     for (;;) {
       const place = this.#place(key), { barcode } = place;
       const length = Math.min(most, place.size - offset);
       if (length <= 0) return;
       try {
-        const purpose = continues ? "write" : "read";
-        using lease = await this.shelf.open({ barcode, purpose, continues });
+        using lease = await this.shelf.open({ barcode, ...want });
         // A drain may have moved it while we waited.
         if (this.#place(key).serial !== place.serial) continue;
         return yield* lease.tape.read(place, offset, length, uncached);
@@ -248,7 +262,8 @@ export class TapeTarget implements Target, Tapes {
     const { records, drives } = this.shelf, since = records.get("unsavedSince");
     if (since === null) return this.writer.isSavedLongAgo();
     const age = ageOf(this.env.clock, since);
-    return now || age >= this.env.saveEveryMs || (age >= CHEAP_SAVE_MS && drives.isWriting);
+    return now || age >= this.env.saveEveryMs ||
+      (age >= CHEAP_SAVE_MS && drives.writing().length > 0);
   }
 
   [Symbol.dispose](): void {

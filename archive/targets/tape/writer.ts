@@ -1,9 +1,10 @@
 /**
- * Appends packs and checkpoints to the cartridge that is being filled, and goes on to the next when
- * that is full or fails.
+ * Appends packs and checkpoints to cartridges, and closes those that are full or fail.
  *
  * Invariants:
- * - One process writes at a time, and a file enters the records after its file mark.
+ * - A file enters the records after the flush that covers it, or after it was read whole. So whatever
+ *   takes a cartridge away before a flush loses nothing: its next writer finds the files.
+ * - A cartridge is recorded as full only when all its whole files are in the records.
  * - A drive that cannot write closes one cartridge, not all.
  */
 
@@ -11,29 +12,43 @@ import { DamageError, TargetError } from "../../base/errors.ts";
 import { DAY_MS } from "../../policy/units.ts";
 import type { Source } from "../../base/target.ts";
 import { checkpointBody } from "./checkpoint.ts";
+import type { Lease } from "./drives.ts";
 import { ageOf, TapeError, waitForLock } from "./hardware.ts";
 import type { Contents, Head } from "./layout.ts";
+import { manifestsDue } from "./manifests.ts";
 import type { Cartridge, Place } from "./records.ts";
 import { command, type Shelf, UnfitCartridge } from "./shelf.ts";
-import { type Body, isFull, type Tape, UnreadableLabel } from "./tape.ts";
+import { type Body, isFull, UnreadableLabel } from "./tape.ts";
 
 const CHUNK_BYTES = 4 << 20;
 /** No checkpoint is read again, so none is relied on for longer. */
 const REWRITE_MS = 90 * DAY_MS;
+/** A flush stops the drive for a second or two. After a crash, all that came since is read again. */
+const FLUSH_MS = 120_000;
+/** After so long without data a drive has stopped, and a flush costs nothing. */
+const STOPPED_MS = 10_000;
 
-export class NoCartridge extends TapeError {}
+export class NoCartridge extends TapeError {
+  constructor() {
+    super(`no cartridge has room: add blank ones, and run ${command("label")}`);
+  }
+}
 
 interface Job {
   readonly contents: Contents;
   /** Called at the end of each cartridge that is tried, when the records know all that it has. */
   bodyOf(head: Head): Body;
-  /** Without it the caller reads the file back. */
-  readonly readsBack: boolean;
+  /** How far the file has got when the job ends. */
+  readonly until: "buffered" | "flushed" | "read back";
+  /** See `Want`. */
+  readonly isOptional?: boolean;
   /** Asked when the file is written: nobody wants it any more. */
   isObsolete?(): boolean;
   /** Within the transaction that records the file. */
   record?(head: Head): void;
 }
+
+const sizeOf = (contents: Contents): number => contents.kind === "pack" ? contents.size : 0;
 
 /** One chunk is read while the other is written, so that the drive need not stop. */
 async function* chunksOf(source: Source): AsyncIterable<Uint8Array> {
@@ -63,7 +78,7 @@ export class Writer {
 
   constructor(private readonly shelf: Shelf) {}
 
-  /** Runs `work` while nobody else writes to the set. All writing needs that. */
+  /** Runs `work` while nobody else writes to the set, except for batches: they only add new packs. */
   alone<T>(work: () => T | Promise<T>): Promise<T> {
     const done = this.#last.then(async () => {
       const set = this.shelf.requireRecords().get("set");
@@ -74,20 +89,51 @@ export class Writer {
     return done;
   }
 
-  async storePack(key: string, source: Source): Promise<void> {
+  #packJob(key: string, source: Source): Omit<Job, "until"> {
     const { records, env: { name } } = this.shelf;
     const requireNew = () => {
       if (records.placeOf(key) !== null) throw new TargetError(name, "exists", `${key} exists`);
     };
     requireNew();
-    await this.#write({
+    return {
       contents: { kind: "pack", key, size: source.size },
       bodyOf() {
         requireNew();
         return chunksOf(source);
       },
-      readsBack: false,
+    };
+  }
+
+  async storePack(key: string, source: Source): Promise<void> {
+    await this.#write({ ...this.#packJob(key, source), until: "flushed" });
+  }
+
+  /** The pack is stored only after `settle`. False: the cartridge takes no more. */
+  async appendPack(barcode: string, key: string, source: Source, want: { isOptional: boolean }) {
+    return await this.#tryOn(barcode, {
+      ...this.#packJob(key, source),
+      until: "buffered",
+      ...want,
     });
+  }
+
+  /** Afterwards the records have those of the appended packs that have reached the tape whole. */
+  async settle(barcode: string, keys: readonly string[]): Promise<void> {
+    const { shelf } = this, isSettled = () => keys.every((key) => shelf.records.placeOf(key));
+    if (isSettled()) return;
+    {
+      using lease = await shelf.open({ barcode, purpose: "write" });
+      await this.#flush(lease).catch(async (e: unknown) => {
+        if (!(e instanceof TapeError && lease.tape.isLost)) throw e;
+        await this.#avoidDrive(lease);
+        // The packs that are lost will fail, and those that are found whole need not.
+        const failure = this.#countFailure(barcode, e) ?? e;
+        shelf.env.monitor.log(`warning: target ${shelf.env.name}: ${failure.message}`);
+      });
+    }
+    if (isSettled()) return;
+    using lease = await shelf.open({ barcode, purpose: "write" });
+    await shelf.readToEnd(lease.tape);
   }
 
   /** The new place counts once it was read back. */
@@ -95,7 +141,7 @@ export class Writer {
     return this.#write({
       contents: { kind: "pack", key, size },
       bodyOf: () => chunksOf(source),
-      readsBack: true,
+      until: "read back",
       isObsolete: () => this.shelf.records.placeOf(key) === null,
     });
   }
@@ -125,7 +171,7 @@ export class Writer {
         allAt = adds && saved.allAt || begun.at;
         return checkpointBody(records, head, adds ? saved.upTo : 0, begun.upTo);
       },
-      readsBack: true,
+      until: "read back",
       record: ({ cartridge }) => {
         records.set("saved", { cartridge, upTo: begun.upTo, allAt });
         const isAll = records.get("changes") === begun.changes;
@@ -134,40 +180,53 @@ export class Writer {
     });
   }
 
-  /** A begun cartridge before an empty one. */
+  /** The cartridges that can be written now, the begun ones first. */
+  async writable(): Promise<Cartridge[]> {
+    const { loader, env: { owns } } = this.shelf, isPresent = await loader.presence();
+    return this.shelf.requireRecords().cartridges(
+      "value ->> 'state' = 'open' AND value ->> 'trouble' ISNULL",
+    )
+      .filter(({ barcode }) => owns(barcode) && isPresent(barcode))
+      .sort((a, b) => Number(b.files > 1) - Number(a.files > 1));
+  }
+
   async choose(): Promise<Cartridge> {
-    const { loader, records, env: { owns } } = this.shelf, isPresent = await loader.presence();
-    const open = records.cartridges("value ->> 'state' = 'open' AND value ->> 'trouble' ISNULL")
-      .filter(({ barcode }) => owns(barcode) && isPresent(barcode));
-    const chosen = open.find(({ files }) => files > 1) ?? open.at(0);
-    if (chosen !== undefined) return chosen;
-    throw new NoCartridge(`no cartridge has room: add blank ones, and run ${command("label")}`);
+    const [chosen] = await this.writable();
+    if (chosen === undefined) throw new NoCartridge();
+    return chosen;
   }
 
   async #write(job: Job): Promise<void> {
-    const { kind } = job.contents, size = "size" in job.contents ? job.contents.size : 0;
-    for (;;) {
-      if (size >= (this.#tooLarge.get(kind) ?? Infinity)) {
-        const what = kind === "pack" ? "a pack: lower pack_size" : "the catalog";
-        throw new TapeError(`an empty cartridge has no room for ${what}`);
-      }
-      const { barcode } = await this.choose();
-      try {
-        return await this.#writeOn(barcode, job);
-      } catch (e) {
-        if (e instanceof UnreadableLabel) this.#failed(barcode, e);
-        else if (isFull(e)) {
-          const { records } = this.shelf;
-          if (records.cartridge(barcode)?.files === 1) this.#tooLarge.set(kind, size);
-          records.change(() => records.update(barcode, { state: "full" }));
-        } else if (!(e instanceof UnfitCartridge)) throw e;
-      }
+    do this.#requireFitting(job); while (!await this.#tryOn((await this.choose()).barcode, job));
+  }
+
+  #requireFitting({ contents }: Job): void {
+    if (sizeOf(contents) < (this.#tooLarge.get(contents.kind) ?? Infinity)) return;
+    const what = contents.kind === "pack" ? "a pack: lower pack_size" : "the catalog";
+    throw new TapeError(`an empty cartridge has no room for ${what}`);
+  }
+
+  /** False: the records say by now why this cartridge does not take the file. */
+  async #tryOn(barcode: string, job: Job): Promise<boolean> {
+    const { records } = this.shelf, { contents } = job;
+    this.#requireFitting(job);
+    try {
+      await this.#writeOn(barcode, job);
+      return true;
+    } catch (e) {
+      if (e instanceof UnreadableLabel) this.#failed(barcode, e);
+      else if (isFull(e)) {
+        const isEmpty = records.cartridge(barcode)?.files === 1;
+        if (isEmpty) this.#tooLarge.set(contents.kind, sizeOf(contents));
+        records.change(() => records.update(barcode, { state: "full" }));
+      } else if (!(e instanceof UnfitCartridge)) throw e;
+      return false;
     }
   }
 
   async #writeOn(barcode: string, job: Job): Promise<void> {
-    const { shelf } = this;
-    using lease = await shelf.open({ barcode, purpose: "write" });
+    const { shelf } = this, { isOptional = false } = job;
+    using lease = await shelf.open({ barcode, purpose: "write", isOptional });
     if (lease.tape.drive.isProtected) {
       const advice = `take the protection off, and run ${command(`import ${barcode}`)}`;
       shelf.note(barcode, { trouble: `it is write-protected: ${advice}` });
@@ -175,46 +234,114 @@ export class Writer {
       throw new UnfitCartridge(barcode);
     }
     try {
-      await this.#append(lease.tape, job);
+      await this.#append(lease, job);
     } catch (e) {
       if (isFull(e) || e instanceof UnfitCartridge) throw e;
       if (!(e instanceof TapeError && lease.tape.isLost) && !(e instanceof DamageError)) throw e;
+      await this.#avoidDrive(lease);
       this.#failed(barcode, e);
       throw new UnfitCartridge(barcode);
     }
   }
 
-  async #append(tape: Tape, job: Job): Promise<void> {
-    const { shelf } = this, { records } = shelf, { set, barcode, cartridge } = tape.label as Head;
-    while (await shelf.readToEnd(tape) === "unmarked") await tape.mark();
-    const { files: file, state } = shelf.known(barcode);
-    if (state !== "open") throw new UnfitCartridge(barcode);
-    const head = { set, cartridge, barcode, file, serial: records.nextSerial(), ...job.contents };
-    await tape.append(head, job.bodyOf(head));
-    if (job.readsBack && typeof await tape.scan(file) === "string") {
-      throw new DamageError(`file ${file} does not read back as it was written`);
+  async #append(lease: Lease, job: Job): Promise<void> {
+    const { shelf } = this, { records } = shelf, { tape } = lease;
+    if (job.until !== "buffered" || lease.idleMs >= STOPPED_MS) await this.#flush(lease);
+    await this.#reachEnd(lease);
+    const head = await this.#appendFile(lease, job.contents, job.bodyOf);
+    if (job.until === "buffered") {
+      // A serial is the time at which its file was begun.
+      if (head.serial - tape.unflushed[0].serial >= FLUSH_MS) await this.#flush(lease);
+      return;
+    }
+    const earlier = (await tape.flush()).slice(0, -1);
+    if (job.until === "read back" && typeof await tape.scan(head.file) === "string") {
+      throw new DamageError(`file ${head.file} does not read back as it was written`);
     }
     const record = () => {
-      shelf.account(barcode, file, job.isObsolete?.() ? null : head);
-      records.update(barcode, { writeFailures: 0 });
-      records.set("suspectsDrive", false);
+      this.#account(head.barcode, earlier);
+      shelf.account(head.barcode, head.file, job.isObsolete?.() ? null : head);
       job.record?.(head);
     };
     if (head.kind === "pack") records.change(record);
     else records.atomically(record);
+    await lease.checkAlerts();
   }
 
-  /** Throws, unless the cartridge is closed now. One failure may be a reset, which harms no tape. */
+  /** Gets to where the next file belongs, unless the tape is still there from the last one. */
+  async #reachEnd(lease: Lease): Promise<void> {
+    const { shelf } = this, { tape } = lease, { barcode } = tape.label as Head;
+    const isThere = tape.nextFile === shelf.known(barcode).files + tape.unflushed.length;
+    if (!isThere) {
+      while (await shelf.readToEnd(tape) === "unmarked") await tape.mark();
+    } else if (tape.unflushed.length === 0) await tape.confirmEnd();
+    const known = shelf.known(barcode);
+    if (known.state !== "open") throw new UnfitCartridge(barcode);
+    const manifests = isThere ? null : manifestsDue(shelf.records, known);
+    if (manifests !== null) await this.#appendFile(lease, { kind: "manifests" }, manifests);
+  }
+
+  async #appendFile(lease: Lease, contents: Contents, bodyOf: Job["bodyOf"]): Promise<Head> {
+    const { tape } = lease, { set, barcode, cartridge } = tape.label as Head;
+    const serial = this.shelf.records.nextSerial(), hasUnflushed = tape.unflushed.length > 0;
+    const head = { set, cartridge, barcode, file: tape.nextFile!, serial, ...contents };
+    await tape.append(head, bodyOf(head)).catch(async (e: unknown) => {
+      if (!isFull(e) || !hasUnflushed) throw e;
+      // The cartridge stays open, and the next try finds the files before it finds the end again.
+      if (tape.isLost) throw new UnfitCartridge(barcode);
+      await this.#flush(lease);
+      throw e;
+    });
+    return head;
+  }
+
+  async #flush(lease: Lease): Promise<void> {
+    const heads = await lease.tape.flush().catch((e: unknown) => {
+      // The files may be lost, which the end of a tape alone never causes.
+      throw isFull(e) ? new TapeError((e as TapeError).message) : e;
+    });
+    if (heads.length === 0) return;
+    this.shelf.records.change(() => this.#account(heads[0].barcode, heads));
+    await lease.checkAlerts();
+  }
+
+  /** Within a transaction, after a flush has worked. */
+  #account(barcode: string, heads: readonly Head[]): void {
+    const { shelf } = this;
+    for (const head of heads) shelf.account(barcode, head.file, head);
+    shelf.records.update(barcode, { writeFailures: 0 });
+    shelf.records.set("suspectsDrive", false);
+  }
+
+  /** Where there are other drives, the next try tells the drive's fault from the cartridge's. */
+  async #avoidDrive(lease: Lease): Promise<void> {
+    const { host, monitor, name } = this.shelf.env;
+    if (host.drives.length === 1) return;
+    lease.shunDrive();
+    await lease.unload().catch((e: unknown) => {
+      if (!(e instanceof TapeError)) throw e;
+      monitor.log(`warning: target ${name}: ${e.message}`);
+    });
+  }
+
+  /** Throws, unless the cartridge is closed now. */
   #failed(barcode: string, cause: Error): void {
+    const failure = this.#countFailure(barcode, cause);
+    if (failure !== null) throw failure;
+  }
+
+  /** Returns null if the cartridge is closed now. One failure may be a reset, which harms no tape. */
+  #countFailure(barcode: string, cause: Error): TapeError | null {
     const { shelf } = this, { records } = shelf;
     const writeFailures = (shelf.known(barcode).writeFailures ?? 0) + 1;
     const reason = cause.message.replace(`cartridge ${barcode}, `, "");
     records.update(barcode, { writeFailures });
     if (writeFailures === 1 || records.get("suspectsDrive")) {
       const advice = writeFailures === 1 ? "it is tried again" : "clean or check the drive";
-      throw new TapeError(`cartridge ${barcode}: ${reason}: ${advice}`);
+      return new TapeError(`cartridge ${barcode}: ${reason}: ${advice}`);
     }
     records.set("suspectsDrive", true);
     shelf.noteDamage(barcode, cause);
+    return null;
   }
 }

@@ -47,5 +47,5 @@ globalThis.addEventListener("unload", () => {
 });
 
 const { drives: [drive], changer } = library.host("", () => {}, new AbortController().signal);
-Object.assign(StDrive.prototype, { lockName: () => "drive", open: () => drive.open() });
+Object.assign(StDrive.prototype, { ...drive, lockName: () => "drive" });
 Object.assign(MtxChanger.prototype, changer);

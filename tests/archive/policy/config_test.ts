@@ -113,6 +113,8 @@ Deno.test("a mistake is one line, with its place and the nearest right word", ()
     ["cloud =", 'b.directory = "/srv/archive/"\ncloud =', /^f:8: .*overlaps with target nas/],
     ["cloud =", 'lto = { changer = "/dev/sg4" }\ncloud =', /^f:8: target.lto.drives: .*required/],
     ["cloud =", 'lto = { drives = ["/dev/a", "/dev/b"] }\ncloud =', /^f:8: .*need a changer/],
+    ["cloud =", 'lto = { drives = "/dev/a", write_drives = 2 }\ncloud =', /^f:8: .*lists only 1/],
+    ["cloud =", 'lto = { drives = "/dev/a", write_drives = 0 }\ncloud =', /^f:8: .*not a number/],
     ["cloud =", 'lto = { drives = "/dev/a", barcodes = "[A" }\ncloud =', /^f:8: .*not a pattern/],
     ["cloud =", 'lto = { drives = "/dev/a", records = "/mnt/vol/r" }\ncloud =', /^f:8: .*inside/],
     ["https://", "https://a:SECRET@", /^f:8: .*without keys/],

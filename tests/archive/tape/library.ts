@@ -1,7 +1,7 @@
 /**
  * A tape library in memory, with LTO-9's times on a virtual clock and the faults of real ones. Its
  * drives behave as Linux's `st` does: one opener, a file mark on closing after a write, and nothing but
- * a rewind after a reset.
+ * a rewind after a reset. What a drive has not flushed can get lost.
  */
 
 import { DatabaseSync } from "node:sqlite";
@@ -10,6 +10,7 @@ import {
   type Changer,
   type Drive,
   type Element,
+  isCleaningCartridge,
   type OpenDrive,
   TapeError,
   type TapeHost,
@@ -19,8 +20,8 @@ import type { Step } from "../model/volume.ts";
 
 /** Milliseconds, and bytes a millisecond. A tape of 1,035 m is written in 280 wraps, to and fro. */
 export const LTO9 = {
-  ...{ robot: 10_000, load: 17_000, unload: 22_000, mark: 1000, turnAround: 2500 },
-  ...{ rate: 400_000, wrapBytes: 18e12 / 280, wrapSeek: 103_500 },
+  ...{ robot: 10_000, load: 17_000, unload: 22_000, flush: 1000, turnAround: 2500, clean: 200_000 },
+  ...{ rate: 400_000, wrapBytes: 18e12 / 280, wrapSeek: 103_500, bufferBytes: 1e9 },
 };
 
 export class Cartridge {
@@ -29,6 +30,8 @@ export class Cartridge {
   /** Items that cannot be read. */
   readonly bad = new Set<number>();
   failsWrites = false;
+  /** TapeAlert flags that a drive sets when it loads the cartridge. */
+  alerts: number[] = [];
   loads = 0;
   reads = 0;
   /** Moves towards the beginning, but for unloading. */
@@ -52,8 +55,8 @@ export interface Time {
 }
 
 /** Where along the tape an item is, as the time that a seek from the beginning takes. */
-function distanceOf(item: number): number {
-  const wraps = item * RECORD_BYTES / LTO9.wrapBytes % 2;
+function distanceOf(bytes: number): number {
+  const wraps = bytes / LTO9.wrapBytes % 2;
   return Math.min(wraps, 2 - wraps) * LTO9.wrapSeek;
 }
 
@@ -65,19 +68,49 @@ export class ModelDrive {
   isBroken = false;
   at = 0;
   isReset = false;
-  /** Of each file: how long its data took at full speed, and from its first record to its last. */
-  readonly writings: { streamMs: number; tookMs: number; records: number }[] = [];
-  /** When the records of the open file began to come, and when all so far are on the tape. */
-  #writing: { began: number; drained: number; records: number } | null = null;
+  failsFlushes = false;
+  /** Null: it has none, nor does the library tell one. */
+  serial: string | null;
+  /** TapeAlert flags that it sets at each load. Cleaning ends 20 and 21. */
+  faults: number[] = [];
+  #alerts: number[] = [];
+  #cleanAt = 0;
+  flushes = 0;
+  /** From a first record to the end of the flush. `streamMs`: what the data took at full speed. */
+  readonly writings: { began: number; end: number; streamMs: number }[] = [];
+  /** Since the last flush: the first item, when it came, and when all so far are on the tape. */
+  #writing: { from: number; began: number; drained: number; records: number } | null = null;
   #owedMs = 0;
 
-  constructor(readonly path: string, private readonly library: ModelLibrary) {}
+  constructor(readonly path: string, private readonly library: ModelLibrary) {
+    this.serial = `10WT00000${path.at(-1)}`;
+  }
 
-  /** The bus is reset: what the drive had in its buffer is lost. */
-  reset(): void {
+  /** The later half of what was not flushed is lost. */
+  #loseBuffer(): void {
     const { items } = this.cartridge!;
-    if (this.#writing !== null) items.length -= Math.min(1, this.#writing.records - 1);
-    [this.isReset, this.at, this.#writing] = [true, 0, null];
+    if (this.#writing !== null) {
+      items.length = Math.ceil((this.#writing.from + items.length - 1) / 2);
+    }
+    this.#writing = null;
+  }
+
+  /** The bus is reset. */
+  reset(): void {
+    this.#loseBuffer();
+    [this.isReset, this.at] = [true, 0];
+  }
+
+  get isCleaning(): boolean {
+    return this.library.time.now() < this.#cleanAt;
+  }
+
+  /** Of the records before an item, as the times count them. */
+  #bytesBefore(item: number): number {
+    const { items } = this.cartridge!;
+    let records = 0;
+    for (let at = 0; at < item; at++) if (items[at] !== "mark") records++;
+    return records * RECORD_BYTES * this.library.scale;
   }
 
   /** Short times add up to a sleep. */
@@ -93,12 +126,14 @@ export class ModelDrive {
   }
 
   async #seek(to: number, verb: string, counts = true): Promise<void> {
+    if (this.#writing !== null) await this.#flush();
     const cartridge = this.cartridge!, from = this.at;
     this.at = Math.max(0, Math.min(to, cartridge.items.length));
     if (this.at < from && counts) cartridge.backwards++;
     // Close ahead it reads on instead.
-    const reading = this.at >= from ? (this.at - from) * RECORD_BYTES / LTO9.rate : Infinity;
-    const seeking = LTO9.turnAround + Math.abs(distanceOf(this.at) - distanceOf(from));
+    const [here, there] = [from, this.at].map((item) => this.#bytesBefore(item));
+    const reading = this.at >= from ? (there - here) / LTO9.rate : Infinity;
+    const seeking = LTO9.turnAround + Math.abs(distanceOf(there) - distanceOf(here));
     await this.#pass(Math.min(reading, seeking));
     if (to !== this.at) this.#fail(verb);
   }
@@ -123,24 +158,32 @@ export class ModelDrive {
     this.at = items.push(item);
   }
 
-  /** The tape moves at full speed whenever it has data, and gets no head start from the buffer. */
-  #write(record: Uint8Array): void {
-    const now = this.library.hostTime();
-    const writing = this.#writing ??= { began: now, drained: now, records: 0 };
-    this.library.uncharged(() => this.#put(record.slice()));
-    writing.drained = Math.max(writing.drained, now) + record.length / LTO9.rate;
+  /** The tape moves at full speed whenever it has data. The host waits while the buffer is full. */
+  async #write(item: Uint8Array | "mark"): Promise<void> {
+    const { library } = this, now = library.hostTime(), from = this.at;
+    library.uncharged(() => this.#put(item === "mark" ? item : item.slice()));
+    const writing = this.#writing ??= { from, began: now, drained: now, records: 0 };
+    if (item === "mark") return;
+    writing.drained = Math.max(writing.drained, now) + item.length * library.scale / LTO9.rate;
     writing.records++;
+    const excessMs = writing.drained - now - LTO9.bufferBytes / LTO9.rate;
+    if (excessMs >= 100) await library.time.sleep(Math.floor(excessMs));
   }
 
-  async #writeMark(): Promise<void> {
-    const writing = this.#writing;
-    this.#put("mark");
-    this.#writing = null;
-    if (writing !== null) {
-      const { began, drained, records } = writing, streamMs = records * RECORD_BYTES / LTO9.rate;
-      this.writings.push({ streamMs, tookMs: drained - began, records });
+  async #flush(): Promise<void> {
+    const { library } = this, writing = this.#writing;
+    if (this.failsFlushes) {
+      this.#loseBuffer();
+      this.#fail("write");
     }
-    await this.#pass((writing === null ? 0 : writing.drained - writing.began) + LTO9.mark);
+    this.#writing = null;
+    this.flushes++;
+    if (writing === null) return;
+    const { began, drained, records } = writing, now = library.hostTime();
+    const end = Math.max(drained, now) + LTO9.flush;
+    const streamMs = records * RECORD_BYTES * library.scale / LTO9.rate;
+    this.writings.push({ began, end, streamMs });
+    await this.#pass(end - now);
   }
 
   async #read(into: Uint8Array): Promise<number | "mark" | "end"> {
@@ -149,14 +192,15 @@ export class ModelDrive {
     if (item === undefined) return "end";
     if (bad.has(this.at++)) this.#fail("read");
     if (item === "mark") return "mark";
-    await this.#pass(item.length / LTO9.rate);
+    await this.#pass(item.length * this.library.scale / LTO9.rate);
     if (item.length > into.length) return Infinity;
     into.set(item);
     return item.length;
   }
 
   close(): void {
-    if (this.#writing !== null && !this.cartridge!.failsWrites && !this.isBroken) this.#put("mark");
+    const isInFile = this.#writing !== null && this.cartridge!.items.at(-1) !== "mark";
+    if (isInFile && !this.cartridge!.failsWrites && !this.isBroken) this.#put("mark");
     [this.isOpen, this.#writing] = [false, null];
   }
 
@@ -186,7 +230,10 @@ export class ModelDrive {
       spaceRecords: (count) => call("seek", () => spaceRecords(count)),
       read: (into) => call("read", () => this.#read(into)),
       write: (record) => call("write", () => this.#write(record)),
-      writeMark: () => call("write a mark", () => this.#writeMark()),
+      writeMark: () => call("write a mark", () => this.#write("mark")),
+      flush: () => call("flush", () => this.#flush()),
+      alerts: () =>
+        Promise.resolve().then(() => this.isReset ? this.#fail("report") : this.#alerts.splice(0)),
       eject: async () => {
         await step("tape: eject");
         await this.#seek(0, "eject", false);
@@ -200,6 +247,13 @@ export class ModelDrive {
   insert(cartridge: Cartridge, source?: number): void {
     Object.assign(this, { cartridge, source, isEjected: false, isReset: false, at: 0 });
     cartridge.loads++;
+    this.#alerts = [...this.faults, ...cartridge.alerts];
+    if (!isCleaningCartridge(cartridge.barcode)) return;
+    [this.isEjected, this.#cleanAt] = [true, this.library.time.now() + LTO9.load + LTO9.clean];
+    // One without capacity is used up.
+    if (cartridge.capacity > 0) {
+      this.faults = this.faults.filter((flag) => flag !== 20 && flag !== 21);
+    }
   }
 }
 
@@ -216,6 +270,10 @@ export class ModelLibrary {
   /** With it, the real time that the host takes between two records counts too. */
   realTime: (() => number) | null = null;
   #unchargedMs = 0;
+  /** Each byte takes the time and the length of tape of so many, so that hours of writing fit in memory. */
+  scale = 1;
+  /** The drives that the configuration lists, by their numbers in the library. */
+  configured: number[];
 
   /** Without `hasChanger` it is a lone drive, and the slots are the operator's shelf. */
   constructor(
@@ -226,6 +284,7 @@ export class ModelLibrary {
     this.all = barcodes.map((barcode) => new Cartridge(barcode, capacity));
     this.slots = [...this.all, ...Array(2 + MAIL_SLOTS).fill(null)];
     this.drives = Array.from({ length: drives }, (_, nr) => new ModelDrive(`/dev/nst${nr}`, this));
+    this.configured = [...this.drives.keys()];
   }
 
   hostTime(): number {
@@ -272,7 +331,8 @@ export class ModelLibrary {
     const holder = ({ kind, nr }: Element) => kind === "drive" ? this.drives[nr] : null;
     const contents = (e: Element) => holder(e) ? holder(e)!.cartridge : this.slots[e.nr - 1];
     const cartridge = contents(from);
-    if (cartridge === null || contents(to) !== null || holder(from)?.isEjected === false) {
+    const isHeld = holder(from)?.isEjected === false || holder(from)?.isCleaning;
+    if (cartridge === null || contents(to) !== null || isHeld) {
       throw new TapeError(`mtx: cannot move from ${from.kind} ${from.nr} to ${to.kind} ${to.nr}`);
     }
     if (from.kind === "drive") Object.assign(holder(from)!, { cartridge: null, source: undefined });
@@ -288,13 +348,20 @@ export class ModelLibrary {
     signal.addEventListener("abort", () => [...onEnd].forEach((end) => end()));
     const changer: Changer = {
       lockName: () => "changer",
+      identity: () => ({ model: "MODEL LIBRARY 1", serial: "L1" }),
+      driveIdentifiers: () =>
+        Promise.resolve(this.drives.map(({ serial }) => serial && `MODEL LTO-9 ${serial}`)),
       status: async () => (await step("tape: status"), this.#elements()),
       move: async (from, to) => (await step("tape: move"), await this.#move(from, to)),
     };
     return {
-      drives: this.drives.map((drive): Drive => (
-        { path: drive.path, lockName: () => drive.path, open: () => drive.open(step, onEnd) }
-      )),
+      drives: this.configured.map((nr) => this.drives[nr]).map((drive): Drive => ({
+        path: drive.path,
+        identity: () => ({ model: "MODEL LTO-9 1", serial: drive.serial }),
+        isEmpty: () => Promise.resolve(drive.cartridge === null),
+        lockName: () => drive.path,
+        open: () => drive.open(step, onEnd),
+      })),
       changer: this.hasChanger ? changer : null,
       tryLock(name) {
         if (locks.has(name) || signal.aborted) return null;

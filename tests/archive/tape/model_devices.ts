@@ -11,6 +11,9 @@ const nrOf = ({ path }: StDrive) => Number(path.at(-1));
 StDrive.prototype.lockName = function () {
   return `drive${nrOf(this)}`;
 };
+StDrive.prototype.identity = function () {
+  return drives[nrOf(this)].identity();
+};
 StDrive.prototype.open = function () {
   return drives[nrOf(this)].open();
 };

@@ -31,6 +31,7 @@ export class TapeSite extends Rig implements AsyncDisposable {
   readonly library: ModelLibrary;
   /** No sleep of a process is shorter, so that polling costs little. The drives' are exact. */
   pollMs = 1000;
+  writeDrives: number | null = null;
   readonly #kills: (() => void)[] = [];
 
   constructor(layout: Layout = {}) {
@@ -68,9 +69,10 @@ export class TapeSite extends Rig implements AsyncDisposable {
     for (const name of targets.keys().filter((name) => name in LETTERS)) {
       const host = this.library.host(name, step, signal);
       const owns = (barcode: string) => barcode.startsWith(LETTERS[name]);
+      const writeDrives = this.writeDrives ?? host.drives.length;
       targets.set(
         name,
-        new TapeTarget({ ...env, clock, name, host, owns, saveEveryMs: 24 * HOUR }),
+        new TapeTarget({ ...env, clock, name, host, owns, saveEveryMs: 24 * HOUR, writeDrives }),
       );
     }
     this.#kills.push(env.kill);

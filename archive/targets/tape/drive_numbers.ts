@@ -1,0 +1,53 @@
+/**
+ * Finds out which of a library's drives each configured device is, by its serial number.
+ *
+ * Invariant: two devices never get the same number.
+ */
+
+import { type Drive, TapeError } from "./hardware.ts";
+
+/** The library's number of a device. `isGuess`: it is only the device's place in `drives`. */
+export interface DriveNumber {
+  readonly nr: number;
+  readonly isGuess: boolean;
+}
+
+/**
+ * An identifier is a serial number, often behind the vendor and the product. A library and its drives
+ * can disagree about leading zeros.
+ */
+function isIdentifiedBy(serial: string, identifier: string | null): boolean {
+  const digits = serial.replace(/^0+/, "");
+  if (digits === "" || identifier === null || !identifier.endsWith(digits)) return false;
+  const before = identifier.slice(0, -digits.length);
+  // A product name of all 16 characters is followed by no space.
+  return /(^| )0*$/.test(before) || identifier.endsWith(serial) && serial.length >= 10;
+}
+
+/** `serials` are those of `drives`, and `identifiers` those of the library's drives in its order. */
+export function numberDrives(
+  drives: readonly Pick<Drive, "path">[],
+  serials: readonly (string | null)[],
+  identifiers: readonly (string | null)[],
+): (DriveNumber | TapeError)[] {
+  const matches = serials.map((serial) => {
+    const found = [...identifiers.keys()]
+      .filter((nr) => serial !== null && isIdentifiedBy(serial, identifiers[nr]));
+    return found.length === 1 ? found[0] : null;
+  });
+  const namesDrives = matches.some((nr) => nr !== null);
+  return matches.map((nr, i) => {
+    const { path } = drives[i], first = matches.indexOf(nr);
+    if (nr !== null && first === i) return { nr, isGuess: false };
+    if (nr !== null) {
+      return new TapeError(`${path} is the same drive as ${drives[first].path}: list it once`);
+    }
+    if (!namesDrives || !identifiers[i]) {
+      if (!matches.includes(i)) return { nr: i, isGuess: true };
+    }
+    const serial = serials[i] ?? "unknown", known = identifiers.filter(Boolean).join(", ");
+    return new TapeError(
+      `${path} (serial number ${serial}) is not in the library, which has ${known}`,
+    );
+  });
+}
