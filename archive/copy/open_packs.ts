@@ -2,9 +2,10 @@
  * The packs that are being filled, one for each set of targets, and what happens when one is closed.
  *
  * Three packs are under way at once: one is filled, one stored, and one's files are stamped.
+ * Packs for tape gather in a batch (pack_batch.ts), which is then verified in the place of one pack.
  *
  * Invariant: a file is stamped after all of its packs have a verified copy and a record of it. So
- * packs are stored in order, and none after one for the same targets has failed.
+ * packs are recorded in order, and none after one for the same targets has failed.
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
@@ -28,6 +29,7 @@ import type { Agent } from "../data/destinations.ts";
 import { retryNames } from "../data/retries.ts";
 import { Slots } from "../base/slots.ts";
 import type { Outcome, Tell } from "../data/survey.ts";
+import { PackBatch, type StoredPack } from "./pack_batch.ts";
 
 /** A cold pack is thawed as a whole. */
 const COLD_PACK_BYTES = 512 << 20;
@@ -67,6 +69,9 @@ export interface OpenPack {
   readonly since: Position;
 }
 
+/** What is needed of a pack after it was stored. */
+type ClosedPack = Omit<OpenPack, "writer"> & { readonly key: string };
+
 /** Work on a closed pack that goes on in the background. It stays if it fails. */
 interface Job {
   readonly since: Position;
@@ -89,6 +94,7 @@ export class OpenPacks implements AsyncDisposable {
   #spoolBytes: number | null = null;
   #storing: Job & { readonly bytes: number } | null = null;
   #stamping: Job | null = null;
+  #batch: PackBatch<ClosedPack> | null = null;
 
   constructor(private readonly agent: Agent, private readonly tell: Tell) {}
 
@@ -96,7 +102,7 @@ export class OpenPacks implements AsyncDisposable {
   get stampedUpTo(): Position | null {
     const [oldest] = this.#open.values();
     if (this.#blocked.size > 0) return null;
-    return [this.#storing, this.#stamping].reduce(
+    return [this.#batch, this.#storing, this.#stamping].reduce(
       (first, job) => job !== null && isBefore(job.since, first) ? job.since : first,
       oldest?.since ?? this.position,
     );
@@ -137,7 +143,10 @@ export class OpenPacks implements AsyncDisposable {
     const writer = this.#open.get(key)?.writer;
     const hasNoRoom = writer && (writer.isFull || writer.size + length > this.pieceLimit(names));
     if (hasNoRoom || Math.min(writer?.size ?? 0, length) >= LARGE_BYTES) await this.#close(key);
-    if (this.#storing !== null && isOver(this.#storing.bytes)) await this.#storing.done;
+    const closedBytes = () => (this.#storing?.bytes ?? 0) + (this.#batch?.spoolBytes ?? 0);
+    while (closedBytes() > 0 && isOver(closedBytes())) {
+      await (this.#storing?.done ?? this.#batch!.nextWritten());
+    }
     if (this.#blocked.has(key)) throw this.#blocked.get(key);
     return this.#open.get(key) ?? await this.#begin(key, names);
   }
@@ -150,7 +159,10 @@ export class OpenPacks implements AsyncDisposable {
 
   async #begin(key: string, names: readonly string[]): Promise<OpenPack> {
     const { destinations, spool, random, clock, id, volume } = this.agent;
-    this.#blockIfNone(key, await Promise.all(names.map((name) => destinations.writable(name))));
+    const ids = await Promise.all(names.map((name) => destinations.writable(name)));
+    // The packs that were written before the targets failed still count.
+    if (ids.every((id) => id instanceof FsError)) await this.#finishStoring();
+    this.#blockIfNone(key, ids);
     if (this.#blocked.has(key)) throw this.#blocked.get(key);
     await this.#requireRecordable(key);
     const era = (await this.agent.home.get("era"))!;
@@ -195,8 +207,13 @@ export class OpenPacks implements AsyncDisposable {
   /** Resolves when all files are stamped or blocked. */
   async finish(): Promise<void> {
     await this.#closeAll();
-    await this.#storing?.done;
+    await this.#finishStoring();
     await this.#stamping?.done;
+  }
+
+  async #finishStoring(): Promise<void> {
+    await this.#closeBatch();
+    await this.#storing?.done;
   }
 
   async #closeAll(): Promise<void> {
@@ -207,21 +224,48 @@ export class OpenPacks implements AsyncDisposable {
     for (const [key, { writer }] of this.#open) {
       if (this.agent.clock.now() - writer.head.created >= MAX_OPEN_MS) await this.#close(key);
     }
+    if (this.#batch?.isDue) await this.#closeBatch();
   }
 
   async #close(key: string): Promise<void> {
+    if (this.#batch?.isDue) await this.#closeBatch();
     await this.#storing?.done;
-    const pack = this.#open.get(key)!, bytes = pack.writer.size;
-    const done = this.#settle(key, pack).then(() => void (this.#storing = null));
-    done.catch(() => {}); // The next `#close` throws it, or `finish`.
-    this.#storing = { since: pack.since, bytes, done };
+    const { writer, ...rest } = this.#open.get(key)!, pack = { ...rest, key }, { since } = pack;
+    const isToBeStored = writer.pieces > 0 && !this.#blocked.has(key);
+    if (isToBeStored && PackBatch.isFor(this.agent, writer.head.targets)) {
+      const batch = this.#batch ??= new PackBatch(this.agent, since);
+      if (isBefore(since, batch.since)) batch.since = since;
+      await batch.add(writer, pack);
+    } else {
+      const bytes = writer.size;
+      const settled = this.#settle(pack, isToBeStored ? () => this.#store(writer) : null);
+      this.#beginStoring(since, bytes, settled.finally(() => writer[Symbol.dispose]()));
+    }
     this.#open.delete(key);
   }
 
-  async #settle(key: string, pack: OpenPack): Promise<void> {
-    const { files, writer } = pack;
+  async #closeBatch(): Promise<void> {
+    const batch = this.#batch;
+    if (batch === null) return;
+    await this.#storing?.done;
+    await batch.rest();
+    const settleAll = async () => {
+      for (const { note, stored } of await batch.finish()) await this.#settle(note, stored);
+    };
+    this.#beginStoring(batch.since, 0, settleAll());
+    this.#batch = null;
+  }
+
+  #beginStoring(since: Position, bytes: number, work: Promise<void>): void {
+    const done = work.then(() => void (this.#storing = null));
+    done.catch(() => {}); // The next `#close` throws it, or `finish`.
+    this.#storing = { since, bytes, done };
+  }
+
+  async #settle(pack: ClosedPack, store: (() => Promise<StoredPack>) | null): Promise<void> {
+    const { key, files } = pack;
     try {
-      if (writer.pieces > 0 && !this.#blocked.has(key)) await this.#store(key, writer);
+      if (store !== null) await this.#record(key, await store());
       const reason = this.#blocked.get(key)?.message;
       if (reason === undefined) await this.#beginStamping(pack);
       else for (const { outcome } of files) this.tell({ ...outcome, result: "later", reason });
@@ -233,29 +277,29 @@ export class OpenPacks implements AsyncDisposable {
       if (e instanceof FsError) this.#blockIfNone(key, [e]);
       // Whichever file is being added when this comes out is not to blame.
       throw e instanceof FsError && !(e instanceof SpoolError) ? this.#blocked.get(key) : e;
-    } finally {
-      writer[Symbol.dispose]();
     }
   }
 
-  async #store(key: string, writer: PackWriter): Promise<void> {
+  async #store(writer: PackWriter): Promise<StoredPack> {
     const { pieces, head: { targets } } = writer, pack = await writer.finish();
     const { destinations } = this.agent, slots = new Slots(STORES_AT_ONCE);
     const stores = targets.map((name) => slots.run(() => destinations.store(name, pack), true));
     // All must have ended before the spool's file is closed.
     await Promise.allSettled(stores);
-    const results = await Promise.all(stores);
-    this.#blockIfNone(key, results);
+    return { facts: { ...pack, targets, pieces }, results: await Promise.all(stores) };
+  }
+
+  async #record(key: string, { facts, results }: StoredPack): Promise<void> {
+    if (!this.#blocked.has(key)) this.#blockIfNone(key, results);
     if (this.#blocked.has(key)) return;
-    const records = new PackRecords(this.agent),
-      record = await records.add({ ...pack, targets, pieces });
+    const records = new PackRecords(this.agent), record = await records.add(facts);
     for (const result of results) {
       if (!(result instanceof FsError)) await records.setCopy(record, result.id, result.copy);
     }
-    if (record.copies.size === targets.length) await records.setComplete(record);
+    if (record.copies.size === facts.targets.length) await records.setComplete(record);
   }
 
-  async #beginStamping(pack: OpenPack): Promise<void> {
+  async #beginStamping(pack: ClosedPack): Promise<void> {
     await this.#stamping?.done;
     const done = this.#stamp(pack).then(() => void (this.#stamping = null));
     done.catch(() => {}); // `finish` throws it.
@@ -263,7 +307,7 @@ export class OpenPacks implements AsyncDisposable {
   }
 
   /** Also a file that has changed since: a restore gives it its last copied contents. */
-  async #stamp({ files, unfinished }: OpenPack): Promise<void> {
+  async #stamp({ files, unfinished }: ClosedPack): Promise<void> {
     const { volume, monitor } = this.agent;
     files.sort((a, b) => a.outcome.ino - b.outcome.ino);
     for (let i = 0; i < files.length; i += STAMP_BATCH) {
@@ -298,6 +342,7 @@ export class OpenPacks implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
+    await this.#batch?.rest();
     await Promise.allSettled([this.#storing?.done]);
     await Promise.allSettled([this.#stamping?.done]);
     for (const { writer } of this.#open.values()) writer[Symbol.dispose]();

@@ -17,14 +17,27 @@ import {
   TargetError,
 } from "../base/errors.ts";
 import { checkPack } from "../pack/check.ts";
-import { manifestKey, packKey, packPrefix, readManifest } from "../pack/manifest.ts";
+import {
+  manifestBytes,
+  manifestKey,
+  packKey,
+  packOfKey,
+  packPrefix,
+  readManifest,
+} from "../pack/manifest.ts";
 import type { SealedPack } from "../pack/writer.ts";
 import type { Archive } from "../state/home.ts";
 import { LastStored } from "../state/last_stored.ts";
 import { requireOwned } from "../state/ownership.ts";
 import type { Copy } from "../state/pack_records.ts";
 import { tapesOf } from "../base/media.ts";
-import { type Source, sourceOf, type Target } from "../base/target.ts";
+import {
+  type CheckObject,
+  type Source,
+  sourceOf,
+  type StoreBatch,
+  type Target,
+} from "../base/target.ts";
 import { SpaceClaims } from "./space_claims.ts";
 import { together } from "../base/together.ts";
 import { checkCopy } from "./copy_checks.ts";
@@ -52,6 +65,16 @@ export const agentOf = (archive: Archive): Agent => ({
 /** Writes the catalog to the tapes when that is due, or `now`. What fails is an alert. */
 export async function tendTapes({ targets }: Archive, { now = false } = {}): Promise<void> {
   for (const target of targets.values()) await tapesOf(target)?.tend(now);
+}
+
+/** A verified copy on the target with the label `id`, for the caller to record; or why there is none. */
+export type Stored = { readonly id: string; readonly copy: Copy } | FsError;
+
+/** A pack in a batch. It is no copy until `verify` says so. */
+export interface Unverified {
+  readonly id: string;
+  readonly pack: string;
+  readonly key: string;
 }
 
 interface Trouble {
@@ -88,26 +111,78 @@ export class Destinations {
     return pauses ? trouble.error : await this.reach(name);
   }
 
-  /** A verified copy, for the caller to record; or why there is none. */
-  async store(name: string, pack: SealedPack): Promise<{ id: string; copy: Copy } | FsError> {
-    const { targets, clock, monitor } = this.archive, id = await this.writable(name);
+  store(name: string, pack: SealedPack): Promise<Stored> {
+    return this.#write(name, pack, async (target, id) => {
+      const key = await storeVerified(target, pack);
+      await new LastStored(this.archive, target, id).advance(key);
+      this.#recovered(name);
+      return this.#verified(id, key);
+    });
+  }
+
+  /** Adds the pack to a batch of the target. Afterwards its bytes are no longer needed. */
+  append(name: string, batch: StoreBatch, pack: SealedPack): Promise<Unverified | FsError> {
+    return this.#write(name, pack, async (target, id) => {
+      const key = await freeKey(target, pack);
+      await batch.add(key, pack, checkOf(pack));
+      // Now, because the target may list the pack long before it is read back.
+      await storeManifest(target, pack, key, await manifestOf(pack));
+      return { id, pack: pack.id, key };
+    });
+  }
+
+  /** Finishes a batch. `appended` has all that `append` returned for it, and gives the order. */
+  async verify(
+    name: string,
+    batch: StoreBatch,
+    appended: readonly (Unverified | FsError)[],
+  ): Promise<Stored[]> {
+    const failures = await batch.finish();
+    // However many packs one fault has cost, the pause grows only once.
+    let failure: FsError | undefined;
+    const results = appended.map((one) => {
+      if (one instanceof FsError) return one;
+      const cause = failures.get(one.key);
+      if (cause === undefined) return this.#verified(one.id, one.key);
+      return failure ??= this.#failed(name, one.pack, cause);
+    });
+    const good = results.filter((result): result is Exclude<Stored, FsError> => "copy" in result);
+    if (good.length === 0) return results;
+    const { id, copy: { key } } = good.at(-1)!;
+    try {
+      await new LastStored(this.archive, this.archive.targets.get(name)!, id).advance(key);
+    } catch (e) {
+      failure = this.#failed(name, packOfKey(key)!, survivable(e));
+      return results.map(() => failure!);
+    }
+    if (good.length === results.length) this.#recovered(name);
+    return results;
+  }
+
+  async #write<T>(name: string, pack: SealedPack, write: (to: Target, id: string) => Promise<T>) {
+    const id = await this.writable(name);
     if (id instanceof FsError) return id;
     await this.archive.home.requireWritable();
     try {
-      const target = targets.get(name)!, key = await storeVerified(target, pack);
-      await new LastStored(this.archive, target, id).advance(key);
-      this.#troubles.delete(name);
-      monitor.clear(`target ${name}`);
-      return { id, copy: { key, state: "verified", at: clock.now() } };
+      return await write(this.archive.targets.get(name)!, id);
     } catch (e) {
       if (e instanceof SpoolError) throw e;
-      return this.#failed(name, pack, survivable(e));
+      return this.#failed(name, pack.id, survivable(e));
     }
   }
 
-  #failed(name: string, pack: SealedPack, cause: FsError): FsError {
+  #verified(id: string, key: string): Stored {
+    return { id, copy: { key, state: "verified", at: this.archive.clock.now() } };
+  }
+
+  #recovered(name: string): void {
+    this.#troubles.delete(name);
+    this.archive.monitor.clear(`target ${name}`);
+  }
+
+  #failed(name: string, pack: string, cause: FsError): FsError {
     const lies = cause instanceof DamageError, { clock, monitor } = this.archive;
-    const line = `pack ${pack.id} does not read back as it was written: ${cause.message}`;
+    const line = `pack ${pack} does not read back as it was written: ${cause.message}`;
     const error = lies ? new TargetError(name, "unavailable", line) : cause;
     const doubled = 2 * (this.#troubles.get(name)?.pauseMs ?? FIRST_PAUSE_MS / 2);
     const pauseMs = Math.min(doubled, MAX_PAUSE_MS[lies ? "lying" : "refusing"]);
@@ -117,12 +192,28 @@ export class Destinations {
   }
 }
 
-/** Returns the key. Keys that are taken belong to bad copies, or to tries that were interrupted. */
-async function storeVerified(target: Target, pack: SealedPack): Promise<string> {
+/** Keys that are taken belong to bad copies, or to tries that were interrupted. */
+async function freeKey(target: Target, pack: SealedPack): Promise<string> {
   const taken = await Array.fromAsync(target.list(packPrefix(pack.id)));
   let generation = 0;
   while (taken.includes(packKey(pack.id, generation))) generation++;
-  const key = packKey(pack.id, generation);
+  return packKey(pack.id, generation);
+}
+
+/** It holds on to neither the pack's writer nor its buffers. */
+const checkOf = ({ id, seal }: SealedPack): CheckObject => (chunks) =>
+  checkPack(chunks, { id, seal });
+
+const manifestOf = (pack: SealedPack): Promise<Uint8Array> =>
+  manifestBytes(pack.size, async ({ offset, length }) => {
+    const bytes = new Uint8Array(length);
+    await pack.read(bytes, offset);
+    return bytes;
+  });
+
+/** Returns the key. */
+async function storeVerified(target: Target, pack: SealedPack): Promise<string> {
+  const key = await freeKey(target, pack);
   if (target.isCold) await storeManifest(target, pack, key, await checkPack(chunksOf(pack), pack));
   await target.store(key, pack);
   if (target.media === undefined) await checkCopy(target, key, pack);

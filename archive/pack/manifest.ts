@@ -220,12 +220,14 @@ export async function readManifest(target: Target, packAt: string): Promise<Mani
 }
 
 async function manifestIn(target: Target, key: string, pack: string): Promise<Manifest> {
-  const size = await target.sizeOf(key), tailAt = Math.max(0, size - TAIL_BYTES);
-  const tail = await readRange(target, key, { offset: tailAt, length: size - tailAt });
-  const { trailer, from, to } = trailerIn(tail);
+  const read = (range: Range) => readRange(target, key, range);
+  return parseManifest(await manifestBytes(await target.sizeOf(key), read), pack);
+}
+
+/** Returns the unchecked bytes of the manifest at the end of an object of `size` bytes. */
+export async function manifestBytes(size: number, read: (range: Range) => Promise<Uint8Array>) {
+  const tailAt = Math.max(0, size - TAIL_BYTES);
+  const { trailer, from, to } = trailerIn(await read({ offset: tailAt, length: size - tailAt }));
   const offset = Math.max(0, tailAt + from - trailer.length);
-  return parseManifest(
-    await readRange(target, key, { offset, length: tailAt + to - offset }),
-    pack,
-  );
+  return await read({ offset, length: tailAt + to - offset });
 }

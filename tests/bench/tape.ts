@@ -1,13 +1,11 @@
 /**
- * The agent against a model library with LTO-9's times, on a virtual clock. While a pack is written,
- * the processor time that this thread takes from one record to the next counts too.
+ * The agent against a model library with LTO-9's times, on a virtual clock. `ratedSpeed`
+ * measures how the drives are used, on a host that takes no time; `hostSpeed` what the host can do.
  */
 
 import assert from "node:assert/strict";
-import { RECORD_BYTES } from "../../archive/targets/tape/layout.ts";
 import { libc } from "../../fs/sys/libc.ts";
-import { LTO9 } from "../archive/tape/library.ts";
-import { fiveCartridges, loadsOf, recall } from "../archive/tape/scenes.ts";
+import { backlogSpeed, fiveCartridges, loadsOf, recall } from "../archive/tape/scenes.ts";
 import { MIB, TapeSite } from "../archive/tape/site.ts";
 
 type PrintRow = (work: string, virtualSeconds: number, result: string) => void;
@@ -22,7 +20,6 @@ function processorMs(): number {
 }
 
 const RECALLS = 10_000;
-const percent = (share: number) => `${(100 * share).toFixed(0)} %`;
 
 async function recalls(print: PrintRow, drives: number): Promise<void> {
   const scene = await fiveCartridges(RECALLS, drives);
@@ -32,27 +29,36 @@ async function recalls(print: PrintRow, drives: number): Promise<void> {
   print(`${RECALLS} random recalls from 5 cartridges, drives: ${drives}`, seconds, result);
 }
 
-async function backlog(print: PrintRow, work: string, count: number, size: number) {
+async function ratedSpeed(print: PrintRow, drives: number, packMib: number, records: number) {
+  const { ms, writing, verified } = await backlogSpeed(
+    { drives, batches: 3, records, packBytes: packMib * MIB },
+  );
+  print(
+    `a backlog to tape in packs of ${packMib} MiB, drives: ${drives}`,
+    ms / 1000,
+    `${writing.toFixed(2)} of a drive's rated speed while writing, ` +
+      `${verified.toFixed(2)} with verifying`,
+  );
+}
+
+/** By the processor time of this thread, which all drives share. */
+async function hostSpeed(print: PrintRow, work: string, count: number, size: number) {
   await using site = await TapeSite.begin({ capacity: 2 ** 40 });
-  const { library, disk } = site, [drive] = library.drives, read = disk.read.bind(disk);
+  const { library, disk } = site, read = disk.read.bind(disk);
   // On a real host the mount and the kernel do this, in other threads.
   disk.read = (...args) => library.uncharged(() => read(...args));
   site.set({ packBytes: 256 * MIB });
   site.files(count, size);
   library.realTime = processorMs;
-  let began = 0;
-  site.before(/tape: write$/, () => began = site.now);
-  drive.writings.length = 0;
+  const used = () => library.hostTime() - site.now, began = used(), beganAt = site.now;
+  let flushed = began;
+  site.before(/tape: flush/, () => flushed = used());
   assert.doesNotMatch(await site.copy(), /later|failed/);
-  const sum = (of: (writing: typeof drive.writings[0]) => number) =>
-    drive.writings.reduce((all, writing) => all + of(writing), 0);
-  const streamMs = sum((w) => w.streamMs), tookMs = site.now - began;
-  const mib = sum((w) => w.records) * RECORD_BYTES / MIB / drive.writings.length;
+  const rate = (ms: number) => `${(count * size / ms / 1000).toFixed(0)} MB/s`;
   print(
-    `${work} to tape, in packs of ${mib.toFixed(0)} MiB`,
-    tookMs / 1000,
-    `streams ${percent(streamMs / sum((w) => w.tookMs))} of writing; with marks and reading back ` +
-      `${(streamMs * LTO9.rate / tookMs / 1000).toFixed(0)} MB/s`,
+    `${work} to tape`,
+    (site.now - beganAt) / 1000,
+    `its thread can pack and write ${rate(flushed - began)}, and verify ${rate(used() - flushed)}`,
   );
 }
 
@@ -60,6 +66,8 @@ export async function benchTape(printRow: (...cells: string[]) => void): Promise
   const print: PrintRow = (work, seconds, result) =>
     printRow(work, "scoutfs", `${seconds.toFixed(0)}: ${result}`, "", "");
   for (const drives of [1, 2]) await recalls(print, drives);
-  await backlog(print, "30000 files of 4 KiB", 30_000, 4096);
-  await backlog(print, "24 files of 31 MiB", 24, 31 * MIB);
+  await ratedSpeed(print, 1, 248, 1);
+  for (const drives of [1, 4]) await ratedSpeed(print, drives, 4096, 2);
+  await hostSpeed(print, "30000 files of 4 KiB", 30_000, 4096);
+  await hostSpeed(print, "24 files of 31 MiB", 24, 31 * MIB);
 }

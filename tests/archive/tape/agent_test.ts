@@ -144,14 +144,17 @@ Deno.test("tape: a reader gets the one drive from a backlog, also of another pro
     await using scene = await released({ capacity: 400 * MIB });
     const { site, files: [file] } = scene, backlog = site.files(20, 5000, "new");
     // Each pack takes a minute.
-    site.step = (what) => what === "tape: write a mark" ? site.sleep(MINUTE) : undefined;
+    let written = 0;
+    site.step = async (what) => {
+      if (what === "tape: write a mark") await site.sleep(MINUTE).then(() => written++);
+    };
     site.set({ settleMs: isCommand ? 24 * HOUR : 0, packBytes: 8192 });
     await site.withAgent(async () => {
       const copying = isCommand ? site.copy() : null;
-      await site.until(() => backlog.some((f) => f.stamp() !== null));
+      await site.until(() => written > 0);
       site.disk.waiting.add(file.ino);
       await site.until(() => !file.isOffline(), 10 * MINUTE);
-      assert.ok(backlog.filter((f) => f.stamp() === null).length > 8);
+      assert.ok(backlog.length - written > 8);
       await site.until(() => backlog.every((f) => f.stamp() !== null), 3 * HOUR);
       await copying;
     });
