@@ -38,6 +38,11 @@ export class PackListing<P extends ListedPack> {
     return [...this.#packs.values()];
   }
 
+  clear(): void {
+    this.#packs.clear();
+    this.#byStem.clear();
+  }
+
   /** Adds the pack if it is not known yet. */
   get(id: string): P {
     let pack = this.#packs.get(id);

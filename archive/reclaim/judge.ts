@@ -3,6 +3,8 @@
  *
  * Invariant: a pack is dead only if no file has a stamp of it, and either nothing of its editions is
  * needed, or the latest has all that is, with every copy verified.
+ *
+ * Of dead and partly dead packs, which can be most of an archive, it keeps only ids and numbers.
  */
 
 import type { FsError } from "../../fs/io/errors.ts";
@@ -13,17 +15,43 @@ import { LEAST_GAIN, MOSTLY, PACK_OVERHEAD } from "../index/waste.ts";
 import { contentsOf, latestFirst, spaceOf } from "../pack/editions.ts";
 import type { Needs } from "./needs.ts";
 import { isAtHand } from "../base/target.ts";
+import type { SpooledStock } from "./spooled_stock.ts";
 import type { Stock, Stocked } from "./stock.ts";
 
 /** A new edition adds to a target until the old one is removed: at most this share of the needed data. */
 const REPACK_LIMIT = 0.1;
 
-export interface Dead {
-  readonly pack: Stocked;
-  /** The edition that has what is needed of it. */
-  readonly heir: Stocked | null;
-  /** No expired point has its record: it may be all that has a version of a file. */
+/** `bytes` count all copies. */
+export interface Deed {
+  readonly pack: string;
+  readonly bytes: number;
+}
+
+/** Of all its copies. */
+export const heldBy = ({ facts, locations }: Stocked): number =>
+  (facts?.size ?? 0) * locations.length;
+export const deedOf = (pack: Stocked): Deed => ({ pack: pack.id, bytes: heldBy(pack) });
+
+export interface Death {
+  /** The edition that has what is needed of the pack. */
+  readonly heir: string | null;
+  /** No expired point has the pack's record: it may be all that has a version of a file. */
   readonly mayBeYoung: boolean;
+}
+
+export interface Dead extends Deed, Pick<Death, "heir"> {
+  /** The first pass after this time removes it. */
+  readonly until: number;
+}
+
+/** A pack that repacking would make smaller by `waste`, which is `share` of all its copies. */
+interface Candidate {
+  readonly id: string;
+  readonly needed: number;
+  readonly waste: number;
+  readonly share: number;
+  /** It is too young to lose an entry, and has bad copies that were replaced. */
+  readonly isYoung: boolean;
 }
 
 export interface Repacking {
@@ -39,8 +67,8 @@ export interface Judging {
   readonly removing: ReadonlySet<string>;
   /** Whether packs may be thawed, and cartridges loaded, to make them smaller. */
   readonly fetchesAll: boolean;
-  /** Whether this pass removes it. */
-  readonly isDue: (dead: Dead) => boolean;
+  /** When a dead pack may be removed. */
+  readonly dueAt: (pack: Stocked, death: Death) => number;
 }
 
 export class Judgement {
@@ -54,34 +82,47 @@ export class Judgement {
   readonly lean: [Stocked, number][] = [];
   readonly failures: [pack: string, FsError][] = [];
   /** Worth repacking, once there is room. */
-  readonly postponed: Stocked[] = [];
+  readonly postponed: Deed[] = [];
   /** About, in all copies. */
   #neededBytes = 0;
-  readonly #shrinkable: Stocked[] = [];
-  /** Those of them that are too young to lose an entry, and have bad copies that were replaced. */
-  readonly #young = new Set<Stocked>();
-  /** The latest editions that stand beside earlier ones, with those. */
-  readonly #successions = new Map<Stocked, readonly Stocked[]>();
+  /** About, in all copies of the packs that could be repacked. */
+  #wastedBytes = 0;
+  readonly #candidates: Candidate[] = [];
+  /** The bytes of each latest edition that stands beside earlier ones, with the ids of those. */
+  readonly #successions: { readonly bytes: number; readonly earlier: readonly string[] }[] = [];
+  private readonly stock: Stock;
 
   private constructor(
-    private readonly stock: Stock,
+    private readonly spooled: SpooledStock,
     private readonly needs: Needs,
     private readonly judging: Judging,
-  ) {}
+  ) {
+    this.stock = spooled.stock;
+  }
 
-  static async of(stock: Stock, needs: Needs, judging: Judging): Promise<Judgement> {
-    const judgement = new Judgement(stock, needs, judging), known: Stocked[] = [];
-    for (const pack of stock.all()) {
-      pack.facts ??= needs.facts.get(pack.id) ?? null;
-      if (pack.facts === null) await judgement.#attempt(pack, () => judgement.#stray(pack));
-      if (pack.facts !== null) known.push(pack);
-    }
-    known.sort((a, b) => latestFirst(a.facts!, b.facts!));
-    for (const all of Map.groupBy(known, (p) => p.facts!.repacked?.origin ?? p.id).values()) {
-      await judgement.#attempt(all[0], () => judgement.#editions(all));
-    }
+  static async of(spooled: SpooledStock, needs: Needs, judging: Judging): Promise<Judgement> {
+    const judgement = new Judgement(spooled, needs, judging);
+    for await (const packs of spooled.editions()) await judgement.#judge(packs);
     await judgement.#chooseRepackings();
     return judgement;
+  }
+
+  /** `packs` have one stem. */
+  async #judge(packs: readonly Stocked[]): Promise<void> {
+    for (const pack of packs) {
+      pack.facts ??= this.needs.factsOf(pack.id);
+      if (pack.facts === null) await this.#attempt(pack, () => this.#stray(pack));
+    }
+    const known = packs.filter(({ facts }) => facts !== null)
+      .sort((a, b) => latestFirst(a.facts!, b.facts!));
+    for (const all of Map.groupBy(known, (p) => p.facts!.repacked?.origin ?? p.id).values()) {
+      await this.#attempt(all[0], () => this.#editions(all));
+    }
+  }
+
+  #addDead(pack: Stocked, death: Death): void {
+    const until = this.judging.dueAt(pack, death);
+    this.dead.push({ pack: pack.id, bytes: heldBy(pack), heir: death.heir, until });
   }
 
   async #attempt({ id }: Stocked, judge: () => Promise<void>): Promise<void> {
@@ -109,7 +150,7 @@ export class Judgement {
         if (pack.locations.length > 0 && !(e instanceof DamageError && isSpare)) throw e;
       }
     } else if (!this.judging.removing.has(pack.id)) await this.#requireOwn(pack);
-    this.dead.push({ pack, heir: null, mayBeYoung: named.size === 0 });
+    this.#addDead(pack, { heir: null, mayBeYoung: named.size === 0 });
   }
 
   /** Throws for a pack of another archive or a newer format, and while that cannot be told. */
@@ -123,26 +164,39 @@ export class Judgement {
   async #editions(all: readonly Stocked[]): Promise<void> {
     const { needs, judging: { removing } } = this, [{ id }] = all;
     const isOld = all.some((pack) => pack.facts!.repacked || needs.isOld(pack.id));
-    const ids = new Set([...all.map((pack) => pack.id), ...needs.namedEditions(id)]);
+    const named = needs.namedEditions(id), ids = new Set([...all.map((pack) => pack.id), ...named]);
     const inUse: string[] = [];
     // The usual case, one pack that points refer to, takes no search.
-    if (ids.size > 1 || needs.namedEditions(id).size === 0) {
+    if (ids.size > 1 || named.size === 0) {
       for (const other of ids) if (await needs.addFilesIn(other)) inUse.push(other);
     }
-    if (needs.namedEditions(id).size === 0) {
-      for (const pack of all) this.dead.push({ pack, heir: null, mayBeYoung: !isOld });
+    if (named.size === 0 && inUse.length === 0) {
+      for (const pack of all) this.#addDead(pack, { heir: null, mayBeYoung: !isOld });
       return;
     }
     const editions = all.filter((pack) => !removing.has(pack.id)), [latest] = editions;
     if (latest === undefined) throw new DamageError("it is needed, but its removal has begun");
-    this.#neededBytes += this.#neededIn(latest) * this.stock.namesOf(latest).length;
-    if (editions.length > 1) this.#successions.set(latest, editions.slice(1));
+    const needed = this.#neededIn(latest);
+    this.#neededBytes += needed * this.stock.namesOf(latest).length;
+    if (editions.length > 1) {
+      this.#successions.push({
+        bytes: heldBy(latest),
+        earlier: editions.slice(1).map((p) => p.id),
+      });
+    }
     const unrecorded = editions.filter(({ record }) => record === null);
     if (unrecorded.length > 0) return void this.unrecorded.push(...unrecorded);
     if (all.length === 1 && inUse.every((other) => other === id)) {
-      if (!isOld && this.#spareKeysOf(latest) > 0) this.#young.add(latest);
-      if (isOld || this.#young.has(latest)) this.#shrinkable.push(latest);
+      if (isOld || this.#spareKeysOf(latest) > 0) this.#addWaste(latest, needed, !isOld);
     } else await this.#succession(all, editions, inUse);
+  }
+
+  #addWaste(pack: Stocked, needed: number, isYoung: boolean): void {
+    const held = this.#keysOf(pack) * pack.facts!.size;
+    const waste = Math.max(0, held - needed * this.stock.namesOf(pack).length),
+      share = waste / held;
+    this.#wastedBytes += waste;
+    if (share >= LEAST_GAIN) this.#candidates.push({ id: pack.id, needed, waste, share, isYoung });
   }
 
   /** Of a pack whose latest edition is to take the place of the others. */
@@ -172,7 +226,7 @@ export class Judgement {
         !lacking.isDisjointFrom(await this.#contentsOf(pack));
       lacksAny ||= hasMore && editions.includes(pack);
       if (!hasMore && !inUse.includes(pack.id)) {
-        this.dead.push({ pack, heir: latest, mayBeYoung: false });
+        this.#addDead(pack, { heir: latest.id, mayBeYoung: false });
       }
     }
     if (lacksAny) again();
@@ -202,21 +256,19 @@ export class Judgement {
    */
   async #chooseRepackings(): Promise<void> {
     const { stock } = this, allowed = stock.agent.policy.reclaim.waste;
-    const candidates = this.#shrinkable.map((pack) => {
-      const needed = this.#neededIn(pack), held = this.#keysOf(pack) * pack.facts!.size;
-      const waste = Math.max(0, held - needed * stock.namesOf(pack).length);
-      return { pack, needed, waste, share: waste / held || 0 };
-    }).sort((a, b) => b.share - a.share);
-    let dead = candidates.reduce((sum, { waste }) => sum + waste, 0), added = this.#addedBytes();
-    for (const { pack, needed, waste, share } of candidates) {
+    let dead = this.#wastedBytes, added = this.#addedBytes();
+    for (const candidate of this.#candidates.sort((a, b) => b.share - a.share)) {
+      const { id, needed, waste, share } = candidate;
       const isMet = dead <= allowed * (dead + this.#neededBytes);
-      if (share < LEAST_GAIN || isMet && share <= MOSTLY || allowed === 1) break;
+      if (isMet && share <= MOSTLY || allowed === 1) break;
+      const pack = this.spooled.get(id);
       if (!this.#mayRepack(pack, needed)) continue;
       const adds = needed * stock.namesOf(pack).length, chosen = this.repackings.length;
       // The first may be of any size, or a large pack would never be repacked.
-      if (added > 0 && added + adds > REPACK_LIMIT * this.#neededBytes) this.postponed.push(pack);
-      else {
-        await this.#attempt(pack, () => this.#measureOrThaw(pack, needed));
+      if (added > 0 && added + adds > REPACK_LIMIT * this.#neededBytes) {
+        this.postponed.push(deedOf(pack));
+      } else {
+        await this.#attempt(pack, () => this.#measureOrThaw(pack, candidate));
         if (this.repackings.length === chosen) continue;
         added += adds;
       }
@@ -226,15 +278,15 @@ export class Judgement {
 
   /** What earlier passes have added by editions whose predecessors stay beyond this pass. */
   #addedBytes(): number {
-    const leaving = new Set(this.dead.filter(this.judging.isDue).map(({ pack }) => pack));
-    return this.#successions.entries()
-      .filter(([, earlier]) => earlier.some((pack) => !leaving.has(pack)))
-      .reduce((sum, [latest]) => sum + latest.facts!.size * latest.locations.length, 0);
+    const { now } = this.judging;
+    const leaving = new Set(this.dead.filter(({ until }) => until <= now).map(({ pack }) => pack));
+    return this.#successions.filter(({ earlier }) => earlier.some((id) => !leaving.has(id)))
+      .reduce((sum, { bytes }) => sum + bytes, 0);
   }
 
-  #measureOrThaw(pack: Stocked, needed: number): Promise<void> {
-    return this.#measure(pack, needed).catch((e) => {
-      if (!isColdFailure(e) || !this.judging.fetchesAll || this.#young.has(pack)) throw e;
+  #measureOrThaw(pack: Stocked, { needed, isYoung }: Candidate): Promise<void> {
+    return this.#measure(pack, needed, isYoung).catch((e) => {
+      if (!isColdFailure(e) || !this.judging.fetchesAll || isYoung) throw e;
       // Its manifest is cold too. Repacking orders the thaw, and the next pass measures it.
       this.repackings.push({ editions: [pack], bytes: needed });
     });
@@ -250,11 +302,11 @@ export class Judgement {
   }
 
   /** By the manifest, since the estimate knows neither long names nor files with equal contents. */
-  async #measure(pack: Stocked, estimate: number): Promise<void> {
+  async #measure(pack: Stocked, estimate: number, isYoung: boolean): Promise<void> {
     await this.needs.addFilesIn(pack.id);
     const needed = this.needs.contentsIn(pack.id), { entries } = await this.stock.manifestOf(pack);
     const dead = entries.filter(({ piece }) => !needed.has(contentsOf(piece)));
-    if (this.#young.has(pack)) {
+    if (isYoung) {
       // An edition has equal contents once.
       const distinct = new Set(entries.map(({ piece }) => contentsOf(piece)));
       if (dead.length > 0 || distinct.size < entries.length) return;

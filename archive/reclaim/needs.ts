@@ -11,7 +11,7 @@ import type { ArchiveEnv } from "../base/env.ts";
 import { contentsOf, spaceOf, stemOf } from "../pack/editions.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { packRecordIn } from "../index/packs.ts";
-import type { PackFacts } from "../state/pack_records.ts";
+import { factsOf, type PackFacts } from "../state/pack_records.ts";
 import { Tables } from "../base/tables.ts";
 import { isFile } from "../state/inodes.ts";
 import {
@@ -54,23 +54,23 @@ export function knownPieces(ino: number, xattrs: InodeInfo["xattrs"], where = ""
 }
 
 export class Needs implements Disposable {
-  /** What the kept points say of packs. */
-  readonly facts = new Map<string, PackFacts>();
   /** Inodes that some point has with a piece whose pack they have no tag of. */
   readonly untagged = new Set<number>();
   /** Files that some point has without a stamp of their version. */
   readonly unstamped = new InodeSet();
   readonly #tables: Tables;
-  readonly #old = new Set<string>();
-  /** By stem: the packs that stamps name. */
-  readonly #named = new Map<string, Set<string>>();
+  /** Neighbouring files mostly lie in one pack. */
+  #lastNamed = "";
   /** Sums of the segments that were taken in: targets have the same. */
   readonly #seen = new Set<string>();
 
   constructor(private readonly env: ArchiveEnv) {
     this.#tables = new Tables(env.spool);
-    this.#tables.define(`CREATE TABLE needs (stem TEXT, contents TEXT, bytes INT,
-      PRIMARY KEY (stem, contents)) WITHOUT ROWID`);
+    this.#tables.define(`
+      CREATE TABLE needs (stem TEXT, contents TEXT, bytes INT,
+        PRIMARY KEY (stem, contents)) WITHOUT ROWID;
+      CREATE TABLE named (stem TEXT, pack TEXT, PRIMARY KEY (stem, pack)) WITHOUT ROWID;
+      CREATE TABLE recorded (pack TEXT PRIMARY KEY, facts TEXT, isOld INT) WITHOUT ROWID`);
   }
 
   /** Reads all that is kept on a target, and throws unless it can. */
@@ -99,12 +99,19 @@ export class Needs implements Disposable {
 
   /** Whether an expired point has the pack's record. If not, its manifest may be all that tells of a version. */
   isOld(pack: string): boolean {
-    return this.#old.has(pack);
+    return this.#tables.one("SELECT 1 FROM recorded WHERE pack = ? AND isOld", pack) !== undefined;
+  }
+
+  /** What the kept points say of the pack. */
+  factsOf(pack: string): PackFacts | null {
+    const sql = "SELECT facts FROM recorded WHERE pack = ?";
+    return JSON.parse(this.#tables.one<{ facts: string }>(sql, pack)?.facts ?? "null");
   }
 
   /** The editions of the pack that stamps name, whether or not they still exist. */
   namedEditions(pack: string): ReadonlySet<string> {
-    return this.#named.get(stemOf(pack)) ?? new Set();
+    const sql = "SELECT pack FROM named WHERE stem = ?";
+    return new Set(this.#tables.all<{ pack: string }>(sql, stemOf(pack)).map((row) => row.pack));
   }
 
   /** An estimate for a pack of only what is needed. */
@@ -131,8 +138,11 @@ export class Needs implements Disposable {
     if (isFile(record) && record.size > 0 && !isStamped) this.unstamped.add(record.ino);
     if (xattrs.size === 0) return;
     const pack = packRecordIn(record);
-    if (pack !== null) this.facts.set(pack.id, pack);
-    if (pack !== null && isExpired) this.#old.add(pack.id);
+    if (pack !== null) {
+      const sql = `INSERT INTO recorded VALUES (?1, ?2, ?3)
+        ON CONFLICT DO UPDATE SET facts = ?2, isOld = isOld OR ?3`;
+      this.#tables.run(sql, pack.id, JSON.stringify(factsOf(pack)), +isExpired);
+    }
     this.#add(knownPieces(record.ino, xattrs, " in the catalog"));
     const isUntagged = ({ pack }: Piece) => !xattrs.has(packTag(pack));
     if (stamp?.pieces.some(isUntagged)) this.untagged.add(record.ino);
@@ -141,8 +151,10 @@ export class Needs implements Disposable {
   #add(pieces: readonly StampPiece[]): void {
     for (const { piece } of pieces) {
       const stem = stemOf(piece.pack), sql = "INSERT OR IGNORE INTO needs VALUES (?, ?, ?)";
-      this.#named.set(stem, (this.#named.get(stem) ?? new Set<string>()).add(piece.pack));
       this.#tables.run(sql, stem, contentsOf(piece), spaceOf(piece));
+      if (piece.pack === this.#lastNamed) continue;
+      this.#tables.run("INSERT OR IGNORE INTO named VALUES (?, ?)", stem, piece.pack);
+      this.#lastNamed = piece.pack;
     }
   }
 }

@@ -37,7 +37,7 @@ import { forgetLosses, lostTipsOn } from "../state/losses.ts";
 import { requireOwned } from "../state/ownership.ts";
 import type { Term } from "../state/term.ts";
 import { type Unwritten, writeOrRehearsePoint } from "./fresh_point.ts";
-import { type Dead, Judgement } from "./judge.ts";
+import { type Dead, type Death, type Deed, deedOf, heldBy, Judgement } from "./judge.ts";
 import { restoreLostStamps } from "./lost_stamps.ts";
 import { mendIncomplete } from "./mend.ts";
 import { mendCatalog } from "./mend_catalog.ts";
@@ -51,11 +51,12 @@ import {
   removeSuperseded,
   unreadableCatalog,
 } from "./points.ts";
-import { markMissing, renewLastStored } from "./reconcile.ts";
+import { markMissing, NewestCopies } from "./reconcile.ts";
 import { Remover } from "./remover.ts";
 import { repack, restamp, retag } from "./repack.ts";
 import { isAtHand } from "../base/target.ts";
 import { orderThaw } from "../data/thaw.ts";
+import { SpooledStock } from "./spooled_stock.ts";
 import { Stock, type Stocked } from "./stock.ts";
 
 export interface ReclaimOptions {
@@ -66,12 +67,6 @@ export interface ReclaimOptions {
   readonly audits?: boolean | undefined;
   /** The keeper's. Its passes thaw no pack and load no cartridge only to make a pack smaller. */
   readonly term?: Term | undefined;
-}
-
-/** `bytes` count all copies. */
-export interface Deed {
-  readonly pack: string;
-  readonly bytes: number;
 }
 
 /** What a pass would do, or did. */
@@ -89,9 +84,6 @@ export interface Reclaiming {
 
 const SUBJECT = "reclaiming packs", NO_ROOM = "room for reclaiming";
 const nothing = (): Reclaiming => ({ merge: [], remove: [], repack: [], postpone: [], wait: [] });
-/** Of all its copies. */
-const heldBy = ({ facts, locations }: Stocked): number => (facts?.size ?? 0) * locations.length;
-const deedOf = (pack: Stocked): Deed => ({ pack: pack.id, bytes: heldBy(pack) });
 
 /** `announce` gets the plan before anything is removed. Null after a dry run. */
 export async function reclaim(
@@ -101,7 +93,8 @@ export async function reclaim(
 ): Promise<Reclaiming | null> {
   using _lock = await archive.spool.lock("reclaim");
   using needs = new Needs(archive);
-  const pass = new Pass(agentOf(archive), needs, options), { clock, home } = archive;
+  using pass = new Pass(agentOf(archive), needs, options);
+  const { clock, home } = archive;
   const { dryRun = false, audits = false } = options, at = clock.now();
   await pass.requireReady();
   if (!audits && !await needsWholePass(archive, dryRun)) {
@@ -143,12 +136,14 @@ interface Plan {
   readonly told: Reclaiming;
   readonly keepings: readonly Keeping[];
   readonly stock: Stock;
+  readonly spooled: SpooledStock;
   readonly judgement: Judgement;
   /** Those of the judgement that this pass acts on. */
   readonly dead: readonly Dead[];
 }
 
-class Pass {
+class Pass implements Disposable {
+  readonly #held = new DisposableStack();
   readonly #now: number;
   readonly #condemned: Condemned;
   readonly #remover: Remover;
@@ -174,6 +169,10 @@ class Pass {
     this.#now = agent.clock.now();
     this.#condemned = new Condemned(agent);
     this.#remover = new Remover(agent, options.term);
+  }
+
+  [Symbol.dispose](): void {
+    this.#held.dispose();
   }
 
   async requireReady(): Promise<void> {
@@ -222,23 +221,25 @@ class Pass {
       }
       if (stamp !== null) this.needs.addStamp(stamp);
     }
-    const stock = await Stock.take(agent, await Copies.of(agent), agent.targets.keys());
+    const stock = new Stock(agent, await Copies.of(agent), [...agent.targets.keys()]);
+    const spooled = this.#held.use(new SpooledStock(stock));
+    await spooled.take();
     // One that was unmounted meanwhile has listed nothing.
     await this.#requireTargets();
     if (!dryRun) await forgetLosses(agent, unwritten !== null);
-    for (const id of this.#removing.keys()) stock.get(id);
+    for (const id of this.#removing.keys()) spooled.mention(id);
     const judging = {
       now,
       removing: new Set(this.#removing.keys()),
       fetchesAll: term === undefined,
-      isDue: (dead: Dead) => this.#dueAt(stock, dead) <= now,
+      dueAt: (pack: Stocked, death: Death) => this.#dueAt(stock, pack, death),
     };
-    const judgement = await Judgement.of(stock, this.needs, judging);
-    this.#failures.push(...judgement.failures);
+    const judgement = await Judgement.of(spooled, this.needs, judging);
+    for (const failure of judgement.failures) this.#failures.push(failure);
     const dead = judgement.dead.filter(({ pack, heir }) =>
-      unwritten === null || heir === null && !unwritten.stems.has(stemOf(pack.id))
+      unwritten === null || heir === null && !unwritten.stems.has(stemOf(pack))
     );
-    const plan = { told: nothing(), keepings, stock, judgement, dead };
+    const plan = { told: nothing(), keepings, stock, spooled, judgement, dead };
     this.#tell(plan);
     return plan;
   }
@@ -271,10 +272,9 @@ class Pass {
   }
 
   #tell({ told, keepings, stock, judgement, dead: all }: Plan): void {
-    for (const dead of all) {
-      const until = this.#dueAt(stock, dead);
-      if (until <= this.#now) told.remove.push(deedOf(dead.pack));
-      else told.wait.push({ ...deedOf(dead.pack), until });
+    for (const { pack, bytes, until } of all) {
+      if (until <= this.#now) told.remove.push({ pack, bytes });
+      else told.wait.push({ pack, bytes, until });
     }
     if (this.#unwritten) return;
     for (const { shelf: { target, live }, cut, base } of keepings) {
@@ -284,10 +284,10 @@ class Pass {
       const frees = Math.max(0, heldBy(pack) - bytes * stock.namesOf(pack).length);
       told.repack.push({ ...deedOf(pack), frees });
     }
-    for (const pack of judgement.postponed) told.postpone.push(deedOf(pack));
+    for (const deed of judgement.postponed) told.postpone.push(deed);
   }
 
-  #dueAt(stock: Stock, { pack, heir, mayBeYoung }: Dead): number {
+  #dueAt(stock: Stock, pack: Stocked, { heir, mayBeYoung }: Death): number {
     if (this.#removing.has(pack.id)) return 0;
     const { policy } = this.agent, graceMs = heir ? shortGraceMs(policy) : policy.reclaim.graceMs;
     const since = this.#oldest.get(pack.id)?.since ?? this.#now;
@@ -301,7 +301,7 @@ class Pass {
     await this.#findMissing(plan);
     const leftovers = this.#unwritten ? [] : await this.#mergePoints(plan);
     const dead = new Set([
-      ...plan.dead.map(({ pack }) => pack.id),
+      ...plan.dead.map(({ pack }) => pack),
       ...leftovers.map(({ id }) => id),
     ]);
     for (const sentence of this.#sentences) {
@@ -310,7 +310,7 @@ class Pass {
     }
     for (const one of leftovers) await this.#removeLeftovers(one);
     for (const one of plan.dead) {
-      await this.#attempt(one.pack, () => this.#execute(plan.stock, one));
+      await this.#attempt(one.pack, () => this.#execute(plan, one));
     }
     if (!this.#unwritten) await this.#tendLiving(plan);
     await this.agent.volume.sync();
@@ -318,13 +318,20 @@ class Pass {
   }
 
   /** The targets were listed anyway. A copy that is needed and not among them is made again. */
-  async #findMissing({ stock, judgement, told }: Plan): Promise<void> {
+  async #findMissing({ stock, spooled, judgement, told }: Plan): Promise<void> {
     const dead = new Set(judgement.dead.map(({ pack }) => pack));
-    for (const pack of stock.all().filter((pack) => !dead.has(pack))) {
-      await this.#attempt(pack, async () => void (this.#missing += await markMissing(stock, pack)));
+    const leaving = new Set(told.remove.map(({ pack }) => pack));
+    const newest = new NewestCopies(this.agent, stock.listed, leaving);
+    for await (const packs of spooled.editions()) {
+      for (const pack of packs.filter(({ id }) => !dead.has(id))) {
+        await this.#attempt(
+          pack.id,
+          async () => void (this.#missing += await markMissing(stock, pack)),
+        );
+      }
+      newest.add(stock);
     }
-    if (this.#failures.length > 0) return;
-    await renewLastStored(stock, new Set(told.remove.map(({ pack }) => pack)));
+    if (this.#failures.length === 0) await newest.renewLastStored();
   }
 
   async #tendLiving({ stock, judgement }: Plan): Promise<void> {
@@ -334,12 +341,12 @@ class Pass {
       await stock.copies.records.setLean(pack.record!, bytes);
     }
     for (const { from, to } of judgement.restampings) {
-      await this.#attempt(to, () => restamp(stock, from, to));
+      await this.#attempt(to.id, () => restamp(stock, from, to));
     }
     for (const { editions } of judgement.repackings) {
-      await this.#attempt(editions[0], () => this.#repack(stock, editions));
+      await this.#attempt(editions[0].id, () => this.#repack(stock, editions));
     }
-    for (const pack of judgement.postponed) this.#done.postpone.push(deedOf(pack));
+    for (const deed of judgement.postponed) this.#done.postpone.push(deed);
   }
 
   async #mergePoints({ keepings, told }: Plan): Promise<Leftovers[]> {
@@ -377,17 +384,17 @@ class Pass {
     await this.#condemned.drop("condemned", sentence);
   }
 
-  async #execute(stock: Stock, dead: Dead): Promise<void> {
-    const { pack } = dead, { id } = pack, until = this.#dueAt(stock, dead);
+  async #execute({ stock, spooled }: Plan, { pack: id, bytes, heir, until }: Dead): Promise<void> {
     const sentence = this.#removing.get(id) ?? this.#oldest.get(id);
     if (sentence === undefined) await this.#condemn(id);
     if (sentence === undefined || until > this.#now) {
-      return void this.#done.wait.push({ ...deedOf(pack), until });
+      return void this.#done.wait.push({ pack: id, bytes, until });
     }
-    if (dead.heir !== null) await this.#requireHeir(stock, dead.heir);
+    if (heir !== null) await this.#requireHeir(stock, spooled.get(heir));
     for await (const _ of filesIn(this.agent.volume, id)) return;
     await this.#remover.requireTerm();
     if (!this.#removing.has(id) && !await this.#condemned.beginRemoving(sentence)) return;
+    const pack = spooled.get(id);
     // The record goes first, or the agent would mend the copies that are gone.
     if (pack.record !== null) await stock.copies.records.remove(pack.record);
     await this.agent.volume.sync();
@@ -398,7 +405,7 @@ class Pass {
       });
     }
     await this.#condemned.drop("removing", sentence);
-    this.#done.remove.push(deedOf(pack));
+    this.#done.remove.push({ pack: id, bytes });
   }
 
   /** Not from when the pass began: it may have stood still since, and the pack be newer. */
@@ -430,7 +437,7 @@ class Pass {
   }
 
   /** One pack that fails holds up no other. */
-  async #attempt({ id }: Stocked, work: () => Promise<void>): Promise<void> {
+  async #attempt(id: string, work: () => Promise<void>): Promise<void> {
     this.agent.signal.throwIfAborted();
     await work().catch((e) => this.#failures.push([id, survivable(e)]));
   }

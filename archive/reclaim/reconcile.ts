@@ -125,7 +125,7 @@ export async function reconcile(
 }
 
 /** Has each listed target watched by its newest copy, unless a later one has been stored there since. */
-export async function renewLastStored(stock: Stock, leaving = new Set<string>()): Promise<void> {
+async function renewLastStored(stock: Stock, leaving: ReadonlySet<string>): Promise<void> {
   const { agent, copies } = stock;
   for (const name of stock.listed) {
     const last = new LastStored(agent, agent.targets.get(name)!, copies.ids.get(name)!);
@@ -139,15 +139,20 @@ export async function renewLastStored(stock: Stock, leaving = new Set<string>())
   }
 }
 
-/** Does what `renewLastStored` does for a stock that comes in parts. */
+/** The newest copy on each target, of a stock that comes in parts. */
 export class NewestCopies {
   /** By the name of the target. */
   readonly #newest = new Map<string, { record: PackRecord; at: number }>();
 
-  constructor(private readonly agent: Agent, private readonly names: string[]) {}
+  /** `leaving`: the packs that are about to be removed. */
+  constructor(
+    private readonly agent: Agent,
+    private readonly names: string[],
+    private readonly leaving = new Set<string>(),
+  ) {}
 
   add(part: Stock): void {
-    for (const { record } of part.all()) {
+    for (const { record } of part.all().filter(({ id }) => !this.leaving.has(id))) {
       for (const name of this.names.filter((name) => part.copies.isVerified(name, record))) {
         const at = storedAt(part.copies.on(name, record)!);
         if (at > (this.#newest.get(name)?.at ?? -1)) {
@@ -158,9 +163,9 @@ export class NewestCopies {
   }
 
   async renewLastStored(): Promise<void> {
-    const stock = await Stock.takeSome(this.agent, await Copies.of(this.agent), this.names, []);
+    const stock = new Stock(this.agent, await Copies.of(this.agent), this.names);
     for (const { record } of this.#newest.values()) stock.get(record.id).record = record;
-    await renewLastStored(stock);
+    await renewLastStored(stock, this.leaving);
   }
 }
 

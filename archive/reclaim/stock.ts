@@ -16,7 +16,7 @@ import {
 } from "../data/listing.ts";
 import { PackReader } from "../data/pack_reader.ts";
 import { stemOf } from "../pack/editions.ts";
-import { type Manifest } from "../pack/manifest.ts";
+import { type Manifest, packOfKey } from "../pack/manifest.ts";
 import { type PackFacts, type PackRecord, storedAt } from "../state/pack_records.ts";
 
 export interface Stocked extends ListedPack {
@@ -29,7 +29,7 @@ export class Stock extends PackListing<Stocked> {
   readonly #reader: PackReader;
 
   /** `listed`: the names of the targets whose packs it knows. */
-  private constructor(readonly agent: Agent, readonly copies: Copies, readonly listed: string[]) {
+  constructor(readonly agent: Agent, readonly copies: Copies, readonly listed: string[]) {
     super((pack) => ({ ...pack, record: null, manifests: [] }));
     this.#reader = new PackReader(agent, copies);
   }
@@ -40,16 +40,26 @@ export class Stock extends PackListing<Stocked> {
     for await (const record of copies.records.all()) {
       Object.assign(stock.get(record.id), { record, facts: record });
     }
-    for (const name of stock.listed) {
-      const target = agent.targets.get(name)!, gap = await listingGap(target);
-      if (gap !== null) throw new FsError(EIO, `nothing is removed: ${gap}`);
-      await stock.list(target);
-      for await (const key of target.list("manifests/")) {
-        const id = /\/([0-9a-f]{16})\.jsonl$/.exec(key)?.[1];
-        if (id !== undefined) stock.get(id).manifests.push({ target, key });
-      }
+    for await (const { id, kind, target, key } of stock.objects()) {
+      stock.get(id)[kind].push({ target, key });
     }
     return stock;
+  }
+
+  /** Lists the copies and manifests on its targets. Throws if one may have packs that it does not list. */
+  async *objects(): AsyncIterable<CopyLocation & { id: string; kind: "locations" | "manifests" }> {
+    for (const name of this.listed) {
+      const target = this.agent.targets.get(name)!, gap = await listingGap(target);
+      if (gap !== null) throw new FsError(EIO, `nothing is removed: ${gap}`);
+      for await (const key of target.list("packs/")) {
+        const id = packOfKey(key);
+        if (id !== null) yield { id, kind: "locations", target, key };
+      }
+      for await (const key of target.list("manifests/")) {
+        const id = /\/([0-9a-f]{16})\.jsonl$/.exec(key)?.[1];
+        if (id !== undefined) yield { id, kind: "manifests", target, key };
+      }
+    }
   }
 
   /** As `take`, but only of some packs and their editions. */

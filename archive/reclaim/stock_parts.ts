@@ -57,7 +57,7 @@ export class StockParts implements Disposable {
         folder,
       );
       if (ino === undefined && inUse.size + listed.length === 0) continue;
-      const copies = await Copies.of(agent), stock = await Stock.takeSome(agent, copies, names, []);
+      const copies = await Copies.of(agent), stock = new Stock(agent, copies, names);
       for await (const record of ino === undefined ? [] : copies.records.allIn(ino)) {
         Object.assign(stock.get(record.id), { record, facts: record });
       }

@@ -95,7 +95,7 @@ export function recordIn(info: InodeInfo | FsError): PackRecord | null {
   throw info;
 }
 
-const factsOf = ({ id, size, seal, targets, pieces, repacked }: PackFacts): PackFacts => (
+export const factsOf = ({ id, size, seal, targets, pieces, repacked }: PackFacts): PackFacts => (
   { id, size, seal, targets, pieces, ...repacked && { repacked } }
 );
 
