@@ -59,11 +59,21 @@ export class PackListing<P extends ListedPack> {
 
   /** Adds the copies that a target lists: of all packs, or only of the editions of `id`. */
   async list(target: Target, id?: string): Promise<void> {
-    const prefix = id === undefined ? "packs/" : `packs/${id.slice(0, 2)}/${stemOf(id)}`;
-    for await (const key of target.list(prefix)) {
-      const pack = packOfKey(key);
-      if (pack !== null) this.get(pack).locations.push({ target, key });
+    for await (const [pack, key] of packsOn(target, id)) {
+      this.get(pack).locations.push({ target, key });
     }
+  }
+}
+
+/** The copies that a target lists: of all packs, or only of the editions of `id`. */
+export async function* packsOn(
+  target: Target,
+  id?: string,
+): AsyncIterable<[pack: string, key: string]> {
+  const prefix = id === undefined ? "packs/" : `packs/${id.slice(0, 2)}/${stemOf(id)}`;
+  for await (const key of target.list(prefix)) {
+    const pack = packOfKey(key);
+    if (pack !== null) yield [pack, key];
   }
 }
 

@@ -12,11 +12,12 @@ import {
   type ListedPack,
   listingGap,
   PackListing,
+  packsOn,
   readListedManifest,
 } from "../data/listing.ts";
 import { PackReader } from "../data/pack_reader.ts";
 import { stemOf } from "../pack/editions.ts";
-import { type Manifest, packOfKey } from "../pack/manifest.ts";
+import { type Manifest } from "../pack/manifest.ts";
 import { type PackFacts, type PackRecord, storedAt } from "../state/pack_records.ts";
 
 export interface Stocked extends ListedPack {
@@ -51,10 +52,7 @@ export class Stock extends PackListing<Stocked> {
     for (const name of this.listed) {
       const target = this.agent.targets.get(name)!, gap = await listingGap(target);
       if (gap !== null) throw new FsError(EIO, `nothing is removed: ${gap}`);
-      for await (const key of target.list("packs/")) {
-        const id = packOfKey(key);
-        if (id !== null) yield { id, kind: "locations", target, key };
-      }
+      for await (const [id, key] of packsOn(target)) yield { id, kind: "locations", target, key };
       for await (const key of target.list("manifests/")) {
         const id = /\/([0-9a-f]{16})\.jsonl$/.exec(key)?.[1];
         if (id !== undefined) yield { id, kind: "manifests", target, key };

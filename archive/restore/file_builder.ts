@@ -127,7 +127,7 @@ export class FileBuilder {
 
   async #requirePacks(pieces: readonly Piece[]): Promise<void> {
     const { packs, pardon } = this.building.orders,
-      stranded = pieces.find((p) => packs.get(p.pack).isStranded);
+      stranded = pieces.find((p) => packs.stranded.has(p.pack));
     if (stranded === undefined) return await pardon?.require(pieces);
     const advice = "restore it when and where all targets can be read";
     throw new FsError(

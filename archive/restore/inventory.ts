@@ -113,9 +113,9 @@ export class Inventory implements Disposable {
 
   constructor(private readonly index: CatalogIndex, findings: Findings, reading: Reading) {
     const { env, sources: { archive }, tell, mayThaw } = reading;
-    const packs = this.packs = new KnownPacks(index.packs, tell);
     this.history = new History(index, findings);
     this.tables = this.held.use(new Tables(env.spool));
+    const packs = this.packs = new KnownPacks(index.packs, this.tables, tell);
     const manifests = { packs, indexed: index.entries, archive, env, mayThaw, tell };
     this.packed = this.held.use(new PackedFiles(this.tables, manifests));
     this.#editions = new Editions(archive, new SpooledManifests(this.tables));
@@ -203,7 +203,7 @@ export class Inventory implements Disposable {
     const found = await this.#editions.find(piece, listed).catch(unreadable);
     if (found !== null && !(found instanceof FsError)) return found;
     const mayBeElsewhere = found !== null || listed.length < others.length && !packs.isListComplete;
-    if (mayBeElsewhere && own.locations.length === 0) own.isStranded = true;
+    if (mayBeElsewhere && own.locations.length === 0) packs.stranded.add(own.id);
     return piece;
   }
 

@@ -1,14 +1,18 @@
-/** What a restore knows of each pack: from its newest record in the catalog, and from the targets. */
+/**
+ * What a restore knows of each pack: from its newest record in the catalog, and from the targets. That is
+ * in the index and the spool, since there can be millions of packs. Memory has only those in use.
+ */
 
 import { firstReadable, unreadable } from "../base/first_readable.ts";
 import { DamageError } from "../base/errors.ts";
+import type { Tables } from "../base/tables.ts";
 import type { Target } from "../base/target.ts";
-import { cheapestFirst, type ListedPack, listingGap, PackListing } from "../data/listing.ts";
-import { type PackTables, unknownPack } from "../index/packs.ts";
+import { cheapestFirst, type ListedPack, listingGap, packsOn } from "../data/listing.ts";
+import { type IndexedPack, type PackTables, unknownPack } from "../index/packs.ts";
 import { checkPack } from "../pack/check.ts";
 import { latestFirst, stemOf } from "../pack/editions.ts";
 import type { Archive } from "../state/home.ts";
-import { type Copy, PackRecords } from "../state/pack_records.ts";
+import { type Copy, type PackFacts, PackRecords } from "../state/pack_records.ts";
 import type { Source } from "../state/sources.ts";
 import type { Tell } from "./results.ts";
 
@@ -21,33 +25,108 @@ export interface KnownPack extends ListedPack {
   readonly isNamed: boolean;
   /** By the id of the target. */
   readonly copies: ReadonlyMap<string, Copy>;
-  isSound?: boolean;
-  /** It is not listed, and a later edition that may have its pieces cannot be read now. */
-  isStranded?: boolean;
 }
 
-/** A pack has its `locations` after `locate` or `listAll`. */
-export class KnownPacks extends PackListing<KnownPack> {
+/** About 20 MB. */
+const STEMS_IN_MEMORY = 8192;
+const PAGE_ROWS = 1024;
+
+/** A pack has its `locations` if it is asked for after `locate` or `listAll`. */
+export class KnownPacks {
   /** Whether every configured target can be listed, so that a pack without locations is on none. */
   isListComplete = false;
   /** Whether `listAll` has run. */
   hasAll = false;
+  /** Packs that are not listed, while a later edition that may have their pieces cannot be read. */
+  readonly stranded = new Set<string>();
   /** The targets whose listing has not failed. */
   readonly #targets = new Set<Target>();
+  readonly #byName = new Map<string, Target>();
   /** By stem. */
-  readonly #located = new Map<string, Promise<void>>();
+  readonly #editions = new Map<string, KnownPack[]>();
+  /** By stem: the listings that are under way, and some that have ended. */
+  readonly #locating = new Map<string, Promise<void>>();
+  /** Of the packs that had to be read. */
+  readonly #soundness = new Map<string, boolean>();
+  #listedRows = 0;
 
-  constructor(private readonly indexed: PackTables, private readonly tell: Tell) {
-    super(({ id, locations }) => {
-      const { since, facts, copies, isGone, bytes } = indexed.get(id) ?? unknownPack(id);
-      return { id, locations, facts, since, isGone, isNamed: bytes > 0, copies: new Map(copies) };
-    });
+  constructor(
+    private readonly indexed: PackTables,
+    private readonly tables: Tables,
+    private readonly tell: Tell,
+  ) {
+    tables.define(`
+      CREATE TABLE listed (pack TEXT, nr INT, target TEXT, key TEXT,
+        PRIMARY KEY (pack, nr)) WITHOUT ROWID;
+      CREATE TABLE located (stem TEXT PRIMARY KEY) WITHOUT ROWID;
+      CREATE TABLE facts (pack TEXT PRIMARY KEY, facts TEXT) WITHOUT ROWID`);
+  }
+
+  /** Any id has an answer. */
+  get(id: string): KnownPack {
+    const editions = this.#editionsOf(id);
+    let pack = editions.find((one) => one.id === id);
+    if (pack === undefined) editions.push(pack = this.#known(id));
+    return pack;
+  }
+
+  /** The editions of the pack that the catalog or a listing has, in no order. */
+  editionsOf(id: string): readonly KnownPack[] {
+    return this.#editionsOf(id);
+  }
+
+  #editionsOf(id: string): KnownPack[] {
+    const stem = stemOf(id), kept = this.#editions.get(stem);
+    if (kept !== undefined) return kept;
+    const editions = this.indexed.editionsOf(id).map((pack) => this.#known(pack.id, pack));
+    const sql = "SELECT * FROM listed WHERE pack > ?1 AND pack < ?1 || 'g' ORDER BY pack, nr";
+    for (const row of this.tables.all<{ pack: string; target: string; key: string }>(sql, stem)) {
+      let pack = editions.find((one) => one.id === row.pack);
+      if (pack === undefined) editions.push(pack = this.#known(row.pack));
+      pack.locations.push({ target: this.#byName.get(row.target)!, key: row.key });
+    }
+    if (this.#editions.size === STEMS_IN_MEMORY) this.#editions.clear();
+    this.#editions.set(stem, editions);
+    return editions;
+  }
+
+  #known(id: string, indexed: IndexedPack = this.indexed.get(id) ?? unknownPack(id)): KnownPack {
+    const { since, copies, isGone, bytes } = indexed,
+      sql = "SELECT facts FROM facts WHERE pack = ?";
+    const facts = indexed.facts ??
+      JSON.parse(this.tables.one<{ facts: string }>(sql, id)?.facts ?? "null");
+    return { id, locations: [], facts, since, isGone, isNamed: bytes > 0, copies: new Map(copies) };
+  }
+
+  /** For what a manifest has told of a pack without a record. */
+  setFacts(facts: PackFacts): void {
+    this.get(facts.id).facts = facts;
+    this.tables.run("REPLACE INTO facts VALUES (?, ?)", facts.id, JSON.stringify(facts));
+  }
+
+  /** The ids of the packs that the catalog has. */
+  indexedIds(): IteratorObject<string> {
+    return this.indexed.all().map(({ id }) => id);
+  }
+
+  /** Batches of the ids of the listed packs that no point before `since` has a record of. */
+  *listedSince(since: number): Generator<string[]> {
+    const sql = `SELECT DISTINCT pack FROM listed WHERE pack > ? ORDER BY pack LIMIT ${PAGE_ROWS}`;
+    for (let after = "";;) {
+      const ids = this.tables.all<{ pack: string }>(sql, after).map(({ pack }) => pack);
+      yield ids.filter((id) => (this.indexed.get(id)?.since ?? Infinity) >= since);
+      if (ids.length < PAGE_ROWS) return;
+      after = ids.at(-1)!;
+    }
   }
 
   /** Call it first. `configured`: how many targets there are. */
   async open(sources: readonly Source[], configured: number): Promise<void> {
     this.isListComplete = sources.length === configured;
-    for (const { target } of sources) this.#targets.add(target);
+    for (const { target } of sources) {
+      this.#targets.add(target);
+      this.#byName.set(target.name, target);
+    }
     await this.#eachTarget(async (target) => {
       const gap = await listingGap(target);
       if (gap !== null) this.#tellIncomplete(gap);
@@ -57,21 +136,36 @@ export class KnownPacks extends PackListing<KnownPack> {
   /** Finds the copies of the pack and of its other editions, with one request to each target. */
   async locate(id: string): Promise<void> {
     if (this.hasAll) return;
-    if (!this.#located.has(stemOf(id))) {
-      for (const edition of this.indexed.editionsOf(id)) this.get(edition.id);
-      this.#located.set(stemOf(id), this.#eachTarget((target) => this.list(target, id)));
-    }
-    await this.#located.get(stemOf(id));
+    const stem = stemOf(id);
+    if (!this.#locating.has(stem)) this.#locating.set(stem, this.#locate(id));
+    await this.#locating.get(stem);
+    if (this.#locating.size > STEMS_IN_MEMORY) this.#locating.delete(stem);
   }
 
-  /** Makes `all` complete: the packs of the catalog, and those on the targets. */
+  async #locate(id: string): Promise<void> {
+    const stem = stemOf(id);
+    if (this.tables.one("SELECT 1 FROM located WHERE stem = ?", stem) !== undefined) return;
+    await this.#list(id);
+    this.tables.run("INSERT INTO located VALUES (?)", stem);
+    this.#editions.delete(stem);
+  }
+
   async listAll(): Promise<void> {
     if (this.hasAll) return;
-    await Promise.all(this.#located.values());
-    for (const pack of this.all()) pack.locations.length = 0;
-    for (const { id } of this.indexed.all()) this.get(id);
-    await this.#eachTarget((target) => this.list(target));
+    await Promise.all(this.#locating.values());
+    this.tables.run("DELETE FROM listed");
+    await this.#list();
+    this.#editions.clear();
     this.hasAll = true;
+  }
+
+  #list(id?: string): Promise<void> {
+    return this.#eachTarget(async (target) => {
+      for await (const [pack, key] of packsOn(target, id)) {
+        const sql = "INSERT INTO listed VALUES (?, ?, ?, ?)";
+        this.tables.run(sql, pack, this.#listedRows++, target.name, key);
+      }
+    });
   }
 
   async #eachTarget(work: (target: Target) => Promise<void>): Promise<void> {
@@ -103,7 +197,7 @@ export class KnownPacks extends PackListing<KnownPack> {
    * attempt left, or what a target had before it went back in time.
    */
   otherEditions(own: KnownPack): KnownPack[] {
-    const others = this.editionsOf(own.id).filter((pack) => pack !== own)
+    const others = this.editionsOf(own.id).filter(({ id }) => id !== own.id)
       .sort((a, b) => latestFirst(a.facts ?? a, b.facts ?? b));
     const later = others.filter((pack) => this.isLater(pack, own) && this.wasVerified(pack.id));
     if (own.locations.length > 0) return later;
@@ -113,8 +207,9 @@ export class KnownPacks extends PackListing<KnownPack> {
 
   /** False if all copies are damaged. It reads a pack that the agent is not known to have read back. */
   async isSound(id: string): Promise<boolean> {
-    const pack = this.get(id);
-    return pack.isSound ??= this.wasVerified(id) || await this.#check(pack);
+    if (this.wasVerified(id)) return true;
+    if (!this.#soundness.has(id)) this.#soundness.set(id, await this.#check(this.get(id)));
+    return this.#soundness.get(id)!;
   }
 
   #check({ locations, facts }: KnownPack): Promise<boolean> {
@@ -132,7 +227,8 @@ export class KnownPacks extends PackListing<KnownPack> {
 
   /** Adds to the volume's records what they lack. The agent then looks for missing copies. */
   async writeRecord(archive: Archive, id: string): Promise<void> {
-    const { facts, copies, locations, isSound } = this.get(id), records = new PackRecords(archive);
+    const { facts, copies, locations } = this.get(id), isSound = this.#soundness.get(id);
+    const records = new PackRecords(archive);
     if (facts === null) return;
     const record = await records.get(id) ?? await records.add(facts);
     for (const [target, copy] of copies) {

@@ -77,7 +77,7 @@ export interface Manifests {
   /** The loose entries that the index has. */
   readonly indexed: EntryTables;
   readonly archive: string;
-  readonly env: Pick<ArchiveEnv, "signal" | "targets" | "spool">;
+  readonly env: Pick<ArchiveEnv, "signal" | "targets" | "spool" | "clock">;
   readonly mayThaw: boolean;
   readonly tell: Tell;
 }
@@ -88,7 +88,7 @@ export class PackedFiles implements Disposable {
   readonly unread: KnownPack[] = [];
   readonly #db: Database & Disposable;
   readonly #entries: EntryTables;
-  readonly #loaded = new Set<KnownPack>();
+  readonly #loaded = new Set<string>();
   #loadedSince = Infinity;
 
   constructor(private readonly tables: Tables, private readonly from: Manifests) {
@@ -109,7 +109,12 @@ export class PackedFiles implements Disposable {
     const { packs } = this.from;
     if (since >= this.#loadedSince && since < Infinity) return;
     await packs.listAll();
-    await this.loadPacks(packs.all().filter((pack) => pack.since >= since).map(({ id }) => id));
+    let batches = 0;
+    for (const ids of packs.listedSince(since)) {
+      // Most batches are empty, and wait for nothing that would let a signal in.
+      if (batches++ > 0) await this.from.env.clock.sleep(0);
+      await this.loadPacks(ids);
+    }
     this.#loadedSince = Math.min(since, this.#loadedSince);
   }
 
@@ -119,8 +124,8 @@ export class PackedFiles implements Disposable {
       env.signal.throwIfAborted();
       await packs.locate(id);
       const pack = packs.get(id);
-      if (pack.locations.length === 0 || this.#loaded.has(pack)) return;
-      this.#loaded.add(pack);
+      if (pack.locations.length === 0 || this.#loaded.has(id)) return;
+      this.#loaded.add(id);
       await this.#loadManifest(pack);
     });
   }
@@ -129,9 +134,9 @@ export class PackedFiles implements Disposable {
   async loadInode(era: number, ino: number): Promise<void> {
     const { packs, indexed } = this.from;
     for (const found of this.eras.has(era) ? indexed.entriesOf(era, ino) : []) {
-      const pack = packs.get(found.entry.piece.pack);
-      await packs.locate(pack.id);
-      if (pack.locations.length > 0 && !this.#loaded.has(pack)) this.#insert([found]);
+      const id = found.entry.piece.pack;
+      await packs.locate(id);
+      if (packs.get(id).locations.length > 0 && !this.#loaded.has(id)) this.#insert([found]);
     }
   }
 
@@ -140,7 +145,7 @@ export class PackedFiles implements Disposable {
     try {
       const { manifest, facts } = await readListedManifest(pack, archive)
         .catch((e) => mayThaw && isUnrecorded ? orderThaw(env, e) : Promise.reject(e));
-      pack.facts = facts;
+      if (pack.facts === null) this.from.packs.setFacts(facts);
       this.eras.add(manifest.head.era);
       this.#insert(timedEntries(manifest));
     } catch (e) {

@@ -76,10 +76,8 @@ function isReclaimedAmong(packs: KnownPacks, pack: KnownPack): boolean {
 async function dropStaleRecords(archive: Archive, isReclaimed: (id: string) => boolean) {
   const records = new PackRecords(archive), stale: PackRecord[] = [];
   for await (const record of records.all()) if (isReclaimed(record.id)) stale.push(record);
-  const inUse = new Set(
-    stale.length === 0 ? [] : await Array.fromAsync(packsInUse(archive.volume)),
-  );
-  for (const record of stale.filter(({ id }) => !inUse.has(id))) {
+  for (const record of stale) {
+    if ((await Array.fromAsync(packsInUse(archive.volume, record.id))).length > 0) continue;
     // A running agent may have stored it since the targets were listed.
     const listing = new PackListing((pack) => pack);
     for (const target of archive.targets.values()) await listing.list(target, record.id);
@@ -98,18 +96,16 @@ async function prepare(
   for (const [name, id] of history.targets) {
     if (archive.targets.has(name)) await learnTarget(archive.home, name, id);
   }
-  // Packs of earlier versions are verified and repaired like the others.
-  const isReclaimed = (pack: KnownPack) => isReclaimedAmong(packs, pack);
-  const kept = packs.all().filter((p) => isAll && packs.wasVerified(p.id) && !isReclaimed(p));
-  if (isAll && packs.isListComplete) {
-    await dropStaleRecords(archive, (id) => isReclaimed(packs.get(id)));
-  }
+  const isReclaimed = (id: string) => isReclaimedAmong(packs, packs.get(id));
+  if (isAll && packs.isListComplete) await dropStaleRecords(archive, isReclaimed);
   await pardon.renew();
   const write = async (id: string) => {
-    if (!pardon.missed.has(id) && !packs.get(id).isStranded) await packs.writeRecord(archive, id);
+    if (!pardon.missed.has(id) && !packs.stranded.has(id)) await packs.writeRecord(archive, id);
   };
   await inFlight(8, plan.packs, write);
-  await inFlight(8, kept.map(({ id }) => id).filter((id) => !plan.packs.has(id)), write);
+  // Packs of earlier versions are verified and repaired like the others.
+  const isKept = (id: string) => !plan.packs.has(id) && packs.wasVerified(id) && !isReclaimed(id);
+  if (isAll) await inFlight(8, packs.indexedIds().filter(isKept), write);
   return await Workshop.open(archive);
 }
 
