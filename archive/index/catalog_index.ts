@@ -124,9 +124,8 @@ export class CatalogIndex {
     });
   }
 
-  /** In their order. */
-  points(): IndexedPoint[] {
-    const { firstNr, last } = this.#state, lastNr = last?.nr ?? 0;
+  /** All, or those of a range of their numbers, in their order. */
+  points(firstNr = this.#state.firstNr, lastNr = this.#state.last?.nr ?? 0): IndexedPoint[] {
     const rows = this.#points.select("nr BETWEEN ? AND ? ORDER BY nr", firstNr, lastNr);
     if (rows.length === lastNr + 1 - firstNr) return rows.map(({ data }) => JSON.parse(data));
     throw this.reread() ? new IndexOvertaken() : this.db.damage("some of its points are missing");

@@ -139,9 +139,8 @@ export async function restoreLostStamps(
     Infinity,
   );
   // No pack that a point had on record before then can have these versions.
-  await inventory.packed.loadSince(
-    inventory.history.points.findLast((p) => p.time < written)?.nr ?? 0,
-  );
+  const before = inventory.history.points.from().filter(({ time }) => time < written);
+  await inventory.packed.loadSince(before.reduce((_, { nr }) => nr, 0));
   const era = (await home.get("era"))!, results = [];
   for (const file of files) {
     const { info } = file, stamp = await findAnywhere(inventory, era, file);

@@ -18,6 +18,7 @@ import {
 } from "../index/inodes.ts";
 import type { Findings } from "../index/update.ts";
 import { namesOf } from "./paths.ts";
+import { Timeline } from "./timeline.ts";
 
 export type Point = IndexedPoint;
 
@@ -50,7 +51,7 @@ function withFormer(holders: readonly Holder[]): Holder[] {
 }
 
 export class History {
-  readonly points: readonly Point[];
+  readonly points: Timeline;
   /** Why a point that is newer than all of `points` may be missing. */
   readonly lostEnd: string | null;
   /** Some of the catalog could not be read, and another try may get it. */
@@ -58,23 +59,15 @@ export class History {
   readonly gaps: readonly Gap[];
   /** Names and ids, as the newest point has them. */
   readonly targets: PointHead["targets"];
-  /** The index's numbers of the eras that have points. */
-  readonly eras: ReadonlyMap<number, number>;
   readonly #tables: InodeTables;
 
   constructor(index: CatalogIndex, { lostEnd, hasObstacle }: Findings) {
-    this.points = index.points();
+    this.points = new Timeline(index);
     this.lostEnd = lostEnd;
     this.hasObstacle = hasObstacle;
     this.gaps = index.state.gaps;
     this.targets = index.state.last?.targets ?? [];
-    this.eras = new Map(this.points.map(({ era, eraNr }) => [era, eraNr]));
     this.#tables = index.inodes;
-  }
-
-  /** The first point stands for those that were merged into it. */
-  pointAt(nr: number): Point | undefined {
-    return this.points[Math.max(0, nr - this.points[0].nr)];
   }
 
   recordAt(point: Point, ino: number): InodeRecord | null {
@@ -83,7 +76,7 @@ export class History {
 
   /** Those of the points up to `nr`, oldest first. */
   recordsOf(era: number, ino: number, nr = STILL): InodeRecord[] {
-    const eraNr = this.eras.get(era);
+    const eraNr = this.#numberOf(era);
     const all = eraNr === undefined ? [] : this.#tables.recordsOf(eraNr, ino);
     return all.filter(({ since }) => since <= nr).map(({ record }) => record);
   }
@@ -116,7 +109,7 @@ export class History {
    * path at a time when nothing had this one, and was renamed to it later.
    */
   holders(era: number, path: string, { followsRenames = false } = {}): Holder[] {
-    const eraNr = this.eras.get(era), names = namesOf(path);
+    const eraNr = this.#numberOf(era), names = namesOf(path);
     if (eraNr === undefined) return [];
     let holders: Holder[] = [{ ino: ROOT_INO, since: 0, until: STILL, renamedAt: null }];
     for (const [i, name] of names.entries()) {
@@ -158,13 +151,18 @@ export class History {
 
   /** The records of `holders`, in the order of recording. */
   sightings(era: number, path: string, options?: { followsRenames: boolean }): Sighting[] {
-    const first = { since: this.points[0]?.nr ?? 0, until: STILL };
+    const first = { since: this.points.first?.nr ?? 0, until: STILL };
     return this.holders(era, path, options).flatMap((holder) =>
-      this.#tables.recordsOf(this.eras.get(era)!, holder.ino)
+      this.#tables.recordsOf(this.#numberOf(era)!, holder.ino)
         .map((found) => ({ found, span: overlapOf(overlapOf(found, holder), first) }))
         .filter(({ found, span }) => isSome(span) && (path === "" || !isUnfinished(found.record)))
     ).sort((a, b) => a.span.since - b.span.since || byRecording(a.found, b.found))
       .map(({ found: { record }, span }) => ({ record, ...span }));
+  }
+
+  /** The index's number of an era that has points. */
+  #numberOf(era: number): number | undefined {
+    return this.points.eras.get(era)?.first.eraNr;
   }
 
   #hasFinished(point: Point, ino: number): boolean {

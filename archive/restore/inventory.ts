@@ -126,7 +126,7 @@ export class Inventory implements Disposable {
   }
 
   /** Adds the manifests of the packs whose records came with these points. */
-  async loadPacksOf(points: readonly Point[]): Promise<void> {
+  async loadPacksOf(points: Iterable<Point>): Promise<void> {
     for (const { nr } of points) {
       await this.packed.loadPacks(this.index.packs.recordedIn(nr).map(({ id }) => id));
     }
@@ -147,7 +147,9 @@ export class Inventory implements Disposable {
 
   /** Newest first. */
   get eras(): number[] {
-    return [...new Set([...this.history.eras.keys(), ...this.packed.eras])].sort((a, b) => b - a);
+    return [...new Set([...this.history.points.eras.keys(), ...this.packed.eras])].sort((a, b) =>
+      b - a
+    );
   }
 
   /** The newest contents with a copy: the record's, earlier ones, or later ones that `accepts`. */
@@ -244,7 +246,7 @@ export class Inventory implements Disposable {
   ): Promise<Piece[] | null> {
     const { size } = version.record, whole = joined(version.pieces, size), sound: Piece[] = [];
     const hasChoice = all.length > 1 || whole?.length !== version.pieces.length;
-    if (whole === null || this.history.points.length === 0 && !hasChoice) return whole;
+    if (whole === null || this.history.points.newest === undefined && !hasChoice) return whole;
     for (const piece of version.pieces) {
       // An entry goes on naming the packs of its file's other pieces after those were repacked.
       const isSound = await this.packs.isSound(piece.pack) ||

@@ -53,7 +53,7 @@ async function inventoryOf(
   }
   using loading = new DisposableStack();
   const inventory = loading.use(new Inventory(index, findings, reading));
-  const { packs, packed, history } = inventory, ids = await unrecorded(history.points.at(-1));
+  const { packs, packed, history } = inventory, ids = await unrecorded(history.points.newest);
   await packs.open(sources.usable, env.targets.size);
   if (ids === null) await packed.loadSince(Infinity);
   else await packed.loadPacks(ids.filter((id) => packs.get(id).since === Infinity));

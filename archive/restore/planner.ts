@@ -41,9 +41,10 @@ async function planEras(planning: Planning, path: string): Promise<Point[]> {
   // Loading manifests can bring further eras to light.
   const before = (era: number) => inventory.eras.find((other) => other < era);
   for (let era = before(Infinity); era !== undefined; era = before(era)) {
-    const points = inventory.history.points.filter((point) => point.era === era);
-    const newest = at === undefined ? points.at(-1) : latestUpTo(points, at);
-    const point = at === undefined ? lastWith(inventory.history, points, path) ?? newest : newest;
+    const { history } = inventory;
+    const point = at === undefined
+      ? lastWith(history, era, path) ?? history.points.eras.get(era)?.last
+      : latestUpTo(history.points.ofEra(era), at);
     await new EraPlanner(planning, era, point, path).run();
     if (point === undefined) continue;
     used.push(point);
@@ -57,20 +58,26 @@ async function planEras(planning: Planning, path: string): Promise<Point[]> {
 }
 
 /** By time, not by order: one that was written while the clock was behind must not hide the others. */
-function latestUpTo(points: readonly Point[], at: number): Point | undefined {
-  return points.filter(({ time }) => time <= at).sort((a, b) => a.time - b.time).at(-1);
+function latestUpTo(points: Iterable<Point>, at: number): Point | undefined {
+  let latest: Point | undefined;
+  for (const point of points) {
+    if (point.time <= at && point.time >= (latest?.time ?? -Infinity)) latest = point;
+  }
+  return latest;
 }
 
 /**
  * A file that went with the very point that has its directory's rename may have had the path too. One
  * that went earlier counts only if nothing else does.
  */
-function lastWith(history: History, points: readonly Point[], path: string): Point | undefined {
-  if (points.length === 0 || path === "") return undefined;
-  const holders = history.holders(points[0].era, path, { followsRenames: true });
+function lastWith(history: History, era: number, path: string): Point | undefined {
+  const points = history.points.eras.get(era);
+  if (points === undefined || path === "") return undefined;
+  const holders = history.holders(era, path, { followsRenames: true });
   const real = holders.filter(({ renamedAt, until }) => (renamedAt ?? until) === until);
   const until = (real.length > 0 ? real : holders).reduce((n, h) => Math.max(n, h.until), 0);
-  return points.findLast((point) => point.nr < until);
+  if (until <= points.first.nr) return undefined;
+  return history.points.at(Math.min(until - 1, points.last.nr));
 }
 
 class EraPlanner {
@@ -86,7 +93,7 @@ class EraPlanner {
   ) {
     this.#history = planning.inventory.history;
     this.#mayHaveLater = planning.at === undefined && point !== undefined &&
-      this.#history.pointAt(point.nr + 1)?.era === era;
+      this.#history.points.at(point.nr + 1)?.era === era;
   }
 
   async run(): Promise<void> {
@@ -119,7 +126,7 @@ class EraPlanner {
 
   /** Whoever asks for the path may mean a file that had it only between two points. */
   #tellIfMoved({ ino }: InodeRecord): void {
-    const history = this.#history, newest = history.points.findLast(({ era }) => era === this.era)!;
+    const history = this.#history, newest = history.points.eras.get(this.era)!.last;
     const record = history.recordAt(newest, ino);
     if (record === null) return;
     const message = `what had this path last was not deleted: it is ${
@@ -139,10 +146,7 @@ class EraPlanner {
     if (point?.damage) return await inventory.packed.loadSince(0);
     if (at === undefined) return;
     // A pack that was written before `at` gets its record with one of the next two points.
-    const later = this.#history.points.filter(({ era, nr }) =>
-      era === this.era && nr > (point?.nr ?? 0)
-    );
-    await inventory.loadPacksOf(later.slice(0, 2));
+    await inventory.loadPacksOf(this.#history.points.ofEra(this.era, point?.nr).take(2));
   }
 
   /** Whether contents that are newer than their file's record count. */
@@ -169,13 +173,8 @@ class EraPlanner {
    */
   async #addAbandoned(): Promise<void> {
     const { inventory: { packs }, at } = this.planning, { points } = this.#history;
-    const forkedAt = points.reduce(
-      (time, point, i) =>
-        point.isFork && point.era === this.era
-          ? Math.max(time, point.time, points[i - 1]?.time ?? 0)
-          : time,
-      0,
-    );
+    const forkedAt = points.ofEra(this.era).filter(({ isFork }) => isFork)
+      .reduce((latest, { nr, time }) => Math.max(latest, time, points.at(nr - 1)!.time), 0);
     if (forkedAt === 0 || at !== undefined) return;
     await this.#addPacked((version) =>
       version.time <= forkedAt && !this.#isNew(version) && !this.#isRecorded(version) &&
@@ -257,7 +256,7 @@ class EraPlanner {
     if (!point?.partial || !isFile(record) || millisecondsOf(timeOf(record.ctime)) >= era) {
       return false;
     }
-    return this.#history.points.findLast((other) => other.era < era)?.volume === point.volume;
+    return this.#history.points.lastBefore(era)?.volume === point.volume;
   }
 
   #place(path: string, item: Item, isProvisional: boolean): string | null {

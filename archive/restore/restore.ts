@@ -35,16 +35,16 @@ async function planAll(
   paths: readonly string[],
   zone: TimeZone,
 ): Promise<number | null> {
-  const { inventory: { history }, plan, at, tell } = planning, used = new Set<Point>();
+  const { inventory: { history }, plan, at, tell } = planning, used: Point[] = [];
   for (const path of paths) {
-    for (const point of await planPath(planning, path)) used.add(point);
+    used.push(...await planPath(planning, path));
     if (plan.typeAt(path) !== null) continue;
     const message = `not in the archive${at === undefined ? "" : " at that time"}`;
     tell({ kind: "failed", path, message });
   }
-  const damages = new Set(used.values().map((point) => point.damage));
-  if ((at ?? Infinity) > (history.points.at(-1)?.time ?? 0)) damages.add(history.lostEnd);
-  const time = history.points.findLast((point) => used.has(point))?.time ?? null;
+  const damages = new Set(used.map((point) => point.damage));
+  if ((at ?? Infinity) > (history.points.newest?.time ?? 0)) damages.add(history.lostEnd);
+  const time = used.sort((a, b) => a.nr - b.nr).at(-1)?.time ?? null;
   // Another target may have a whole point within the gap.
   const gap = history.gaps.find(({ from, to }) =>
     at !== undefined && from < at && at < to && (time ?? 0) <= from
@@ -55,7 +55,7 @@ async function planAll(
       tell({ kind: "damage", path: null, message: `files may be missing or old: ${damage}` });
     }
   }
-  if (history.points.length === 0) {
+  if (history.points.newest === undefined) {
     tell({ kind: "note", path: null, message: "no catalog was found: only the packs are used" });
   }
   return time;

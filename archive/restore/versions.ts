@@ -34,12 +34,12 @@ async function foundIn(
   era: number,
   path: string,
 ): Promise<Found[]> {
-  const { points } = history, successor = points.find((point) => point.era > era && !point.partial);
+  const { points } = history, successor = points.after(era).find((point) => !point.partial);
   const sightings = history.sightings(era, path, { followsRenames: true });
   const found: Found[] = sightings.map(({ record, since, until }) => ({
     record,
-    time: history.pointAt(since)!.time,
-    until: (history.pointAt(until) ?? successor)?.time ?? null,
+    time: points.at(since)!.time,
+    until: (points.at(until) ?? successor)?.time ?? null,
   }));
   const recorded = new Set(found.map(({ record }) => `${record.ino} ${record.version}`));
   const byInode = Map.groupBy(found.slice(), ({ record }) => record.ino);
@@ -53,7 +53,8 @@ async function foundIn(
           `${other.record.crtime}` === `${record.crtime}`
         );
       if (!isOfPath || recorded.has(`${ino} ${record.version}`)) continue;
-      found.push({ record, time, until: points.find((point) => point.time >= time)?.time ?? null });
+      const next = points.from().find((point) => point.time >= time);
+      found.push({ record, time, until: next?.time ?? null });
     }
   }
   return found.sort((a, b) => a.time - b.time);
@@ -61,8 +62,7 @@ async function foundIn(
 
 async function versionsIn(inventory: Inventory, path: string, zone: TimeZone, tell: Tell) {
   const versions: Version[] = [];
-  for (const message of new Set(inventory.history.points.map((point) => point.damage))) {
-    if (message === null) continue;
+  for (const message of inventory.history.points.damages()) {
     tell({ kind: "damage", path: null, message });
     await inventory.packed.loadSince(0);
   }
@@ -83,7 +83,7 @@ async function versionsIn(inventory: Inventory, path: string, zone: TimeZone, te
   }
   const { history } = inventory;
   const renames = inventory.eras.flatMap((era) => history.holders(era, path))
-    .map(({ since }) => history.pointAt(since)!.time);
+    .map(({ since }) => history.points.at(since)!.time);
   const times = versions.flatMap(({ time, until }) => [time, until ?? Infinity]).concat(renames);
   for (const gap of history.gaps) {
     if (!times.some((time) => gap.from < time && time <= gap.to)) continue;

@@ -21,8 +21,12 @@ async function archiveOf(count: number): Promise<Scene> {
   return s;
 }
 
-/** Rows of points are left out: each command reads one for each. */
-async function costOf(s: Scene, work: (env: ArchiveEnv) => Promise<unknown>) {
+/** Rows of points count only with `countsPoints`: a pass reads one for each. */
+async function costOf(
+  s: Scene,
+  work: (env: ArchiveEnv) => Promise<unknown>,
+  { countsPoints = false } = {},
+) {
   const cost = { steps: 0, inodes: 0, keys: 0, rows: 0 }, { all } = StatementSync.prototype;
   const env = s.env({ step: () => void cost.steps++ }), { describe } = env.volume;
   env.volume.describe = (inos) => (cost.inodes += inos.length, describe(inos));
@@ -34,7 +38,7 @@ async function costOf(s: Scene, work: (env: ArchiveEnv) => Promise<unknown>) {
   }
   StatementSync.prototype.all = function (this: StatementSync, ...values: never[]) {
     const rows = Reflect.apply(all, this, values);
-    if (!/FROM points/.test(this.sourceSQL)) cost.rows += rows.length;
+    if (countsPoints || !/FROM points/.test(this.sourceSQL)) cost.rows += rows.length;
     return rows;
   };
   s.now += 1000;
@@ -54,14 +58,16 @@ Deno.test("the costs of looking up, deleting, undeleting and reclaiming do not g
       versions: await costOf(
         s,
         async (env) => assert.equal((await versionsOf(env, path)).length, 1),
+        { countsPoints: true },
       ),
       mistyped: await costOf(
         s,
         async (env) => assert.deepEqual(await versionsOf(env, "top/x"), []),
+        { countsPoints: true },
       ),
       reclaim: await costOf(s, async (env) => reclaim(await openArchive(env), {})),
       deletion: await costOf(s, (env) => (s.remove(path), pass(env))),
-      undelete: await costOf(s, restore([path])),
+      undelete: await costOf(s, restore([path]), { countsPoints: true }),
       rename: await costOf(s, (env) => (s.move("top", "moved"), pass(env))),
     });
     assert.equal((await s.texts())["moved/1/1"], "1 1");
