@@ -8,6 +8,7 @@
 import type { DatabaseSync, StatementSync } from "node:sqlite";
 import { EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { inTransaction } from "../base/transaction.ts";
 
 export type Value = string | number | Uint8Array | null;
 
@@ -91,16 +92,15 @@ export class Database {
 
   /** All of `work` is stored, or nothing. Other processes wait meanwhile, so keep it short. */
   change<T>(work: () => T): T {
-    this.exec("BEGIN IMMEDIATE");
-    try {
-      const result = work();
-      for (const rows of this.#held) rows.write();
-      this.exec("COMMIT");
-      return result;
-    } finally {
-      for (const rows of this.#held) rows.discard();
-      this.endSnapshot();
-    }
+    return inTransaction(this.sqlite, (sql) => this.exec(sql), () => {
+      try {
+        const result = work();
+        for (const rows of this.#held) rows.write();
+        return result;
+      } finally {
+        for (const rows of this.#held) rows.discard();
+      }
+    });
   }
 
   /** For a `Table`. Each `change` ends by writing them. */

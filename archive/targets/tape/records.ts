@@ -7,6 +7,7 @@
 
 import type { DatabaseSync, SQLInputValue, StatementSync } from "node:sqlite";
 import { EINVAL } from "../../../format/errno.ts";
+import { inTransaction } from "../../base/transaction.ts";
 import { type TapeEnv, TapeError } from "./hardware.ts";
 
 export interface Cartridge {
@@ -143,14 +144,7 @@ export class Records implements Disposable {
 
   /** All of `change` or nothing, durably. */
   atomically<T>(change: () => T): T {
-    this.run("BEGIN IMMEDIATE");
-    try {
-      const result = change();
-      this.run("COMMIT");
-      return result;
-    } finally {
-      if (this.#database!.isTransaction) this.run("ROLLBACK");
-    }
+    return inTransaction(this.#database!, (sql) => this.run(sql), change);
   }
 
   get<K extends keyof Facts>(name: K): Facts[K] | null {
