@@ -5,6 +5,15 @@ export interface Amount {
   bytes: number;
 }
 
+/** A part of a command that moves no files, and takes long in a large archive. */
+export interface Phase extends Disposable {
+  /** Such as `reading the catalog`. */
+  readonly name: string;
+  /** What `count` counts, such as `record`. */
+  readonly unit: string;
+  count: number;
+}
+
 const nothing = (): Amount => ({ files: 0, bytes: 0 });
 
 export class Monitor {
@@ -33,12 +42,22 @@ export class Monitor {
   /** What is wrong now, by subject, such as `target nas`. */
   readonly alerts = new Map<string, string>();
 
+  /** Those that have begun and not ended, the latest last. */
+  readonly phases = new Set<Phase>();
+
   /** `log` gets users' names as they are, and makes them printable. */
   constructor(readonly log: (line: string) => void) {}
 
   /** `done` without what was only read: for results, where progress would mislead. */
   get finished(): Monitor["done"] {
     return { ...this.done, copied: { files: this.done.copied.files, bytes: this.stampedBytes } };
+  }
+
+  /** The phase lasts until it is disposed of. */
+  begin(name: string, unit: string): Phase {
+    const phase = { name, unit, count: 0, [Symbol.dispose]: () => void this.phases.delete(phase) };
+    this.phases.add(phase);
+    return phase;
   }
 
   /** Logged once, however long it lasts and whatever else fails because of it. */

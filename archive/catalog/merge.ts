@@ -83,8 +83,10 @@ export async function merge(
     records.push(await store(bytesOfText(`${texts.splice(0).reverse().join("\n")}\n`)));
     chars = 0;
   };
+  using phase = env.monitor.begin(`merging old points on ${target.name}`, "record");
   for await (const lines of base.head.merged!.retired ? [] : recordsAt(shelf, point)) {
     env.signal.throwIfAborted();
+    phase.count += lines.length;
     for (const { record } of lines) alive.add(record.ino);
     // Through bytes: a piece of a string would keep its whole segment in memory.
     const text = textOfBytes(bytesOfText(lines.map(({ text }) => text).reverse().join("\n")));

@@ -10,6 +10,7 @@
 import type { FsError } from "../../fs/io/errors.ts";
 import type { ArchiveEnv } from "../base/env.ts";
 import { isObstacle } from "../base/errors.ts";
+import type { Phase } from "../base/monitor.ts";
 import { comparePoints } from "../catalog/shelf.ts";
 import type { Sources } from "../state/sources.ts";
 import { applyPoints, holdersOf, isWrittenBase } from "./apply.ts";
@@ -33,23 +34,29 @@ const PROGRESS_MS = 10_000;
 const STEPS_PER_PAUSE = 32;
 
 /** Tells how far a long update is, and lets other work of the process go on. */
-class Progress {
-  #steps = 0;
+class Progress implements Disposable {
+  readonly #phase: Phase;
   #toldAt: number;
 
   constructor(private readonly env: ArchiveEnv, private readonly pending: readonly FoundPoint[]) {
     this.#toldAt = env.clock.now();
+    this.#phase = env.monitor.begin("indexing the catalog", "step");
   }
 
   readonly onStep = async (): Promise<void> => {
     const { clock, monitor, signal } = this.env;
     signal.throwIfAborted();
-    if (++this.#steps % STEPS_PER_PAUSE === 0) await clock.sleep(0);
-    if (Math.abs(clock.now() - this.#toldAt) < PROGRESS_MS || this.#steps < STEPS_PER_PAUSE) return;
+    const steps = ++this.#phase.count;
+    if (steps % STEPS_PER_PAUSE === 0) await clock.sleep(0);
+    if (Math.abs(clock.now() - this.#toldAt) < PROGRESS_MS || steps < STEPS_PER_PAUSE) return;
     this.#toldAt = clock.now();
-    const share = Math.min(99, Math.floor(100 * this.#steps / stepsFor(this.pending)));
+    const share = Math.min(99, Math.floor(100 * steps / stepsFor(this.pending)));
     monitor.log(`indexing the catalog: ${share}%`);
   };
+
+  [Symbol.dispose](): void {
+    this.#phase[Symbol.dispose]();
+  }
 }
 
 const stepsFor = (points: readonly FoundPoint[]): number =>
@@ -63,10 +70,11 @@ export async function replayInto(
 ): Promise<Findings> {
   const { points, whole } = await readHeads(sources, {}), { failures, lostEnd, gaps } = whole!;
   let hasObstacle = failures.some(isObstacle);
+  using progress = new Progress(env, points);
   await applyPoints(index, [], points, {
     usesRemains: true,
     onDamage: (e) => void (hasObstacle ||= isObstacle(e)),
-    onStep: new Progress(env, points).onStep,
+    onStep: progress.onStep,
   });
   index.change(() => ({ gaps, isComplete: true }));
   return { failures, lostEnd, hasObstacle };
@@ -112,8 +120,10 @@ class Update {
 
   async run(mostSteps: number): Promise<void> {
     const { index, sources, heads: { marks, whole } } = this, points = this.#points;
-    const pending = this.#pending(), { onStep } = new Progress(this.env, pending);
+    const pending = this.#pending();
     if (stepsFor(pending) > mostSteps) return;
+    using progress = new Progress(this.env, pending);
+    const { onStep } = progress;
     this.#renewHolders();
     await applyPoints(index, points, pending, {
       usesRemains: false,

@@ -235,14 +235,16 @@ class PointWriter {
 
   /** Returns the new cursor. */
   async #walkAfter(cursor: number): Promise<number> {
-    const { volume } = this.archive;
+    const { volume, monitor } = this.archive;
     if (cursor < 0) await this.#recorder.record([ROOT_INO]);
     await volume.sync();
     const last = await volume.committedSeq();
     if (last <= cursor) return cursor;
     const walk = volume.walk("meta_seq", { seq: cursor + 1, ino: 0 }, last);
     const describe = (batch: Position[]) => this.#recorder.describe(batch.map(({ ino }) => ino));
-    for await (const [, described] of loadedAhead(walk, describe)) {
+    using phase = monitor.begin("writing a restore point", "inode");
+    for await (const [batch, described] of loadedAhead(walk, describe)) {
+      phase.count += batch.length;
       const infos = await this.#recorder.recordDescribed(described);
       if (infos.length > 0) await this.options.onInodes?.(infos);
     }
@@ -268,9 +270,9 @@ class PointWriter {
 
   /** Returns all inodes that exist, having recorded those on which index and catalog disagree. */
   async #census(known: InodeSet): Promise<InodeSet> {
-    const { volume, clock, home, signal } = this.archive, recorder = this.#recorder;
+    const { volume, clock, home, signal, monitor } = this.archive, recorder = this.#recorder;
     const alive = new InodeSet(), began = clock.now();
-    let inodes = 0;
+    using phase = monitor.begin("scanning the volume", "inode");
     for await (const batch of volume.walk("meta_seq", START, FOREVER)) {
       signal.throwIfAborted();
       const unknown: number[] = [];
@@ -282,7 +284,7 @@ class PointWriter {
       const infos = await recorder.record(unknown);
       for (const { ino } of infos) alive.add(ino);
       if (infos.length > 0) await this.options.onInodes?.(infos);
-      inodes += batch.length;
+      phase.count += batch.length;
     }
     // Also what this point has recorded may be deleted by now.
     const gone = new InodeSet();
@@ -295,6 +297,7 @@ class PointWriter {
     }
     for (const ino of recorder.present.without(gone)) alive.add(ino);
     for (const ino of recorder.failures.keys()) alive.add(ino);
+    const inodes = phase.count;
     await home.set("catalog.census", { at: clock.now(), tookMs: clock.now() - began, inodes });
     return alive;
   }

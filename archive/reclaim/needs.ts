@@ -77,7 +77,9 @@ export class Needs implements Disposable {
   async addPoints({ shelf, cut, base }: Keeping): Promise<void> {
     requireHeads(shelf, base);
     if (base?.head.merged?.retired) return;
+    using phase = this.env.monitor.begin(`reading the catalog on ${shelf.target.name}`, "record");
     for await (const { point, lines } of recordsFrom(shelf, cut, this.#seen)) {
+      phase.count += lines.length;
       this.env.signal.throwIfAborted();
       for (const { record } of lines) this.#addRecord(record, point === cut);
     }

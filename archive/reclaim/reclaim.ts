@@ -309,9 +309,7 @@ class Pass implements Disposable {
       await this.#condemned.drop("condemned", sentence);
     }
     for (const one of leftovers) await this.#removeLeftovers(one);
-    for (const one of plan.dead) {
-      await this.#attempt(one.pack, () => this.#execute(plan, one));
-    }
+    await this.#executeAll(plan);
     if (!this.#unwritten) await this.#tendLiving(plan);
     await this.agent.volume.sync();
     return this.#done;
@@ -343,8 +341,10 @@ class Pass implements Disposable {
     for (const { from, to } of judgement.restampings) {
       await this.#attempt(to.id, () => restamp(stock, from, to));
     }
+    using phase = this.agent.monitor.begin("repacking", "pack");
     for (const { editions } of judgement.repackings) {
       await this.#attempt(editions[0].id, () => this.#repack(stock, editions));
+      phase.count++;
     }
     for (const deed of judgement.postponed) this.#done.postpone.push(deed);
   }
@@ -382,6 +382,14 @@ class Pass implements Disposable {
     if (!this.#isFenced(sentence) && this.#now < sentence.since + keepMs + graceMs) return;
     await this.#remover.remove(name, keys);
     await this.#condemned.drop("condemned", sentence);
+  }
+
+  async #executeAll(plan: Plan): Promise<void> {
+    using phase = this.agent.monitor.begin("marking and removing unused packs", "pack");
+    for (const one of plan.dead) {
+      await this.#attempt(one.pack, () => this.#execute(plan, one));
+      phase.count++;
+    }
   }
 
   async #execute({ stock, spooled }: Plan, { pack: id, bytes, heir, until }: Dead): Promise<void> {

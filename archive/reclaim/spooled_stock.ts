@@ -35,10 +35,13 @@ export class SpooledStock implements Disposable {
 
   /** Reads all records, and lists the targets. */
   async take(): Promise<void> {
+    using phase = this.stock.agent.monitor.begin("listing packs", "object");
     for await (const record of this.stock.copies.records.all()) {
+      phase.count++;
       this.#add(record.id, "record", "", JSON.stringify({ ...record, copies: [...record.copies] }));
     }
     for await (const { id, kind, target, key } of this.stock.objects()) {
+      phase.count++;
       this.#add(id, kind, target.name, key);
     }
   }
@@ -51,9 +54,11 @@ export class SpooledStock implements Disposable {
   /** Loads the editions of each pack in turn, and yields them. */
   async *editions(): AsyncIterable<Stocked[]> {
     const sql = `${COLUMNS} WHERE pack > ? ORDER BY pack, nr LIMIT ${PAGE_ROWS}`;
+    using phase = this.stock.agent.monitor.begin("checking packs", "pack");
     for (let after = "", rows: Row[]; (rows = this.#tables.all(sql, after)).length > 0;) {
       const last = stemOf(rows.at(-1)!.pack);
       for (const [stem, own] of Map.groupBy(rows, ({ pack }) => stemOf(pack))) {
+        phase.count++;
         // The page may end among the rows of its last pack.
         yield this.#load(stem === last ? this.#rowsOf(stem) : own);
       }

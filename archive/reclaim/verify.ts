@@ -93,7 +93,9 @@ async function* allFiles(agent: Agent) {
 async function scanFiles(agent: Agent, options: VerifyOptions, parts: StockParts): Promise<void> {
   const { roots, dryRun, tellFile = () => {} } = options;
   const unstamped: number[] = [], untagged: number[] = [];
+  using phase = agent.monitor.begin("finding the packs of the files", "file");
   for await (const { files, unreadable } of roots ? surveyTrees(agent, roots) : allFiles(agent)) {
+    phase.count += files.length;
     for (const { ino, error: { message: reason } } of unreadable) {
       tellFile({ ino, path: `inode ${ino}`, result: "unchecked", reason, isFailure: true });
     }

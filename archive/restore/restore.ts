@@ -143,14 +143,12 @@ export async function restore(
   const { share } = request, first = (request.first ?? []).map(normalized);
   if (share && !request.all) throw new FsError(EINVAL, "only a restore of everything has shares");
   if (share) checkShare(share);
-  let problems = 0, isIncomplete = false, steps = 0;
+  let problems = 0, isIncomplete = false;
   const tell: Tell = (event) => {
     if (event.kind !== "restored" && event.kind !== "note") problems++;
     isIncomplete ||= event.kind === "failed";
     listener(event);
   };
-  // Planning waits for nothing, and would keep signals and the progress line waiting.
-  const pause = () => ++steps % STEPS_PER_PAUSE === 0 ? env.clock.sleep(0) : undefined;
 
   using _lock = await env.spool.lock("restore");
   const sources = await findSources(env, request.from);
@@ -158,6 +156,9 @@ export async function restore(
   const reading = { env, sources, tell, mayThaw: request.thaw === true && !request.dryRun };
   const replays = paths.includes("") || request.from !== undefined;
   using consulted = await consult(reading, { replays }, async (inventory, tell) => {
+    using phase = env.monitor.begin("planning the restore", "path");
+    // Planning waits for nothing, and would keep signals and the progress line waiting.
+    const pause = () => ++phase.count % STEPS_PER_PAUSE === 0 ? env.clock.sleep(0) : undefined;
     const plan = new Plan(inventory.tables),
       planning = { inventory, plan, at: request.at, tell, pause };
     return { plan, pointTime: await planAll(planning, paths, env.zone) };

@@ -2,7 +2,7 @@
 
 import { timeText as timeTextIn } from "../../archive/policy/times.ts";
 import { localOffset } from "../../fs/sys/time_zone.ts";
-import type { Amount } from "../../archive/base/monitor.ts";
+import type { Amount, Monitor } from "../../archive/base/monitor.ts";
 import { formatSize } from "../terminal/sizes.ts";
 
 export const counted = (count: number, one: string, many = `${one}s`): string =>
@@ -32,4 +32,18 @@ export function progressText(verb: string, done: Amount, all: Amount | null, ms:
   const share = Math.min(1, done[measure] / all[measure]) || 0;
   const left = share > 0 ? `, ${durationText(ms / share - ms)} left` : "";
   return `${head}, ${Math.floor(100 * share)}%, ${rate}${left}`;
+}
+
+/** The phase that began last, or else how much was done of `verb` in `ms`. */
+export function progressLine(
+  { phases, done, expected }: Monitor,
+  verb: keyof Monitor["done"] | undefined,
+  ms: number,
+): string | null {
+  const phase = [...phases].at(-1);
+  if (phase !== undefined) return `${phase.name}: ${counted(phase.count, phase.unit)}`;
+  if (verb === undefined) return null;
+  // `release --wait` copies first.
+  const step = done[verb].bytes === 0 && done.copied.bytes > 0 ? "copied" : verb;
+  return progressText(step, done[step], expected, ms);
 }

@@ -70,6 +70,7 @@ export async function reclaimAll(report: Report, options: ReclaimOptions) {
     archive = await openArchive(env);
   // There is no plan while those points count.
   if (options.giveUpPoints && await giveUp(report, archive, dryRun) && dryRun) return;
+  report.showProgress();
   const done = await reclaim(archive, { dryRun, trustsClock, audits }, (plan) => {
     report.result({ kind: "plan", ...plan }, ...planLines(plan, dryRun ? "would" : "will"));
   });

@@ -7,7 +7,7 @@ import { Monitor } from "../../archive/base/monitor.ts";
 import { printable } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { printLine, tryPrintError, tryWriteError } from "../terminal/output.ts";
-import { progressText } from "./progress.ts";
+import { progressLine } from "./progress.ts";
 
 export interface Common {
   readonly config: string;
@@ -59,17 +59,14 @@ export class Report implements Disposable {
     }
   }
 
-  /** On a terminal only. */
-  showProgress(verb: keyof Monitor["done"]): void {
+  /** On a terminal only. Without a verb it shows only the monitor's phases. */
+  showProgress(verb?: keyof Monitor["done"]): void {
     if (!Deno.stderr.isTerminal()) return;
     const began = performance.now();
     this.#timer = setInterval(() => {
-      const { done, expected } = this.monitor;
-      // `release --wait` copies first.
-      const step = done[verb].bytes === 0 && done.copied.bytes > 0 ? "copied" : verb;
-      tryWriteError(
-        CLEAR_LINE + progressText(step, done[step], expected, performance.now() - began),
-      );
+      const line = progressLine(this.monitor, verb, performance.now() - began);
+      if (line === null) return this.#clearProgress();
+      tryWriteError(CLEAR_LINE + line);
       this.#showsProgress = true;
     }, PROGRESS_MS);
   }

@@ -1,7 +1,8 @@
 /** `scoutfs archive` as it is typed, on a real mount. */
 
 import assert from "node:assert/strict";
-import { progressText } from "../../cli/archive/progress.ts";
+import { Monitor } from "../../archive/base/monitor.ts";
+import { progressLine, progressText } from "../../cli/archive/progress.ts";
 import { adminTest } from "../helpers/admin.ts";
 import { freePort } from "../helpers/ports.ts";
 
@@ -192,4 +193,19 @@ Deno.test("progress has rate and time left", () => {
     64_000,
   );
   assert.equal(text, "copied 1 file (1.00 GB), 25%, 16.00MB/s, 3 min left");
+});
+
+Deno.test("progress shows the latest phase for as long as it lasts", () => {
+  const monitor = new Monitor(assert.fail), line = () => progressLine(monitor, "restored", 1000);
+  {
+    using planning = monitor.begin("planning", "path");
+    planning.count++;
+    {
+      using _listing = monitor.begin("listing", "pack");
+      assert.equal(line(), "listing: 0 packs");
+    }
+    assert.equal(line(), "planning: 1 path");
+  }
+  assert.match(line()!, /^restored 0 files/);
+  assert.equal(progressLine(monitor, undefined, 1000), null);
 });
