@@ -10,9 +10,8 @@
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
-import { existsSync } from "node:fs";
-import { resolve } from "node:path";
 import { setTimeout as pause } from "node:timers/promises";
+import { checkoutOf } from "../helpers/checkout.ts";
 import { leaderOf, leaveClean, PROGRAM, type TestHost, withHosts } from "../helpers/hosts.ts";
 import { run, until } from "../helpers/volume.ts";
 import { Load } from "./load.ts";
@@ -144,18 +143,9 @@ async function getKey(cluster: Cluster): Promise<void> {
   }
 }
 
-/** The program of a checkout, or of a commit, which is unpacked into `dir`. */
-async function programOf(version: string, dir: string): Promise<string> {
-  if (existsSync(`${version}/scoutfs.ts`)) return resolve(version, "scoutfs.ts");
-  const unpack = ["-o", "pipefail", "-c", 'git archive "$0" | tar -x -C "$1"', version, dir];
-  const { code, err } = await run("bash", unpack, { cwd: resolve(PROGRAM, "..") });
-  assert.equal(code, 0, `${version} is neither a checkout nor a commit: ${err}`);
-  return `${dir}/scoutfs.ts`;
-}
-
 const dir = await Deno.makeTempDir({ prefix: "scoutfs-old-" });
 try {
-  const old = await programOf(Deno.args[0] ?? "e52ac74", dir);
+  const old = `${await checkoutOf(Deno.args[0] ?? "e52ac74", dir)}/scoutfs.ts`;
   for (const steps of [[oldLeadsToTheEnd], [newLeadsFirst, getKey]]) {
     const ran = await withHosts({ ...HOSTS, program: old }, async (hosts) => {
       const cluster = new Cluster(hosts, old);
