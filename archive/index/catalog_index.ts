@@ -16,7 +16,7 @@ import { EntryTables } from "./loose_entries.ts";
 import { PackTables } from "./packs.ts";
 
 /** Raise it when the tables or the meaning of their rows change. Other versions are built anew. */
-const INDEX_VERSION = 2;
+const INDEX_VERSION = 3;
 
 export interface IndexedPoint extends Order, Place, Pick<PointHead, "time" | "partial" | "volume"> {
   readonly census: boolean;

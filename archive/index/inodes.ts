@@ -7,6 +7,7 @@
  */
 
 import { Buffer } from "node:buffer";
+import { bytesOfText } from "../../format/text.ts";
 import { escaped, unescaped } from "../base/tables.ts";
 import { InodeSet } from "../catalog/inode_set.ts";
 import type { InodeRecord } from "../catalog/record.ts";
@@ -72,6 +73,12 @@ interface PageRow {
   readonly bits: Uint8Array;
 }
 
+interface SizeRow {
+  readonly era: number;
+  readonly dir: number;
+  readonly bytes: number;
+}
+
 const PAGE_ROWS = 1024;
 const HOLDS = "since <= ? AND (until = 0 OR until > ?)";
 const ENDED = "(until) WHERE until > 0";
@@ -92,6 +99,8 @@ export class InodeTables {
   readonly names: Table<NameRow>;
   /** A bitmap of the inodes that exist at the newest point of each era. */
   readonly alive: Table<PageRow>;
+  /** The bytes of the names in each directory at the newest point of its era, unless it is empty. */
+  readonly sizes: Table<SizeRow>;
 
   constructor(private readonly db: Database) {
     this.records = new Table(db, {
@@ -108,10 +117,11 @@ export class InodeTables {
       indexes: [ENDED],
     });
     this.alive = new Table(db, { name: "alive", key: ["era", "page"], values: ["bits"] });
+    this.sizes = new Table(db, { name: "sizes", key: ["era", "dir"], values: ["bytes"] });
   }
 
   create(): void {
-    for (const table of [this.records, this.names, this.alive]) table.create();
+    for (const table of [this.records, this.names, this.alive, this.sizes]) table.create();
   }
 
   /** Oldest first. */
@@ -164,6 +174,11 @@ export class InodeTables {
 
   highestIno(eraNr: number): number {
     return this.records.select("era = ? ORDER BY ino DESC LIMIT 1", eraNr)[0]?.ino ?? 0;
+  }
+
+  /** The size that a directory would have with the names that the newest point has in it. */
+  sizeByNames(eraNr: number, dir: number): number {
+    return this.sizes.select("era = ? AND dir = ?", eraNr, dir)[0]?.bytes ?? 0;
   }
 
   /** All that has had the name. */
@@ -248,6 +263,8 @@ export class AliveInodes {
 /** Applies records and deletions of one point, within one transaction that ends with `save`. */
 export class InodeChanges {
   readonly #alive: AliveInodes;
+  /** By directory, in bytes of names. */
+  readonly #growths = new Map<number, number>();
 
   constructor(private readonly tables: InodeTables, private readonly place: Place) {
     this.#alive = new AliveInodes(tables, place.eraNr);
@@ -286,7 +303,17 @@ export class InodeChanges {
   }
 
   save(): void {
+    const { tables, place: { eraNr: era } } = this;
     this.#alive.save();
+    for (const [dir, growth] of this.#growths) {
+      const bytes = tables.sizeByNames(era, dir) + growth;
+      if (bytes > 0) tables.sizes.put({ era, dir, bytes });
+      else tables.sizes.remove(era, dir);
+    }
+  }
+
+  #grow(dir: number, bytes: number): void {
+    this.#growths.set(dir, (this.#growths.get(dir) ?? 0) + bytes);
   }
 
   #currentRow(ino: number): RecordRow | undefined {
@@ -309,11 +336,13 @@ export class InodeChanges {
       for (const row of names.select(where, era, parent, escaped(name), before!.ino)) {
         if (row.since === nr) names.removeRow(row);
         else names.put({ ...row, until: nr });
+        this.#grow(parent, -bytesOfText(name).length);
       }
     }
     for (const [parent, name] of changedLinks(after)) {
       const { ino } = after!, kind = kindOf(after!);
       names.put({ era, parent, name: escaped(name), ino, since: nr, until: 0, kind });
+      this.#grow(parent, bytesOfText(name).length);
     }
   }
 }

@@ -60,7 +60,7 @@ export class Baseline {
   }
 
   /** Takes note of a record that the point has come to, and returns whether all targets have it. */
-  has(record: InodeRecord, { isRepeated, isAncestor }: Occasion): boolean {
+  has(record: InodeRecord, { isRepeated }: Occasion): boolean {
     const { ino } = record;
     const known = this.#alive.has(ino) ? this.index.inodes.current(this.#newest.eraNr, ino) : null;
     const isSame = known !== null && !isRepeated &&
@@ -69,11 +69,11 @@ export class Baseline {
     if (isStored && !isDirectory(record)) return true;
     const before = known && decodeRecord(ino, known.data);
     if (isDirectory(record)) {
-      // A census can list a file, and afterwards record its directory without it. A later walk then
-      // shows that directory.
-      const isInDoubt = known && this.#pointAt(known.seen).census && !(isStored && isAncestor);
-      const size = isInDoubt ? this.#sizeByNames(ino) : before?.size;
-      Object.assign(this.#growthOf(ino), { bySize: record.size - (size ?? 0), isListed: false });
+      // A point is no snapshot, and can have names that its record of their directory does not count.
+      // Growth by those names would cancel out a deletion, and no later point would notice.
+      const byNames = this.index.inodes.sizeByNames(this.#newest.eraNr, ino);
+      const size = Math.max(before?.size ?? 0, byNames);
+      Object.assign(this.#growthOf(ino), { bySize: record.size - size, isListed: false });
     }
     if (isSame) return isStored;
     if (`${before?.links}` === `${record.links}`) return false;
@@ -129,11 +129,6 @@ export class Baseline {
       bySize !== null && bySize !== byRecords && !isListed;
     return this.#growths.entries().filter(([, growth]) => isDue(growth)).map(([dir]) => dir)
       .toArray();
-  }
-
-  #sizeByNames(dir: number): number {
-    return this.index.inodes.namesIn(this.#newest, dir).flatMap((names) => names)
-      .reduce((size, { name }) => size + bytesOfText(name).length, 0);
   }
 
   /** The first point stands for those that were merged into it. */

@@ -28,8 +28,6 @@ interface Described {
 export interface Occasion {
   /** It has an earlier record of it. */
   readonly isRepeated: boolean;
-  /** Only by way of something below it. */
-  readonly isAncestor: boolean;
 }
 
 export class Recorder {
@@ -65,13 +63,13 @@ export class Recorder {
   }
 
   async recordDescribed(described: Described): Promise<InodeInfo[]> {
-    const found = await this.#add(described, { isAncestor: false });
+    const found = await this.#add(described);
     for (let infos = found; infos.length > 0;) {
       const parents = new Set<number>();
       for (const { links } of infos) {
         for (const { parent } of links) if (!this.present.has(parent)) parents.add(parent);
       }
-      infos = await this.#add(await this.describe([...parents]), { isAncestor: true });
+      infos = await this.#add(await this.describe([...parents]));
     }
     return found;
   }
@@ -81,10 +79,7 @@ export class Recorder {
     return this.#segments;
   }
 
-  async #add(
-    { inos, results }: Described,
-    { isAncestor }: { isAncestor: boolean },
-  ): Promise<InodeInfo[]> {
+  async #add({ inos, results }: Described): Promise<InodeInfo[]> {
     const found: InodeInfo[] = [];
     for (const [i, info] of results.entries()) {
       if (info instanceof FsError) {
@@ -92,7 +87,7 @@ export class Recorder {
         else this.#fail(inos[i], info.message);
       } else if (info.links.length > 0 || info.ino === ROOT_INO) {
         found.push(info);
-        this.#keep(info.isAbridged ? await this.#describeAlone(info) : info, isAncestor);
+        this.#keep(info.isAbridged ? await this.#describeAlone(info) : info);
         if (this.#used >= SEGMENT_BYTES) await this.#flush();
       } else this.nameless.add(info.ino);
     }
@@ -105,10 +100,10 @@ export class Recorder {
     return alone instanceof FsError ? info : alone;
   }
 
-  #keep(info: InodeInfo, isAncestor: boolean): void {
+  #keep(info: InodeInfo): void {
     if (info.isAbridged) return this.#fail(info.ino, "its attributes are too large");
     const record = inodeRecord(info);
-    if (this.isStored(record, { isRepeated: this.recorded.has(info.ino), isAncestor })) {
+    if (this.isStored(record, { isRepeated: this.recorded.has(info.ino) })) {
       return this.present.add(info.ino);
     }
     const line = `${JSON.stringify(record)}\n`;

@@ -69,6 +69,26 @@ Deno.test("a name that no walk shows yet hides a deletion for one point only", a
   assert.deepEqual([await restoredPaths(s), censuses(s)], [[...s.disk.tree().keys()], 1]);
 });
 
+Deno.test("a name that was recorded after its directory hides no later deletion", async () => {
+  const s = await sample(), archive = await s.open(), { volume } = archive, { walk } = volume;
+  const dir = s.disk.at("d/one").parent;
+  let walks = 0;
+  s.remove("d/two");
+  volume.walk = async function* (...args) {
+    const isFirst = ++walks === 1;
+    // A walk leaves out a directory that is being changed.
+    for await (const batch of walk(...args)) {
+      yield batch.filter(({ ino }) => isFirst || ino !== dir);
+    }
+    if (isFirst) s.put("d/new", "");
+  };
+  await s.point({}, archive);
+  assert.ok((await restoredPaths(s)).includes("d/new"));
+  s.remove("d/one");
+  await s.point();
+  assert.deepEqual([await restoredPaths(s), censuses(s)], [[...s.disk.tree().keys()], 1]);
+});
+
 Deno.test("a target that missed a deletion learns of it, and a point without index is made up for", async () => {
   const s = await sample(["a", "b"]);
   s.remove("d/one");

@@ -4,6 +4,7 @@
  */
 
 import assert from "node:assert/strict";
+import { bytesOfText } from "../../../format/text.ts";
 import { DamageError, TargetError } from "../../../archive/base/errors.ts";
 import type { PointHead } from "../../../archive/catalog/documents.ts";
 import type { InodeRecord } from "../../../archive/catalog/record.ts";
@@ -58,6 +59,7 @@ export class IndexCheck {
       ) ?? heads[0];
       apply({ head, place: { objects: this.#objects } }, inodes);
       compare(kept.index, point, inodes);
+      if (point === points.at(-1)) compareSizes(kept.index, point, inodes);
     }
     return points.length;
   }
@@ -79,5 +81,14 @@ function compare(index: CatalogIndex, point: IndexedPoint, inodes: Map<number, I
       `${name}/${ino}`
     );
     assert.deepEqual(found.sort(), wanted.sort(), what);
+  }
+}
+
+function compareSizes(index: CatalogIndex, newest: IndexedPoint, inodes: Map<number, InodeRecord>) {
+  const links = [...inodes.values()].flatMap(({ links }) => links);
+  for (const dir of inodes.keys()) {
+    const names = links.filter(([parent]) => parent === dir).map(([, name]) => name);
+    const size = names.reduce((sum, name) => sum + bytesOfText(name).length, 0);
+    assert.equal(index.inodes.sizeByNames(newest.eraNr, dir), size, `the size of directory ${dir}`);
   }
 }
