@@ -24,17 +24,37 @@ function isIdentifiedBy(serial: string, identifier: string | null): boolean {
   return /(^| )0*$/.test(before) || identifier.endsWith(serial) && serial.length >= 10;
 }
 
+/** Some libraries cut an identifier short, as `tgt` does with that of its last drive. */
+const isBegunBy = (serial: string, identifier: string | null): boolean =>
+  identifier !== null && serial.startsWith(identifier.split(" ").at(-1)!);
+
+/** For each serial number: the number of the only identifier that `fits` it, or null. */
+const match = (
+  serials: readonly (string | null)[],
+  identifiers: readonly (string | null)[],
+  fits: typeof isIdentifiedBy,
+): (number | null)[] =>
+  serials.map((serial) => {
+    const found = [...identifiers.keys()]
+      .filter((nr) => serial !== null && fits(serial, identifiers[nr]));
+    return found.length === 1 ? found[0] : null;
+  });
+
 /** `serials` are those of `drives`, and `identifiers` those of the library's drives in its order. */
 export function numberDrives(
   drives: readonly Pick<Drive, "path">[],
   serials: readonly (string | null)[],
   identifiers: readonly (string | null)[],
 ): (DriveNumber | TapeError)[] {
-  const matches = serials.map((serial) => {
-    const found = [...identifiers.keys()]
-      .filter((nr) => serial !== null && isIdentifiedBy(serial, identifiers[nr]));
-    return found.length === 1 ? found[0] : null;
-  });
+  const whole = match(serials, identifiers, isIdentifiedBy);
+  const begun = match(
+    serials.map((serial, i) => whole[i] === null ? serial : null),
+    identifiers.map((identifier, nr) => whole.includes(nr) ? null : identifier),
+    isBegunBy,
+  );
+  const matches = whole.map((nr, i) =>
+    nr ?? (begun.indexOf(begun[i]) === begun.lastIndexOf(begun[i]) ? begun[i] : null)
+  );
   const namesDrives = matches.some((nr) => nr !== null);
   return matches.map((nr, i) => {
     const { path } = drives[i], first = matches.indexOf(nr);

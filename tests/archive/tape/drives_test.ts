@@ -56,6 +56,11 @@ Deno.test("tape: serial numbers are found in the identifiers that libraries give
     "1; 0",
   );
   assert.equal(numbers(["HU12345678"], "X", "HPE Ultrium 9-SCSI16HU12345678"), "1");
+  assert.equal(numbers(["beaf12", "beaf11"], "IET TAPE beaf11", "IET TAPE be"), "1; 0");
+  assert.match(
+    numbers(["A1", "B1", "B2"], "A1", "B", "C"),
+    /^0; nst1 .* is not .*; nst2 .* is not/,
+  );
   assert.equal(numbers(["B", "A"]), "0?; 1?");
   assert.equal(numbers(["A", "B"], "A", null), "0; 1?");
   assert.match(numbers(["A", "A"], "A", "B"), /^0; nst1 is the same drive as nst0/);
