@@ -74,6 +74,8 @@ mountTest("drain --cartridge empties a cartridge, which can then be erased", {},
     },
   );
   await archive(
+    ["tape test --size 1 A02", /--size: '1' is not a size of 1 MiB or more/, 1],
+    ["tape test --size 1M A02", /^ok +\S+\/0 write: 4 files, 1 MB [^]*^ok +\S+\/1 seek/m],
     ["tape label"],
     ["init"],
     ["run --once"],

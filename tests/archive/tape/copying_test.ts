@@ -3,7 +3,9 @@
 import assert from "node:assert/strict";
 import { RECORD_BYTES } from "../../../archive/targets/tape/layout.ts";
 import { copyFiles } from "../../../archive/agent/commands.ts";
+import { copyCursor } from "../../../archive/copy/cursor.ts";
 import { openArchive } from "../../../archive/state/home.ts";
+import { isBefore } from "../../../archive/state/queues.ts";
 import { keysOf } from "../targets/suite.ts";
 import { backlogSpeed } from "./scenes.ts";
 import { type Layout, TapeSite } from "./site.ts";
@@ -69,6 +71,8 @@ Deno.test("tape: a killed batch is copied again, and no file is passed over", as
   await site.withAgent(() => site.until(() => marks === 5));
   await site.endAll();
   assert.ok(files.every((file) => file.stamp() === null));
+  const { ino, dataSeq: seq } = site.disk.get(files[0].ino);
+  assert.ok(!isBefore({ seq, ino }, await copyCursor(await site.archive())));
   assert.equal(await site.once(), "");
   assert.ok(files.every((file) => file.stamp() !== null));
 });
