@@ -1,6 +1,6 @@
 /**
  * ScoutFS volumes as a library: open devices or image files for reading, without a mount, and look
- * at everything in them; or call a running mount (docs/library.md).
+ * at everything in them; or call a running mount (docs/developers/library.md).
  *
  * @example List the root directory and read a file
  * ```ts

@@ -1,5 +1,5 @@
 /**
- * Our ioctls on many inodes at once, made on a mount's root (docs/interfaces.md). The input is
+ * Our ioctls on many inodes at once, made on a mount's root (docs/developers/interfaces.md). The input is
  * `count` requests, packed and little-endian; "bytes" are a u32 length and as many bytes.
  *
  *     DESCRIBE_INODES  request: u64 ino, cursor

@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. What each means for the administrator: docs/monitoring.md.
+# Alert rules for Prometheus. What each means for the administrator: docs/filesystem/monitoring.md.
 groups:
   - name: scoutfs
     rules:
@@ -36,7 +36,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.mountpoint }}: {{ $value }} requests wait"
-  # The agent, scraped as the job "scoutfs-archive": docs/archive-config.md, Metrics.
+  # The agent, scraped as the job "scoutfs-archive": docs/archive/archive-config.md, Metrics.
   # The label `reason` is the id of the reason that `scoutfs archive status --json` gives.
   - name: scoutfs-archive
     rules:

@@ -86,7 +86,8 @@ function troffOfBlock(block: string): string {
 }
 
 function archiveConfigPage(): string {
-  const blocks = ["archive-config", "tape", "reclaiming", "archive-cluster", "gateways"]
+  const blocks = ["archive-config", "tape", "reclaiming", "archive-cluster"]
+    .map((name) => `archive/${name}`).concat("filesystem/gateways")
     .map((name) => Deno.readTextFileSync(new URL(`../docs/${name}.md`, import.meta.url)))
     .flatMap((page) => page.trim().split("\n\n"));
   return head("scoutfs-archive.toml", "configuration of the ScoutFS archive agent", 5) +

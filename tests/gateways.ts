@@ -1,5 +1,5 @@
 /**
- * The configurations of docs/gateways.md, with Debian's NFS-Ganesha and Samba and their clients in user
+ * The configurations of docs/filesystem/gateways.md, with Debian's NFS-Ganesha and Samba and their clients in user
  * space. Needs root. All runs in namespaces of its own, so no port opens and no process stays.
  * But Debian starts both servers when this has to install them: disable them afterwards.
  *
@@ -12,7 +12,7 @@ import { leaveClean, withHosts } from "./helpers/hosts.ts";
 import { run } from "./helpers/volume.ts";
 import { ensurePackages, MOUNT_PACKAGES } from "./setup.ts";
 
-const page = Deno.readTextFileSync(new URL("../docs/gateways.md", import.meta.url));
+const page = Deno.readTextFileSync(new URL("../docs/filesystem/gateways.md", import.meta.url));
 
 /** The servers keep their state in memory, and Samba knows the user nobody. */
 const SERVERS = String.raw`

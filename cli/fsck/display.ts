@@ -1,7 +1,7 @@
 /**
  * What fsck says: problems as they are found, what was done, and at the end how many problems of
  * each kind were found, repaired and left. As text for people, in which long series of like
- * problems are cut short, or as records of JSON, one a line, in which nothing is (docs/fsck.md
+ * problems are cut short, or as records of JSON, one a line, in which nothing is (docs/filesystem/fsck.md
  * describes both).
  *
  * A repair checks again after each round of repair: problems that were said already are not said

@@ -110,7 +110,7 @@ export function quotaPath(option: string | undefined, argument: string | undefin
 }
 
 export const PATH_NEEDED = ["-p, --path <path>", "any path of the mount"] as const;
-const RULE_HELP = "'PRIO V,S,F V,S,F V,S,F OP LIMIT RF', see docs/tags-and-quotas.md";
+const RULE_HELP = "'PRIO V,S,F V,S,F V,S,F OP LIMIT RF', see docs/filesystem/tags-and-quotas.md";
 
 /** The command that adds or deletes one rule. */
 export const ruleCommand = (change: RuleChange): CommandSpec => ({

@@ -3,7 +3,7 @@
  * the passes in their order and gathers what they found. Nothing is ever written.
  *
  * Relies on: devices that nobody writes to meanwhile (online.ts is for the others).
- * Guarantees: ends on any bytes; each promise of docs/fsck-invariants.md that the volume breaks is
+ * Guarantees: ends on any bytes; each promise of docs/filesystem/fsck-invariants.md that the volume breaks is
  * reported, or hidden by another problem that is, and shows up once that is repaired.
  *
  * Memory: a byte a metadata block where owners mix, for each thread, two bits a directory, and

@@ -30,7 +30,7 @@ const kind = (
   how: string,
 ): ProblemKind => ({ severity, text, repair, how });
 
-// Repairs of several problems. docs/fsck-problems.md says each once.
+// Repairs of several problems. docs/filesystem/fsck-problems.md says each once.
 
 const REBUILD_FREE =
   "The free space of both devices is rebuilt: every block that nothing refers to is free.";

@@ -1,6 +1,6 @@
 /**
  * Every mount option of ours (interfaces §3.2), once: parsing, ranges, remounting, help and
- * docs/mount-options.md all come from this table.
+ * docs/filesystem/mount-options.md all come from this table.
  */
 
 import { IO_METHODS, type IoMethod } from "../io/device_queue.ts";

@@ -1,6 +1,6 @@
 /**
  * The INIT handshake: what we take of what the kernel offers, and how we do without the rest. The table
- * of kernels in docs/installing.md says it in words.
+ * of kernels in docs/filesystem/installing.md says it in words.
  */
 
 import { EPROTO } from "../../format/errno.ts";

@@ -1,6 +1,6 @@
 /**
  * What the filesystem does for the archive's directory, so that neither a user nor a quota can stop
- * the agent (docs/access.md). The reference treats it as any other directory.
+ * the agent (docs/filesystem/access.md). The reference treats it as any other directory.
  */
 
 import { HOME_NAME } from "../../format/archive_names.ts";

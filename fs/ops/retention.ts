@@ -1,6 +1,6 @@
 /**
  * What retention, the mount option `archive_root_only` and an archive's mark on the volume's root
- * leave to callers with CAP_SYS_ADMIN (docs/access.md). The reference allows all of it to whoever may
+ * leave to callers with CAP_SYS_ADMIN (docs/filesystem/access.md). The reference allows all of it to whoever may
  * write the file.
  */
 

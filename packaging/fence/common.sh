@@ -1,4 +1,4 @@
-# What the fence commands beside this file share (docs/fencing.md).
+# What the fence commands beside this file share (docs/filesystem/fencing.md).
 
 conf=${SCOUTFS_FENCE_DIR:-/etc/scoutfs}
 # The server waits 30 seconds for an answer.

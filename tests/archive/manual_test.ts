@@ -1,9 +1,9 @@
-/** The examples of docs/archiving.md, in order, with other places for the mount and the archive. */
+/** The examples of docs/archive/archiving.md, in order, with other places for the mount and the archive. */
 
 import assert from "node:assert/strict";
 import { adminTest } from "../helpers/admin.ts";
 
-const page = Deno.readTextFileSync(new URL("../../docs/archiving.md", import.meta.url));
+const page = Deno.readTextFileSync(new URL("../../docs/archive/archiving.md", import.meta.url));
 const [setUp, cycle, undelete, recover, unpack, join, ...rest] = [
   ...page.matchAll(/```sh\n([^]*?)```/g),
 ]

@@ -1,5 +1,5 @@
 /**
- * docs/object-lock.md on a real mount and MinIO, with keys that have only the policy of that page. It waits
+ * docs/archive/object-lock.md on a real mount and MinIO, with keys that have only the policy of that page. It waits
  * for real locks to end, which is too slow for the suite. Run it as root:
  *
  *     deno test -A tests/archive/object_lock.ts
@@ -9,7 +9,7 @@ import { adminTest } from "../helpers/admin.ts";
 import { freePort } from "../helpers/ports.ts";
 
 const pathOf = (file: string) => new URL(file, import.meta.url).pathname;
-const page = Deno.readTextFileSync(pathOf("../../docs/object-lock.md"));
+const page = Deno.readTextFileSync(pathOf("../../docs/archive/object-lock.md"));
 const policy = JSON.stringify(JSON.parse(/```json\n([^]*?)```/.exec(page)![1]));
 const port = freePort();
 

@@ -48,7 +48,7 @@ hostsTest("wrong slots and snapshots are refused in one line", { count: 2 }, asy
   await refused(copy, "rw", /meta: the server at .* uses another copy of this volume/);
   await refused(copy, "quorum_slot_nr=1", /meta: .* uses another copy of this volume/);
   assert.match(await a.log(), /devices are a copy of this volume[^]*refused a member in slot 1/);
-  // What docs/cluster.md says to do.
+  // What docs/filesystem/cluster.md says to do.
   assert.equal((await copy.scoutfs("fsck", "-y", "--force", copy.meta, copy.data)).code, 1);
   const slot = `1,${copy.addr},${freePort()}`;
   const changed = await copy.scoutfs("change-quorum-config", "-F", "-Q", slot, copy.meta);

@@ -4,7 +4,7 @@
  *     deno run -A tests/cluster/upgrade.ts [COMMIT | CHECKOUT]    # by default e52ac74
  *
  * Once the leader goes last and once a new one leads first, so that each version leads the other.
- * The upgraded cluster then gets a key as docs/security.md says. It fails when something
+ * The upgraded cluster then gets a key as docs/filesystem/security.md says. It fails when something
  * acknowledged is lost, a call fails, a mount is fenced, or either version's fsck finds a problem.
  */
 

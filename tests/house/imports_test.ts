@@ -1,4 +1,4 @@
-/** The rooms of docs/architecture.md: who may import whom, and no circles. */
+/** The rooms of docs/developers/architecture.md: who may import whom, and no circles. */
 
 import assert from "node:assert/strict";
 import { circles, importsOf, sourceImports } from "./imports.ts";

@@ -1,5 +1,5 @@
 /**
- * docs/interfaces.md: its tables have every command and ioctl of the reference, no row is empty, and
+ * docs/developers/interfaces.md: its tables have every command and ioctl of the reference, no row is empty, and
  * each of them is used by a test on a real mount. Its example in C works.
  */
 
@@ -10,7 +10,7 @@ import * as ioctls from "../../format/ioctl.ts";
 import { mountTest, run } from "../helpers/volume.ts";
 
 const root = new URL("../../", import.meta.url);
-const page = Deno.readTextFileSync(new URL("docs/interfaces.md", root));
+const page = Deno.readTextFileSync(new URL("docs/developers/interfaces.md", root));
 
 /** Rows of the table of commands: cells without their spaces. */
 const rows = page.slice(page.indexOf("## Commands"), page.indexOf("`mount`, `fsck`"))

@@ -35,8 +35,8 @@ Deno.test("every link of the manual leads to a page and heading", () => {
 });
 
 Deno.test("dead links are found", () => {
-  const text = "[a](fsck.md#undo) [b](none.md) [c](fsck.md#none) [d](../..) `fs/none.ts`";
-  assert.equal(deadLinks("docs/a.md", text).length, 4);
+  const text = "[a](fsck.md#undo) [b](none.md) [c](fsck.md#none) [d](../../..) `fs/none.ts`";
+  assert.equal(deadLinks("docs/filesystem/a.md", text).length, 4);
 });
 
 Deno.test("pages that the source names exist, and the README leads to each", () => {
@@ -44,14 +44,18 @@ Deno.test("pages that the source names exist, and the README leads to each", () 
     .filter((file) => !file.startsWith("tests/house/"));
   const named = sources.flatMap((file) => read(file).match(/\bdocs\/[\w/-]+\.md/g) ?? []);
   assert.deepEqual(named.filter((page) => !existsSync(root + page)), []);
-  const manual = pages.filter((page) => /^docs\/[^/]*$/.test(page));
+  const manual = pages.filter((page) => /^docs\/(?!spec\/)/.test(page));
   assert.deepEqual(manual.filter((page) => !read("README.md").includes(`(${page}`)), []);
 });
 
-Deno.test("docs/mount-options.md is made from the table of options", () => {
+Deno.test("docs/filesystem/mount-options.md is made from the table of options", () => {
   assert.equal(
     Deno.readTextFileSync(OPTIONS_PAGE),
     optionsPage(),
     "run tests/house/options_doc.ts",
   );
+});
+
+Deno.test("tables are not padded, so that they can be read as text", () => {
+  assert.deepEqual(pages.filter((page) => /^ *\|.*( {3}\||-{4} ?\|)/m.test(prose(read(page)))), []);
 });

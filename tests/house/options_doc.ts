@@ -1,8 +1,8 @@
-/** Writes docs/mount-options.md from the table of mount options; a test compares the two. */
+/** Writes docs/filesystem/mount-options.md from the table of mount options; a test compares the two. */
 
 import { OPTION_HELP } from "../../cli/mount/option_help.ts";
 
-export const OPTIONS_PAGE = new URL("../../docs/mount-options.md", import.meta.url);
+export const OPTIONS_PAGE = new URL("../../docs/filesystem/mount-options.md", import.meta.url);
 
 export const optionsPage = (): string =>
   [

@@ -1,4 +1,4 @@
-"""Tries every way to see or change a file in each situation of docs/access-table.md.
+"""Tries every way to see or change a file in each situation of docs/filesystem/access-table.md.
 
 access.py DIRECTORY scoutfs|ext4 SITUATION... prints {situation: {way: outcome}}. Each attempt has a
 directory of its own with the file "f", and a process of its own. One that is refused must leave the

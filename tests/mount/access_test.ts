@@ -1,4 +1,4 @@
-/** Every cell of the table in docs/access-table.md, tried by access.py; and guards that fit no cell. */
+/** Every cell of the table in docs/filesystem/access-table.md, tried by access.py; and guards that fit no cell. */
 
 import assert from "node:assert/strict";
 import * as ioctls from "../../format/ioctl.ts";
@@ -8,7 +8,9 @@ import { whyNoExt4 } from "../helpers/needs.ts";
 import { mountTest, run } from "../helpers/volume.ts";
 
 const SCRIPT = new URL("./access.py", import.meta.url).pathname;
-const page = Deno.readTextFileSync(new URL("../../docs/access-table.md", import.meta.url));
+const page = Deno.readTextFileSync(
+  new URL("../../docs/filesystem/access-table.md", import.meta.url),
+);
 const [head, , ...lines] = /^\| way .*(\n\|.*)*/m.exec(page)![0].split("\n")
   .map((line) => line.replaceAll("`", "").split("|").slice(1, -1).map((cell) => cell.trim()));
 /** One for each way. */

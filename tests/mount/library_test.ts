@@ -1,4 +1,4 @@
-/** The library of a running mount as its users get it: the example of docs/library.md. */
+/** The library of a running mount as its users get it: the example of docs/developers/library.md. */
 
 import assert from "node:assert/strict";
 import { ENOTTY } from "../../format/errno.ts";
@@ -9,7 +9,8 @@ import { mountTest, run } from "../helpers/volume.ts";
 
 mountTest("the library's example runs with the permissions that it names", {}, async (v) => {
   const root = new URL("../../", import.meta.url).pathname;
-  const example = /```ts\n([^]*?)```/.exec(Deno.readTextFileSync(`${root}docs/library.md`))![1];
+  const example =
+    /```ts\n([^]*?)```/.exec(Deno.readTextFileSync(`${root}docs/developers/library.md`))![1];
   await Deno.writeTextFile(`${v.dir}/example.ts`, example.replace("./mod.ts", `${root}mod.ts`));
   await v.mount();
   await v.sh("seq 2000 > a; echo b > b");

@@ -12,11 +12,14 @@ const examplesOf = (page: string): string[] =>
   [...Deno.readTextFileSync(root + page).matchAll(/```sh\n([^]*?)```/g)].map(([, text]) => text);
 
 /** These have test files of their own. */
-const tested = new Set(
-  ["archiving", "reclaiming", "offline-data", "fencing", "leaving", "encryption"].map((n) =>
-    `docs/${n}.md`
-  ),
-);
+const tested = new Set([
+  "docs/archive/archiving.md",
+  "docs/archive/encryption.md",
+  "docs/archive/leaving.md",
+  "docs/archive/reclaiming.md",
+  "docs/developers/offline-data.md",
+  "docs/filesystem/fencing.md",
+]);
 
 function script(page: string, first = 0): string {
   tested.add(page);
@@ -28,9 +31,9 @@ adminTest(
   "the examples of making, mounting and growing, and of the README",
   `
   mkdir own; cd own; MNT=$PWD/mnt DATA=data.img OPTIONS=metadev_path=meta.img,quorum_slot_nr=0
-  ${script("docs/mounting.md")}
+  ${script("docs/filesystem/mounting.md")}
   released; up; is $(cat mnt/file) hello
-  ${script("docs/sizing.md")}
+  ${script("docs/filesystem/sizing.md")}
   is $(scoutfs statfs -s total_data_blocks mnt) $((2 ** 31 / 4096))
   down; export TMPDIR=$PWD; cd '${root}'
   # The first two are the quick start and the tests.
@@ -43,12 +46,12 @@ adminTest(
   "the examples of tags, quotas and troubleshooting",
   `
   up; chmod 777 mnt; top=$PWD
-  { ${script("docs/tags-and-quotas.md")} } >$top/printed
+  { ${script("docs/filesystem/tags-and-quotas.md")} } >$top/printed
   grep -qx $(stat -c %i report) $top/printed; grep -q '15\\.0\\.1000 = 1, 1' $top/printed
   touch $(seq 499); setfattr -n scoutfs.totl.files.15.0.1000 -v 1 $(seq 499); sync .
   eventually '! setpriv --reuid 1000 touch more$RANDOM 2>$top/refusal'; grep -q quota $top/refusal
   cd $top
-  ${script("docs/troubleshooting.md")}
+  ${script("docs/filesystem/troubleshooting.md")}
   logged "log_requests is now 10000"; down
 `,
 );
@@ -59,9 +62,9 @@ adminTest(
   up; echo kept >mnt/file; sync mnt/file
   COPY_META=copy.meta COPY_DATA=copy.data; cp --sparse=always $META copy.meta; cp --sparse=always $DATA copy.data
   down
-  ${script("docs/fsck.md")}
+  ${script("docs/filesystem/fsck.md")}
   scoutfs fsck -n copy-meta.img copy-data.img
-  ${script("docs/cluster.md").replaceAll("COPY_", "$$COPY_")}
+  ${script("docs/filesystem/cluster.md").replaceAll("COPY_", "$$COPY_")}
   scoutfs mount -o metadev_path=copy.meta,quorum_slot_nr=0 copy.data mnt; is $(cat mnt/file) kept; down
 `,
 );
@@ -70,10 +73,10 @@ adminTest(
   "the examples of upgrading, keys and file locks",
   `
   scoutfs mkfs -A -f -V 1 -Q 0,127.0.0.1,${freePort()} $META $DATA
-  ${script("docs/upgrading.md")}
-  ${script("docs/security.md").replaceAll("/etc/scoutfs", "$PWD/etc")}
+  ${script("docs/filesystem/upgrading.md")}
+  ${script("docs/filesystem/security.md").replaceAll("/etc/scoutfs", "$PWD/etc")}
   is $(cat $SCOUTFS_RUNTIME_DIR/fs/scoutfs/*/format_version) 2; logged "cluster key"
-  { ${script("docs/file-locks.md")} } | grep -w 1
+  { ${script("docs/filesystem/file-locks.md")} } | grep -w 1
   down
 `,
 );
@@ -86,7 +89,7 @@ adminTest(
   printf '%s\\n' '[[rule]]' 'keep_online = "64 KiB"' >>archive.toml
   scoutfs archive release -c archive.toml --wait mnt/videos/film
   is $(scoutfs stat -s online_blocks mnt/videos/film) 16
-  { ${script("docs/staging.md")} } | grep PDF
+  { ${script("docs/archive/staging.md")} } | grep PDF
   down
 `,
 );

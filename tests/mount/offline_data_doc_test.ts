@@ -1,10 +1,10 @@
-/** The examples of docs/offline-data.md, run as they stand there, on two volumes. */
+/** The examples of docs/developers/offline-data.md, run as they stand there, on two volumes. */
 
 import assert from "node:assert/strict";
 import { mountTest, type Ran, run, TestVolume } from "../helpers/volume.ts";
 
 const root = new URL("../../", import.meta.url);
-const page = Deno.readTextFileSync(new URL("docs/offline-data.md", root));
+const page = Deno.readTextFileSync(new URL("docs/developers/offline-data.md", root));
 const [functions, copyAway, release, read, ...more] = [
   ...page.matchAll(/```sh\n([^]*?)```/g),
 ]

@@ -100,5 +100,5 @@ Deno.test("ssh: the host's own proof decides, as the manual shows", async () => 
     assert.ok(calls.endsWith(` root@127.0.0.1 scoutfs fenced --kill ${RID}\n`));
   }
   const read = (path: string) => Deno.readTextFileSync(ROOT + path);
-  assert.ok(read("docs/fencing.md").includes(read("packaging/fence/ssh")));
+  assert.ok(read("docs/filesystem/fencing.md").includes(read("packaging/fence/ssh")));
 });

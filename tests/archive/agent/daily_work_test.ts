@@ -1,5 +1,5 @@
 /**
- * The questions of docs/daily-work.md and the examples of docs/pins.md on a real mount. Where an
+ * The questions of docs/archive/daily-work.md and the examples of docs/archive/pins.md on a real mount. Where an
  * answer does not depend on time, it must be the page's.
  */
 
@@ -8,7 +8,7 @@ import { adminTest } from "../../helpers/admin.ts";
 
 const path = (relative: string) => new URL(relative, import.meta.url).pathname;
 const pages = ["daily-work", "pins"]
-  .map((name) => Deno.readTextFileSync(path(`../../../docs/${name}.md`))).join("");
+  .map((name) => Deno.readTextFileSync(path(`../../../docs/archive/${name}.md`))).join("");
 
 /** A command that one of the pages has. */
 function command(text: string): string {

@@ -1,4 +1,4 @@
-/** The invariants of the archive's cycle (docs/architecture.md), each against what would break it. */
+/** The invariants of the archive's cycle (docs/developers/architecture.md), each against what would break it. */
 
 import assert from "node:assert/strict";
 import { contentsOf } from "../../../archive/pack/editions.ts";

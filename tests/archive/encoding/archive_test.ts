@@ -245,7 +245,9 @@ Deno.test("tape: batches are encrypted, and come back from the cartridges alone"
   // The cartridges' own framing is tar.
   assert.deepEqual(secretsIn(site.library.all.flatMap((c) => c.files().flat())), ["ustar"]);
   assert.ok(first.files().some(([head]) => head && decodeHead(head)?.kind === "manifests"));
-  const page = Deno.readTextFileSync(new URL("../../../docs/encryption.md", import.meta.url));
+  const page = Deno.readTextFileSync(
+    new URL("../../../docs/archive/encryption.md", import.meta.url),
+  );
   const byHand = page.match(/(?<=^# )(size=|tail ).*/gm)!.join("\n").replace("safe.key", KEY.file);
   const pack = first.files().find(([head]) => decodeHead(head)?.kind === "pack")!;
   // Packs are encoded at the same time, so any of them may be the first.

@@ -1,9 +1,9 @@
-/** The examples of docs/encryption.md, in order, with other places for the mount and the files. */
+/** The examples of docs/archive/encryption.md, in order, with other places for the mount and the files. */
 
 import assert from "node:assert/strict";
 import { adminTest } from "../../helpers/admin.ts";
 
-const page = Deno.readTextFileSync(new URL("../../../docs/encryption.md", import.meta.url));
+const page = Deno.readTextFileSync(new URL("../../../docs/archive/encryption.md", import.meta.url));
 const [setUp, release, unpack, loseKey, changeKey, retire, ...rest] = [
   ...page.matchAll(/```sh\n([^]*?)```/g),
 ].map(([, script]) =>

@@ -1,9 +1,9 @@
-/** The examples of docs/leaving.md after the volume is gone, as root and as another user. */
+/** The examples of docs/archive/leaving.md after the volume is gone, as root and as another user. */
 
 import { adminTest } from "../../helpers/admin.ts";
 
 const WORDS = new URL("../../cli/archive.sh", import.meta.url).pathname;
-const page = Deno.readTextFileSync(new URL("../../../docs/leaving.md", import.meta.url));
+const page = Deno.readTextFileSync(new URL("../../../docs/archive/leaving.md", import.meta.url));
 const examples = [...page.matchAll(/```sh\n([^]*?)```/g)].map(([, script]) =>
   script.replaceAll("/srv/", "$PWD/").replace("-c $PWD", "-c $OLDPWD")
     .replaceAll("scoutfs archive", "archive")

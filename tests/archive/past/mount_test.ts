@@ -67,7 +67,7 @@ adminTest(
 
 /** The share of the manual. */
 const [, SHARE] = /```ini\n([^]*?)```/.exec(
-  Deno.readTextFileSync(path("../../../docs/gateways.md")),
+  Deno.readTextFileSync(path("../../../docs/filesystem/gateways.md")),
 )!;
 
 adminTest(

@@ -1,5 +1,5 @@
 /**
- * Makes docs/report.png: the report of a model site after two years. One byte of the model stands for a
+ * Makes docs/archive/report.png: the report of a model site after two years. One byte of the model stands for a
  * million, and one file for a thousand. An argument names a file that gets the page.
  */
 
@@ -16,7 +16,7 @@ import { rule } from "../model/site.ts";
 import { MIB, TapeSite } from "../tape/site.ts";
 import { openReport } from "./browser.ts";
 
-const PICTURE = new URL("../../../docs/report.png", import.meta.url).pathname;
+const PICTURE = new URL("../../../docs/archive/report.png", import.meta.url).pathname;
 const BYTES = 1e6, FILES = 1013, MONTHS = 24;
 const USERS = ["amara", "bjorn", "chen", "dalia", "emeka", "farid", "greta", "hana"];
 /** A folder, its owner, the months in which it grows, and by how many KiB in each. */

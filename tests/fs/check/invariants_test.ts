@@ -1,5 +1,5 @@
 /**
- * docs/fsck-invariants.md against the table of problems and the files of the checker: what it names
+ * docs/filesystem/fsck-invariants.md against the table of problems and the files of the checker: what it names
  * exists, and each problem is named.
  */
 
@@ -8,7 +8,7 @@ import { basename } from "node:path";
 import { isProblemCode, PROBLEMS } from "../../../fs/check/problems.ts";
 import { filesBelow } from "../../house/imports.ts";
 
-const PAGE = new URL("../../../docs/fsck-invariants.md", import.meta.url);
+const PAGE = new URL("../../../docs/filesystem/fsck-invariants.md", import.meta.url);
 /** Names of files of the checker, in whichever of its folders. */
 const CHECKS = new Set(filesBelow("fs/check", ".ts").map((file) => basename(file)));
 
@@ -39,5 +39,5 @@ Deno.test("invariants: each code belongs to a promise, or is beyond the specific
   for (const code of beyond) assert.ok(isProblemCode(code), code);
   const named = new Set([...rowsOf(4).flatMap(([, , codes]) => quoted(codes ?? "")), ...beyond]);
   const missing = Object.keys(PROBLEMS).filter((code) => !named.has(code));
-  assert.deepEqual(missing, [], "codes that docs/fsck-invariants.md does not name");
+  assert.deepEqual(missing, [], "codes that docs/filesystem/fsck-invariants.md does not name");
 });

@@ -1,8 +1,8 @@
-/** Writes docs/fsck-problems.md from the table of fs/check/problems.ts; a test compares the two. */
+/** Writes docs/filesystem/fsck-problems.md from the table of fs/check/problems.ts; a test compares the two. */
 
 import { type ProblemKind, PROBLEMS } from "../../../fs/check/problems.ts";
 
-export const PROBLEMS_PAGE = new URL("../../../docs/fsck-problems.md", import.meta.url);
+export const PROBLEMS_PAGE = new URL("../../../docs/filesystem/fsck-problems.md", import.meta.url);
 
 const BY = { safe: "`-p`, `-y`", lossy: "`-y`", none: "–" } as const;
 const escape = (text: string) => text.replaceAll("|", "\\|");

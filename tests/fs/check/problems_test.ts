@@ -5,7 +5,7 @@ import { COMMANDS } from "../../../cli/commands.ts";
 import { PROBLEMS } from "../../../fs/check/problems.ts";
 import { PROBLEMS_PAGE, problemsPage } from "./problems_doc.ts";
 
-Deno.test("docs/fsck-problems.md is made from the problem table", () => {
+Deno.test("docs/filesystem/fsck-problems.md is made from the problem table", () => {
   assert.equal(
     Deno.readTextFileSync(PROBLEMS_PAGE),
     problemsPage(),

@@ -1,4 +1,4 @@
-/** Does what docs/recovery.md says after each mishap, and nothing that it does not say. */
+/** Does what docs/archive/recovery.md says after each mishap, and nothing that it does not say. */
 
 import assert from "node:assert/strict";
 import { runOnce } from "../../../../archive/agent/agent.ts";

@@ -14,7 +14,7 @@ interface Owed {
   readonly version: Version;
   /**
    * When the volume went back, if no point was written since its snapshot. No target can tell that, so
-   * from the volume's next point on the file counts as deleted then (docs/recovery.md).
+   * from the volume's next point on the file counts as deleted then (docs/archive/recovery.md).
    */
   readonly unnoticedAt: number | null;
 }
