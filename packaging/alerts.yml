@@ -36,7 +36,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.mountpoint }}: {{ $value }} requests wait"
-  # The agent, scraped as the job "scoutfs-archive": docs/archive/archive-config.md, Metrics.
+  # The agent, scraped as the job "scoutfs-archive": docs/archive/monitoring.md, Metrics.
   # The label `reason` is the id of the reason that `scoutfs archive status --json` gives.
   - name: scoutfs-archive
     rules:

@@ -86,7 +86,7 @@ function troffOfBlock(block: string): string {
 }
 
 function archiveConfigPage(): string {
-  const blocks = ["archive-config", "tape", "reclaiming", "archive-cluster"]
+  const blocks = ["configuration", "tape", "several-nodes"]
     .map((name) => `archive/${name}`).concat("filesystem/gateways")
     .map((name) => Deno.readTextFileSync(new URL(`../docs/${name}.md`, import.meta.url)))
     .flatMap((page) => page.trim().split("\n\n"));

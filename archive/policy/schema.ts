@@ -1,4 +1,4 @@
-/** The keys of the configuration file, their kinds and defaults (docs/archive/archive-config.md). */
+/** The keys of the configuration file, their kinds and defaults (docs/archive/configuration.md). */
 
 import { resolve } from "node:path";
 import * as v from "valibot";

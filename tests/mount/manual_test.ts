@@ -13,10 +13,17 @@ const examplesOf = (page: string): string[] =>
 
 /** These have test files of their own. */
 const tested = new Set([
-  "docs/archive/archiving.md",
+  "docs/archive/changing-the-configuration.md",
+  "docs/archive/copying-and-releasing.md",
   "docs/archive/encryption.md",
   "docs/archive/leaving.md",
+  "docs/archive/monitoring.md",
+  "docs/archive/reading-without-scoutfs.md",
   "docs/archive/reclaiming.md",
+  "docs/archive/restoring-a-volume.md",
+  "docs/archive/restoring-files.md",
+  "docs/archive/setting-up.md",
+  "docs/archive/verifying.md",
   "docs/developers/offline-data.md",
   "docs/filesystem/fencing.md",
 ]);

@@ -7,7 +7,7 @@ import assert from "node:assert/strict";
 import { adminTest } from "../../helpers/admin.ts";
 
 const path = (relative: string) => new URL(relative, import.meta.url).pathname;
-const pages = ["daily-work", "pins"]
+const pages = ["daily-work", "monitoring", "pins"]
   .map((name) => Deno.readTextFileSync(path(`../../../docs/archive/${name}.md`))).join("");
 
 /** A command that one of the pages has. */

@@ -314,7 +314,11 @@ Deno.test("an archive of format 1 gets none of this", async () => {
 });
 
 const [UNPACK, JOIN] = /```sh\n(for pack in [^]*?)```[^]*?```sh\n([^]*?)```/
-  .exec(Deno.readTextFileSync(new URL("../../../docs/archive/archiving.md", import.meta.url)))!
+  .exec(
+    Deno.readTextFileSync(
+      new URL("../../../docs/archive/reading-without-scoutfs.md", import.meta.url),
+    ),
+  )!
   .slice(1);
 
 /** Runs the manual's recipe on the packs of `a`, and then the commands `more`. */

@@ -1,11 +1,12 @@
-/** The examples of docs/archive/reclaiming.md on a real mount, with times of a millisecond. */
+/** The examples of reclaiming and draining on a real mount, with times of a millisecond. */
 
 import assert from "node:assert/strict";
 import { adminTest } from "../../helpers/admin.ts";
+import { examplesOf } from "../pages.ts";
 
-const page = Deno.readTextFileSync(new URL("../../../docs/archive/reclaiming.md", import.meta.url));
-const [reclaim, copy, drain, ...rest] = [...page.matchAll(/```sh\n([^]*?)```/g)]
-  .map(([, script]) => script.replace(/^scoutfs archive \w+/gm, "$& -c archive.toml"));
+const [reclaim, , copy, drain, ...rest] = ["reclaiming", "changing-the-configuration"]
+  .flatMap(examplesOf)
+  .map((script) => script.replace(/^scoutfs archive \w+/gm, "$& -c archive.toml"));
 assert.equal(rest.length, 0);
 
 adminTest(
