@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
-import { dirname, join } from "node:path";
+import { dirname, join, relative } from "node:path";
 import { filesBelow, root } from "./imports.ts";
 import { OPTIONS_PAGE, optionsPage } from "./options_doc.ts";
 
@@ -39,13 +39,14 @@ Deno.test("dead links are found", () => {
   assert.equal(deadLinks("docs/filesystem/a.md", text).length, 4);
 });
 
-Deno.test("pages that the source names exist, and the README leads to each", () => {
+Deno.test("pages that the source names exist, and docs/README.md leads to each", () => {
   const sources = [".ts", ".py", ".sh", ".yml"].flatMap((ending) => filesBelow("", ending))
     .filter((file) => !file.startsWith("tests/house/"));
   const named = sources.flatMap((file) => read(file).match(/\bdocs\/[\w/-]+\.md/g) ?? []);
   assert.deepEqual(named.filter((page) => !existsSync(root + page)), []);
-  const manual = pages.filter((page) => /^docs\/(?!spec\/)/.test(page));
-  assert.deepEqual(manual.filter((page) => !read("README.md").includes(`(${page}`)), []);
+  const manual = pages.filter((page) => /^docs\/(?!spec\/|README)/.test(page));
+  const contents = read("docs/README.md");
+  assert.deepEqual(manual.filter((page) => !contents.includes(`(${relative("docs", page)})`)), []);
 });
 
 Deno.test("docs/filesystem/mount-options.md is made from the table of options", () => {
