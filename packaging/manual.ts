@@ -9,20 +9,42 @@ import { OPTION_HELP } from "../cli/mount/option_help.ts";
 import type { CommandEntry } from "../cli/terminal/command.ts";
 import config from "../deno.json" with { type: "json" };
 
-interface Described {
+export interface Described {
   readonly entry: Pick<CommandEntry, "name" | "synopsis" | "summary"> & { example?: string };
   readonly subcommands: readonly Described[];
-  /** Flags as in `-f, --force`, and their meaning. */
+  /** The arguments that the help explains, by name. */
+  readonly operands: readonly (readonly [name: string, meaning: string])[];
+  /** Flags as in `-f, --force`, and their meaning with its choices and default. */
   readonly options: readonly (readonly [flags: string, meaning: string])[];
+  /** What the help says below the options, laid out for a terminal. */
+  readonly notes: string;
 }
 
-const describe = (entry: Described["entry"], command: CommandUnknownOpts): Described => ({
-  entry,
-  options: command.options.map((o) => [o.flags, o.description]),
-  subcommands: command.commands.map((sub) =>
-    describe({ name: sub.name(), synopsis: sub.usage(), summary: sub.description() }, sub)
-  ),
-});
+function notesOf(command: CommandUnknownOpts): string {
+  let help = "";
+  command.configureOutput({ writeOut: (text) => help += text }).outputHelp();
+  return help.replace(command.helpInformation(), "").trim();
+}
+
+function describe(entry: Described["entry"], command: CommandUnknownOpts): Described {
+  const help = command.createHelp();
+  return {
+    entry,
+    operands: help.visibleArguments(command).map((a) => [a.name(), help.argumentDescription(a)]),
+    options: command.options.map((o) => [o.flags, help.optionDescription(o)]),
+    notes: notesOf(command),
+    subcommands: command.commands.map((sub) =>
+      describe({ name: sub.name(), synopsis: sub.usage(), summary: sub.description() }, sub)
+    ),
+  };
+}
+
+/** The subcommands at every depth, each with the words that come before its name. */
+export const subcommandsOf = (words: string, command: Described): [string, Described][] =>
+  command.subcommands.flatMap((sub) => [
+    [words, sub],
+    ...subcommandsOf(`${words} ${sub.entry.name}`, sub),
+  ]);
 
 /** Every command with its options. */
 export async function describeCommands(): Promise<Described[]> {
@@ -47,13 +69,13 @@ const entryOf = (what: string, meaning: string): string =>
 const see = (...pages: string[]): string =>
   `.SH SEE ALSO\n${pages.map((page) => `.BR ${page} (8)`).join(",\n")}\n`;
 
-const optionsOf = ({ options }: Described): string =>
-  options.map(([flags, meaning]) => entryOf(flags, meaning)).join("");
+const optionsOf = ({ operands, options }: Described): string =>
+  [...operands, ...options].map(([flags, meaning]) => entryOf(flags, meaning)).join("");
 
 function sectionOf(parent: string, command: Described): string {
   const { name, synopsis, summary, example } = command.entry;
   return `.SS ${parent} ${troff(`${name} ${synopsis}`)}\n${troff(summary)}.\n` +
-    optionsOf(command) +
+    optionsOf(command) + (command.notes ? `.PP\n.nf\n${troff(command.notes)}\n.fi\n` : "") +
     (example ? `.PP\nExample:\n.PP\n.RS\n.B scoutfs ${troff(example)}\n.RE\n` : "");
 }
 
@@ -63,11 +85,7 @@ const archivePage = (archive: Described): string =>
   "The subcommands work whether or not the agent is running. They need root; other users can run\n" +
   "status and stage on files that they may read, and find, du and quota while an agent runs.\n" +
   `.SH OPTIONS\n${optionsOf(archive)}.SH SUBCOMMANDS\n` +
-  archive.subcommands.flatMap((sub) =>
-    sub.subcommands.length === 0
-      ? sectionOf("scoutfs archive", sub)
-      : sub.subcommands.map((verb) => sectionOf(`scoutfs archive ${sub.entry.name}`, verb))
-  ).join("") +
+  subcommandsOf("scoutfs archive", archive).map(([words, sub]) => sectionOf(words, sub)).join("") +
   ".SH EXIT STATUS\n0 success, 1 a file failed or an alert stands, 64 wrong use.\n" +
   `.SH FILES\n${entryOf("/etc/scoutfs/archive.toml", "See scoutfs-archive.toml(5).")}` +
   see("scoutfs");
