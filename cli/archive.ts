@@ -17,7 +17,11 @@ const FILES_FROM = [
 const FILE_COMMANDS = [
   ["copy", "Copy files to their targets now", "wait for targets that are away"],
   ["release", "Free the blocks of files whose copies are verified", "copy first what lacks a copy"],
-  ["stage", "Bring the data of files back", "wait for thawing, and for targets that are away"],
+  [
+    "stage",
+    "Bring the data of offline files back",
+    "wait for thawing, and for targets that are away",
+  ],
 ] as const;
 
 /** Runs a subcommand; `asUser` for all but root. */
@@ -44,7 +48,10 @@ function agentCommands(c: Command, perform: Perform): void {
     .option("--mount <path>", "first write a configuration for this mount")
     .option("--directory <path>", "with --mount: the directory that gets the copies")
     .option("--spool <path>", "with --mount: where packs are assembled")
-    .option("--replace <target>", "its copies are lost: label the empty place and fill it again")
+    .option(
+      "--replace <target>",
+      "this target is lost: label its empty replacement, to be refilled",
+    )
     .option("--format <number>", "of a new archive: 1 if older agents are to use it (default: 2)")
     .option(...DRY_RUN)
     .action((o) => perform(async (r) => (await import("./archive/init.ts")).init(r, o)));
@@ -52,7 +59,7 @@ function agentCommands(c: Command, perform: Perform): void {
     .option(...DRY_RUN)
     .action((o) => perform(async (r) => (await import("./archive/upgrade.ts")).upgradeAll(r, o)));
   c.command("run").description("Run the agent in the foreground")
-    .option("--once", "copy what is due, release, write a catalog point and exit")
+    .option("--once", "copy what is due, release, write a restore point and exit")
     .option("--stage-only", "only stage for this node's readers: never copy or be the keeper")
     .action(({ once, stageOnly = false }) => {
       if (once && stageOnly) throw new UsageError("--once and --stage-only exclude each other");
@@ -65,8 +72,11 @@ function agentCommands(c: Command, perform: Perform): void {
 
 function watchCommands(c: Command, perform: Perform): void {
   c.command("top").description("Show what all agents and drives do, and who waits for what")
-    .option("-d, --delay <seconds>", "between two looks, 1 to 3600", "2")
-    .option("-n, --iterations <count>", "end after so many; default: one, or no end on a terminal")
+    .option("-d, --delay <seconds>", "between two updates, 1 to 3600", "2")
+    .option(
+      "-n, --iterations <count>",
+      "end after so many updates; default: 1, unless on a terminal",
+    )
     .action((o) => perform(async (r) => (await import("./archive/top.ts")).top(r, o)));
   c.command("log").description("Show the recent failures of all agents, and what became of them")
     .option("--since <time>", 'only from then on: yesterday, "12h ago", "2026-03-01 18:00"')
@@ -98,7 +108,7 @@ function fileCommands(c: Command, perform: Perform): void {
   }
   c.command("rescan").description("Apply changed rules to all files").option(...DRY_RUN)
     .action((o) => perform(async (r) => (await files()).rescanAll(r, o)));
-  c.command("verify").description("Read the copies of all or some files, and repair the bad ones")
+  c.command("verify").description("Check the copies of all or some files, and repair the bad ones")
     .argument("[path...]").option(RECURSIVE[0], "the default: take all files below directories")
     .option("--online", "compare the files' online data with their checksums instead")
     .option("--repair", "with --online: bring good data back, and keep the damaged bytes aside")
@@ -115,7 +125,7 @@ function pinCommands(c: Command, perform: Perform): void {
   const pins = () => import("./archive/pin.ts");
   c.command("pin").description("Keep files or trees online, and have the agent stage them")
     .argument("[path...]")
-    .option("--for <duration>", 'such as 30d or "2 weeks"; default: for good')
+    .option("--for <duration>", 'such as 30d or "2 weeks"; default: no end')
     .option("--until <time>", 'such as "2030-03-01 14:00"')
     .option("-l, --list", "list all pins, or those on, above and below the paths")
     .option(...FILES_FROM).option(RECURSIVE[0], "also take the directories of a list")
@@ -142,7 +152,7 @@ function pinCommands(c: Command, perform: Perform): void {
 
 function catalogCommands(c: Command, perform: Perform): void {
   const catalog = () => import("./archive/catalog.ts");
-  c.command("versions").description("List what the catalog has of a path").argument("<path>")
+  c.command("versions").description("List the archived versions of a path").argument("<path>")
     .action((path) => perform(async (r) => (await catalog()).versions(r, path)));
   c.command("restore").description("Bring back files, trees or the volume; nothing is replaced")
     .argument("[path...]")
@@ -178,7 +188,7 @@ function catalogCommands(c: Command, perform: Perform): void {
 }
 
 function importCommand(c: Command, perform: Perform): void {
-  c.command("import").description("Take in a directory, a bucket or tar files where they lie")
+  c.command("import").description("Add a directory, a bucket or tar files as offline files")
     .usage("[options] <source...> <path>").argument("<paths...>")
     .option(
       "--checksums <file>",
@@ -235,7 +245,7 @@ const TAPE_COMMANDS = [
   ["label", "[barcode...]", "Label blank cartridges; without barcodes, all new ones"],
   ["list", null, "List the cartridges"],
   ["export", "<barcode...>", "Move cartridges to the mail slots"],
-  ["import", "[barcode...]", "Take cartridges in from the mail slots; check the named ones"],
+  ["import", "[barcode...]", "Load cartridges from the mail slots, and check those named"],
   ["save", null, "Write the catalog to tape now"],
   ["rebuild", "[barcode...]", "Rebuild the records of cartridges by reading them"],
   ["forget", "<barcode...>", "Drop the records of cartridges that are lost"],
@@ -263,19 +273,21 @@ function tapeCommands(c: Command, perform: Perform): void {
 
 function reclaimCommands(c: Command, perform: Perform): void {
   const reclaim = () => import("./archive/reclaim.ts");
-  c.command("reclaim").description("Free what no file and no kept point needs on the targets")
+  c.command("reclaim").description(
+    "Expire old restore points, and free unused space on the targets",
+  )
     .option("--audit", "read the whole catalog and list all packs, even with nothing to do")
-    .option("--trust-clock", "the clock is right, although it has jumped")
+    .option("--trust-clock", "go on although the clock has jumped: it is right")
     .option(
       "--give-up-points",
-      "drop catalog points that cannot be read or repaired, and those that add to them",
+      "drop restore points that cannot be read or repaired, and those that depend on them",
     )
     .option(...DRY_RUN)
     .action((o) => perform(async (r) => (await reclaim()).reclaimAll(r, o)));
-  c.command("drain").description("Empty a target or a cartridge onto others, without staging")
+  c.command("drain").description("Move all packs off a target or a cartridge, without staging")
     .argument("<target>")
-    .option("--to <targets>", "where its packs go, with commas; default: what all rules share")
-    .option("--keep", "only copy the packs: for a target that rules still name")
+    .option("--to <targets>", "where its packs go, with commas; default: those in every rule")
+    .option("--keep", "copy the packs and delete none: for a target that rules still name")
     .option("--cartridge <barcode>", "only this one, onto other cartridges of the target")
     .option(...DRY_RUN)
     .action((target, o) => {

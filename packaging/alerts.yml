@@ -75,7 +75,7 @@ groups:
         for: 10m
         labels: { severity: critical, reason: catalog_old }
         annotations:
-          summary: "{{ $labels.mountpoint }}: the newest catalog point is {{ $value | humanizeDuration }} old"
+          summary: "{{ $labels.mountpoint }}: the newest restore point is {{ $value | humanizeDuration }} old"
       - alert: ScoutfsArchiveBadCopy
         expr: increase(scoutfs_archive_failures_total{kind=~"badCopy|stage"}[1h]) > 0
         labels: { severity: critical }

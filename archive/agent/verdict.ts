@@ -60,7 +60,7 @@ export const REASONS: readonly Reason[] = [
       joined(
         targets.flatMap(({ name, state }) =>
           state === "went back"
-            ? `target ${name} has lost packs, and is yet to be compared with the records`
+            ? `target ${name} has lost packs, and the agent has yet to find out which`
             : []
         ),
       ),

@@ -31,5 +31,7 @@ export async function markGap(target: Target, gap: Gap): Promise<void> {
 
 export function gapText({ from, to }: Gap, zone: TimeZone): string {
   const [first, last] = [from, to].map((time) => timeText(time, zone));
-  return `the points ${from === 0 ? "before" : `between ${first} and`} ${last} were given up`;
+  return `the restore points ${
+    from === 0 ? "before" : `between ${first} and`
+  } ${last} were given up`;
 }

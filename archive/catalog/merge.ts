@@ -83,7 +83,7 @@ export async function merge(
     records.push(await store(bytesOfText(`${texts.splice(0).reverse().join("\n")}\n`)));
     chars = 0;
   };
-  using phase = env.monitor.begin(`merging old points on ${target.name}`, "record");
+  using phase = env.monitor.begin(`merging old restore points on ${target.name}`, "record");
   for await (const lines of base.head.merged!.retired ? [] : recordsAt(shelf, point)) {
     env.signal.throwIfAborted();
     phase.count += lines.length;

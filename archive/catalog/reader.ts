@@ -113,7 +113,9 @@ export async function* recordsAt({ target, live }: Shelf, point: Shelved): Async
     wanted = head.previous?.id ?? null;
     if (wanted !== null && !ids.has(wanted)) break;
   }
-  if (wanted !== null) throw new DamageError(`target ${target.name}: point ${wanted} is lost`);
+  if (wanted !== null) {
+    throw new DamageError(`target ${target.name}: restore point ${wanted} is lost`);
+  }
 }
 
 /**

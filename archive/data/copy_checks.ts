@@ -62,7 +62,7 @@ export async function whileLabelled<T>(archive: Archive, target: Target, look: (
   const requireLabel = async () => {
     const { label } = await readLabelling(target);
     if (label !== null && label.target === await archive.home.get(`target.${name}`)) return;
-    throw new TargetError(name, "foreign", "it has not the label that it had: is it mounted?");
+    throw new TargetError(name, "foreign", "its label is missing or has changed: is it mounted?");
   };
   await requireLabel();
   const found = await look();

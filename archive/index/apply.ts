@@ -117,7 +117,7 @@ class PointApplier {
       const links = edition.copies.map(({ head: { previous } }) => {
         if (previous === null) return null;
         const known = damages.get(previous.id);
-        return known === undefined ? `point ${previous.id} of the catalog is lost` : known;
+        return known === undefined ? `restore point ${previous.id} is lost` : known;
       });
       damage = links.includes(null) ? null : new DamageError(links[0]!);
       if (damage === null || this.applying.usesRemains) {

@@ -128,7 +128,9 @@ export class CatalogIndex {
   points(firstNr = this.#state.firstNr, lastNr = this.#state.last?.nr ?? 0): IndexedPoint[] {
     const rows = this.#points.select("nr BETWEEN ? AND ? ORDER BY nr", firstNr, lastNr);
     if (rows.length === lastNr + 1 - firstNr) return rows.map(({ data }) => JSON.parse(data));
-    throw this.reread() ? new IndexOvertaken() : this.db.damage("some of its points are missing");
+    throw this.reread()
+      ? new IndexOvertaken()
+      : this.db.damage("some of its restore points are missing");
   }
 
   putPoint(point: IndexedPoint): void {

@@ -123,7 +123,7 @@ export class KeptIndex implements Disposable {
       if (!index.reread()) return;
       if (polls % POLLS_PER_LINE > 0) continue;
       const { last, begun } = index.state, point = (last?.nr ?? 0) + 1;
-      const where = `point ${point}, segment ${begun?.segments ?? 0}`;
+      const where = `restore point ${point}, segment ${begun?.segments ?? 0}`;
       monitor.log(`another process is indexing the catalog: ${where}`);
     }
   }

@@ -153,20 +153,22 @@ class Update {
     const isMerged = (point: IndexedPoint) =>
       heads.whole?.bases.some((base) => comparePoints(point, base) <= 0) ?? true;
     const lost = points.find((point) => !this.#isHeld(point) && !isMerged(point));
-    if (lost !== undefined) throw index.db.damage(`no target has its point ${lost.id} any more`);
+    if (lost !== undefined) {
+      throw index.db.damage(`no target has its restore point ${lost.id} any more`);
+    }
     const ids = new Set(points.map(({ id }) => id));
     const pending = heads.points.filter(({ head }) => !ids.has(head.id)), next = pending[0]?.head;
     if (last !== undefined && next !== undefined && comparePoints(next, last) < 0) {
-      throw index.db.damage(`it lacks the earlier point ${next.id}`);
+      throw index.db.damage(`it lacks the earlier restore point ${next.id}`);
     }
     const { begun } = index.state;
     if (begun !== null && begun.id !== next?.id) {
-      throw index.db.damage(`the point ${begun.id} that it was taking in is not the next one`);
+      throw index.db.damage(`restore point ${begun.id}, which it was adding, is not the next`);
     }
     // Deleting all rows of an era would take as long as building the index anew.
     const first = points.find(this.#isHeld) ?? next;
     if (heads.whole !== null && last !== undefined && first?.era !== points[0].era) {
-      throw index.db.damage("the points of an earlier volume have expired");
+      throw index.db.damage("the restore points of an earlier volume have expired");
     }
     return pending;
   }

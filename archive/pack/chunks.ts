@@ -41,7 +41,9 @@ export function tableRange(piece: Piece): Range {
 /** Returns the checksums in the bytes of `tableRange`. */
 export function decodeTable(bytes: Uint8Array, piece: Piece): string[] {
   if (sha256Of(bytes) === piece.table!.sha256) return textOfBytes(bytes).split("\n").slice(0, -1);
-  throw new DamageError(`the table before byte ${memberOf(piece).at} has a wrong checksum`);
+  throw new DamageError(
+    `the checksum table before byte ${memberOf(piece).at} has a wrong checksum`,
+  );
 }
 
 /**

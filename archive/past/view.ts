@@ -100,7 +100,7 @@ export class View implements Disposable {
 
   #recorded(point: Point, ino: number): Recorded {
     const found = this.index.inodes.recordAt(point, ino);
-    if (found === null) throw this.index.db.damage(`point ${point.id} lacks inode ${ino}`);
+    if (found === null) throw this.index.db.damage(`restore point ${point.id} lacks inode ${ino}`);
     return found;
   }
 

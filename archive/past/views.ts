@@ -41,7 +41,7 @@ export class Views implements Disposable {
     const view = await views.#indexed(sources).catch((e: unknown) => {
       const kinds = [DamageError, TargetError, IndexError, SpoolError];
       if (!kinds.some((kind) => e instanceof kind)) throw e;
-      env.monitor.log(`warning: ${(e as Error).message}: all points are read instead`);
+      env.monitor.log(`warning: ${(e as Error).message}: the whole catalog is read instead`);
       return views.#replayed(sources);
     });
     [views.#view, views.#lookedAt] = [new Shared(view), env.clock.now()];

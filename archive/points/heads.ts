@@ -217,13 +217,17 @@ export async function mendHeads(
     } catch (e) {
       if (!isLost(e)) hindrance = e;
       archive.monitor.log(
-        `warning: cannot copy points from ${other.name} to ${name}: ${survivable(e).message}`,
+        `warning: cannot copy restore points from ${other.name} to ${name}: ${
+          survivable(e).message
+        }`,
       );
     }
     await voidReplaced(archive, await readShelf(target, archive.id));
     shelf = await readShelf(target, archive.id);
   }
-  if (copied > 0) archive.monitor.log(`copied points to ${name} in place of lost ones: ${copied}`);
+  if (copied > 0) {
+    archive.monitor.log(`copied restore points to ${name} in place of lost ones: ${copied}`);
+  }
   if (hindrance !== null && !isWhole()) throw hindrance;
   return copied;
 }

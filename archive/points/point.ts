@@ -371,7 +371,10 @@ class PointWriter {
         await work(name);
       } catch (e) {
         if (this.#mayRetry && isTargetFailure(e, "exists")) throw new Overtaken();
-        this.archive.monitor.raise(subjectOf(name), `no catalog point: ${survivable(e).message}`);
+        this.archive.monitor.raise(
+          subjectOf(name),
+          `cannot write a restore point: ${survivable(e).message}`,
+        );
         this.#names.delete(name);
         this.#chains.delete(name);
         if (this.#names.size === 0) throw e;

@@ -69,7 +69,7 @@ export interface Drained {
 
 const NO_WHOLE_COPY = "run `scoutfs archive verify`, which repairs it or puts its readable files " +
   "into new packs. Delete the files that have no other copy. `reclaim` removes the pack after " +
-  "catalog.keep and the grace; taking the target out sooner loses the earlier versions in it";
+  "catalog.keep and reclaim.grace; taking the target out sooner loses the earlier versions in it";
 
 const invalid = (why: string) => new FsError(EINVAL, why);
 
@@ -84,7 +84,7 @@ function destinationsOf(
   const isInUse = [policy.catalog.targets, ...lists].some((names) => names.includes(target));
   if (isInUse && !(keep && to)) {
     const advice = "copy its packs with --keep and --to, leave it out of catalog.targets and of " +
-      "each rule's copies, restart the agents, and drain it again";
+      "each rule's copies, let the agents reload, and drain it again";
     throw invalid(`target ${target} is still in use: ${advice}`);
   }
   const names = [
@@ -234,7 +234,7 @@ class Drain {
       if (!(e instanceof DamageError) || pack.record !== null) throw e;
       return this.#waits(
         pack,
-        "it is damaged and has no record: `scoutfs archive reclaim` judges it",
+        "it is damaged and has no record: run `scoutfs archive reclaim` first",
       );
     }
     if (this.keeps) return true;
@@ -316,7 +316,7 @@ class Drain {
       const all = await this.#shelf(other);
       requireHeads(all, null);
       if (missingPoints(from, all).length > 0) {
-        throw new DamageError(`target ${other} has lost points`);
+        throw new DamageError(`target ${other} has lost restore points`);
       }
       for (const { head } of all.live) {
         for (const segment of segmentsOf(head)) await readSegment(all.target, segment);

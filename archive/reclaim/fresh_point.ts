@@ -22,7 +22,9 @@ export interface Unwritten {
 export async function writeFreshPoint(archive: Archive): Promise<void> {
   await requireCommits(archive);
   const missed = await offerPoint(archive);
-  if (missed !== undefined) throw new FsError(EIO, `target ${missed} took no point, ${NOTHING}`);
+  if (missed !== undefined) {
+    throw new FsError(EIO, `target ${missed} did not store the restore point, ${NOTHING}`);
+  }
 }
 
 /** For a target that may be full. Null: all have the point. */

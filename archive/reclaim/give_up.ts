@@ -82,7 +82,7 @@ async function giveUpOn(archive: Archive, name: string, announce: (lost: GivenUp
   if (isInUse && !whole.has(tip ?? "")) {
     throw new FsError(
       EAGAIN,
-      `target ${name}: its newest point is not whole, so none is given up: check the target, and run this again`,
+      `target ${name}: its newest restore point is incomplete, so none is given up: check the target, and run this again`,
     );
   }
   announce(told);
@@ -107,12 +107,12 @@ export async function giveUpPoints(
 ): Promise<void> {
   using _lock = await archive.spool.lock("reclaim");
   if (await archive.home.get("partial") === true) {
-    const why = "this volume has only a part of the archive, so no point is given up";
+    const why = "this volume has only a part of the archive, so no restore point is given up";
     throw new FsError(EINVAL, `${why}: run \`scoutfs archive restore --all\` first`);
   }
   const names = [...archive.targets.keys()];
   const refuse = (e: FsError): never => {
-    throw new FsError(survivable(e).errno, `no point is given up: ${e.message}`);
+    throw new FsError(survivable(e).errno, `no restore point is given up: ${e.message}`);
   };
   const requireAll = async () => {
     for (const name of names) await requireOwned(archive, name).catch(refuse);

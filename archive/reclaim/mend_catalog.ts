@@ -47,7 +47,7 @@ async function lossOfPoints(
 async function lossOfTips({ targets, id }: Archive, name: string, tips: readonly string[]) {
   if (tips.length === 0) return null;
   const [lost] = lacking(await readShelf(targets.get(name)!, id), tips);
-  return lost === undefined ? null : `point ${lost} is lost`;
+  return lost === undefined ? null : `restore point ${lost} is lost`;
 }
 
 /** As `mendCatalog`, but it changes nothing. */
@@ -67,7 +67,7 @@ async function repair(archive: Archive, name: string) {
     await verifyCatalog(archive, name);
   const point = hasTip ? null : await writePoint(archive, { onInodes: requeueChanged(archive) });
   if (point?.targets.includes(name) === false) {
-    throw new TargetError(name, "unavailable", "it took no new point");
+    throw new TargetError(name, "unavailable", "it did not store the new restore point");
   }
   const tips = (await lostTipsOn(archive, name)).concat(hasTip ? [] : tip ?? []);
   const copied = await mendHeads(archive, name, tips);

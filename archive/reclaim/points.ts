@@ -102,7 +102,7 @@ export function keepingOf(
 export function requireHeads(shelf: Shelf, base: Shelved | null): void {
   const [lost] = lostHeads(shelf, base), [link] = lostLinks(shelf, base);
   if (lost) throw lost.error;
-  if (link) throw new DamageError(`target ${shelf.target.name}: point ${link} is lost`);
+  if (link) throw new DamageError(`target ${shelf.target.name}: restore point ${link} is lost`);
 }
 
 /** Throws unless all segments that the kept points need can be read. */
@@ -200,12 +200,12 @@ export async function removeSuperseded(remover: Remover, name: string): Promise<
 }
 
 export const GIVE_UP =
-  "`scoutfs archive reclaim --give-up-points` drops the points that are not whole";
+  "`scoutfs archive reclaim --give-up-points` drops the incomplete restore points";
 
 /** What an administrator can do about a kept point that is damaged or missing. */
 export function lossText(reason: string, wasRepairTried: boolean): string {
   const advice = wasRepairTried
-    ? "a repair has failed; unless a target that is away has the point,"
+    ? "a repair has failed; unless a target that is away has the restore point,"
     : "run `scoutfs archive verify` once; if it cannot repair this,";
   return `${UNREADABLE}: ${reason}: ${advice} ${GIVE_UP}`;
 }

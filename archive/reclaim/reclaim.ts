@@ -203,7 +203,7 @@ class Pass implements Disposable {
     this.#removing = new Map((await this.#condemned.list("removing")).map((s) => [s.id, s]));
     const fences = this.#oldest.values().some((sentence) => this.#isFenced(sentence));
     const unwritten = this.#unwritten = dryRun ? null : await writeOrRehearsePoint(agent, fences);
-    if (unwritten) this.#refusal = `target ${unwritten.target} took no point`;
+    if (unwritten) this.#refusal = `target ${unwritten.target} did not store the restore point`;
     const keepings = await this.#readCatalog().catch(async (e) => {
       if (dryRun || !isLost(e)) throw e;
       for (const name of agent.targets.keys()) await mendCatalog(agent, name);
@@ -267,7 +267,7 @@ class Pass implements Disposable {
       const [lost] = lacking(shelf, former.concat(tip || []));
       if (lost !== undefined) {
         throw shelf.unreadable.at(-1)?.error ??
-          new DamageError(`target ${target.name}: point ${lost} is lost`);
+          new DamageError(`target ${target.name}: restore point ${lost} is lost`);
       }
       shelves.push(shelf);
     }
@@ -370,7 +370,7 @@ class Pass implements Disposable {
         if (!isTargetFailure(e, "unavailable")) throw e;
         // The points that stay for now have expired, and keep no pack.
         await this.#requireTargets();
-        this.#refusal = `old points are not merged: ${survivable(e).message}`;
+        this.#refusal = `old restore points are not merged: ${survivable(e).message}`;
         continue;
       }
       this.#done.merge.push(...told.merge.filter(({ target }) => target === shelf.target.name));
@@ -463,12 +463,12 @@ class Pass implements Disposable {
 
   #adviceForRoom(): string {
     const { remove, wait } = this.#done, again = "run `scoutfs archive reclaim` again";
-    if (remove.length > 0) return `dead packs were removed, so ${again}`;
+    if (remove.length > 0) return `unused packs were removed, so ${again}`;
     const free = `if it is full, enlarge it or move other data off it, and ${again}`;
     if (wait.length === 0) return `no pack can go without that; ${free}`;
     const first = wait.reduce((time, { until }) => Math.min(time, until), Infinity);
     const time = timeText(first, this.agent.zone);
-    return `a run after ${time} removes dead packs all the same; or, ${free}`;
+    return `a run after ${time} removes unused packs all the same; or, ${free}`;
   }
 
   alert(): void {

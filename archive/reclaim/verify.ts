@@ -207,7 +207,7 @@ async function verifyPoints(
     if (wasWhole) return { result: "good", reason: null };
     if (dryRun) return { result: "bad", reason: loss ?? reason };
     if (loss === null) return { result: "repaired", reason };
-    const what = "the newest point is whole, but earlier ones there are not";
+    const what = "the newest restore point is complete, but earlier ones there are not";
     return { result: "bad", reason: `${what}: ${loss}; ${GIVE_UP}` };
   } catch (e) {
     return { result: "unchecked", reason: survivable(e).message };

@@ -157,7 +157,7 @@ async function consultKept<T>(reading: Reading, use: Use<T>): Promise<Consulted<
     }
     // The replay tells of the damage itself.
     if (!isOfPoints) {
-      env.monitor.log(`warning: ${(e as FsError).message}: all points are read instead`);
+      env.monitor.log(`warning: ${(e as FsError).message}: the whole catalog is read instead`);
     }
     return null;
   }

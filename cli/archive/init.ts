@@ -44,7 +44,7 @@ settle = "10m"
 # When the data device fills, the files that were not read for longest are released.
 release = { above = "85%", down_to = "70%" }
 
-# How often names and attributes are recorded, and how far back a restore can go.
+# How often a restore point is written, and how far back a restore can go.
 catalog = { every = "15m", keep = "90d" }
 
 # Prometheus metrics, at /metrics.

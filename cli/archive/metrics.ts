@@ -61,7 +61,7 @@ export function metricsText(
   // Without any point the age must still grow, or no alert would ever fire.
   gauge(
     "catalog_age_seconds",
-    "Age of the newest catalog point",
+    "Age of the newest restore point",
     age(since.newestPoint ?? performance.timeOrigin),
   );
   gauge("settle_seconds", "The configured settle", policy.settleMs / 1000);

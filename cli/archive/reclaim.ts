@@ -33,7 +33,7 @@ const deedsText = (deeds: readonly { bytes: number }[]): string =>
 function planLines(plan: Reclaiming, will: string): string[] {
   const { merge, remove, repack, postpone, wait } = plan;
   const lines = merge.map(({ target, points }) =>
-    `${will} merge ${counted(points, "old point")} on ${target}`
+    `${will} merge ${counted(points, "old restore point")} on ${target}`
   );
   if (remove.length > 0) lines.push(`${will} remove ${deedsText(remove)}`);
   if (repack.length > 0) {
@@ -45,7 +45,7 @@ function planLines(plan: Reclaiming, will: string): string[] {
   }
   if (wait.length > 0) {
     const first = timeText(wait.reduce((time, { until }) => Math.min(time, until), Infinity));
-    lines.push(`${will} leave ${deedsText(wait)} condemned, for a run after ${first}`);
+    lines.push(`${will} leave ${deedsText(wait)} marked for deletion, for a run after ${first}`);
   }
   return lines.length > 0 ? lines : ["nothing to reclaim"];
 }
@@ -56,7 +56,7 @@ async function giveUp(report: Report, archive: Archive, dryRun = false): Promise
   await giveUpPoints(archive, { dryRun }, (lost) => {
     const { target, points, from, to } = lost;
     const span = from === null ? "" : `, from ${timeText(from)} to ${timeText(to)}`;
-    const what = `give up ${counted(points, "point")} on ${target}${span}`;
+    const what = `give up ${counted(points, "restore point")} on ${target}${span}`;
     const line = dryRun ? `would ${what}, unless another target has what is lost` : `will ${what}`;
     report.result({ kind: "give-up", ...lost }, line);
     hasAny = true;
@@ -121,7 +121,7 @@ export async function drainTarget(report: Report, target: string, options: Drain
     const packs = packsText(plan.packs, plan.bytes);
     const what = keep
       ? `copy ${packs} of`
-      : `move ${packs} and ${counted(plan.points, "point")} off`;
+      : `move ${packs} and ${counted(plan.points, "restore point")} off`;
     const lacking = `${formatSize(plan.bytesToCopy, " ")} are not yet on ${plan.to.join(", ")}`;
     report.result(
       { kind: "plan", ...plan },

@@ -125,11 +125,13 @@ function rowsOf(env: HostEnv, status: ArchiveStatus): string[][] {
     ["damaged", counted(status.damaged.files, "online file")],
     ...status.damaged.named.map((path) => ["", shownPath(env, path)]),
     ["stage requests", counted(status.stageRequests, "file")],
-    ["waiters", counted(waiters.length, "file")],
+    ["waited for", counted(waiters.length, "file")],
     ...waiters.map((path) => ["", shownPath(env, path)]),
     [
       "catalog",
-      newestPoint === null ? "no point yet" : `${timeText(newestPoint)}, ${ago(newestPoint)}`,
+      newestPoint === null
+        ? "no restore point yet"
+        : `${timeText(newestPoint)}, ${ago(newestPoint)}`,
     ],
   ];
 }

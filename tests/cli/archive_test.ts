@@ -85,7 +85,7 @@ archiveTest(
   is_online $MNT/f
   mount -o remount,size=50M spool; archive run --once; archive release $MNT/f
   rm -r index/*; mount -o remount,size=16k index
-  has "$(archive versions $MNT/f 2>&1)" 'warning: the index in .*all points are read instead.* file$'
+  has "$(archive versions $MNT/f 2>&1)" 'warning: the index in .*the whole catalog is read instead.* file$'
   rm $MNT/f; has "$(archive run --once 2>&1)" 'warning: the catalog is not indexed'
   archive restore $MNT/f
   down`,

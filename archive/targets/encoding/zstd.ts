@@ -220,7 +220,7 @@ function decompress(frame: Uint8Array, size: number): Uint8Array | null {
 }
 
 async function readTable(bytes: Bytes): Promise<Layout> {
-  const damage = new DamageError("it has no sound table of compressed frames");
+  const damage = new DamageError("its table of compressed frames is damaged");
   const start = Buffer.from(await bytes.take(TABLE.rows));
   const size = Number(start.readBigUInt64LE(TABLE.size)), blocks = blocksIn(size, FRAME_BYTES);
   if (start.toString("latin1", TABLE.name, TABLE.size) !== TABLE_NAME) throw damage;

@@ -127,7 +127,7 @@ Deno.test("an index that is ahead of a target which went back is built anew", as
   assert.deepEqual(await answers(), wanted);
   assert.match(
     warnings(s).join("\n"),
-    /^warning: .* no target has its point \w+ any more: it is built anew$/,
+    /^warning: .* no target has its restore point \w+ any more: it is built anew$/,
   );
 });
 
@@ -149,7 +149,7 @@ Deno.test("without room for the index, answers and points come all the same", as
   assert.deepEqual(await answers(), wanted);
   assert.match(
     warnings(s)[0],
-    /^warning: the index in memory: .* is full: all points are read instead$/,
+    /^warning: the index in memory: .* is full: the whole catalog is read instead$/,
   );
   s.remove("dir/7");
   await s.run();

@@ -47,10 +47,10 @@ mountTest("reclaim frees a bucket, once a lost point is given up", {}, async (v)
   await archive(
     ["reclaim -c long.toml", /0000000001 has a wrong checksum.*--give-up-points/, 1],
     ["status", /error: the catalog cannot be read.*--give-up-points/, 1],
-    ["reclaim -c long.toml --give-up-points -n", /^would give up \d points on s3, from 2/],
+    ["reclaim -c long.toml --give-up-points -n", /^would give up \d restore points on s3, from 2/],
     [
       "reclaim -c long.toml --give-up-points",
-      /^will give up \d points on s3.*\n[^]*removed 0 packs/,
+      /^will give up \d restore points on s3.*\n[^]*removed 0 packs/,
     ],
     ["status", /\nwarning: no agent runs[^;]*$/, 1],
     ["reclaim", /will merge[^]*repacked 1 pack/],

@@ -18,11 +18,11 @@ Deno.test("a dead pack leaves a target that takes neither a base nor a point", a
     y.now += KEEP * DAY_MS;
     y.places.a.fault = "full";
     await y.reclaim({ trustsClock: true });
-    assert.match(y.alerts, /not merged: target a: it is full: a run after .* removes dead packs/);
+    assert.match(y.alerts, /not merged: target a: it is full: a run after .* removes unused packs/);
     // The last point on the target still has it.
     y.remove("y");
     await y.days(GRACE);
-    assert.match(y.alerts, /a took no point: dead packs were removed, so run/);
+    assert.match(y.alerts, /a did not store the restore point: unused packs were removed, so run/);
     assert.deepEqual(names.filter((name) => y.has(pack, name)), []);
     await y.days(1);
     assert.match(y.alerts, /no pack can go without that; if it is full, enlarge it/);

@@ -184,7 +184,10 @@ Deno.test("no point is given up that another target has, or may have", async () 
   spoil(-3)(y, "b");
   for (const when of [/^a: /, /^b: read catalog\/segments/]) {
     const env = y.env({ step: before(when, () => y.places.a.fault = "away") });
-    await assert.rejects(giveUp(y, false, env), /no point is given up: target a: it is away/);
+    await assert.rejects(
+      giveUp(y, false, env),
+      /no restore point is given up: target a: it is away/,
+    );
     y.places.a.fault = null;
   }
   assert.deepEqual(await giveUp(y), []);
@@ -260,7 +263,10 @@ Deno.test("no point is given up because its copying failed once", async () => {
   const step = before(/^a: store catalog\/moved/, () => {
     throw new TargetError("a", "unavailable", "no answer");
   });
-  await assert.rejects(giveUp(y, false, y.env({ step })), /no point is given up: .*no answer/);
+  await assert.rejects(
+    giveUp(y, false, y.env({ step })),
+    /no restore point is given up: .*no answer/,
+  );
   assert.deepEqual(await giveUp(y), []);
   assert.equal(await namesAt(y, times, "a"), "0123");
 });
@@ -338,7 +344,10 @@ Deno.test("restore and versions tell of points that were given up, also after a 
   await giveUp(y);
   assert.equal(await namesAt(y, times, "a"), `${GAP}4`);
   await versionsOf(y.env(), "4", ({ message }) => notes.push(message));
-  assert.match(notes.join(), /^the points between .* were given up: .* listed too late[^:]*$/);
+  assert.match(
+    notes.join(),
+    /^the restore points between .* were given up: .* listed too late[^:]*$/,
+  );
   await versionsOf(y.env(), "x", assert.fail as () => void);
   y.use("b");
   assert.deepEqual((await drain(await y.open(), { target: "a" }))!.left, []);
