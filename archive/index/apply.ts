@@ -202,7 +202,7 @@ class PointApplier {
         index.change(() => {
           for (const pack of batch) {
             if (pack.hasLooseEntries) index.entries.removePack(pack.id);
-            index.packs.put({ ...pack, unread: 0, hasLooseEntries: false });
+            index.packs.put({ ...pack, gaps: undefined, unread: 0, hasLooseEntries: false });
           }
         });
       }

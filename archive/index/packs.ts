@@ -17,6 +17,8 @@ import { type Database, Table } from "./database.ts";
 import type { Place, Recorded } from "./inodes.ts";
 import { piecesIn } from "./record_codec.ts";
 
+type Span = readonly [first: number, last: number];
+
 export interface IndexedPack {
   readonly id: string;
   /** The first point with its record; Infinity if none has one. */
@@ -31,7 +33,9 @@ export interface IndexedPack {
   /** At least so many of its pieces are of a version that some record has. */
   readonly pieces: number;
   /** The offsets of the first and last of these in the pack. */
-  readonly counted: readonly [first: number, last: number] | null;
+  readonly counted: Span | null;
+  /** Some stretches between those two in which no piece was counted, without their ends. */
+  readonly gaps?: readonly Span[] | undefined;
   /** About the space of the pieces that stamps have named. */
   readonly bytes: number;
   /** 0 if its loose entries are known. Otherwise 1 more than the failed tries to read them. */
@@ -55,6 +59,8 @@ interface DropRow {
 }
 
 const PAGE_ROWS = 1024;
+/** Of a pack's gaps, the index keeps so many. */
+const MAX_GAPS = 64;
 
 const isPackRecord = (r: PackRecord): boolean =>
   isId(r.id) && isCount(r.size) && isText(r.seal) && isListOf(r.targets, isText) &&
@@ -236,8 +242,8 @@ function membersOnlyIn(pieces: readonly StampPiece[], others: readonly StampPiec
 /** Follows the changes of inodes of one point, within one transaction that ends with `save`. */
 export class PackChanges {
   readonly #packs = new Map<string, { -readonly [K in keyof IndexedPack]: IndexedPack[K] }>();
-  /** By pack: where the pieces are that have come into records. */
-  readonly #offsets = new Map<string, Set<number>>();
+  /** By pack and offset: the ends of the pieces that have come into records. */
+  readonly #ends = new Map<string, Map<number, number>>();
   readonly #dropped = new Map<string, number>();
 
   constructor(private readonly tables: PackTables, private readonly place: Place) {}
@@ -247,8 +253,8 @@ export class PackChanges {
     const before = replaced?.record ?? null, had = piecesOf(before), has = piecesOf(after);
     for (const piece of membersOnlyIn(has, had)) this.#pack(piece.pack).bytes += spaceOf(piece);
     for (const { piece } of without(ofVersion(has, after), ofVersion(had, before))) {
-      const offsets = this.#offsets.get(piece.pack)?.add(piece.at);
-      if (offsets === undefined) this.#offsets.set(piece.pack, new Set([piece.at]));
+      if (!this.#ends.has(piece.pack)) this.#ends.set(piece.pack, new Map());
+      this.#ends.get(piece.pack)!.set(piece.at, piece.at + piece.length);
     }
     // A record that ends in its own point holds at none, so only the manifest tells of its version.
     const brief = replaced?.since === this.place.nr ? ofVersion(had, before) : [];
@@ -269,23 +275,39 @@ export class PackChanges {
   }
 
   save(): void {
-    for (const [id, offsets] of this.#offsets) this.#count(id, offsets);
+    for (const [id, ends] of this.#ends) this.#count(id, ends);
     for (const pack of this.#packs.values()) this.tables.put(pack);
     for (const [id, bytes] of this.#dropped) this.tables.addDrop(id, this.place.nr, bytes);
   }
 
   /**
-   * A restored file names a piece a second time, which must not stand in for a loose one. Files mostly
-   * come in the order of their pack, and counting too few only has the manifest read.
+   * A restored file names a piece a second time, which must not stand in for a loose one. So a piece
+   * counts only where none has: outside those that have counted, or in a gap between them. Counting too
+   * few only has the manifest read.
    */
-  #count(id: string, offsets: ReadonlySet<number>): void {
-    const pack = this.#pack(id), [first, last] = pack.counted ?? [Infinity, -Infinity];
-    const fresh = [...offsets].filter((at) => at < first || at > last);
-    pack.pieces += fresh.length;
-    pack.counted = fresh.reduce(
-      ([low, high], at) => [Math.min(low, at), Math.max(high, at)] as const,
-      [first, last] as readonly [number, number],
-    );
+  #count(id: string, ends: ReadonlyMap<number, number>): void {
+    const pack = this.#pack(id), { counted, gaps = [] } = pack;
+    const open: readonly Span[] = counted === null
+      ? [[-Infinity, Infinity]]
+      : [[-Infinity, counted[0]], ...gaps, [counted[1], Infinity]];
+    const offsets = [...ends.keys()].sort((a, b) => a - b), left: Span[] = [];
+    for (let [after, before] of open) {
+      for (const at of offsets.filter((at) => at > after && at < before)) {
+        pack.pieces++;
+        pack.counted = [
+          Math.min(pack.counted?.[0] ?? at, at),
+          Math.max(pack.counted?.[1] ?? at, at),
+        ];
+        left.push([after, at]);
+        after = Math.max(at, ends.get(at)! - 1);
+      }
+      left.push([after, before]);
+    }
+    // Between neighbours there are only headers, so the widest gaps are those that pieces can fill.
+    const widthOf = ([after, before]: Span) => before - after;
+    pack.gaps = pack.pieces === pack.facts?.pieces ? undefined : left
+      .filter((gap) => Number.isFinite(widthOf(gap)))
+      .sort((a, b) => widthOf(b) - widthOf(a)).slice(0, MAX_GAPS);
   }
 
   #learn({ id, ino, size, seal, targets, pieces, repacked, copies }: PackRecord): void {
