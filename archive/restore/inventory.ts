@@ -257,6 +257,11 @@ export class Inventory implements Disposable {
           await this.packs.isSound((await this.inLatestEdition(piece)).pack);
       if (isSound) sound.push(piece);
     }
+    if (joined(sound, size) !== null) return joined(sound, size);
+    // One spoilt member must not cost the other files of its pack.
+    for (const piece of version.pieces.filter((piece) => !sound.includes(piece))) {
+      if (await this.packs.hasWhole(await this.inLatestEdition(piece))) sound.push(piece);
+    }
     return joined(sound, size);
   }
 }

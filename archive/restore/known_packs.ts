@@ -7,10 +7,12 @@ import { firstReadable, unreadable } from "../base/first_readable.ts";
 import { DamageError } from "../base/errors.ts";
 import type { Tables } from "../base/tables.ts";
 import type { Target } from "../base/target.ts";
+import { dataOf, readRanges } from "../data/fetch.ts";
 import { cheapestFirst, type ListedPack, listingGap, packsOn } from "../data/listing.ts";
 import { type IndexedPack, type PackTables, unknownPack } from "../index/packs.ts";
 import { checkPack } from "../pack/check.ts";
 import { latestFirst, stemOf } from "../pack/editions.ts";
+import type { Piece } from "../pack/manifest.ts";
 import type { Archive } from "../state/home.ts";
 import { type Copy, type PackFacts, PackRecords } from "../state/pack_records.ts";
 import type { Source } from "../state/sources.ts";
@@ -30,6 +32,8 @@ export interface KnownPack extends ListedPack {
 /** About 20 MB. */
 const STEMS_IN_MEMORY = 8192;
 const PAGE_ROWS = 1024;
+
+const falseIfDamaged = (e: unknown) => e instanceof DamageError ? false : Promise.reject(e);
 
 /** A pack has its `locations` if it is asked for after `locate` or `listAll`. */
 export class KnownPacks {
@@ -222,7 +226,16 @@ export class KnownPacks {
         throw e;
       });
       return true;
-    }).catch((e: unknown) => e instanceof DamageError ? false : Promise.reject(e));
+    }).catch(falseIfDamaged);
+  }
+
+  /** Whether some copy has the piece right, whatever else of its pack is damaged. */
+  hasWhole(piece: Piece): Promise<boolean> {
+    return firstReadable(cheapestFirst(this.get(piece.pack).locations), async ({ target, key }) => {
+      await readRanges(target, key, piece);
+      for await (const _ of dataOf(target, key, piece));
+      return true;
+    }).catch(falseIfDamaged);
   }
 
   /** Adds to the volume's records what they lack. The agent then looks for missing copies. */

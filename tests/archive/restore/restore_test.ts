@@ -2,8 +2,9 @@
 
 import assert from "node:assert/strict";
 import { S_IFLNK } from "../../../format/linux.ts";
+import { bytesOfText } from "../../../format/text.ts";
 import { releaseFiles } from "../../../archive/agent/commands.ts";
-import { packKey, readManifest } from "../../../archive/pack/manifest.ts";
+import { packKey, packOfKey, readManifest } from "../../../archive/pack/manifest.ts";
 import { PackWriter } from "../../../archive/pack/writer.ts";
 import { archiveStatus, fileStatuses } from "../../../archive/agent/status.ts";
 import { adopt } from "../../../archive/restore/adopt.ts";
@@ -11,6 +12,7 @@ import { restore } from "../../../archive/restore/restore.ts";
 import { versionsOf } from "../../../archive/restore/versions.ts";
 import { currentStamp } from "../../../archive/state/stamp.ts";
 import { memoryFile } from "../model/site.ts";
+import { piecesIn } from "../sim/audit.ts";
 import { Scene } from "./scene.ts";
 
 async function sample(names = ["a"]) {
@@ -160,7 +162,7 @@ Deno.test("files whose last contents have no copy are listed, also by a second r
   assert.ok((await s.restore()).includes("damage changed"));
 });
 
-Deno.test("manifests add what was copied after the last point, if its pack is sound", async () => {
+Deno.test("manifests add what was copied after the last point, as far as it is whole", async () => {
   const s = await Scene.begin();
   for (const name of ["changed", "replaced"]) s.put(name, "old");
   await s.run();
@@ -170,10 +172,18 @@ Deno.test("manifests add what was copied after the last point, if its pack is so
   s.lose();
   assert.deepEqual(await s.restore(), []);
   assert.deepEqual(await s.texts(), { changed: "new", replaced: "new", "dir/new": "new" });
-  s.places.a.spoil(s.places.a.packs()[1], 1536);
+  const key = s.places.a.packs()[1],
+    [first] = piecesIn(s.places.a.objects.get(key)!, packOfKey(key)!);
+  s.places.a.spoil(key, first.piece.at);
   s.lose();
-  assert.deepEqual(await s.restore(), ["no-copy dir/new", "outdated changed", "outdated replaced"]);
-  assert.deepEqual(await s.texts(), { changed: "old", replaced: "old" });
+  assert.deepEqual(await s.restore(), ["outdated changed"]);
+  await adopt(s.env());
+  await s.run();
+  await s.run();
+  // The agent has given the files that were whole a pack that is.
+  s.places.a.objects.delete(key);
+  await s.release();
+  assert.deepEqual(await s.texts(), { changed: "old", replaced: "new", "dir/new": "new" });
 });
 
 Deno.test("packs alone restore the files", async () => {
@@ -217,6 +227,20 @@ Deno.test("a snapshot that adopts gives inode numbers to other files", async () 
   await s.run();
   s.lose();
   assert.deepEqual([await s.restore(), await s.texts()], [[], { ours: "ours", theirs: "theirs" }]);
+});
+
+Deno.test("what a snapshot copies before its first point does not hide later contents", async () => {
+  const s = await Scene.begin(), ino = s.put("file", "old");
+  await s.point();
+  const snapshot = s.disk.snapshot();
+  s.disk.write(ino, 0, bytesOfText("new"));
+  await s.run();
+  s.disk = snapshot;
+  await adopt(s.env());
+  await s.copy();
+  assert.deepEqual(await s.restore(), ["differs file"]);
+  s.lose();
+  assert.deepEqual([await s.restore(), await s.texts()], [[], { file: "new" }]);
 });
 
 Deno.test("nothing goes through a link, into the archive's directory or to a stranger", async () => {

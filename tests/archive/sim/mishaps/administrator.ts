@@ -121,7 +121,8 @@ export class Administrator {
 
   #isBack(path: string, version: Version): boolean {
     const { world } = this, node = world.site.disk.tree().get(path);
-    return node !== undefined && world.versions.of(node) === version &&
+    return node !== undefined &&
+      world.versions.withSameBytes(version).includes(world.versions.of(node)) &&
       world.holdings().canStage(node, version);
   }
 

@@ -4,7 +4,6 @@
  */
 
 import assert from "node:assert/strict";
-import { Buffer } from "node:buffer";
 import { filesOf, type Version } from "./versions.ts";
 import type { World } from "./world.ts";
 
@@ -65,12 +64,8 @@ export class Claims {
     this.#safe = safe;
     const expired = world.site.now - world.site.policy.catalog.keepMs;
     // A snapshot from before fsck made an inode anew may have the very same bytes.
-    const isPresent = (version: Version): boolean => {
-      const before = world.versions.remadeFrom.get(version);
-      return present.has(version) ||
-        before !== undefined && Buffer.compare(before.bytes, version.bytes) === 0 &&
-          isPresent(before);
-    };
+    const isPresent = (version: Version) =>
+      world.versions.withSameBytes(version).some((same) => present.has(same));
     this.#settle((owed) => isPresent(owed.version) || (owed.unnoticedAt ?? Infinity) < expired);
     for (const { version, path } of this.#owed) {
       assert.ok(holdings.has(version), `${path} was reclaimed before it was restored`);

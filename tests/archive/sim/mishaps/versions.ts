@@ -74,6 +74,13 @@ export class Versions {
     return earlier === undefined ? version : this.firstOf(earlier);
   }
 
+  /** The version, and what its inode had before fsck made it anew, if the bytes stayed. */
+  withSameBytes(version: Version): Version[] {
+    const before = this.remadeFrom.get(version);
+    const isSame = before !== undefined && Buffer.compare(before.bytes, version.bytes) === 0;
+    return [version, ...isSame ? this.withSameBytes(before) : []];
+  }
+
   /** Looks at a file that a restore has made, which is offline. */
   noteRestored(node: Node): void {
     const stamp = currentStamp(node), last = this.of(node);
