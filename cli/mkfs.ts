@@ -64,7 +64,10 @@ export const command: CommandSpec = {
         "size of data allocation zones in 4 KiB blocks",
       )
       .option("-f, --force", "overwrite whatever the devices hold")
-      .option("-A, --allow-small-size", "allow devices below 64 GiB")
+      .option(
+        "-A, --allow-small-size",
+        "allow devices below 64 GiB, which are too small for the kernel module",
+      )
       .option("-V, --format-version <N>", "format version 1 or 2 (default 2)")
       .option(
         "--size <SIZE>",
@@ -342,7 +345,7 @@ async function refuseSignatures(dev: BlockDevice): Promise<void> {
   const what = found.kind === "partition table"
     ? `a partition table (${found.type})`
     : `an existing ${found.type} superblock`;
-  throw new FsError(EINVAL, `${dev.name}: appears to contain ${what}`);
+  throw new FsError(EINVAL, `${dev.name}: appears to contain ${what}: -f overwrites it`);
 }
 
 /** libblkid's opinion through util-linux; undefined when it knows nothing or is not installed. */
@@ -392,7 +395,7 @@ function usableSize(
     formatSize(MIN_DEVICE_BYTES)
   } ${which} device`;
   if (allowSmall) printError(`${line}, allowing with -A`);
-  else if (newBytes === undefined) throw new FsError(EINVAL, line);
+  else if (newBytes === undefined) throw new FsError(EINVAL, `${line}: -A allows it`);
   else if (which === "meta") {
     printError(
       `note: ${

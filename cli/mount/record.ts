@@ -56,6 +56,9 @@ export function sweepDead(runtimeDir: string): void {
   }
 }
 
+/** How: docs/filesystem/cluster.md. */
+const SECOND_NODE = "for a second node on this host, give each node loop devices of its own";
+
 /**
  * Runs `open`, which fails with EBUSY while the device is used. An earlier mount of it on this host
  * that is unmounted already, but still commits or leaves the cluster, is waited for, and asked to
@@ -82,7 +85,8 @@ export async function openWhenFree<T>(
       const why = await stillInUse(user);
       if (why !== null || waited > ENDING_MS) {
         const what = why ?? `unmounted from ${user.mountpoint}, but not yet given up`;
-        throw new FsError(EBUSY, `${path}: in use: ${what} by process ${user.pid}`);
+        const advice = placesOf(user).length > 0 ? `; ${SECOND_NODE}` : "";
+        throw new FsError(EBUSY, `${path}: in use: ${what} by process ${user.pid}${advice}`);
       }
       if (waited > PATIENCE_MS && !asked && (user.phase ?? "committed") === "committed") {
         asked = true;

@@ -197,10 +197,13 @@ inFolder("mkfs --size makes sparse images that open as a volume", (dir) => {
   assert.match(again.err, /^m.img: exists already: --size is for new image files\n/);
   const taken = scoutfs(dir, "mkfs", "-A", "m.img", "d.img");
   assert.equal(taken.code, 1);
-  assert.match(taken.err, /^m.img: appears to contain an existing ScoutFS superblock\n/);
+  assert.match(
+    taken.err,
+    /^m.img: appears to contain an existing ScoutFS superblock: -f overwrites it\n/,
+  );
   const small = scoutfs(dir, "mkfs", "-f", "m.img", "d.img");
   assert.equal(small.code, 1);
-  assert.match(small.err, /^256.00MB too small for min 64.00GB meta device\n/);
+  assert.match(small.err, /^256.00MB too small for min 64.00GB meta device: -A allows it\n/);
   const same = scoutfs(dir, "mkfs", "-f", "-A", "m.img", "./m.img");
   assert.match(same.err, /^.\/m.img: is given for both the metadata and the data device\n/);
   const forced = scoutfs(dir, "mkfs", "-f", "--size=512M", "-V1", "m.img", "d.img");
@@ -267,7 +270,10 @@ inFolder("what mkfs refuses it leaves untouched, and images it made are removed"
   Deno.writeFileSync(`${dir}/ext`, disk);
   const ext = scoutfs(dir, "mkfs", "-A", "ext", "ext2");
   assert.equal(ext.code, 1);
-  assert.match(ext.err, /^ext: appears to contain an existing ext\S* superblock\n/);
+  assert.match(
+    ext.err,
+    /^ext: appears to contain an existing ext\S* superblock: -f overwrites it\n/,
+  );
   assert.deepEqual(Deno.readFileSync(`${dir}/ext`), disk);
 });
 

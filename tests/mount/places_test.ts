@@ -9,7 +9,7 @@ adminTest(
   has "$(scoutfs stats 'new place')" '/new place  f.*requests'
   has "$(scoutfs stats --json)" '"mountpoint":"[^"]*/new place"'
   fails 1 'no ScoutFS volume is mounted there' scoutfs stats mnt
-  fails 1 "in use: mounted at .*/new place by process $pid" up
+  fails 1 "in use: mounted at .*/new place by process $pid; for a second node .* loop devices" up
   scoutfs fsck --online 'new place'
   eventually 'logged "moved to"'
   is "$(cat run/fs/scoutfs/*/mount_options/quorum_slot_nr)" 0
