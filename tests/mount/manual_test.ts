@@ -26,6 +26,7 @@ const tested = new Set([
   "docs/archive/verifying.md",
   "docs/developers/offline-data.md",
   "docs/filesystem/fencing.md",
+  "docs/tutorial.md",
 ]);
 
 function script(page: string, first = 0): string {
