@@ -12,7 +12,7 @@ const examples = (page: string): string[] =>
   );
 const all = (page: string): string => examples(page).join("");
 
-const [rescan, ...ofDraining] = examples("changing-the-configuration");
+const [init, rescan, ...ofDraining] = examples("changing-the-configuration");
 assert.equal(ofDraining.length, 2, "reclaim/manual_test.ts runs these");
 
 adminTest(
@@ -34,7 +34,7 @@ adminTest(
   (cd out; ${all("reading-without-scoutfs")})
   mv $repaired $pack
   cmp report out/project/report
-  ${all("verifying")}${rescan}${all("monitoring")}
+  ${all("verifying")}${init}${rescan}${all("monitoring")}
   down; scoutfs fsck -n $META $DATA
 `,
 );

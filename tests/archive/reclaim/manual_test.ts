@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { adminTest } from "../../helpers/admin.ts";
 import { examplesOf } from "../pages.ts";
 
-const [reclaim, , copy, drain, ...rest] = ["reclaiming", "changing-the-configuration"]
+const [reclaim, , , copy, drain, ...rest] = ["reclaiming", "changing-the-configuration"]
   .flatMap(examplesOf)
   .map((script) => script.replace(/^scoutfs archive \w+/gm, "$& -c archive.toml"));
 assert.equal(rest.length, 0);
