@@ -326,6 +326,12 @@ class Checker {
   }
 
   private claimData(start: number, len: number, what: string): void {
+    // A sound range is claimed at once: devices have millions of blocks, and tests many checks.
+    const range = this.dataOwner.subarray(start, start + len);
+    if (range.length === len && range.indexOf(1) < 0) {
+      range.fill(1);
+      return;
+    }
     for (let i = start; i < start + len; i++) {
       if (!(i < this.dataOwner.length)) this.problem(`${what}: data block ${i} outside the device`);
       else if (this.dataOwner[i] !== 0) this.problem(`${what}: data block ${i} owned twice`);
@@ -514,9 +520,10 @@ class Checker {
       const blkno = DataExtentVal.at(val).blkno;
       if (blkno !== 0) this.claimData(blkno, key.third, `file extent ${key}`);
     }
-    const lost = this.dataOwner.reduce((n, o) => n + (o === 0 ? 1 : 0), 0);
-    if (lost > 0) {
-      this.problem(`${lost} data blocks belong to nobody, first ${this.dataOwner.indexOf(0)}`);
+    const first = this.dataOwner.indexOf(0);
+    if (first >= 0) {
+      const lost = this.dataOwner.reduce((n, o) => n + (o === 0 ? 1 : 0), 0);
+      this.problem(`${lost} data blocks belong to nobody, first ${first}`);
     }
     return inodes;
   }

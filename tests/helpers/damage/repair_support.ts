@@ -4,6 +4,7 @@
  */
 
 import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
 import { BtreeRoot } from "../../../format/btree.ts";
 import {
   findItemGE,
@@ -15,7 +16,6 @@ import {
 } from "../../../format/btree_block.ts";
 import { LG_SIZE, SM_SIZE, SUPER_BLKNO } from "../../../format/constants.ts";
 import { sealBlock } from "../../../format/crc32c.ts";
-import { fnv1a64 } from "../../../format/hash.ts";
 import { Inode, inodeKey } from "../../../format/items.ts";
 import { Key } from "../../../format/key.ts";
 import { LogTrees } from "../../../format/log_trees.ts";
@@ -128,6 +128,8 @@ function pattern(seed: number, length: number): Uint8Array {
   return out;
 }
 
+const digestOf = (bytes: Uint8Array): string => createHash("sha1").update(bytes).digest("hex");
+
 /** Every path with what its inode holds. Throws what reading throws. */
 export function manifest(meta: Device, data: Device): Map<string, string> {
   const reader = new VolumeReader(openVolume(meta, data), new SeededRandom(1));
@@ -135,7 +137,7 @@ export function manifest(meta: Device, data: Device): Map<string, string> {
   const visit = (ino: number, path: string): void => {
     const inode = reader.inode(ino);
     const attrs = [...reader.xattrs(ino)].map((x) =>
-      `${new TextDecoder().decode(x.name)}=${fnv1a64(x.value)}`
+      `${new TextDecoder().decode(x.name)}=${digestOf(x.value)}`
     ).sort();
     const format = inode.mode & 0o170000;
     let content = "";
@@ -163,7 +165,7 @@ export function contentOf(reader: VolumeReader, ino: number, size: number): stri
     if (last !== undefined && last.end === at) last.end = end;
     else runs.push({ at, end });
   }
-  const hashes = runs.map(({ at, end }) => `${at}:${fnv1a64(reader.read(ino, at, end - at))}`);
+  const hashes = runs.map(({ at, end }) => `${at}:${digestOf(reader.read(ino, at, end - at))}`);
   return hashes.join(" ");
 }
 

@@ -81,7 +81,8 @@ export function readNamespace(meta: Device, data: Device): Namespace {
     const inode = reader.inode(ino), format = inode.mode & 0o170000;
     paths.set(path, way);
     if (!inodes.has(ino)) {
-      const attrs = [...reader.xattrs(ino)].map(({ name, value }) => `${name}=${value}`).sort();
+      const attrs = [...reader.xattrs(ino)].map(({ name, value }) => `${name}=${value.toHex()}`)
+        .sort();
       let what = "";
       if (format === 0o100000) what = contentOf(reader, ino, Number(inode.sizeBig));
       if (format === 0o120000) what = `${reader.readlink(ino)}`;
