@@ -3,8 +3,11 @@
  *
  * `deno task test [FILTER…]` runs only the test files whose path contains one of the words.
  * `--quick` checks the source, and adds a selection that takes a few minutes.
+ * `--coverage` also reports which lines of the program the chosen tests have run.
  */
 
+import { cpus } from "node:os";
+import { Coverage } from "./runner/coverage.ts";
 import { type FileResult, runTestFile } from "./runner/test_file.ts";
 import { ensurePackages, TEST_PACKAGES } from "./setup.ts";
 
@@ -14,8 +17,8 @@ const FILE_MS = 10 * 60_000;
 /** A niceness that gives way, and still leaves a test a quarter of a contested processor. */
 const YIELDING = 5;
 
-/** Folders below `tests/` whose tests use a processor all the time. */
-const COMPUTING = ["archive/sim/", "crash/", "fs/", "fuzz/", "sim/"];
+/** Folders below `tests/` whose tests use a processor all the time; those of long files first. */
+const COMPUTING = ["archive/sim/", "sim/", "crash/", "fuzz/", "fs/"];
 
 /** What `--quick` runs: each layer once, without mounts, servers or campaigns. */
 const QUICK = [
@@ -62,19 +65,32 @@ async function show(text: string): Promise<void> {
   }
 }
 
-ensurePackages(TEST_PACKAGES);
-const isQuick = Deno.args.includes("--quick"), named = Deno.args.filter((arg) => arg !== "--quick");
+/** Milliseconds that all processors together have had nothing to do. */
+const idleMs = (): number => cpus().reduce((sum, { times }) => sum + times.idle, 0);
+
+const OPTIONS = ["--quick", "--coverage"];
+const [isQuick, wantsCoverage] = OPTIONS.map((option) => Deno.args.includes(option));
+const named = Deno.args.filter((arg) => !OPTIONS.includes(arg));
 const checksSource = isQuick || named.length === 0;
 const isChosen = (file: string) =>
-  Deno.args.length === 0 || named.some((word) => file.includes(word)) ||
+  !isQuick && named.length === 0 || named.some((word) => file.includes(word)) ||
   isQuick && isIn(QUICK, file);
 const files = testFiles(`${root}tests`).map((file) => file.slice(root.length)).filter(isChosen);
+if (files.length === 0) {
+  console.error(`no test file has ${named.join(" or ")} in its path`);
+  Deno.exit(1);
+}
+const idleAtStart = idleMs();
 if (checksSource) {
   const isTidy = await check("format", "fmt", "--check", "--quiet") &&
     await check("lint", "lint", "--quiet");
   if (!isTidy) Deno.exit(1);
 }
 let hasTypes = true;
+// The type check uses one processor, so packages are installed and the first tests run beside it.
+const typesChecked = checkTypes();
+ensurePackages(TEST_PACKAGES);
+const coverage = wantsCoverage ? new Coverage(root) : null;
 const golden = Deno.makeTempDirSync({ prefix: "scoutfs-golden-" });
 const results = new Map<string, FileResult>();
 let shown = Promise.resolve();
@@ -84,22 +100,22 @@ async function work(queue: string[], niceness: number): Promise<void> {
   for (let file = queue.shift(); file !== undefined && hasTypes; file = queue.shift()) {
     // Files that were asked for by name may be long forms.
     const limit = named.length > 0 ? new AbortController().signal : AbortSignal.timeout(FILE_MS);
-    const result = await runTestFile(file, { SCOUTFS_GOLDEN_CACHE: golden }, limit, niceness);
+    const env = { SCOUTFS_GOLDEN_CACHE: golden };
+    const result = await runTestFile(file, env, limit, niceness, coverage?.testFlags);
     results.set(file, result);
     shown = shown.then(() => show(result.output));
   }
 }
 
-/** The type check uses one processor, so the first tests run beside it. */
 async function checkTypes(): Promise<void> {
   if (checksSource) hasTypes = await check("types", "check", "--quiet", ".");
 }
 
-// Tests of mounts take turns, and so do those of clusters: they share the machine's devices and
-// helpers. Both wait much, and the third row uses the processor time that they leave. Whichever row
-// ends goes on with the others, so that no processor idles at the end.
+// Tests of real mounts wait much. They go first, in two rows, and have the processors when they want
+// them. Two more rows use what they leave. Every row ends with the tests that only compute, and those
+// end with short files, so that no processor idles at the end.
 const [mounts, clusters, commands, computing] = [["mount/"], ["cluster/"], ["cli/"], COMPUTING]
-  .map((folders) => files.filter((file) => isIn(folders, file)));
+  .map((folders) => folders.flatMap((folder) => files.filter((file) => isIn([folder], file))));
 const others = files.filter((file) =>
   ![mounts, clusters, commands, computing].flat().includes(file)
 );
@@ -108,13 +124,23 @@ const goOn = async (first: Promise<void>, ...queues: string[][]) => {
   for (const queue of queues) await work(queue, YIELDING);
 };
 await Promise.all([
-  goOn(work(mounts, 0), others, commands, computing),
-  goOn(work(clusters, 0), others, commands, computing),
-  goOn(checkTypes(), computing, others, commands),
+  goOn(work(mounts, 0), commands, others, computing),
+  goOn(work(clusters, 0).then(() => work(mounts, 0)), commands, others, computing),
+  goOn(work(others, YIELDING), commands, computing),
+  goOn(typesChecked, computing, others, commands),
 ]);
 await shown;
 Deno.removeSync(golden, { recursive: true });
 
+if (checksSource) {
+  const slowest = [...results].sort(([, a], [, b]) => b.seconds - a.seconds).slice(0, 20);
+  await show("== slowest files\n");
+  for (const [file, { seconds }] of slowest) await show(`${seconds.toFixed(0)} s ${file}\n`);
+  const idle = 100 * (idleMs() - idleAtStart) / cpus().length / performance.now();
+  const seconds = performance.now() / 1000;
+  await show(`${seconds.toFixed(0)} s in all; the processors were ${idle.toFixed(0)}% idle\n`);
+}
+if (coverage !== null) await show(await coverage.report());
 for (const [file, { failed }] of results) if (failed > 0) await show(`FAILED: ${file}\n`);
 const sum = (what: "passed" | "failed" | "skipped") =>
   results.values().reduce((n, result) => n + result[what], 0);

@@ -10,6 +10,12 @@ import { endLeftovers } from "./leftovers.ts";
 const ROOT = new URL("../..", import.meta.url).pathname;
 const PRELOAD = new URL("preload.ts", import.meta.url).pathname;
 
+/**
+ * Helper threads of the collector only take turns with other tests, and a young generation that
+ * starts small is collected often. Programs that a test starts do not inherit these flags.
+ */
+const V8_FLAGS = "--v8-flags=--single-threaded-gc,--min-semi-space-size=16";
+
 const UNSHARE = ["unshare", "--mount", "--propagation", "private"];
 const APART = (await run("env", [...UNSHARE, "true"])).code === 0 ? UNSHARE : [];
 
@@ -17,6 +23,7 @@ export interface FileResult {
   readonly passed: number;
   readonly failed: number;
   readonly skipped: number;
+  readonly seconds: number;
   readonly output: string;
 }
 
@@ -26,11 +33,13 @@ export async function runTestFile(
   env: Record<string, string>,
   limit: AbortSignal,
   niceness = 0,
+  flags: readonly string[] = [],
 ): Promise<FileResult> {
+  const start = performance.now();
   const log = Deno.makeTempFileSync({ prefix: "scoutfs-test-output-" });
   const mark = { SCOUTFS_TEST_OUTPUT: log };
-  const test = [Deno.execPath(), "test", "-A", "--no-check", "--preload", PRELOAD, file];
-  const command = [...APART, "nice", `-n${niceness}`, ...test];
+  const test = [Deno.execPath(), "test", "-A", "--no-check", V8_FLAGS, "--preload", PRELOAD];
+  const command = [...APART, "nice", `-n${niceness}`, ...test, ...flags, file];
   const child = new Deno.Command("sh", {
     args: ["-c", 'exec "$@" >> "$SCOUTFS_TEST_OUTPUT" 2>&1', "sh", ...command],
     cwd: ROOT,
@@ -52,6 +61,7 @@ export async function runTestFile(
     passed,
     failed: well ? failed : Math.max(1, failed),
     skipped,
+    seconds: (performance.now() - start) / 1000,
     output: [said, ...notes, "\n"].join("\n"),
   };
 }
