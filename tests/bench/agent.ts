@@ -84,7 +84,7 @@ class Bench {
 
   /** Into the tmpfs, from the archive and the repository that `#copyAndVerify` has made. */
   #export(work: string): void {
-    const check = (tree: string) => this.sh(`diff -r mnt/t ${tree}; rm -r out`);
+    const check = (tree: string) => this.sh(`diff -r --no-dereference mnt/t ${tree}; rm -r out`);
     this.#row(`${work}, exported`, "scoutfs", ours("export --to out"));
     check("out/t");
     if (!this.peers.includes("restic")) return;
@@ -287,10 +287,11 @@ class Bench {
     }
     printBytes("scoutfs", stored);
     printBytes("tar and zstd -1", bytesOf("tar c -C mnt t | zstd -1 | wc -c"));
-    if (hasRestic) printBytes("restic", bytesOf("du -sb restic; rm -r restic"));
+    if (hasRestic) printBytes("restic", bytesOf("du -sb restic"));
+    this.#export(work);
     const sum = () => this.sh("find mnt/t -type f -print0 | sort -z | xargs -0 cat | cksum");
     const before = sum();
-    this.sh(ours("release -r mnt/t"));
+    this.sh(`rm -rf restic; ${ours("release -r mnt/t")}`);
     this.#row("the same, staged", "scoutfs", ours("stage -r mnt/t"));
     assert.equal(sum(), before);
   }
