@@ -104,10 +104,8 @@ function troffOfBlock(block: string): string {
 }
 
 function archiveConfigPage(): string {
-  const blocks = ["configuration", "tape", "several-nodes"]
-    .map((name) => `archive/${name}`).concat("filesystem/gateways")
-    .map((name) => Deno.readTextFileSync(new URL(`../docs/${name}.md`, import.meta.url)))
-    .flatMap((page) => page.trim().split("\n\n"));
+  const page = Deno.readTextFileSync(new URL("../docs/archive/configuration.md", import.meta.url));
+  const blocks = page.trim().split("\n\n");
   return head("scoutfs-archive.toml", "configuration of the ScoutFS archive agent", 5) +
     blocks.map(troffOfBlock).join("") + see("scoutfs-archive");
 }
