@@ -45,6 +45,7 @@ const some = <T extends v.GenericSchema>(item: T) =>
 const TOP_KEYS = [
   "mount",
   "spool",
+  "index",
   "settle",
   "copy_within",
   "pack_size",
@@ -53,6 +54,7 @@ const TOP_KEYS = [
   "catalog",
   "reclaim",
   "verify",
+  "audit",
   "keeper",
   "takeover",
   "copy_rate",

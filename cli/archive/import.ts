@@ -84,7 +84,7 @@ async function openList(path: string, held: AsyncDisposableStack): Promise<Check
 function summaryOf(counts: ImportCounts, dryRun: boolean): string {
   const { imported: files, bytes, replaced, present, unchecked, problems } = counts;
   const parts = [`${dryRun ? "would import" : "imported"} ${amountText({ files, bytes }, "path")}`];
-  if (replaced > 0) parts.push(`${replaced} of them anew`);
+  if (replaced > 0) parts.push(`${replaced} of them replaced`);
   if (present > 0) parts.push(`${present} already there`);
   if (unchecked > 0) parts.push(`${unchecked} not checked by a list`);
   if (problems > 0) parts.push(counted(problems, "problem"));

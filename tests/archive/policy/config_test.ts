@@ -137,6 +137,8 @@ Deno.test("a mistake is one line, with its place and the nearest right word", ()
     ['"GLACIER"', "SECRET", /^f:8: /],
     ['class = "GLACIER"', 'encryption = "aes-256"', /^f:8: .*'AES256'/],
     ["copies = []", 'settle = "1m"', /^f:11: .*move it above/],
+    ["copies = []", 'index = "/x"', /^f:11: .*move it above/],
+    ["copies = []", 'audit.every = "1d"', /^f:11: .*move it above/],
     ["copies = []", 'stage = "hole"', /^f:11: .*did you mean 'whole'/],
     ["copies = []", 'keep_online = "some"', /^f:11: .*not a size/],
     ["copies = []", 'user = "wwx"', /^f:11: .*unknown user 'wwx'/],
