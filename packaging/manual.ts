@@ -8,6 +8,7 @@ import { COMMANDS } from "../cli/commands.ts";
 import { OPTION_HELP } from "../cli/mount/option_help.ts";
 import type { CommandEntry } from "../cli/terminal/command.ts";
 import config from "../deno.json" with { type: "json" };
+import { MANUAL_HOME } from "./documents.ts";
 
 export interface Described {
   readonly entry: Pick<CommandEntry, "name" | "synopsis" | "summary"> & { example?: string };
@@ -67,7 +68,8 @@ const entryOf = (what: string, meaning: string): string =>
   `.TP\n.B ${troff(what)}\n${troff(meaning)}\n`;
 
 const see = (...pages: string[]): string =>
-  `.SH SEE ALSO\n${pages.map((page) => `.BR ${page} (8)`).join(",\n")}\n`;
+  `.SH SEE ALSO\n${pages.map((page) => `.BR ${page} (8)`).join(",\n")}\n` +
+  `.PP\nThe manual, with a tutorial, begins at\n.IR ${MANUAL_HOME}/docs/README.md .\n`;
 
 const optionsOf = ({ operands, options }: Described): string =>
   [...operands, ...options].map(([flags, meaning]) => entryOf(flags, meaning)).join("");

@@ -1,14 +1,16 @@
 /**
- * `deno task package [DIRECTORY]`: with dpkg-deb at hand a Debian package, with rpmbuild an RPM, in
- * `build/` or the directory. Both hold the same tree, made here once: the program as JavaScript with its
- * runtime and npm packages below /usr/lib/scoutfs, the command, the helpers of mount(8), umount(8), fsck(8)
- * and mkfs(8), manual pages, completions, systemd units. DEBFULLNAME and DEBEMAIL name the maintainer.
+ * `deno task package [DIRECTORY]` builds the Debian package, the RPM and npm's, and SHA256SUMS, in
+ * `build/` or the directory. The first two hold the same tree, made here once: the program as
+ * JavaScript with its runtime and npm packages below /usr/lib/scoutfs, the command, the helpers of
+ * mount(8), umount(8), fsck(8) and mkfs(8), the manual, manual pages, completions, systemd units.
+ * DEBFULLNAME and DEBEMAIL name the maintainer.
  */
 
-import { resolve } from "node:path";
+import { basename, resolve } from "node:path";
 import { copyProgram } from "../cli/install/program.ts";
 import shipped from "../cli/install/shipped.json" with { type: "json" };
 import config from "../deno.json" with { type: "json" };
+import { copyManual, MANUAL_HOME } from "./documents.ts";
 import { type Bundled, completeLicences, debianCopyright, spdxExpression } from "./licences.ts";
 import {
   bashCompletion,
@@ -30,13 +32,14 @@ const MAINTAINER = `${Deno.env.get("DEBFULLNAME") || "scoutfs for Deno"} <${
 }>`;
 const SUMMARY = "clustered archival filesystem, served through FUSE";
 const DESCRIPTION = [
-  "ScoutFS keeps metadata and data on two shared block devices, is built for",
-  "archives of trillions of files, and tells an archive agent what changed.",
-  "This program makes, mounts, checks, searches and archives its volumes.",
+  "Several hosts mount one volume on two shared block devices. An archive agent",
+  "copies its files to directories, S3 and tape, frees their space, and brings",
+  "them back when they are read. This is an independent implementation of",
+  "ScoutFS. It has not run in production yet: keep another copy of your data.",
 ];
 
-function run(command: string, args: string[], env: Record<string, string> = {}): string {
-  const done = new Deno.Command(command, { args, env, cwd: ROOT }).outputSync();
+function run(command: string, args: string[], options: Deno.CommandOptions = {}): string {
+  const done = new Deno.Command(command, { args, cwd: ROOT, ...options }).outputSync();
   const text = new TextDecoder();
   if (!done.success) throw new Error(`${command} ${args[0]}: ${text.decode(done.stderr)}`);
   return text.decode(done.stdout);
@@ -70,7 +73,7 @@ async function stage(root: string): Promise<void> {
   const sbin = `${root}/usr/sbin`;
   Deno.mkdirSync(sbin, { recursive: true });
   run(Deno.execPath(), ["run", "-A", "scoutfs.ts", "install-mount-helper", "-d", sbin], {
-    SCOUTFS_COMMAND: "/usr/bin/scoutfs",
+    env: { SCOUTFS_COMMAND: "/usr/bin/scoutfs" },
   });
   write(`${sbin}/mkfs.scoutfs`, '#!/bin/sh\nexec /usr/bin/scoutfs mkfs "$@"\n', 0o755);
   const commands = await describeCommands();
@@ -83,6 +86,10 @@ async function stage(root: string): Promise<void> {
   write(`${share}/bash-completion/completions/scoutfs`, bashCompletion(commands));
   write(`${share}/zsh/vendor-completions/_scoutfs`, zshCompletion(commands));
   write(`${share}/fish/vendor_completions.d/scoutfs.fish`, fishCompletion(commands));
+  copyManual(`${root}${MANUAL_HOME}`);
+  // Pages link to the alert rules, the dashboard and the fence agents.
+  Deno.symlinkSync("../../../lib/scoutfs/packaging", `${root}${MANUAL_HOME}/packaging`);
+  run("chmod", ["-R", "u=rwX,go=rX", share]);
   for (const unit of shipped.packaging.filter((name) => name.endsWith(".service"))) {
     write(
       `${root}/usr/lib/systemd/system/${unit}`,
@@ -92,7 +99,7 @@ async function stage(root: string): Promise<void> {
 }
 
 function debian(root: string, to: string, bundled: readonly Bundled[]): string {
-  const doc = `${root}/usr/share/doc/scoutfs`;
+  const doc = `${root}${MANUAL_HOME}`;
   write(`${doc}/copyright`, debianCopyright(HOME, bundled));
   const date = run("git", ["log", "-1", "--format=%aD"]).trim();
   write(
@@ -156,15 +163,17 @@ ${DESCRIPTION.join("\n")}
 %install
 mkdir -p %{buildroot}
 cp -a %{staged}/. %{buildroot}/
-rm -rf %{buildroot}/usr/share/doc %{buildroot}/usr/share/lintian
+rm -f %{buildroot}${MANUAL_HOME}/copyright %{buildroot}${MANUAL_HOME}/changelog.gz
+rm -rf %{buildroot}/usr/share/lintian
 %files
 ${HOME}
+%doc ${MANUAL_HOME}
 ${files.join("\n")}
 `;
 }
 
 function rpm(root: string, to: string, bundled: readonly Bundled[]): string {
-  const spec = `${to}/scoutfs.spec`;
+  const spec = `${root}.spec`;
   Deno.writeTextFileSync(spec, rpmSpec(root, bundled));
   const defines = [
     `_topdir ${root}.rpm`,
@@ -177,24 +186,49 @@ function rpm(root: string, to: string, bundled: readonly Bundled[]): string {
   return `${to}/scoutfs-${version}-1.${ARCH.rpm}.rpm`;
 }
 
+/** `npm pack` leaves `dist/` where it runs, and would pack what an earlier run left: so in a copy. */
+function npm(copy: string, to: string): string {
+  copyManual(copy);
+  const { folders, files } = shipped;
+  const rest = ["packaging", "deno.json", "package.json", "LICENSE"];
+  run("cp", ["-R", ...folders, ...files, ...rest, copy]);
+  run("npm", ["pack", "--pack-destination", to], { cwd: copy });
+  return `${to}/scoutfs-${version}.tgz`;
+}
+
 const isAtHand = (program: string): boolean =>
   new Deno.Command("sh", { args: ["-c", `command -v ${program}`] }).outputSync().success;
 
-const builders = Object.entries({ "dpkg-deb": debian, rpmbuild: rpm })
-  .filter(([program]) => isAtHand(program));
-if (builders.length === 0) {
-  console.error("packages need dpkg-deb (package dpkg) or rpmbuild (package rpm-build)");
+/** Returns the paths of the packages, and says which ones this machine cannot build. */
+async function buildAll(work: string, to: string): Promise<string[]> {
+  const root = `${work}/root`;
+  await stage(root);
+  Deno.chmodSync(root, 0o755);
+  const bundled = completeLicences(`${root}${HOME}/node_modules`);
+  const kinds = [
+    ["Debian package", "dpkg-deb", "dpkg", () => debian(root, to, bundled)],
+    ["RPM", "rpmbuild", "rpm-build, on Debian rpm", () => rpm(root, to, bundled)],
+    ["npm package", "npm", "npm", () => npm(`${work}/npm`, to)],
+  ] as const;
+  return kinds.flatMap(([kind, program, provider, build]) => {
+    if (isAtHand(program)) return build();
+    console.error(`no ${kind} is built: ${program} is missing (package ${provider})`);
+    return [];
+  });
+}
+
+if (!isAtHand("npx")) {
+  console.error("building packages needs npx, which comes with Node 20 or newer");
   Deno.exit(1);
 }
 const to = resolve(Deno.args[0] ?? `${ROOT}build`);
 Deno.mkdirSync(to, { recursive: true });
 const work = Deno.makeTempDirSync({ prefix: "scoutfs-package-" });
 try {
-  const root = `${work}/root`;
-  await stage(root);
-  Deno.chmodSync(root, 0o755);
-  const bundled = completeLicences(`${root}${HOME}/node_modules`);
-  for (const [, build] of builders) console.log(build(root, to, bundled));
+  const packages = await buildAll(work, to);
+  const sums = run("sha256sum", packages.map((path) => basename(path)), { cwd: to });
+  write(`${to}/SHA256SUMS`, sums);
+  console.log([...packages, `${to}/SHA256SUMS`].join("\n"));
 } finally {
   Deno.removeSync(work, { recursive: true });
 }

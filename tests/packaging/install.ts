@@ -1,20 +1,65 @@
 /**
- * Installs each kind of package in an empty system of its own and mounts a volume there. Not part of the
- * suite: it builds the packages and takes minutes.
+ * Installs each kind of package in an empty system of its own and takes files through the archive
+ * there. Not part of the suite: it builds the packages and takes minutes.
  *
- *     deno run -A tests/packaging/install.ts [SYSTEM]
+ *     deno run -A tests/packaging/install.ts [SYSTEM [DIRECTORY]]
  *
- * SYSTEM is a tree as debootstrap makes it, with the packages man-db and kmod; without one debootstrap
- * makes Debian 12. Needs root, the packages debootstrap, lintian and rpm, and the npm registry for the npm part.
+ * SYSTEM is a tree as debootstrap makes it, with the packages man-db, kmod and iproute2; without one
+ * debootstrap makes Debian 12. The packages are left in DIRECTORY. Needs root, the packages age,
+ * debootstrap, lintian and rpm, and the npm registry for the npm part.
  */
+
+import { resolve } from "node:path";
+import config from "../../deno.json" with { type: "json" };
+import { MANUAL_HOME } from "../../packaging/documents.ts";
 
 const ROOT = new URL("../..", import.meta.url).pathname;
 const PORT = 26000 + Deno.pid % 900;
 
+const KEY = new TextDecoder().decode(new Deno.Command("age-keygen").outputSync().stdout);
+
+/** A file's way to an encrypted, compressed target and back to a reader, and the report of it. */
+const ENCRYPTED = `mkdir -p sealed/mnt; cd sealed; (umask 077; echo '${KEY}' >key)
+scoutfs mkfs -Q 0,127.0.0.1,${PORT} --size 256M meta data >/dev/null 2>&1
+$1 -o metadev_path=$PWD/meta,quorum_slot_nr=0 $PWD/data $PWD/mnt
+cat >toml <<EOF
+mount = "$PWD/mnt"
+spool = "$PWD/spool"
+[target.vault]
+directory = "$PWD/vault"
+compress = "zstd"
+encrypt = "$PWD/key"
+EOF
+scoutfs archive init -c toml >/dev/null
+yes "a secret" | head -c 4000000 >plain; cp plain mnt/file
+scoutfs archive release --wait -c toml mnt/file >/dev/null
+scoutfs archive status -c toml --json mnt/file | grep -q '"data":"offline"'
+test "$(head -c 18 vault/packs/*/*.tar)" = age-encryption.org
+test "$(cat vault/packs/*/*.tar | wc -c)" -lt 100000
+scoutfs archive run -c toml >agent.log 2>&1 & agent=$!
+timeout 120 cmp plain mnt/file || { cat agent.log; kill $agent; exit 1; }
+kill $agent; wait $agent
+scoutfs archive report -c toml -o report.html >/dev/null
+grep -q 'plotly.js v' report.html; grep -q vault report.html
+scoutfs umount mnt; cd ..
+`;
+
+/** Every file that a page below `home` links to is there. */
+const manualIn = (home: string): string =>
+  `(set -e; cd ${home}; test -s docs/tutorial.md; test -s SECURITY.md
+for page in $(find . -name node_modules -prune -o -name '*.md' -print); do
+  for link in $(grep -o ']([^):# ]*[#)]' $page | sed 's/^..//; s/.$//'); do
+    test -e "$(dirname $page)/$link" || { echo "$page: no $link"; exit 1; }
+  done
+done; printf "the manual is whole; ")
+`;
+
 /** Runs as \`sh\` does in the system: mkfs, mount, write, umount, again, fsck. \`$1\` is the way to mount. */
 const USE = `set -e
 export HOME=/nowhere LC_ALL=C; ip link set lo up 2>/dev/null || true
+test "$(scoutfs --version)" = "scoutfs ${config.version}"
 volume=$(mktemp -d); cd $volume; mkdir mnt
+${ENCRYPTED}
 scoutfs mkfs -Q 0,127.0.0.1,${PORT} --size 256M meta data >/dev/null 2>&1
 for i in 1 2; do
   SCOUTFS_LOOP=$((i - 1)) $1 -o metadev_path=$volume/meta,quorum_slot_nr=0 $volume/data $volume/mnt
@@ -27,7 +72,7 @@ $1 -o metadev_path=$volume/meta,quorum_slot_nr=0,ro $volume/data $volume/mnt
 test "$(cat mnt/file)" = "line 1
 line 2"; umount mnt
 until scoutfs fsck -n meta data >out 2>&1; do grep -q "in use" out || { cat out; exit 1; }; sleep 1; done
-cd /; rm -rf $volume; echo "mounted, written, unmounted, checked"
+cd /; rm -rf $volume; echo "mounted, archived (also encrypted), read, reported, checked"
 `;
 
 async function sh(what: string, script: string): Promise<void> {
@@ -46,6 +91,7 @@ async function sh(what: string, script: string): Promise<void> {
 /** In a namespace of its own, so that nothing of it is left. */
 const inside = (root: string, script: string): string => `
   mkdir -p ${root}/{proc,dev,sys,tmp,run}; cat >${root}/use.sh <<'END'
+set -e
 ${script}
 END
   unshare -mn --propagation private bash -ec 'ip link set lo up
@@ -59,18 +105,19 @@ done
 bash -ec '. /usr/share/bash-completion/completions/scoutfs
   COMP_WORDS=(scoutfs moun); COMP_CWORD=1; _scoutfs; test "\${COMPREPLY[*]}" = mount'
 printf "manual pages and completion work; "
-`;
+${manualIn(MANUAL_HOME)}`;
 
 const work = Deno.makeTempDirSync({ prefix: "scoutfs-install-" });
 try {
-  let [system] = Deno.args;
+  const [given, packages = `${work}/packages`] = Deno.args.map((path) => resolve(path));
+  const system = given ?? `${work}/debian`;
   await sh(
     "packages",
-    `cd ${ROOT}; ${Deno.execPath()} run -A packaging/package.ts ${work}/packages`,
+    `cd ${ROOT}; ${Deno.execPath()} run -A packaging/package.ts ${packages} >/dev/null
+     cd ${packages}; sha256sum -c SHA256SUMS | xargs; test $(wc -l <SHA256SUMS) = 3`,
   );
-  await sh("lintian", "lintian --fail-on error packages/*.deb; echo no error");
-  if (system === undefined) {
-    system = `${work}/debian`;
+  await sh("lintian", `lintian --fail-on error ${packages}/*.deb; echo no error`);
+  if (given === undefined) {
     await sh(
       "debootstrap",
       `debootstrap --variant=minbase --include=man-db,kmod,iproute2 bookworm ${system} >/dev/null`,
@@ -78,17 +125,15 @@ try {
   }
   await sh(
     "Debian package",
-    `cp -a ${system} deb; cp packages/*.deb deb/package.deb
+    `cp -a ${system} deb; cp ${packages}/*.deb deb/package.deb
      # Minimal systems leave manual pages out.
      rm -f deb/etc/dpkg/dpkg.cfg.d/*
-     ${
-      inside(`${work}/deb`, `dpkg -i --force-depends /package.deb >/dev/null 2>&1\n${MANUAL}${USE}`)
-    }
+     ${inside(`${work}/deb`, `dpkg -i /package.deb >/dev/null\n${MANUAL}${USE}`)}
      rm -rf deb`,
   );
   await sh(
     "RPM",
-    `cp -a ${system} rpm; rpm --root ${work}/rpm --nodeps -i packages/*.rpm
+    `cp -a ${system} rpm; rpm --root ${work}/rpm --nodeps -i ${packages}/*.rpm
      ${inside(`${work}/rpm`, MANUAL + USE)}; rm -rf rpm`,
   );
   const npm = (what: string, from: string): Promise<void> =>
@@ -97,13 +142,13 @@ try {
       `export HOME=${work}/home; mkdir -p $HOME prefix
        npm install -g --install-links --allow-scripts=scoutfs --prefix ${work}/prefix "${from}" >npm.log 2>&1 || { tail npm.log; exit 1; }
        rm -rf $HOME; mkdir $HOME; cat >use.sh <<'END'
-${USE}
+set -e
+${manualIn(`${work}/prefix/lib/node_modules/scoutfs`)}${USE}
 END
        export PATH=${work}/prefix/bin:$PATH; unshare -mn --propagation private bash use.sh "scoutfs mount"
        rm -rf prefix`,
     );
-  await sh("npm pack", `cd ${ROOT}; npm pack --pack-destination ${work} 2>/dev/null | tail -1`);
-  await npm("npm, from the packed file", `${work}/scoutfs-0.1.0.tgz`);
+  await npm("npm, from the packed file", `${packages}/scoutfs-${config.version}.tgz`);
   await npm("npm, from a git URL", `git+file://${ROOT.replace(/\/$/, "")}`);
   await sh(
     "npm, from a git URL without the flags",
