@@ -96,7 +96,10 @@ export const command: CommandSpec = {
       .option("--json", "print problems and the summary as JSON, one record a line")
       .option("--progress", "show progress on standard error even if that is not a terminal")
       .option("--memory <size>", "memory for large lists before they go to temporary files", "1G")
-      .option("--workers <n>", "number of threads for large volumes", String(defaultWorkers()))
+      .option(
+        "--workers <n>",
+        `threads for large volumes (default: one for each processor, up to ${MAX_DEFAULT_WORKERS})`,
+      )
       .option("--temp-dir <dir>", "directory for temporary files")
       .option("--online <mountpoint>", "check the committed state of a mounted volume, read-only")
       .option("--explain [code]", "explain a problem code, or list all of them, and exit")
@@ -122,7 +125,7 @@ interface Arguments {
   readonly json?: true | undefined;
   readonly progress?: true | undefined;
   readonly memory: string;
-  readonly workers: string;
+  readonly workers?: string | undefined;
   readonly tempDir?: string | undefined;
   readonly online?: string | undefined;
 }
@@ -158,7 +161,7 @@ function optionsOf(metaPath: string | undefined, o: Arguments): FsckOptions {
     verbose: o.verbose === true,
     progress: o.progress === true,
     memory: parseMemory(o.memory),
-    workers: parseWorkers(o.workers),
+    workers: o.workers === undefined ? defaultWorkers() : parseWorkers(o.workers),
     tempDir: o.tempDir && runtimePath(o.tempDir),
     slots: parseSlots(o.quorumSlot ?? []),
     trustData: o.trustDataDevice === true,

@@ -34,15 +34,19 @@ export const command: CommandSpec = {
   setup(c) {
     c.argument("[data-device]", "the data device or image file")
       .argument("[mountpoint]", "the directory to mount on")
-      .option("-f, --foreground", "stay in front and log to standard error")
-      .option("-o, --options <options>", "mount options, metadev_path=PATH among them", collect, [])
+      .option("-f, --foreground", "stay in the foreground, and log to standard error")
+      .option(
+        "-o, --options <options>",
+        "mount options, of which metadev_path=PATH is required",
+        collect,
+      )
       .option("-s, --sloppy", "ignore unknown mount options")
       .addHelpText("after", `\n${optionHelp()}`)
       .action(async (dataPath, mountpoint, opts) => {
         if (dataPath === undefined || mountpoint === undefined) {
           throw new UsageError("must provide a data device and a mount point");
         }
-        const words = (opts.options as string[]).flatMap(splitOptions)
+        const words = (opts.options as string[] | undefined ?? []).flatMap(splitOptions)
           .filter((word) => !opts.sloppy || word === "remount" || isKnownOption(word));
         // Whoever can write our files can answer fence requests.
         Deno.umask(Deno.umask() | 0o022);
@@ -85,7 +89,7 @@ function mayBeLeftOut({ dataPath, options }: MountParams): boolean {
     [dataPath, options.metadevPath].some((path) => path !== "" && !exists(path));
 }
 
-function collect(value: string, before: string[]): string[] {
+function collect(value: string, before: string[] = []): string[] {
   return [...before, value];
 }
 

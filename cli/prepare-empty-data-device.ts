@@ -44,7 +44,10 @@ function obstacles(usedBlocks: number, neededBlocks: number, data: BlockDevice |
 export const command: CommandSpec = {
   setup(c) {
     c.argument("[meta-device]", "metadata device of the volume")
-      .argument("[data-device]", "the new data device; what it holds is not looked at")
+      .argument(
+        "[data-device]",
+        "the new data device; whatever it holds is lost, without a warning",
+      )
       .option("-c, --check", "only say whether it could be done; DATA-DEVICE may be left out")
       .action(async (metaPath, dataPath, options) => {
         const { check } = options;

@@ -24,7 +24,7 @@ export const command: CommandSpec = {
   setup(c) {
     c.argument(...PATH_ARGUMENT)
       .option(...PATH_NEEDED)
-      .option("-U, --unsorted", "do not sort by which rule goes before which")
+      .option("-U, --unsorted", "do not sort the rules by priority")
       .option(...JSON_LINES)
       .action(async (argument, options) => {
         await using volume = await liveMount(quotaPath(options.path, argument));

@@ -24,7 +24,7 @@ export const command: CommandSpec = {
   setup(c) {
     c.argument(...PATH_ARGUMENT)
       .option(...PATH_NEEDED)
-      .option("-U, --unsorted", "add in the order given, not the first to go before others first")
+      .option("-U, --unsorted", "add the rules in the order given, and not by priority")
       .action(async (argument, options) => {
         const path = quotaPath(options.path, argument);
         const input = editedText(await new Response(Deno.stdin.readable).bytes());

@@ -10,7 +10,7 @@ export const command: CommandSpec = {
   setup(c) {
     c.argument(...PATH_ARGUMENT)
       .option(...PATH_NEEDED)
-      .option("-U, --unsorted", "delete in any order, not the first to go before others first")
+      .option("-U, --unsorted", "delete the rules in any order, and not by priority")
       .action(async (argument, options) => {
         await using volume = await liveMount(quotaPath(options.path, argument));
         const rules = await volume.quotaRules();

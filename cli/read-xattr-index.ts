@@ -52,7 +52,7 @@ export const command: CommandSpec = {
   setup(c) {
     c.argument("[first]", "first position, MAJOR.MINOR.INO (default: the first of all)")
       .argument("[last]", "last position (default: the last of all)")
-      .argument("[path]", "as with --path")
+      .argument("[path]", "the same as --path")
       .option(...PATH_OPTION)
       .option(...JSON_LINES)
       .action(async (...given) => {

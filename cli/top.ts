@@ -13,8 +13,8 @@ const CLEAR = "\x1b[H\x1b[J";
 export const command: CommandSpec = {
   setup(c) {
     c.argument("[mountpoint]", "one mount (default: all of this host)")
-      .option("-d, --delay <seconds>", "between two looks, 1 to 3600", "2")
-      .option("-n, --iterations <count>", "end after so many")
+      .option("-d, --delay <seconds>", "time between updates, 1 to 3600", "2")
+      .option("-n, --iterations <count>", "end after this many updates")
       .action(async (mountpoint, options) => {
         const delay = parseNumber(options.delay, 1, 3600) * 1000;
         const count = options.iterations === undefined

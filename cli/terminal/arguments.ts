@@ -18,7 +18,10 @@ export const PATH_OPTION = [
   "-p, --path <path>",
   "any path of the mount (default: current directory)",
 ] as const;
-export const PATH_ARGUMENT: [name: "[path]", description: string] = ["[path]", "as with --path"];
+export const PATH_ARGUMENT: [name: "[path]", description: string] = [
+  "[path]",
+  "the same as --path",
+];
 
 /** The path a command acts on: its option, its last argument, the environment, or here. */
 export const mountPath = (option: string | undefined, argument?: string): string =>
