@@ -189,11 +189,13 @@ Deno.test("keep_online leaves a file's beginning, and a smaller file, online", a
 });
 
 Deno.test("keep_online releases nothing of a file that changes meanwhile", async () => {
-  const { rig, file } = await released(["a"], { keepOnline: BLOCK });
-  await rig.stage();
-  rig.before(/^release/, () => rig.disk.write(file.ino, 9 * BLOCK, rig.bytes(1)));
-  assert.equal(await rig.release(), "f later: it is being changed");
-  assert.ok(!file.isOffline());
+  for (const step of [/^version/, /^release/]) {
+    const { rig, file } = await released(["a"], { keepOnline: BLOCK });
+    await rig.stage();
+    rig.before(step, () => rig.disk.write(file.ino, 9 * BLOCK, rig.bytes(1)));
+    assert.equal(await rig.release(), "f later: it is being changed", `${step}`);
+    assert.ok(!file.isOffline());
+  }
 });
 
 for (const stage of [undefined, "whole"] as const) {

@@ -8,6 +8,8 @@ import { verify } from "../../../archive/reclaim/verify.ts";
 import { type FileFinding, verifyOnline } from "../../../archive/reclaim/verify_online.ts";
 import { restore } from "../../../archive/restore/restore.ts";
 import { contentsOf } from "../../../archive/pack/editions.ts";
+import { ENOSPC } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
 import { Rig } from "../agent/rig.ts";
 import { BLOCK, OFFLINE } from "../model/disk.ts";
 import { KILLED, rule } from "../model/site.ts";
@@ -182,11 +184,50 @@ Deno.test("a repair that is interrupted at any step loses neither the good nor t
 });
 
 Deno.test("a file that is written during its repair keeps what was written", async () => {
-  const { rig, f } = await copied("small"), written = rig.bytes(300);
+  for (const step of [/^setFields/, /^release/]) {
+    const { rig, f } = await copied("small"), written = rig.bytes(300);
+    rot(rig, f.ino);
+    rig.before(step, () => rig.disk.put("f", written));
+    assert.equal(results(await online(rig, { repair: true })), "f unchecked", `${step}`);
+    f.reads(written);
+  }
+});
+
+Deno.test("a repair that cannot keep the damaged bytes aside releases nothing", async () => {
+  const { rig, f } = await copied("small");
   rot(rig, f.ino);
-  rig.before(/^release/, () => rig.disk.put("f", written));
-  assert.equal(results(await online(rig, { repair: true })), "f unchecked");
-  f.reads(written);
+  const rotten = rig.disk.read(f.ino);
+  rig.before(/^stage/, () => Promise.reject(new FsError(ENOSPC, "the device is full")));
+  const [{ result, reason }] = await online(rig, { repair: true });
+  assert.match(`${result}: ${reason}`, /^damaged: .*not repaired: the device is full/);
+  f.reads(rotten);
+  assert.equal(rig.disk.get(rig.disk.at(".archive/damaged/x").parent).entries.size, 0);
+});
+
+Deno.test("a file whose new blocks rot as well is not called repaired", async () => {
+  const { rig, f } = await copied("small");
+  rot(rig, f.ino);
+  let wasReleased = false;
+  rig.step = (what) => {
+    wasReleased ||= what === "release";
+    if (!wasReleased || what !== "sync" || f.isOffline()) return;
+    rot(rig, f.ino);
+    rig.step = () => {};
+  };
+  const [{ result, reason }] = await online(rig, { repair: true });
+  assert.match(`${result}: ${reason}`, /^damaged: .*does not read back from the data device/);
+  assert.match(await rig.release(), /^f excluded: it is damaged/);
+});
+
+Deno.test("a file that was misread once may be released when it has read right", async () => {
+  const { rig, f } = await copied("small");
+  rot(rig, f.ino);
+  await online(rig);
+  rot(rig, f.ino);
+  assert.equal(results(await online(rig, { dryRun: true })), "f good");
+  assert.match(await rig.release(), /^f excluded: it is damaged/);
+  assert.equal(results(await online(rig)), "f good");
+  assert.equal(await rig.release(), "f done");
 });
 
 Deno.test("verify of a path reads the packs of that file, and no others", async () => {
