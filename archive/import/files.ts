@@ -2,7 +2,7 @@
  * Makes all but the directories of an import. A file is offline, and has its origin.
  *
  * Invariant: nothing that is there is changed, with one exception. A file that still needs its source,
- * and can never be read because that has changed, gives way to a new inode.
+ * and cannot be read because that has changed or moved, gives way to a new inode.
  */
 
 import { S_IFMT } from "../../format/linux.ts";
@@ -14,6 +14,7 @@ import type { Tables } from "../base/tables.ts";
 import type { InodeRecord } from "../catalog/record.ts";
 import { differenceOf } from "../restore/existing.ts";
 import { newFile } from "../restore/new_inodes.ts";
+import { Imports } from "../state/imports.ts";
 import { isFile } from "../state/inodes.ts";
 import { IMPORTED_VERSION, type Origin, originAttributes, originOf } from "../state/origin.ts";
 import type { Making } from "./making.ts";
@@ -45,13 +46,15 @@ function inodeOf({ link, record, origin }: WantedFile): WholeInode {
 const haveSameChecksums = (a: Origin | null, b: Origin): boolean =>
   JSON.stringify(a?.checksums) === JSON.stringify(b.checksums);
 
-/** Whether the inode waits for what the source had earlier, or with other checksums than are given now. */
-function isOutdated(info: InodeInfo, wanted: Origin | null): boolean {
-  const own = originOf(info);
-  if (own === null || own.import !== wanted?.import || own.path !== wanted.path) return false;
+const haveSameContents = (a: Origin, b: Origin): boolean =>
+  a.identity === b.identity && a.at === b.at && a.member === b.member;
+
+/** Whether a file waits for what the source had earlier, or with other checksums than are given now. */
+function isOutdated(own: Origin, wanted: Origin): boolean {
+  if (own.import !== wanted.import || own.path !== wanted.path) return false;
   if (own.identity !== wanted.identity) return true;
-  const isSameMember = own.at === wanted.at && own.member === wanted.member;
-  return isSameMember && wanted.checksums !== undefined && !haveSameChecksums(own, wanted);
+  return haveSameContents(own, wanted) && wanted.checksums !== undefined &&
+    !haveSameChecksums(own, wanted);
 }
 
 /** Files count as the same by size and mtime, as for rsync. */
@@ -121,13 +124,23 @@ export class Files {
   async #givesWay(file: WantedFile, found: InodeInfo | FsError): Promise<boolean> {
     const { making } = this, { path, record, origin } = file;
     if (found instanceof FsError) throw found;
-    if (isOutdated(found, origin) && await this.#removeOutdated(file)) {
+    const difference = contentsDiffer(found, record), own = originOf(found);
+    const isOfOtherImport = own !== null && own.import !== origin?.import;
+    const obstacle = isOfOtherImport && difference === null ? await this.#obstacleTo(own) : null;
+    // The second case is a source that has moved, or a later snapshot of one that is gone.
+    const isReplaced = own !== null && origin !== null &&
+      (isOutdated(own, origin) || obstacle !== null && haveSameContents(own, origin));
+    if (isReplaced && await this.#removeIfStill(file.link, own)) {
       making.counts.replaced++;
       return true;
     }
-    const difference = contentsDiffer(found, record), own = originOf(found);
     if (difference !== null) {
       making.problem(path, `exists with ${difference}, and was left as it is`);
+      return false;
+    }
+    if (obstacle !== null) {
+      const advice = "to get this source's file, remove it and repeat the import";
+      making.problem(path, `exists, but an earlier import cannot read it (${obstacle}): ${advice}`);
       return false;
     }
     making.counts.present++;
@@ -137,14 +150,28 @@ export class Files {
     return false;
   }
 
+  /** Returns why a file cannot be opened in its source, or null if it can. */
+  async #obstacleTo(origin: Origin): Promise<string | null> {
+    const { archive } = this.making, record = await new Imports(archive).get(origin.import);
+    if (record === null) return "it has no record";
+    try {
+      await using reader = archive.openSource(record.address);
+      await using _file = await reader.open(origin);
+      return null;
+    } catch (e) {
+      return survivable(e).message;
+    }
+  }
+
   /** It is moved aside and judged again, since a user may just have written it or taken its name. */
-  async #removeOutdated({ link, origin }: WantedFile): Promise<boolean> {
+  async #removeIfStill(link: Link, origin: Origin): Promise<boolean> {
     const { making } = this, { volume, random } = making.archive;
     if (making.workshop === null) return true;
     const aside = { ...link, name: `.scoutfs-import-${newId(random)}` };
     await volume.rename(link, aside);
     const [moved] = await making.find([aside]);
-    const isStill = moved !== null && !(moved instanceof FsError) && isOutdated(moved, origin);
+    const isStill = moved !== null && !(moved instanceof FsError) &&
+      JSON.stringify(originOf(moved)) === JSON.stringify(origin);
     await (isStill ? volume.remove(aside) : volume.rename(aside, link));
     return isStill;
   }

@@ -54,9 +54,12 @@ export async function importStatuses(archive: Archive, safety: Safety): Promise<
     all.push({ record, uncopied, need: needOf(record, uncopied, safety) });
   }
   const needed = all.filter(({ need }) => need !== null).map(({ record }) => record.scope);
+  // What an import found already there may still wait for another source, which can fail.
+  const waiting = all.filter(({ uncopied }) => uncopied.files > 0).map(({ record }) => record.to);
   return all.map(({ record: { name, scope, to, problems }, uncopied, need }) => {
-    const neededFor = need ??
-      (needed.some((other) => overlap(scope, other)) ? "other_import" : null);
+    const isShared = needed.some((other) => overlap(scope, other)) ||
+      waiting.some((other) => overlap(to, other));
+    const neededFor = need ?? (isShared ? "other_import" : null);
     return { source: name, path: to, uncopied, neededFor, problems };
   });
 }

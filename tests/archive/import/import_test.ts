@@ -183,6 +183,35 @@ Deno.test("a source that is away gives one alert, and readers and copying wait f
   }
 });
 
+Deno.test("a source that has moved takes over the files that waited for its old place", async () => {
+  using rig = await imported();
+  const large = rig.known("d/large").data;
+  rig.sh("mv src moved");
+  assert.deepEqual([await rig.import("moved"), rig.counts.replaced], [[], 5]);
+  assert.equal(await rig.once(), "");
+  assert.equal((await rig.status()).needs, "can go, can go");
+  rig.sh("rm -r moved");
+  await rig.stage();
+  assert.deepEqual([rig.disk.read(rig.ino("in/d/large")), rig.ino("in/a")], [
+    large,
+    rig.ino("in/d/a2"),
+  ]);
+});
+
+Deno.test("a second source cannot go while the files that it found wait for the first", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh("mkdir src; echo x >src/f; cp -a src copy");
+  await rig.import();
+  assert.deepEqual([await rig.import("copy"), rig.counts.replaced], [[], 0]);
+  rig.sh("rm -r src");
+  await rig.once();
+  assert.equal((await rig.status()).needs, "other_import, uncopied");
+  assert.match((await rig.import("copy")).join(), /^in\/f: exists, but .*source src.*remove it/);
+  rig.disk.remove(rig.disk.at("in/f"));
+  await rig.once();
+  assert.equal((await rig.status()).needs, "problems, can go");
+});
+
 Deno.test("renamed, rewritten and removed files, and those that no rule copies", async () => {
   using rig = await imported(["a"], { rules: [rule("in/d/e", []), rule("", ["a"])] });
   const { disk } = rig, large = rig.known("d/large"), a = rig.ino("in/a"), data = rig.bytes(4);
