@@ -7,6 +7,7 @@ import { Buffer } from "node:buffer";
 import { EINVAL } from "../../format/errno.ts";
 import { textOfBytes } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { survivable } from "../base/errors.ts";
 import type { SourceFile, SourceListing, SourceReader } from "../base/import_source.ts";
 import { escaped, type Tables, unescaped } from "../base/tables.ts";
 import { isWithin, join, nameOf, parentOf } from "../restore/paths.ts";
@@ -61,13 +62,14 @@ function parseSumLine(line: string): Line {
 
 function parseManifestLine(line: string): Line {
   const [, digits, path] = /^([\da-f]+)[ \t]+\*?(.+)$/is.exec(line) ?? [];
-  return digits ? { digits, path: path.replace(/%(0a|0d|25)/gi, decodeURIComponent) } : null;
+  return digits ? { digits, path } : null;
 }
 
 export class ChecksumTable {
   #isEmpty = true;
   /** The directories of bags in which each file must have a checksum. */
   readonly #payloads = new Set<string>();
+  readonly #manifestDirectories = new Set<string>();
 
   constructor(private readonly tables: Tables, private readonly listing: SourceListing) {
     tables.define(`CREATE TABLE checksums(
@@ -80,7 +82,8 @@ export class ChecksumTable {
 
   /** A list that the user has named. Its paths begin at the source's root, or where it lies in that. */
   add(list: ChecksumList): Promise<void> {
-    return this.#add(list, this.#withinSource(parentOf(list.name)) ?? "");
+    const own = this.#withinSource(list.name);
+    return this.#add(list, own === null ? "" : parentOf(own), own);
   }
 
   /** Adds the manifests of the source, if that is a bag. Returns their names. */
@@ -94,7 +97,7 @@ export class ChecksumTable {
         const location = await listing.find(path);
         if (location === null) continue;
         await using file = await reader.open(location);
-        await this.#add({ name: `${listing.name}/${path}`, size: location.size, file }, top);
+        await this.#add({ name: `${listing.name}/${path}`, size: location.size, file }, top, path);
         found.push(path);
       }
     }
@@ -106,7 +109,19 @@ export class ChecksumTable {
     return isWithin(absolute, root) ? absolute.slice(root.length + 1) : null;
   }
 
-  async #add(list: ChecksumList, dir: string): Promise<void> {
+  /** BagIt 1.0 writes `%` as `%25`. Earlier versions do not, nor do most programs. */
+  async #decoded(path: string): Promise<string> {
+    const strict = path.replace(/%(0a|0d|25)/gi, decodeURIComponent);
+    const lax = path.replace(/%(0a|0d)/gi, decodeURIComponent);
+    const has = async (path: string) => {
+      const found = await this.listing.find(path).catch(survivable);
+      return found !== null && !(found instanceof FsError);
+    };
+    return strict !== lax && !await has(strict) && await has(lax) ? lax : strict;
+  }
+
+  /** `own` is the list's path in the source, if it lies there. */
+  async #add(list: ChecksumList, dir: string, own: string | null): Promise<void> {
     const isManifest = MANIFEST.test(nameOf(list.name));
     let nr = 0, count = 0;
     for await (const whole of linesOf(list)) {
@@ -121,14 +136,17 @@ export class ChecksumTable {
       const given = parsed.path.startsWith("/")
         ? this.#withinSource(parsed.path) ?? parsed.path
         : join(dir, parsed.path);
-      const path = given.split("/").filter((name) => name !== "" && name !== ".").join("/");
-      if (!this.#insert(path, algorithm, parsed.digits.toLowerCase())) {
+      const plain = given.split("/").filter((name) => name !== "" && name !== ".").join("/");
+      const path = isManifest ? await this.#decoded(plain) : plain;
+      // `find . -type f -exec sha256sum {} + >SUMS` lists SUMS as it was when half written.
+      if (path !== own && !this.#insert(path, algorithm, parsed.digits.toLowerCase())) {
         throw mistake(`${parsed.path} was listed before with another checksum`);
       }
       count++;
     }
     // The manifest of a bag without files is empty.
     if (count === 0 && !isManifest) throw new FsError(EINVAL, `${list.name}: it has no checksum`);
+    if (isManifest) this.#manifestDirectories.add(dir);
     this.#isEmpty = false;
   }
 
@@ -146,6 +164,11 @@ export class ChecksumTable {
     const rows = this.tables.all<Row>(sql, escaped(path));
     const pairs = rows.map(({ algorithm, digits }) => [algorithm, digits]).sort();
     return rows.length === 0 ? undefined : Object.fromEntries(pairs);
+  }
+
+  /** Whether the path declares a bag whose manifests were neither found nor given. */
+  declaresUncheckedBag(path: string): boolean {
+    return nameOf(path) === "bagit.txt" && !this.#manifestDirectories.has(parentOf(path));
   }
 
   isPayload(path: string): boolean {

@@ -15,7 +15,7 @@ import type { Listed, SourceEntry, SourceListing } from "../base/import_source.t
 import { Tables } from "../base/tables.ts";
 import type { InodeRecord } from "../catalog/record.ts";
 import { ListedChecksums } from "../data/origins.ts";
-import { isUsersPath, join } from "../restore/paths.ts";
+import { isUsersPath, isWithin, join, parentOf } from "../restore/paths.ts";
 import { Workshop } from "../restore/workshop.ts";
 import type { Archive } from "../state/home.ts";
 import { importNumber, Imports } from "../state/imports.ts";
@@ -142,6 +142,10 @@ class Importer {
   #originOf({ path, location }: SourceEntry): Origin | null {
     const { making } = this, checksums = this.checksums.take(path);
     const complain = (message: string) => making.problem(join(this.request.to, path), message);
+    if (this.checksums.declaresUncheckedBag(path)) {
+      const advice = "import it by itself, or give its manifest with --checksums";
+      making.note(join(this.request.to, parentOf(path)), `this bag is not checked: ${advice}`);
+    }
     if (location === null) {
       if (checksums !== undefined) making.counts.unchecked++;
       return null;
@@ -196,8 +200,13 @@ export async function importTree(
 export async function forgetImports(archive: Archive, source: string, dryRun: boolean) {
   const imports = new Imports(archive);
   await archive.volume.sync();
-  const records = (await imports.all()).filter(({ name, scope }) => [name, scope].includes(source));
-  if (records.length === 0) throw new FsError(ENOENT, `${source}: no import has this source`);
+  const all = await imports.all();
+  const records = all.filter(({ name, scope }) => [name, scope].includes(source));
+  if (records.length === 0) {
+    const above = all.find(({ scope }) => isWithin(source, scope));
+    const advice = above === undefined ? "" : `; to forget ${above.name}, give ${above.scope}`;
+    throw new FsError(ENOENT, `${source}: no import has this source${advice}`);
+  }
   for (const { nr } of records) {
     if ((await imports.uncopied(nr)).files === 0) continue;
     throw new FsError(EBUSY, `${source}: files still need it: see \`scoutfs archive status\``);

@@ -149,7 +149,9 @@ export class DirectoryReader implements SourceReader {
     await using again = new DirectoryReader(this.address, this.calling);
     await again.#requireMounted();
     const line = `its source ${path} cannot be read: ${strerror(e.errno)}`;
-    throw OF_THE_FILE.includes(e.errno) ? new DamageError(line) : new SourceAwayError(line);
+    if (!OF_THE_FILE.includes(e.errno)) throw new SourceAwayError(line);
+    const advice = "put it back and repeat the import, or remove the file from the volume";
+    throw new DamageError(e.errno === ENOENT ? `${line}: ${advice}` : line);
   };
 
   async [Symbol.asyncDispose](): Promise<void> {

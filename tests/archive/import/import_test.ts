@@ -358,6 +358,33 @@ Deno.test("a bag is checked by its manifests, as a directory and in a tar file",
   assert.deepEqual(failed, ["1/bag/data/bad", "2/bag/data/bad"]);
 });
 
+Deno.test("a list may name itself, and a manifest may leave % as it is", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh(`mkdir -p src bag/data; cd src; echo x >f; : >SUMS; md5sum SUMS f >SUMS; cd ../bag
+    echo 'BagIt-Version: 0.97' >bagit.txt; echo x >data/a%2520b; md5sum data/* >manifest-md5.txt`);
+  assert.deepEqual(await rig.import("src", { lists: ["src/SUMS"] }), []);
+  assert.deepEqual(await rig.import("bag", { to: "bag" }), []);
+  assert.equal(await rig.once(), "");
+});
+
+Deno.test("a bag below the source's root is said to be unchecked, unless it is", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh(`mkdir -p src/a/data; cd src/a; echo 'BagIt-Version: 1.0' >bagit.txt; echo x >data/f
+    md5sum data/f >manifest-md5.txt; cp -r . ../b`);
+  await rig.import("src", { lists: ["src/a/manifest-md5.txt"] });
+  assert.match(rig.notes.join("\n"), /^in\/b: this bag is not checked: .*--checksums$/);
+});
+
+Deno.test("forgetting one of several tar files says what to give instead", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh("mkdir tars; : >a; : >b; tar cf tars/a.tar a; tar cf tars/b.tar b");
+  await rig.import("tars/a.tar tars/b.tar");
+  const archive = await rig.archive(), tars = `${rig.place.dir}/tars`;
+  await assert.rejects(forgetImports(archive, `${tars}/a.tar`, false), /1 more, give .*\/tars$/);
+  await forgetImports(archive, tars, false);
+  assert.equal((await rig.status()).needs, "");
+});
+
 Deno.test("a source that hangs is given up in time, and asked again when it has answered", async () => {
   using rig = await imported();
   const origin = originOf({ ...rig.disk.get(rig.ino("in/a")), offlineBlocks: 1, onlineBlocks: 0 })!;
