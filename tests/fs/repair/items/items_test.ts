@@ -1,9 +1,10 @@
 /** Repair of items: entries, inodes, indexes, totals, search. */
 
 import assert from "node:assert/strict";
-import { TYPE_DATA_EXTENT } from "../../../../format/constants.ts";
+import { TYPE_DATA_EXTENT, TYPE_SYMLINK } from "../../../../format/constants.ts";
 import { direntHash } from "../../../../format/hash.ts";
-import { Dirent, direntKey } from "../../../../format/items.ts";
+import { Dirent, direntKey, inodeKey } from "../../../../format/items.ts";
+import type { Key } from "../../../../format/key.ts";
 import { repairVolume } from "../../../../fs/repair/repair.ts";
 import { CASES, entryFinder, firstKey, type StoredEntry } from "./item_cases.ts";
 import {
@@ -80,5 +81,21 @@ Deno.test("repair: -p removes no entry that leads nowhere, and leaves all as it 
     );
     assert.equal(repairVolume(v.meta, v.data, repairOptions()).stopped, null);
     assert.deepEqual(problemsOf(v.meta, v.data), []);
+  }
+});
+
+Deno.test("repair: a symlink whose target is cut short or missing goes, and nothing else", async () => {
+  const harms: ((s: Surgeon, target: Key) => unknown)[] = [
+    (s, target) => s.replaceItem(target, s.value(target)!.slice(0, -1)),
+    (s, target) => s.removeItem(target),
+    (s, target) => [target, inodeKey(target.first)].map((key) => s.removeItem(key)),
+  ];
+  for (const harm of harms) {
+    const v = await healthyVolume(), s = new Surgeon(v.meta), expected = manifest(v.meta, v.data);
+    harm(s, firstKey(s, v.inos.get("a/sym")!, TYPE_SYMLINK));
+    repairVolume(v.meta, v.data, repairOptions());
+    assert.deepEqual(problemsOf(v.meta, v.data), []);
+    assert.ok(expected.delete("/a/sym"));
+    assert.deepEqual(manifest(v.meta, v.data), expected);
   }
 });
