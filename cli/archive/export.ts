@@ -1,11 +1,10 @@
 /** `scoutfs archive export`, which any user can run who can read the configuration and the targets. */
 
-import { basename, dirname, join, resolve } from "node:path";
+import { basename, dirname, join } from "node:path";
 import { exportPaths } from "../../archive/export/export.ts";
 import type { Config } from "../../archive/policy/config.ts";
 import { suggestion } from "../../archive/policy/document.ts";
 import { isWithin } from "../../archive/restore/paths.ts";
-import { errnoOfCall, reasonOfCall } from "../../archive/targets/disk_file.ts";
 import { EINVAL } from "../../format/errno.ts";
 import { jsonText } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
@@ -13,6 +12,7 @@ import { returnLargeBuffers } from "../../fs/sys/allocator.ts";
 import { exists, realPath } from "../../fs/sys/paths.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
 import { openTargets, readConfig } from "./env.ts";
+import { temporarySpool } from "./export_spool.ts";
 import { OutputFile } from "./output_file.ts";
 import { archivedPath } from "./paths.ts";
 import { amountText, counted, timeText } from "./progress.ts";
@@ -51,19 +51,6 @@ function checkOptions({ to, tar, sums, spool, dryRun }: ExportOptions): void {
   if (tar !== undefined && tar === sums) throw new UsageError("--tar and --sums need two files");
   if (tar === "-" && !dryRun && Deno.stdout.isTerminal()) {
     throw new UsageError("--tar -: standard output is a terminal");
-  }
-}
-
-/** A private directory, which is removed with all in it. */
-function temporarySpool(within: string | undefined): { path: string } & Disposable {
-  try {
-    const path = Deno.makeTempDirSync({ prefix: "scoutfs-export-", ...within && { dir: within } });
-    return {
-      path: resolve(path),
-      [Symbol.dispose]: () => Deno.removeSync(path, { recursive: true }),
-    };
-  } catch (e) {
-    throw new FsError(errnoOfCall(e), `spool ${within ?? "in $TMPDIR"}: ${reasonOfCall(e)}`);
   }
 }
 
