@@ -88,7 +88,8 @@ const archivePage = (archive: Described): string =>
   "status and stage on files that they may read, and find, du and quota while an agent runs.\n" +
   `.SH OPTIONS\n${optionsOf(archive)}.SH SUBCOMMANDS\n` +
   subcommandsOf("scoutfs archive", archive).map(([words, sub]) => sectionOf(words, sub)).join("") +
-  ".SH EXIT STATUS\n0 success, 1 a file failed or an alert stands, 64 wrong use.\n" +
+  ".SH EXIT STATUS\n0 on success, 1 on failure, 64 on wrong use.\n" +
+  "Without paths, status exits with 0 if all is well, 1 for a warning, and 2 if it is critical.\n" +
   `.SH FILES\n${entryOf("/etc/scoutfs/archive.toml", "See scoutfs-archive.toml(5).")}` +
   see("scoutfs");
 

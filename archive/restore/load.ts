@@ -107,7 +107,7 @@ async function indexedInventory(kept: KeptIndex, reading: Reading): Promise<Inve
     await unrecordedCandidates(archive).catch((e) => survivable(e) && null);
   if (kept.index.state.last === null) {
     env.monitor.log(
-      "building this host's index of the catalog; an interrupted build goes on later",
+      "building this host's index of the catalog; if interrupted, it resumes next time",
     );
   }
   const findings = await kept.update(sources);

@@ -179,7 +179,7 @@ export async function updateTree(archive: Archive, tree: TreeIndex, place: strin
   using _lock = await spool.lock(`tree-${archive.id}`);
   const began = clock.now(), { asOf } = tree.state;
   if (asOf === null) {
-    monitor.log("building this host's index of the tree; an interrupted build goes on later");
+    monitor.log("building this host's index of the tree; if interrupted, it resumes next time");
   }
   await countUpdate(archive, tree, place);
   const isCommitted = await awaitCommits(archive).catch(nullFor(ENOSPC, EDQUOT));

@@ -116,7 +116,7 @@ export async function restorePaths(
   report.result({ kind: "summary", at: at ?? null, ...result }, parts.join(", "));
   if (result.needsAdopt && !result.awaitsShares && !dryRun) {
     report.note(
-      "the targets are only read: if this volume replaces the old one, run `scoutfs archive adopt`",
+      "this volume can only read the targets: if it replaces the old one, run `scoutfs archive adopt`",
     );
   }
 }

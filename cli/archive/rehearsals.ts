@@ -12,7 +12,7 @@ export function sampleText(rehearsal: RehearsalStatus): string {
   const { files, partFiles, unreadFiles, pointTime } = rehearsal;
   const by = pointTime === null ? "manifests" : "catalog";
   return [
-    files === 0 ? "no file was read" : `${amountText(rehearsal)} read by its ${by}`,
+    files === 0 ? "no file was read" : `${amountText(rehearsal)} read, drawn from its ${by}`,
     ...partFiles > 0 ? [`${partFiles} of them in part`] : [],
     ...unreadFiles > 0 ? [`${counted(unreadFiles, "file")} cold or outside the library`] : [],
   ].join(", ");

@@ -491,6 +491,13 @@ faultTest("a refusal names the key that helps", {}, async (server, target) => {
   await assert.rejects(keysOf(secure), unavailable(/begin s3 with http:/));
 });
 
+Deno.test("a server that has stopped is not only blamed on its address", async () => {
+  const server = new FaultyS3();
+  using target = targetAt(server);
+  await server[Symbol.asyncDispose]();
+  await assert.rejects(keysOf(target), unavailable(/refused.*; start the server, or correct/));
+});
+
 faultTest("old uploads of packs are aborted, and no others", {}, async (server, target) => {
   for (const [key, at] of Object.entries({ "packs/old": 0, "packs/new": Date.now(), other: 0 })) {
     server.uploads.set(key, { key, at: new Date(at), headers: {}, parts: [] });
