@@ -212,16 +212,19 @@ class EraPlanner {
     const item = await inventory.itemOf(this.era, version.record, () => false);
     for (const path of version.paths.filter(isOurs)) {
       // Half a copy must not displace the file that had the name before.
-      this.#place(path, item, item.pieces === null || this.#isOfEraBefore(version));
+      this.#place(path, item, item.pieces === null || this.#isOfEraBefore(version, path));
     }
   }
 
   /** Whether a snapshot has copied a state that the era before has, and may have a later one of. */
-  #isOfEraBefore({ record }: PackedVersion): boolean {
+  #isOfEraBefore({ record }: PackedVersion, path: string): boolean {
     const before = this.#history.points.lastBefore(this.era);
     if (before === undefined || this.point?.partial === false) return false;
     const stateOf = ({ crtime, mtime, version }: InodeRecord) => `${crtime} ${mtime} ${version}`;
-    return this.#history.recordsOf(before.era, record.ino).map(stateOf).includes(stateOf(record));
+    const states = this.#history.recordsOf(before.era, record.ino).map(stateOf);
+    // A file that the snapshot has moved to this path is newer than whatever had it.
+    return states.includes(stateOf(record)) &&
+      this.#history.holders(before.era, path).some(({ ino }) => ino === record.ino);
   }
 
   /** Whether a point up to ours has this very file, and not only one with its inode number. */

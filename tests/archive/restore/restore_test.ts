@@ -243,6 +243,24 @@ Deno.test("what a snapshot copies before its first point does not hide later con
   assert.deepEqual([await s.restore(), await s.texts()], [[], { file: "new" }]);
 });
 
+Deno.test("a file that a snapshot moves and copies before its first point gets the path", async () => {
+  const s = await Scene.begin();
+  s.put("final/text", "old");
+  await s.run();
+  s.put("draft/text", "new");
+  await s.point();
+  const snapshot = s.disk.snapshot();
+  s.remove("draft/text");
+  await s.point();
+  s.disk = snapshot;
+  await adopt(s.env());
+  s.remove("final/text");
+  s.move("draft/text", "final/text");
+  await s.copy();
+  s.lose();
+  assert.deepEqual([await s.restore(), await s.texts()], [[], { "final/text": "new" }]);
+});
+
 Deno.test("nothing goes through a link, into the archive's directory or to a stranger", async () => {
   const { s } = await sample(), paths = ["home/user/notes"];
   s.move("home/user", "elsewhere");
