@@ -1,7 +1,7 @@
 /** Numbers of inodes that a mount refuses (EIO): a check reports each, a repair repairs it. */
 
 import assert from "node:assert/strict";
-import { direntHash, fnv1a64, xattrNameHash } from "../../../format/hash.ts";
+import { direntHash, xattrNameHash } from "../../../format/hash.ts";
 import {
   backrefKey,
   direntKey,
@@ -20,6 +20,7 @@ import { SeededRandom } from "../../helpers/sim_reactor.ts";
 import {
   bytes,
   copyOf,
+  digestOf,
   healthyVolume,
   manifest,
   repairOptions,
@@ -114,6 +115,6 @@ Deno.test("fsck: positions and ids behind which no counter can be are repaired",
     // What had them has others now, and is all there.
     const [was, named, tagged] = [healthy, entry, attribute].map((v) => manifest(v.meta, v.data));
     assert.deepEqual(named, was);
-    assert.equal(tagged?.get("/a"), `${was?.get("/a")}user.z=${fnv1a64(bytes("v"))}`);
+    assert.equal(tagged?.get("/a"), `${was?.get("/a")}user.z=${digestOf(bytes("v"))}`);
   }
 });

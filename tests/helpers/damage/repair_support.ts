@@ -128,7 +128,8 @@ function pattern(seed: number, length: number): Uint8Array {
   return out;
 }
 
-const digestOf = (bytes: Uint8Array): string => createHash("sha1").update(bytes).digest("hex");
+export const digestOf = (bytes: Uint8Array): string =>
+  createHash("sha1").update(bytes).digest("hex");
 
 /** Every path with what its inode holds. Throws what reading throws. */
 export function manifest(meta: Device, data: Device): Map<string, string> {
