@@ -1,10 +1,12 @@
 /**
  * Short lives of whole clusters over the model of the kernel (scenario.ts). Long ones, and what to do
- * with a seed that fails: `deno task simulate`.
+ * with a seed that fails: `deno task simulate`. SCOUTFS_LONG=1 tries twice as many seeds.
  */
 
 import assert from "node:assert/strict";
 import { makePlan, simulate } from "./scenario.ts";
+
+const TIMES = Deno.env.get("SCOUTFS_LONG") === "1" ? 2 : 1;
 
 async function all(from: number, to: number, ms: number, faultEveryMs: number, pauseMs: number) {
   const seen = new Set<string>();
@@ -30,9 +32,9 @@ async function all(from: number, to: number, ms: number, faultEveryMs: number, p
 }
 
 Deno.test("three or four nodes in each other's files: one order explains what all saw", async () => {
-  await all(1, 150, 200, Infinity, 20);
+  await all(1, 75 * TIMES, 200, Infinity, 20);
 });
 
 Deno.test("the same with crashes, partitions, pauses and bad disks", async () => {
-  await all(1001, 1060, 12_000, 4_000, 600);
+  await all(1001, 1000 + 30 * TIMES, 12_000, 4_000, 600);
 });

@@ -47,8 +47,17 @@ async function makeBase(): Promise<{ volume: Volume; end: number }> {
   return { volume: { meta, data }, end };
 }
 
+/** By the number of their free blocks. */
+const fitted = new Map<number, Volume>();
+
 /** A sound volume with `free` free blocks on a device with `spare` blocks more than it uses. */
 async function fullVolume(free: number, spare = 0): Promise<Volume> {
+  if (!fitted.has(free)) fitted.set(free, await makeFitted(free));
+  const { meta, data } = fitted.get(free)!, total = meta.size / LG_SIZE;
+  return { meta: copyTo(meta, total, total + spare), data: data.snapshot() };
+}
+
+async function makeFitted(free: number): Promise<Volume> {
   const { volume, end } = await (made ??= makeBase());
   const total = end + free, data = volume.data.snapshot();
   const v = { meta: copyTo(volume.meta, end, total), data };
@@ -58,7 +67,7 @@ async function fullVolume(free: number, spare = 0): Promise<Volume> {
   // Its free extents are made to fit.
   const result = repairVolume(v.meta, v.data, repairOptions());
   assert.ok(isSound(result.after) && result.after.stats.metaBlocksFree < free, `${result.stopped}`);
-  return { meta: copyTo(v.meta, total, total + spare), data };
+  return v;
 }
 
 function copyTo(from: MemDevice, blocks: number, total: number): MemDevice {
