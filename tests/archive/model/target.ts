@@ -82,7 +82,8 @@ export function modelTarget(name: string, place: ModelPlace, step: Step): Target
       }
       if (place.fault === "misreads" && bytes.length > 0) bytes = spoilt(bytes);
       for (let at = 0; at < bytes.length; at += CHUNK) {
-        const chunk = bytes.slice(at, at + CHUNK);
+        // Not `slice`: that of a Buffer is no copy, and reading would spoil the object.
+        const chunk = new Uint8Array(bytes.subarray(at, at + CHUNK));
         yield chunk;
         chunk.fill(0xee);
       }
