@@ -57,6 +57,8 @@ adminTest(
   grep -aE "^$HOSTNAME +keeper .*serving 1 reader" top; grep -aE '^to stage +0 ' top
   eventually 'archive top --json >top; grep -aq "user.:.alice" top'
   has "$(<top)" '"user":"alice".*"path_hex":"[0-9a-f]*1b5b33316dff0a"'
+  # A cause is logged once, and a keeper may miss the target before the reader does.
+  stop_agent; start_agent --stage-only; eventually 'grep -aq "waits: target main" agent.log'
   mv away main; wait $reader; eventually 'grep -aq "staging: working again" agent.log'
   is_resolved() { LC_ALL=C grep -aA1 'error: \\x1b\[31m.\\n waits: target main' | grep '^    .*resolved at'; }
   eventually '${archive('log --since "yesterday 18:00"')} | is_resolved'; stop_agent
