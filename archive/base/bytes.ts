@@ -10,11 +10,6 @@ export class Bytes {
 
   constructor(private readonly chunks: AsyncIterator<Uint8Array>) {}
 
-  /** The size of the chunk that is being taken apart. */
-  get chunkBytes(): number {
-    return this.#chunk.length;
-  }
-
   /** Exactly so many, in one piece. */
   take(length: number): Uint8Array | Promise<Uint8Array> {
     if (length <= this.#chunk.length - this.#used) return this.#upTo(length);

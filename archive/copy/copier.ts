@@ -247,7 +247,8 @@ export class Copier implements AsyncDisposable {
     const fetcher = new Fetcher(this.agent, copies, names);
     const isOffline = info.onlineBlocks === 0 && info.offlineBlocks > 0;
     await using open = isOffline ? null : await this.agent.volume.open(info.ino);
-    const online = open && new OnlinePieces(open, info, (p) => fetcher.rangesOf(p), this.#reader);
+    const online = open &&
+      new OnlinePieces(open, info, (p) => fetcher.rangesOf(p), this.agent.hashers, this.#reader);
     for (const piece of old) {
       const pack = await this.packs.roomFor(names, piece.length), { offset, bytes } = piece;
       const add: AddPiece = ({ ranges, data }) =>

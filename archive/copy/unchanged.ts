@@ -8,11 +8,11 @@
  * - The file's last chunk is never shared. So each version has an entry of its own in some manifest.
  */
 
-import { createHash } from "node:crypto";
 import { SM_SIZE } from "../../format/constants.ts";
 import type { Range } from "../../fs/live/volume.ts";
 import { DamageError } from "../base/errors.ts";
 import { unreadable } from "../base/first_readable.ts";
+import type { Hasher } from "../base/hasher.ts";
 import type { Copies } from "../data/copies.ts";
 import type { Agent } from "../data/destinations.ts";
 import { PackReader } from "../data/pack_reader.ts";
@@ -69,10 +69,18 @@ export async function unchangedPieces(
   return [...resumed, ...fewEnough(shared, file.pieceLimit)].sort(byOffset);
 }
 
+/** Unchanged chunks that follow each other. The hasher has got their data. */
+interface Run {
+  readonly first: Piece;
+  end: number;
+  readonly hasher: Hasher;
+}
+
 class Comparison {
   /** The ranges of the file that have a piece already, sorted. */
   #taken: Range[];
   #manifest: { pack: string; entries: readonly ManifestEntry[] } | null = null;
+  #buffer = new Uint8Array(0);
 
   constructor(
     private readonly agent: Agent,
@@ -107,25 +115,47 @@ class Comparison {
         offset <= chunk.piece.offset && chunk.piece.offset < offset + bytes
       ) && this.#mayBeShared(chunk, present)
     );
-    const runs: { first: Piece; end: number; hash: ReturnType<typeof createHash> }[] = [];
-    let hoped = chunks.reduce((sum, { piece }) => sum + piece.length, 0);
+    return await this.#unchangedRuns(mapped, chunks);
+  }
+
+  /** Returns slices of the member; none if too little of it is unchanged. */
+  async #unchangedRuns(member: MappedPiece, chunks: readonly MappedPiece[]): Promise<Piece[]> {
+    const { hashers } = this.agent, least = LEAST_SHARE * member.piece.length, slices: Piece[] = [];
+    const endRun = async ({ first: { offset, at }, end, hasher }: Run) => {
+      const { sha256 } = await hasher.finish();
+      slices.push(sliceOf(member, { offset, bytes: end - offset, at, sha256 }).piece);
+    };
+    using cleanup = new DisposableStack();
+    let hoped = dataOf(chunks.map(({ piece }) => piece)), run: Run | undefined;
     for (const chunk of chunks) {
-      if (hoped < LEAST_SHARE * member.length) break;
-      const { piece } = chunk, run = runs.at(-1)?.end === piece.offset ? runs.at(-1) : undefined;
-      const own = createHash("sha256"), ofRun = run?.hash.copy();
-      for await (const data of this.file.read({ ...piece, ranges: chunk.ranges })) {
-        own.update(data);
-        ofRun?.update(data);
+      if (hoped < least) break;
+      const { piece } = chunk, data = await this.#read(chunk);
+      if (await hashers.sha256Of(data) !== piece.sha256) {
+        hoped -= piece.length;
+        continue;
       }
-      const longer = { end: piece.offset + piece.bytes, hash: ofRun ?? own.copy() };
-      if (own.digest("hex") !== piece.sha256) hoped -= piece.length;
-      else if (run === undefined) runs.push({ first: piece, ...longer });
-      else Object.assign(run, longer);
+      if (run?.end !== piece.offset) {
+        if (run !== undefined) await endRun(run);
+        const hasher = cleanup.use(hashers.begin({ length: hoped }));
+        run = { first: piece, end: piece.offset, hasher };
+      }
+      run.end += piece.bytes;
+      await run.hasher.update(data);
     }
-    if (hoped < LEAST_SHARE * member.length) return [];
-    return runs.map(({ first: { offset, at }, end, hash }) =>
-      sliceOf(mapped, { offset, bytes: end - offset, at, sha256: hash.digest("hex") }).piece
-    );
+    if (hoped < least) return [];
+    if (run !== undefined) await endRun(run);
+    return slices;
+  }
+
+  /** What the file has in the place of a chunk. It is good until the next call. */
+  async #read({ piece, ranges }: MappedPiece): Promise<Uint8Array> {
+    if (this.#buffer.length < piece.length) this.#buffer = new Uint8Array(piece.length);
+    let at = 0;
+    for await (const part of this.file.read({ ...piece, ranges })) {
+      this.#buffer.set(part, at);
+      at += part.length;
+    }
+    return this.#buffer.subarray(0, at);
   }
 
   #mayBeShared({ piece, ranges }: MappedPiece, present: readonly Range[]): boolean {

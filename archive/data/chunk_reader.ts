@@ -5,14 +5,17 @@
  * gives, and the table the checksum that the stamp gives.
  */
 
-import { createHash } from "node:crypto";
 import { SM_SIZE } from "../../format/constants.ts";
 import type { Range } from "../../fs/live/volume.ts";
 import { DamageError } from "../base/errors.ts";
+import { type Hashers, inThisThread } from "../base/hasher.ts";
 import { isAtHand, readRange, type Target } from "../base/target.ts";
 import { chunksOf, decodeTable, type MappedPiece, tableRange } from "../pack/chunks.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { type Fetcher, readRanges } from "./fetch.ts";
+
+/** One is being read, two are hashed, and one is taken. */
+const CHUNKS_AT_ONCE = 4;
 
 export interface ChunkUser {
   /**
@@ -26,7 +29,7 @@ export interface ChunkUser {
   ): Promise<MappedPiece[]>;
   /** Called as bytes arrive, before they are checked. */
   onData(bytes: number): void;
-  /** Gets one chunk at a time, filled with zeros to whole blocks, while the next one is read. */
+  /** Gets one chunk at a time, filled with zeros to whole blocks, while the next ones are read. */
   take(chunk: MappedPiece, data: Uint8Array): Promise<void>;
 }
 
@@ -37,6 +40,7 @@ export interface ChunkUser {
  */
 export async function readChunks(
   fetcher: Fetcher,
+  hashers: Hashers,
   piece: Piece,
   user: ChunkUser,
 ): Promise<boolean> {
@@ -50,7 +54,9 @@ export async function readChunks(
       }
       const ranges = await readRanges(target, key, found);
       const chunks = chunksOf({ piece: found, ranges }, sums);
-      await readFromCopy(target, key, await user.choose(chunks, ranges, isAtHand(target)), user);
+      const chosen = await user.choose(chunks, ranges, isAtHand(target));
+      // A reader who waits for one chunk gains nothing from a thread, which may have a queue.
+      await readFromCopy(target, key, chosen, chosen.length > 1 ? hashers : inThisThread, user);
     });
   try {
     await read();
@@ -74,31 +80,37 @@ async function readFromCopy(
   target: Target,
   key: string,
   chunks: readonly MappedPiece[],
+  hashers: Hashers,
   user: ChunkUser,
 ): Promise<void> {
-  let taking = Promise.resolve(), spoilt: Piece | undefined;
   const most = chunks.reduce((longest, { piece }) => Math.max(longest, piece.length), 0);
   const padded = (bytes: number) => Math.ceil(bytes / SM_SIZE) * SM_SIZE;
-  /** One is being filled while the other is being taken. */
-  const buffers: Uint8Array[] = [];
+  /** Oldest first. Each gives its buffer back, or fails with the first `take` that has failed. */
+  const underWay: Promise<Uint8Array>[] = [];
+  let spoilt: Piece | undefined;
+  const checkAndTake = async (chunk: MappedPiece, buffer: Uint8Array, isComplete: boolean) => {
+    const { length, sha256 } = chunk.piece, chunkBefore = underWay.at(-1);
+    const isGood = isComplete && await hashers.sha256Of(buffer.subarray(0, length)) === sha256;
+    await chunkBefore;
+    if (isGood) await user.take(chunk, buffer.subarray(0, padded(length)).fill(0, length));
+    else spoilt ??= chunk.piece;
+    return buffer;
+  };
   try {
     for (const run of runsOf(chunks)) {
       await using stream = new RunStream(target, key, run);
       for (const chunk of run) {
-        const { length, sha256 } = chunk.piece;
-        const buffer = buffers[0] ??= new Uint8Array(padded(most));
-        if (await stream.fill(buffer.subarray(0, length), user.onData) !== sha256) {
-          spoilt ??= chunk.piece;
-          continue;
-        }
-        await taking;
-        taking = user.take(chunk, buffer.subarray(0, padded(length)).fill(0, length));
-        taking.catch(() => {}); // Thrown where it is awaited.
-        [buffers[0], buffers[1]] = [buffers[1], buffer];
+        const buffer = underWay.length < CHUNKS_AT_ONCE
+          ? new Uint8Array(padded(most))
+          : await underWay.shift()!;
+        const isComplete = await stream.fill(buffer.subarray(0, chunk.piece.length), user.onData);
+        const taken = checkAndTake(chunk, buffer, isComplete);
+        taken.catch(() => {}); // Thrown where it is awaited.
+        underWay.push(taken);
       }
     }
   } finally {
-    await taking;
+    await underWay.at(-1);
   }
   if (spoilt) throw new DamageError(`the data at byte ${spoilt.at} has a wrong checksum`);
 }
@@ -138,8 +150,8 @@ class RunStream implements AsyncDisposable {
     return this.target.read(this.key, { range })[Symbol.asyncIterator]();
   }
 
-  /** Returns the checksum of the bytes that it has put into `into`; null if the copy lacks some. */
-  async fill(into: Uint8Array, onData: (bytes: number) => void): Promise<string | null> {
+  /** Returns false if the copy lacks some of the bytes. */
+  async fill(into: Uint8Array, onData: (bytes: number) => void): Promise<boolean> {
     this.#next += into.length;
     try {
       return await this.#fill(into, onData);
@@ -148,26 +160,24 @@ class RunStream implements AsyncDisposable {
       // tape, each further bad spot would cost two passes.
       if (!(e instanceof DamageError) || !isAtHand(this.target)) throw e;
       this.#parts = this.#open();
-      return null;
+      return false;
     }
   }
 
-  async #fill(into: Uint8Array, onData: (bytes: number) => void): Promise<string | null> {
-    const hash = createHash("sha256");
+  async #fill(into: Uint8Array, onData: (bytes: number) => void): Promise<boolean> {
     for (let at = 0; at < into.length;) {
       if (this.#unused.length === 0) {
         const next = await this.#parts.next();
-        if (next.done) return null;
+        if (next.done) return false;
         this.#unused = next.value;
       }
       const part = this.#unused.subarray(0, into.length - at);
       this.#unused = this.#unused.subarray(part.length);
       into.set(part, at);
-      hash.update(part);
       at += part.length;
       onData(part.length);
     }
-    return hash.digest("hex");
+    return true;
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

@@ -3,11 +3,12 @@
  * its own, so this is the only way to find data that has rotted there.
  */
 
-import { createHash } from "node:crypto";
 import { SM_SIZE } from "../../format/constants.ts";
 import { EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import type { InodeInfo, Range, Volume, VolumeFile } from "../../fs/live/volume.ts";
+import type { InodeInfo, Range, VolumeFile } from "../../fs/live/volume.ts";
+import type { ArchiveEnv } from "../base/env.ts";
+import type { Hashers } from "../base/hasher.ts";
 import { DamageError, TargetError } from "../base/errors.ts";
 import { type Piece, sha256Of } from "../pack/manifest.ts";
 import { clipped, encodeMap, endOf, lengthOf } from "../pack/sparse_map.ts";
@@ -50,6 +51,7 @@ export class OnlinePieces {
     private readonly open: VolumeFile,
     private readonly info: InodeInfo,
     private readonly readMap: MapReader,
+    private readonly hashers: Hashers,
     private readonly reader = new CutReader(),
   ) {}
 
@@ -91,12 +93,12 @@ export class OnlinePieces {
 
   /** The data of `recordedRanges`. It ends with a MismatchError unless it has the piece's checksum. */
   async *readChecked(piece: Piece, ranges: readonly Range[]): AsyncIterable<Uint8Array> {
-    const hash = createHash("sha256");
+    using hasher = this.hashers.begin({ length: piece.length });
     for await (const chunk of this.read(piece, ranges)) {
-      hash.update(chunk);
+      await hasher.update(chunk);
       yield chunk;
     }
-    if (hash.digest("hex") !== piece.sha256) throw new MismatchError(piece);
+    if ((await hasher.finish()).sha256 !== piece.sha256) throw new MismatchError(piece);
   }
 
   /** Throws a MismatchError if an online piece differs. Returns false if that cannot be told. */
@@ -126,7 +128,7 @@ export const PARTLY_OFFLINE = "a piece of it is partly offline";
 
 /** Reads all that is online of the file. ESTALE or ENODATA: it was changed or released meanwhile. */
 export async function compareOnline(
-  volume: Volume,
+  { volume, hashers }: ArchiveEnv,
   info: InodeInfo,
   pieces: readonly Piece[],
   readMap: MapReader,
@@ -136,7 +138,7 @@ export async function compareOnline(
     return { damaged, offline: pieces, doubt: null };
   }
   await using open = await volume.open(info.ino);
-  const online = new OnlinePieces(open, info, readMap);
+  const online = new OnlinePieces(open, info, readMap, hashers);
   let doubt: string | null = null;
   for (const piece of pieces) {
     const state = await online.stateOf(piece);

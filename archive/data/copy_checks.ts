@@ -11,7 +11,7 @@ import type { Hashers } from "../base/hasher.ts";
 import type { Target } from "../base/target.ts";
 import { labelNumbers, readLabelling } from "../catalog/documents.ts";
 import { hasObject } from "../catalog/objects.ts";
-import { checkPack } from "../pack/check.ts";
+import { checkPack, type ExpectedPack } from "../pack/check.ts";
 import type { Archive } from "../state/home.ts";
 import type { Copy, PackFacts, PackRecord } from "../state/pack_records.ts";
 import { Copies } from "./copies.ts";
@@ -21,7 +21,7 @@ import type { CopyLocation } from "./listing.ts";
 export async function checkCopy(
   target: Target,
   key: string,
-  pack: Omit<PackFacts, "targets">,
+  pack: ExpectedPack & Pick<PackFacts, "size">,
   hashers: Hashers,
 ) {
   if (target.isCold) await checkSize(target, key, pack.size);

@@ -214,8 +214,9 @@ async function freeKey(target: Target, pack: SealedPack): Promise<string> {
 }
 
 /** It holds on to neither the pack's writer nor its buffers. */
-const checkOf = ({ id, seal }: SealedPack, hashers: Hashers): CheckObject => (chunks) =>
-  checkPack(chunks, { id, seal }, hashers);
+const checkOf =
+  ({ id, seal, fingerprints }: SealedPack, hashers: Hashers): CheckObject => (chunks) =>
+    checkPack(chunks, { id, seal, fingerprints }, hashers);
 
 const manifestOf = (pack: SealedPack): Promise<Uint8Array> =>
   manifestBytes(pack.size, async ({ offset, length }) => {

@@ -1,9 +1,9 @@
 /** Reading a piece of a file back, from the first copy or edition of its pack that has it right. */
 
-import { createHash } from "node:crypto";
 import type { Range } from "../../fs/live/volume.ts";
 import { DamageError, TargetError } from "../base/errors.ts";
 import { firstReadable } from "../base/first_readable.ts";
+import { inThisThread } from "../base/hasher.ts";
 import { type Piece, sha256Of } from "../pack/manifest.ts";
 import { clipped, decodeMap } from "../pack/sparse_map.ts";
 import type { Archive } from "../state/home.ts";
@@ -32,15 +32,20 @@ export async function readRanges(target: Readable, key: string, piece: Piece): P
 }
 
 /** The data of a piece, as `Fetched` has it. */
-export async function* dataOf(target: Readable, key: string, { at, length, sha256 }: Piece) {
-  const hash = createHash("sha256");
+export async function* dataOf(
+  target: Readable,
+  key: string,
+  { at, length, sha256 }: Piece,
+  hashers = inThisThread,
+) {
+  using hasher = hashers.begin({ length });
   let left = length;
   for await (const chunk of length > 0 ? target.read(key, { range: { offset: at, length } }) : []) {
     if ((left -= chunk.length) < 0) break;
-    hash.update(chunk);
+    await hasher.update(chunk);
     yield chunk;
   }
-  if (left !== 0 || hash.digest("hex") !== sha256) {
+  if (left !== 0 || (await hasher.finish()).sha256 !== sha256) {
     throw new DamageError(`the data at byte ${at} has a wrong checksum`);
   }
 }
@@ -77,7 +82,7 @@ export class Fetcher {
     const spanOf = ({ at, length }: Piece) => ({ offset: at, length });
     return this.fromCopies(piece, spanOf, async (target, key, found) => {
       const ranges = await readRanges(target, key, found);
-      return await use({ ranges, data: dataOf(target, key, found) });
+      return await use({ ranges, data: dataOf(target, key, found, this.archive.hashers) });
     });
   }
 

@@ -78,8 +78,8 @@ export class PackReader {
   /** Puts a whole, checked copy into the file. */
   spool(pack: PackToRead, facts: PackFacts, file: SpoolFile): Promise<Manifest> {
     return this.read(pack, async ({ target, key }) => {
-      const manifest = await checkPack(spooled(target.read(key), file, facts.size), facts);
-      return parseManifest(manifest, pack.id);
+      const chunks = spooled(target.read(key), file, facts.size);
+      return parseManifest(await checkPack(chunks, facts, this.archive.hashers), pack.id);
     });
   }
 

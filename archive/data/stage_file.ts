@@ -350,7 +350,7 @@ class Staging {
 
   /** Returns false if no copy has the piece's table. Its data may be whole all the same. */
   #stageChunks(piece: Piece, { range, wanted, onStaged }: Demand): Promise<boolean> {
-    return readChunks(this.fetcher, piece, {
+    return readChunks(this.fetcher, this.archive.hashers, piece, {
       choose: async (chunks, ranges, canJump) => {
         const offline = await this.clearHoles(piece, ranges);
         const needed = clipped(offline, range).map((r) => ({

@@ -62,7 +62,7 @@ export class PieceReader implements AsyncDisposable {
         const reader = this.#reader ??= new ForwardReader(target);
         reader.aheadTo = () => this.schedule.endOfRun(read);
         const ranges = await readRanges(reader, key, piece);
-        return await use({ ranges, data: dataOf(reader, key, piece) });
+        return await use({ ranges, data: dataOf(reader, key, piece, this.reading.env.hashers) });
       });
     } catch (e) {
       const mayCombine = piece.table !== undefined && this.#pack!.copies.length > 1;

@@ -1,6 +1,9 @@
 /**
  * Reads a whole pack once, front to back, and proves every byte of it: the files' data by the sums of
  * the manifest, all the rest by the seal. Memory is bounded by the manifest's, whatever the bytes are.
+ *
+ * The process that has written a pack need not compute the checksums of its large members again. Their
+ * fingerprints prove that the data is what it has hashed, and the seal that the manifest has the results.
  */
 
 import { createHash, type Hash } from "node:crypto";
@@ -25,23 +28,28 @@ import {
 /** A line of the manifest is longer than this. */
 const MAX_MEMBERS = MAX_MANIFEST_BYTES / 200;
 
-/** The data of a member, as it was read. */
-interface Seen {
-  readonly at: number;
-  readonly length: number;
-  readonly sha256: string;
+export interface ExpectedPack {
+  readonly id: string;
+  readonly seal: string;
+  /** Of members that this process has hashed, by the place of their data. */
+  readonly fingerprints?: ReadonlyMap<number, string> | undefined;
 }
+
+/** The data of a member, as it was read. */
+type Seen =
+  & { readonly at: number; readonly length: number }
+  & ({ readonly sha256: string } | { readonly hasItsFingerprint: boolean });
 
 /** Returns the bytes of the manifest. DamageError unless the chunks are exactly that pack. */
 export async function checkPack(
   chunks: AsyncIterable<Uint8Array>,
-  pack: { id: string; seal: string },
+  pack: ExpectedPack,
   hashers = inThisThread,
 ): Promise<Uint8Array> {
   const iterator = chunks[Symbol.asyncIterator](), bytes = new Bytes(iterator);
   try {
     const seal = createHash("sha256"), seen: Seen[] = [];
-    const size = await readMembers(bytes, seal, `${manifestPath(pack.id)}\0`, seen, hashers);
+    const size = await readMembers(bytes, seal, pack, seen, hashers);
     const manifest = new Uint8Array(await bytes.take(atMost(size, MAX_MANIFEST_BYTES, bytes)));
     const { entries, trailer } = parseManifest(manifest, pack.id);
     const found = seal.update(manifest.subarray(0, trailer.length)).digest("hex");
@@ -49,8 +57,9 @@ export async function checkPack(
       throw new DamageError("its headers have a wrong checksum");
     }
     entries.forEach(({ path, piece }, i) => {
-      const { at, length, sha256 } = seen[i];
-      if (at === piece.at && length === piece.length && sha256 === piece.sha256) return;
+      const data = seen[i];
+      const isRight = "sha256" in data ? data.sha256 === piece.sha256 : data.hasItsFingerprint;
+      if (isRight && data.at === piece.at && data.length === piece.length) return;
       throw new DamageError(`${path} at byte ${piece.at} has a wrong checksum`);
     });
     const end = await bytes.take(paddingOf(size) + 2 * TAR_BLOCK);
@@ -66,14 +75,15 @@ function atMost(n: number, limit: number, { position }: Bytes): number {
   throw new DamageError(`the member before byte ${position} is damaged`);
 }
 
-/** Up to and with the header that has the name `last`; returns that member's size. */
+/** Up to and with the header of the manifest; returns the manifest's size. */
 async function readMembers(
   bytes: Bytes,
   seal: Hash,
-  last: string,
+  pack: ExpectedPack,
   seen: Seen[],
   hashers: Hashers,
 ): Promise<number> {
+  const last = `${manifestPath(pack.id)}\0`;
   for (let isSparse = false, isList = false, isExtended = false;;) {
     const start = bytes.position, block = await bytes.take(TAR_BLOCK);
     const { type, size } = parseHeader(block, start);
@@ -93,14 +103,27 @@ async function readMembers(
       continue;
     }
     const length = size - (isSparse ? await readMap(bytes, seal, size) : 0);
-    const at = bytes.position;
-    using hasher = hashers({ length, partBytes: bytes.chunkBytes });
-    await bytes.pass(length, (part) => hasher.update(part));
-    const [sha256] = await hasher.finish();
-    atMost(seen.push({ at, length, sha256 }), MAX_MEMBERS, bytes);
+    atMost(seen.push(await readData(bytes, length, pack, hashers)), MAX_MEMBERS, bytes);
     if (paddingOf(size) > 0) seal.update(await bytes.take(paddingOf(size)));
     isSparse = false;
   }
+}
+
+async function readData(
+  bytes: Bytes,
+  length: number,
+  pack: ExpectedPack,
+  hashers: Hashers,
+): Promise<Seen> {
+  const at = bytes.position, fingerprint = pack.fingerprints?.get(at);
+  if (fingerprint !== undefined && hashers.beginFingerprint !== undefined) {
+    using digest = hashers.beginFingerprint();
+    await bytes.pass(length, (part) => digest.update(part));
+    return { at, length, hasItsFingerprint: digest.finish() === fingerprint };
+  }
+  using hasher = hashers.begin({ length });
+  await bytes.pass(length, (part) => hasher.update(part));
+  return { at, length, sha256: (await hasher.finish()).sha256 };
 }
 
 /** Returns the map's length: a count, then two lines for each range. */

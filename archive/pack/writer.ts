@@ -9,8 +9,9 @@ import { bytesOfText } from "../../format/text.ts";
 import { assert } from "../../fs/io/errors.ts";
 import type { Range } from "../../fs/live/volume.ts";
 import type { SpoolFile } from "../base/env.ts";
-import { type Hasher, inThisThread } from "../base/hasher.ts";
+import { type Checksums, type Hasher, inThisThread } from "../base/hasher.ts";
 import type { Source } from "../base/target.ts";
+import type { ExpectedPack } from "./check.ts";
 import { chunkCount, tableSum, tableText } from "./chunks.ts";
 import {
   headPath,
@@ -55,14 +56,12 @@ export interface PackedCut extends Cut {
   readonly isChanging?: boolean | undefined;
 }
 
-export interface SealedPack extends Source {
-  readonly id: string;
-  readonly seal: string;
-}
+export interface SealedPack extends Source, ExpectedPack {}
 
 export class PackWriter implements Disposable {
   readonly #seal = createHash("sha256");
   readonly #lines: string[] = [];
+  readonly #fingerprints = new Map<number, string>();
   #manifestChars = 0;
   readonly #buffer = new Uint8Array(BUFFER_BYTES);
   #buffered = 0;
@@ -106,27 +105,26 @@ export class PackWriter implements Disposable {
       : { ...given, path: `.scoutfs-long-path/${given.ino}` };
     const { offset, bytes, chunkBytes } = cut, length = lengthOf(cut.ranges), start = this.size;
     const map = length === bytes ? null : encodeMap(cut.ranges, bytes);
-    const job = { length, partBytes: length / Math.max(1, cut.ranges.length) };
-    using whole = this.hashers(job);
-    using table = chunkBytes === undefined ? null : this.hashers({ ...job, chunkBytes });
+    using hasher = this.hashers.begin({ length, chunkBytes, wantsFingerprint: true });
     // The table comes before the data, and is filled in afterwards.
-    let chunks = chunkBytes ? Array(chunkCount(length, chunkBytes)).fill(NO_SUM) : undefined;
-    let header = memberHeader(file, cut, map, chunks), sha256: string;
+    const blanks = chunkBytes ? Array(chunkCount(length, chunkBytes)).fill(NO_SUM) : undefined;
+    let header = memberHeader(file, cut, map, blanks), sums: Checksums;
     const at = start + header.length + (map?.length ?? 0);
     try {
       await this.#append(header);
       if (map !== null) await this.#append(map);
-      if (data instanceof Uint8Array) await this.#appendData(data, whole, table);
-      else for await (const part of data) await this.#appendData(part, whole, table);
-      [sha256] = await whole.finish();
-      if (table !== null) chunks = await table.finish();
-      if (chunks) await this.#overwrite(header = memberHeader(file, cut, map, chunks), start);
+      if (data instanceof Uint8Array) await this.#appendData(data, hasher);
+      else for await (const part of data) await this.#appendData(part, hasher);
+      sums = await hasher.finish();
+      if (blanks) await this.#overwrite(header = memberHeader(file, cut, map, sums.chunks), start);
     } catch (e) {
       this.#written = Math.min(this.#written, start);
       this.#buffered = start - this.#written;
       throw e;
     }
     assert(this.size === at + length, "a member has not the length that its header says");
+    const { sha256, chunks, fingerprint } = sums;
+    if (fingerprint !== undefined) this.#fingerprints.set(at, fingerprint);
     this.#seal.update(header);
     if (map !== null) this.#seal.update(map);
     if (paddingOf(length) > 0) await this.#frame(padding(length));
@@ -172,7 +170,8 @@ export class PackWriter implements Disposable {
     await this.#append(trailer(seal));
     await this.#append(ZEROS.subarray(0, paddingOf(length) + 2 * TAR_BLOCK));
     await this.#flush();
-    return { id, seal, size: this.size, read: (into, at) => this.file.read(into, at) };
+    const { size } = this, fingerprints = this.#fingerprints;
+    return { id, seal, fingerprints, size, read: (into, at) => this.file.read(into, at) };
   }
 
   [Symbol.dispose](): void {
@@ -191,8 +190,8 @@ export class PackWriter implements Disposable {
   }
 
   /** One thread writes it while others hash it. */
-  async #appendData(part: Uint8Array, whole: Hasher, table: Hasher | null): Promise<void> {
-    await Promise.all([this.#append(part), whole.update(part), table?.update(part)]);
+  async #appendData(part: Uint8Array, hasher: Hasher): Promise<void> {
+    await Promise.all([this.#append(part), hasher.update(part)]);
   }
 
   /** Replaces what one call of `#append` has put at `at`. */

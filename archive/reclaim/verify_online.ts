@@ -113,7 +113,7 @@ async function examine(
   const { info, verdict } = file;
   const fetcher = new Fetcher(agent, copies, verdict?.copies);
   const compare = (file: InodeInfo, pieces: readonly Piece[]) =>
-    compareOnline(agent.volume, file, pieces, (piece) => fetcher.rangesOf(piece));
+    compareOnline(agent, file, pieces, (piece) => fetcher.rangesOf(piece));
   let reason: string | null = null;
   try {
     const stamp = await copies.recordedStamp(info);

@@ -76,14 +76,14 @@ export class Trial {
 
   /** Reads the piece from the medium, past this host's caches, and checks it. */
   read({ piece, keys }: Located): Promise<void> {
-    const { target, archive: { monitor, signal } } = this;
+    const { target, archive: { monitor, signal, hashers } } = this;
     // A tape has no cache but its last record, and would go back for each piece in that.
     const uncached = target.media === undefined;
     const medium: Readable = { read: (key, options) => target.read(key, { ...options, uncached }) };
     return firstReadable(keys, async (key) => {
       try {
         await readRanges(medium, key, piece);
-        for await (const { length } of dataOf(medium, key, piece)) {
+        for await (const { length } of dataOf(medium, key, piece, hashers)) {
           signal.throwIfAborted();
           monitor.done.compared.bytes += length;
         }

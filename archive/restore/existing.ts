@@ -6,7 +6,8 @@
  */
 
 import { S_IFMT } from "../../format/linux.ts";
-import type { InodeInfo, Volume } from "../../fs/live/volume.ts";
+import type { InodeInfo } from "../../fs/live/volume.ts";
+import type { ArchiveEnv } from "../base/env.ts";
 import { firstReadable } from "../base/first_readable.ts";
 import type { InodeRecord } from "../catalog/record.ts";
 import { compareOnline } from "../data/compare.ts";
@@ -50,7 +51,7 @@ function seemsToBe(info: InodeInfo, { size, version, mtime: [sec, nsec] }: Inode
 const cutOf = ({ offset, bytes, map }: Piece): string => `${offset} ${bytes} ${map?.sha256}`;
 
 async function compareContents(
-  volume: Volume,
+  env: ArchiveEnv,
   packs: KnownPacks,
   info: InodeInfo,
   { record, pieces }: Item,
@@ -70,7 +71,7 @@ async function compareContents(
       cheapestFirst(packs.get(piece.pack).locations),
       ({ target, key }) => readRanges(target, key, piece),
     );
-  const { damaged, offline, doubt } = await compareOnline(volume, info, pieces, readMap);
+  const { damaged, offline, doubt } = await compareOnline(env, info, pieces, readMap);
   if (damaged.keys().some((piece) => own.has(cutOf(piece)))) {
     return { is: "different", why: `exists, but is damaged: ${REPAIR_ADVICE}`, isDamaged: true };
   }
@@ -82,7 +83,7 @@ async function compareContents(
 }
 
 export async function compareExisting(
-  volume: Volume,
+  env: ArchiveEnv,
   packs: KnownPacks,
   info: InodeInfo,
   item: Item,
@@ -95,7 +96,7 @@ export async function compareExisting(
   const { wanted } = item, isLast = wanted !== undefined && seemsToBe(info, wanted);
   const compared = isLast ? { record: wanted, pieces: null } : item;
   const contents = isFile(info) && isFile(compared.record)
-    ? await compareContents(volume, packs, info, compared)
+    ? await compareContents(env, packs, info, compared)
     : SAME;
   const difference = differenceOf(info, compared.record);
   return contents.is === "different" || difference === null ? contents : different(difference);

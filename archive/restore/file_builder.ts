@@ -138,11 +138,13 @@ export class FileBuilder {
 
   /** Whether the inode is the item, so that its other names can be links to it. */
   async #compare(path: string, info: InodeInfo, item: Item): Promise<boolean> {
-    const { building } = this, { env: { volume }, orders: { packs, workshop }, counts } = building;
-    const likeness = await compareExisting(volume, packs, info, item);
+    const { building } = this, { env, orders: { packs, workshop }, counts } = building;
+    const likeness = await compareExisting(env, packs, info, item);
     if (likeness.is === "different") {
       building.tell("differs", path, likeness.why);
-      if (likeness.isDamaged && workshop !== null) await changeAll(volume, [markingDamaged(info)]);
+      if (likeness.isDamaged && workshop !== null) {
+        await changeAll(env.volume, [markingDamaged(info)]);
+      }
     } else if (likeness.is === "uncompared") {
       counts.uncompared++;
       building.tell("note", path, `exists, and was not compared: ${likeness.why}`);

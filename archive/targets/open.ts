@@ -5,6 +5,7 @@ import type { TargetSettings } from "../policy/config.ts";
 import { isCold, type S3Settings, type TapeSettings } from "../policy/schema.ts";
 import { DirectoryTarget } from "./directory.ts";
 import { EncodedTarget } from "./encoding/target.ts";
+import { inThreads } from "./hashing/hashers.ts";
 import { isCleaningCartridge } from "./tape/hardware.ts";
 import { systemHost } from "./tape/host.ts";
 import { TapeTarget } from "./tape/target.ts";
@@ -32,6 +33,7 @@ export const openTapes = (name: string, settings: TapeSettings, env: Surrounding
   new TapeTarget({
     ...env,
     name,
+    hashers: inThreads,
     host: systemHost(settings, env.runtimeDir),
     owns: (barcode) =>
       !isCleaningCartridge(barcode) && settings.barcodes.some((pattern) => pattern.test(barcode)),

@@ -13,7 +13,7 @@ import {
 import { sourceOpener } from "../../archive/sources/open.ts";
 import { errnoOfCall } from "../../archive/targets/disk_file.ts";
 import { ElsewhereTarget } from "../../archive/base/elsewhere.ts";
-import { inThreads } from "../../archive/targets/hash_threads.ts";
+import { inThreads } from "../../archive/targets/hashing/hashers.ts";
 import { openTarget } from "../../archive/targets/open.ts";
 import { DirectorySpool } from "../../archive/targets/spool.ts";
 import type { Target } from "../../archive/base/target.ts";

@@ -5,6 +5,7 @@
 
 import { createCipheriv, createDecipheriv } from "node:crypto";
 import { assert } from "../../../fs/io/errors.ts";
+import { DECRYPT, ENCRYPT, GET_TAG, must, openSsl, SET_TAG } from "../openssl.ts";
 
 export const TAG_BYTES = 16;
 
@@ -37,40 +38,13 @@ export const runtimeCipher: Cipher = {
   },
 };
 
-const LIBRARIES = ["libcrypto.so.3", "libcrypto.so.1.1"];
-const EVP = {
-  EVP_chacha20_poly1305: { parameters: [], result: "pointer" },
-  EVP_CIPHER_CTX_new: { parameters: [], result: "pointer" },
-  EVP_CIPHER_CTX_ctrl: { parameters: ["pointer", "i32", "i32", "buffer"], result: "i32" },
-  EVP_CipherInit_ex: {
-    parameters: ["pointer", "pointer", "pointer", "buffer", "buffer", "i32"],
-    result: "i32",
-  },
-  EVP_CipherUpdate: { parameters: ["pointer", "buffer", "buffer", "buffer", "i32"], result: "i32" },
-  EVP_CipherFinal_ex: { parameters: ["pointer", "buffer", "buffer"], result: "i32" },
-} as const;
-const GET_TAG = 0x10, SET_TAG = 0x11;
-const DECRYPT = 0, ENCRYPT = 1;
-
-function loadLibrary(): Deno.DynamicLibrary<typeof EVP> | null {
-  for (const name of LIBRARIES) {
-    try {
-      return Deno.dlopen(name, EVP);
-    } catch {
-      continue; // It is not installed.
-    }
-  }
-  return null;
-}
-
 /** Null if the host has no OpenSSL, or one that refuses this cipher, as it does in FIPS mode. */
 export function loadOpenSslCipher(): Cipher | null {
-  const evp = loadLibrary()?.symbols;
-  if (evp === undefined) return null;
+  const evp = openSsl();
+  if (evp === null) return null;
   const context = evp.EVP_CIPHER_CTX_new(), written = new Int32Array(1);
   const kind = evp.EVP_chacha20_poly1305();
   if (evp.EVP_CipherInit_ex(context, kind, null, null, null, ENCRYPT) !== 1) return null;
-  const must = (result: number) => assert(result === 1, "OpenSSL's cipher has failed");
   const begin = (key: Uint8Array, nonce: Uint8Array, direction: number) =>
     must(evp.EVP_CipherInit_ex(context, null, null, key, nonce, direction));
   const transform = (from: Uint8Array, to: Uint8Array, length: number) => {

@@ -17,8 +17,9 @@ import {
   type StorageClass,
   UploadPartCommand,
 } from "@aws-sdk/client-s3";
-import { createHash } from "node:crypto";
+import { Buffer } from "node:buffer";
 import type { Source } from "../../base/target.ts";
+import { digestOf } from "../hashing/hashers.ts";
 import { type Connection, isReply } from "./connection.ts";
 import { PART_BYTES, PARTS_AT_ONCE } from "./part_buffers.ts";
 
@@ -121,14 +122,18 @@ export class Upload {
   }
 
   /** A step of the SDK's, before it signs. */
-  #addingSums(body: Uint8Array) {
+  async #addingSums(body: Uint8Array) {
     const { checksum, lock_for } = this.connection.settings;
-    const hash = (kind: string) => createHash(kind).update(this.options.summed?.(body) ?? body);
+    const summed = this.options.summed?.(body) ?? body;
+    // AWS takes no locked object without it.
+    const needsMd5 = checksum === "md5" || lock_for !== undefined;
+    const [sha256, md5] = await Promise.all([
+      digestOf("sha256", summed),
+      needsMd5 ? digestOf("md5", summed) : null,
+    ]);
     const headers = {
-      "x-amz-content-sha256": hash("sha256").digest("hex"),
-      // AWS takes no locked object without it.
-      ...(checksum === "md5" || lock_for !== undefined) &&
-        { "content-md5": hash("md5").digest("base64") },
+      "x-amz-content-sha256": sha256,
+      ...md5 !== null && { "content-md5": Buffer.from(md5, "hex").toString("base64") },
     };
     return <A extends { request: unknown }, R>(next: (args: A) => R) => (args: A): R => {
       Object.assign((args.request as { headers: object }).headers, headers);
@@ -139,7 +144,7 @@ export class Upload {
   async #sendWhole(): Promise<void> {
     const Body = new Uint8Array(this.source.size);
     await this.source.read(Body, 0);
-    const input = { ...this.#properties(), Body }, sums = this.#addingSums(Body);
+    const input = { ...this.#properties(), Body }, sums = await this.#addingSums(Body);
     await this.#write(async (s3) => {
       const command = new PutObjectCommand({ ...input, ...await this.#condition(s3) });
       command.middlewareStack.add(sums, { step: "build" });
@@ -209,9 +214,9 @@ export class Upload {
     return etags;
   }
 
-  #sendPart(upload: MultipartUpload, PartNumber: number, Body: Uint8Array) {
-    const sums = this.#addingSums(Body);
-    return this.#write(async (s3) => {
+  async #sendPart(upload: MultipartUpload, PartNumber: number, Body: Uint8Array) {
+    const sums = await this.#addingSums(Body);
+    return await this.#write(async (s3) => {
       const command = new UploadPartCommand({ ...upload, PartNumber, Body });
       command.middlewareStack.add(sums, { step: "build" });
       return (await s3.send(command)).ETag;

@@ -83,7 +83,7 @@ export interface TapeHost {
   closeRecords(database: DatabaseSync): void;
 }
 
-export interface TapeEnv extends Pick<ArchiveEnv, "clock" | "monitor" | "random"> {
+export interface TapeEnv extends Pick<ArchiveEnv, "clock" | "hashers" | "monitor" | "random"> {
   /** Of the target. */
   readonly name: string;
   readonly host: TapeHost;

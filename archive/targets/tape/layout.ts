@@ -3,9 +3,9 @@
  * trailer with the sum of both. Head and body together are one tar archive.
  */
 
-import { createHash } from "node:crypto";
 import { EOPNOTSUPP } from "../../../format/errno.ts";
 import { bytesOfText, textOfBytes } from "../../../format/text.ts";
+import type { Hasher, Hashers } from "../../base/hasher.ts";
 import { isCount, isId, isText, parseJson } from "../../base/json.ts";
 import { sha256Of } from "../../pack/manifest.ts";
 import { headerOf, TAR_BLOCK } from "../../pack/tar.ts";
@@ -72,23 +72,31 @@ export function decodeHead(record: Uint8Array): Head | null {
 }
 
 /** The sum of a file, record by record; only its end shows which record has the trailer. */
-export class FileSum {
-  readonly #hash = createHash("sha256");
+export class FileSum implements Disposable {
+  readonly #hasher: Hasher;
   #last: Uint8Array | null = null;
 
-  add(record: Uint8Array): void {
-    if (this.#last !== null) this.#hash.update(this.#last);
-    this.#hash.update(record.subarray(0, -TRAILER_BYTES));
+  constructor(hashers: Hashers, head: Head | null) {
+    this.#hasher = hashers.begin({ length: head?.kind === "pack" ? head.size : Infinity });
+  }
+
+  async add(record: Uint8Array): Promise<void> {
+    if (this.#last !== null) await this.#hasher.update(this.#last);
+    await this.#hasher.update(record.subarray(0, -TRAILER_BYTES));
     this.#last = record.slice(-TRAILER_BYTES);
   }
 
   /** Of all but the place of the trailer. Can be taken once. */
-  digest(): string {
-    return this.#hash.digest("hex");
+  async digest(): Promise<string> {
+    return (await this.#hasher.finish()).sha256;
   }
 
-  matches(): boolean {
-    return this.#last !== null && textOfBytes(this.#last) === this.digest();
+  async matches(): Promise<boolean> {
+    return this.#last !== null && textOfBytes(this.#last) === await this.digest();
+  }
+
+  [Symbol.dispose](): void {
+    this.#hasher[Symbol.dispose]();
   }
 }
 
@@ -96,16 +104,18 @@ export class FileSum {
 export async function* recordsOf(
   head: Head,
   body: AsyncIterable<Uint8Array> | Iterable<Uint8Array>,
+  hashers: Hashers,
 ) {
-  const pair = [new Uint8Array(RECORD_BYTES), new Uint8Array(RECORD_BYTES)], sum = new FileSum();
+  const pair = [new Uint8Array(RECORD_BYTES), new Uint8Array(RECORD_BYTES)];
+  using sum = new FileSum(hashers, head);
   let used = 0;
-  function* add(chunk: Uint8Array) {
+  async function* add(chunk: Uint8Array) {
     for (let at = 0; at < chunk.length;) {
       const part = chunk.subarray(at, at + RECORD_BYTES - used);
       pair[0].set(part, used);
       at += part.length;
       if ((used += part.length) < RECORD_BYTES) return;
-      sum.add(pair[0]);
+      await sum.add(pair[0]);
       yield pair[0];
       pair.reverse();
       used = 0;
@@ -116,7 +126,7 @@ export async function* recordsOf(
   // Two blocks of zeros end the archive.
   yield* add(new Uint8Array(2 * TAR_BLOCK));
   if (used > RECORD_BYTES - TRAILER_BYTES) yield* add(new Uint8Array(RECORD_BYTES - used));
-  sum.add(pair[0].fill(0, used));
-  pair[0].set(bytesOfText(sum.digest()), RECORD_BYTES - TRAILER_BYTES);
+  await sum.add(pair[0].fill(0, used));
+  pair[0].set(bytesOfText(await sum.digest()), RECORD_BYTES - TRAILER_BYTES);
   yield pair[0];
 }

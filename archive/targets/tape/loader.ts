@@ -155,7 +155,7 @@ export class Library implements Loader {
     if (place.kind === "drive" && this.#driveAt(place) !== nr) return null;
     // A blank tape cannot say which it is: only seeing it arrive proves that.
     const open = place.kind === "drive" && !isToBeLabelled ? await drive.open() : null;
-    if (open !== null) return await Tape.open(open);
+    if (open !== null) return await Tape.open(open, this.env.hashers);
     await this.unload(nr);
     const stray = await drive.open();
     await stray?.close();
@@ -183,7 +183,7 @@ export class Library implements Loader {
     const { host, clock, monitor } = this.env, drive = host.drives[nr];
     for (let waited = 0; waited < patienceMs; waited += READY_POLL_MS) {
       const open = await drive.open();
-      if (open !== null) return await Tape.open(open);
+      if (open !== null) return await Tape.open(open, this.env.hashers);
       if (waited === READY_MS) {
         if (await drive.isEmpty()) break;
         monitor.log(`waiting for ${drive.path}, which may be calibrating`);
@@ -257,7 +257,7 @@ export class Operator implements Loader {
     const subject = `operator of ${name}`, gaveUp = this.#unanswered.get(barcode);
     const isStanding = gaveUp !== undefined && ageOf(clock, gaveUp) < STANDING_MS;
     for (let waited = 0; waited < OPERATOR_MS; waited += OPERATOR_POLL_MS) {
-      const open = await drive.open(), tape = open && await Tape.open(open);
+      const open = await drive.open(), tape = open && await Tape.open(open, this.env.hashers);
       const found = typeof tape?.label === "object" ? tape.label.barcode : tape?.label;
       if (found === barcode || (isToBeLabelled && tape !== null && isScratch(tape.label))) {
         this.#unanswered.delete(barcode);

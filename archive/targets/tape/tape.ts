@@ -12,6 +12,7 @@
 import { EIO, ENOSPC } from "../../../format/errno.ts";
 import { assert } from "../../../fs/io/errors.ts";
 import { DamageError } from "../../base/errors.ts";
+import type { Hashers } from "../../base/hasher.ts";
 import { type OpenDrive, TapeError } from "./hardware.ts";
 import { decodeHead, FileSum, type Head, HEAD_BYTES, RECORD_BYTES, recordsOf } from "./layout.ts";
 
@@ -56,11 +57,11 @@ export class Tape {
   /** By place: trying costs two passes over the tape. */
   readonly #damages = new Map<string, DamageError>();
 
-  private constructor(readonly drive: OpenDrive) {}
+  private constructor(readonly drive: OpenDrive, private readonly hashers: Hashers) {}
 
   /** Reads the label. Closes the drive if that fails. */
-  static async open(drive: OpenDrive): Promise<Tape> {
-    const tape = new Tape(drive);
+  static async open(drive: OpenDrive, hashers: Hashers): Promise<Tape> {
+    const tape = new Tape(drive, hashers);
     try {
       tape.label = await tape.#identify();
       return tape;
@@ -213,13 +214,14 @@ export class Tape {
       let next = await this.#begin(file);
       if (next === "end") return "end";
       const head = this.#isOwn(this.#head, file) ? this.#head : null;
-      const sink = head && sinkOf(head), sum = new FileSum();
+      const sink = head && sinkOf(head);
+      using sum = new FileSum(this.hashers, head);
       for (let from = HEAD_BYTES; next !== "mark"; from = 0, next = await this.#next()) {
         if (next === "end") return "unmarked";
-        sum.add(this.#buffer);
+        await sum.add(this.#buffer);
         await sink?.(this.#buffer.subarray(from));
       }
-      return head !== null && sum.matches() ? head : "cut";
+      return head !== null && await sum.matches() ? head : "cut";
     });
   }
 
@@ -275,7 +277,7 @@ export class Tape {
     let writing = Promise.resolve();
     try {
       // The next record is made while the drive takes this one.
-      for await (const record of recordsOf(head, body)) {
+      for await (const record of recordsOf(head, body, this.hashers)) {
         await writing;
         this.movedBytes += record.length;
         writing = this.drive.write(record);

@@ -6,12 +6,12 @@ import { UTC } from "../../../archive/policy/times.ts";
 import { ENOSPC } from "../../../format/errno.ts";
 import { type ArchiveEnv, newId, type Spool, type SpoolFile } from "../../../archive/base/env.ts";
 import { SpoolError } from "../../../archive/base/errors.ts";
-import { inThisThread } from "../../../archive/base/hasher.ts";
 import type { OpenSource } from "../../../archive/base/import_source.ts";
 import { Monitor } from "../../../archive/base/monitor.ts";
 import type { Policy, Rule } from "../../../archive/policy/policy.ts";
 import { SeededRandom } from "../../helpers/sim_reactor.ts";
 import { ModelDisk } from "./disk.ts";
+import { modelHashers } from "./hashers.ts";
 import { ModelIndexes } from "./indexes.ts";
 import { ModelPlace, modelTarget } from "./target.ts";
 import { type ModelMount, modelVolume, type Step } from "./volume.ts";
@@ -34,6 +34,7 @@ export class Site {
     throw new Error("this site has no source");
   };
   policy: Policy;
+  hashers = modelHashers;
   spoolBytes = 2 ** 30;
   /** Entries of a walk at a time. */
   batch = 1024;
@@ -98,7 +99,7 @@ export class Site {
       ),
       openSource: (address) => this.openSource(address),
       spool: this.#spool(),
-      hashers: inThisThread,
+      hashers: this.hashers,
       clock: {
         now: () => this.now,
         sleep: (ms) => this.sleep(ms).then(() => signal.throwIfAborted()),

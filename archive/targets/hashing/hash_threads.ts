@@ -1,0 +1,79 @@
+/**
+ * The threads that hash (hash_worker.ts). They read the data where it lies.
+ *
+ * Invariants:
+ * - A buffer stays referenced until its thread has answered.
+ * - Idle threads do not keep the process alive.
+ */
+
+import { Worker } from "node:worker_threads";
+import { addressOf } from "../../../fs/sys/libc.ts";
+import { FINGERPRINT_KEY_BYTES } from "./digests.ts";
+import type { Order } from "./hash_worker.ts";
+
+/** Each is an isolate of some megabytes. One starts only while all others are in use. */
+const MOST_THREADS = Math.min(8, navigator.hardwareConcurrency);
+
+export const FINGERPRINT_KEY: Uint8Array = crypto.getRandomValues(
+  new Uint8Array(FINGERPRINT_KEY_BYTES),
+);
+
+class HashThread {
+  /** How many streams it serves. */
+  users = 0;
+  readonly #worker = new Worker(new URL("./hash_worker.ts", import.meta.url), {
+    workerData: FINGERPRINT_KEY,
+  });
+  /** It answers in order. */
+  readonly #waiting: { resolve(sums: string[]): void; data: Uint8Array }[] = [];
+
+  constructor() {
+    this.#worker.on("message", (sums: string[]) => {
+      this.#waiting.shift()!.resolve(sums);
+      if (this.#waiting.length === 0) this.#worker.unref();
+    });
+  }
+
+  ask(order: Order, data: Uint8Array): Promise<string[]> {
+    this.#worker.ref();
+    this.#worker.postMessage(order);
+    return new Promise((resolve) => this.#waiting.push({ resolve, data }));
+  }
+}
+
+const threads: HashThread[] = [];
+let lastId = 0;
+
+function leastUsed(): HashThread {
+  if (threads.length < MOST_THREADS && threads.every(({ users }) => users > 0)) {
+    threads.push(new HashThread());
+  }
+  return threads.reduce((a, b) => b.users < a.users ? b : a);
+}
+
+/** One hash function in one thread. Calls may overlap; their data must not change until they end. */
+export class HashStream {
+  readonly #id = ++lastId;
+  readonly #thread = leastUsed();
+
+  constructor(
+    private readonly algorithm: Order["algorithm"],
+    private readonly chunkBytes?: number,
+  ) {
+    this.#thread.users++;
+  }
+
+  add(data: Uint8Array): Promise<unknown> {
+    return this.#ask(data, false);
+  }
+
+  /** Returns a checksum for each chunk. Call it once, also to give up: the thread then forgets it. */
+  end(data: Uint8Array): Promise<string[]> {
+    return this.#ask(data, true).finally(() => this.#thread.users--);
+  }
+
+  #ask(data: Uint8Array, isLast: boolean): Promise<string[]> {
+    const { algorithm, chunkBytes } = this, address = addressOf(data), { length } = data;
+    return this.#thread.ask({ id: this.#id, algorithm, chunkBytes, address, length, isLast }, data);
+  }
+}

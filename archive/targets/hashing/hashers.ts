@@ -1,0 +1,97 @@
+/**
+ * Hashes large data in other threads. One processor hashes more slowly than a few tape drives or a fast
+ * link move data, and the main thread has to serve them all.
+ *
+ * Invariant: a stream's checksums and its fingerprint are computed from the same private copy of the
+ * data. So bytes that have the fingerprint have the checksums, whatever the caller's buffers held later.
+ */
+
+import {
+  type Checksums,
+  type Hasher,
+  type Hashers,
+  type HashJob,
+  inThisThread,
+  RuntimeDigest,
+} from "../../base/hasher.ts";
+import { beginFingerprint, hasOpenSslDigests } from "./digests.ts";
+import { FINGERPRINT_KEY, HashStream } from "./hash_threads.ts";
+
+/** Below this, a message to a thread and back costs more than it saves. */
+const LEAST_BYTES = 1 << 20;
+const BLOCK_BYTES = 4 << 20;
+/** Of one hasher. A thread that has finished a block finds the next one waiting. */
+const BLOCKS_AT_ONCE = 3;
+const MOST_SPARE_BLOCKS = 2 * BLOCKS_AT_ONCE;
+
+const spareBlocks: Uint8Array[] = [];
+
+/** Gathers parts of any size in blocks, so that its caller reads on while they are hashed. */
+class ThreadHasher implements Hasher {
+  readonly #whole = new HashStream("sha256");
+  readonly #chunks: HashStream | null;
+  readonly #fingerprint: HashStream | null;
+  /** One for each block that the threads were given, oldest first. */
+  readonly #hashing: Promise<unknown>[] = [];
+  #block: Uint8Array | null = null;
+  #filled = 0;
+  #checksums: Promise<Checksums> | undefined;
+
+  constructor({ chunkBytes, wantsFingerprint }: HashJob) {
+    this.#chunks = chunkBytes ? new HashStream("sha256", chunkBytes) : null;
+    this.#fingerprint = wantsFingerprint && hasOpenSslDigests()
+      ? new HashStream("fingerprint")
+      : null;
+  }
+
+  async update(data: Uint8Array): Promise<void> {
+    for (let at = 0; at < data.length;) {
+      if (this.#hashing.length === BLOCKS_AT_ONCE) await this.#hashing.shift();
+      // A caller whose write has failed meanwhile disposes of it without waiting.
+      if (this.#checksums !== undefined) return;
+      const part = data.subarray(at, at + BLOCK_BYTES - this.#filled);
+      this.#block ??= spareBlocks.pop() ?? new Uint8Array(BLOCK_BYTES);
+      this.#block.set(part, this.#filled);
+      this.#filled += part.length;
+      at += part.length;
+      if (this.#filled < BLOCK_BYTES) return;
+      this.#hashing.push(this.#handOver((stream, block) => stream.add(block)));
+    }
+  }
+
+  finish(): Promise<Checksums> {
+    return this.#checksums ??= this.#handOver((stream, rest) => stream.end(rest)).then(
+      ([whole, chunks, fingerprint]) => (
+        { sha256: whole![0], chunks, fingerprint: fingerprint?.[0] }
+      ),
+    );
+  }
+
+  /** Gives the block to each stream, and returns their answers. */
+  async #handOver<T>(give: (stream: HashStream, data: Uint8Array) => Promise<T>) {
+    const block = this.#block, data = block?.subarray(0, this.#filled) ?? new Uint8Array(0);
+    [this.#block, this.#filled] = [null, 0];
+    const streams = [this.#whole, this.#chunks, this.#fingerprint];
+    const answers = await Promise.all(streams.map((one) => one ? give(one, data) : undefined));
+    if (block !== null && spareBlocks.length < MOST_SPARE_BLOCKS) spareBlocks.push(block);
+    return answers;
+  }
+
+  [Symbol.dispose](): void {
+    void this.finish();
+  }
+}
+
+/** In hexadecimal. Leave `data` unchanged until it has ended. */
+export async function digestOf(algorithm: "sha256" | "md5", data: Uint8Array): Promise<string> {
+  if (data.length >= LEAST_BYTES) return (await new HashStream(algorithm).end(data))[0];
+  const digest = new RuntimeDigest(algorithm);
+  digest.update(data);
+  return digest.finish();
+}
+
+export const inThreads: Hashers = {
+  begin: (job) => job.length < LEAST_BYTES ? inThisThread.begin(job) : new ThreadHasher(job),
+  sha256Of: (data) => digestOf("sha256", data),
+  beginFingerprint: () => beginFingerprint(FINGERPRINT_KEY),
+};
