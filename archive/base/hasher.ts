@@ -41,6 +41,7 @@ export interface Hashers {
   begin(job: HashJob): Hasher;
   /** Leave `data` unchanged until it has ended. Several calls can run side by side. */
   sha256Of(data: Uint8Array): string | Promise<string>;
+  beginSha256(): Digest;
   /** Only for data that one of these hashers has given a fingerprint. */
   beginFingerprint?(): Digest;
 }
@@ -120,4 +121,5 @@ class LocalHasher implements Hasher {
 export const inThisThread: Hashers = {
   begin: (job) => new LocalHasher(job),
   sha256Of: (data) => createHash("sha256").update(data).digest("hex"),
+  beginSha256: () => new RuntimeDigest(),
 };

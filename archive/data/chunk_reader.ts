@@ -7,8 +7,9 @@
 
 import { SM_SIZE } from "../../format/constants.ts";
 import type { Range } from "../../fs/live/volume.ts";
+import { giveBlockBack, takeBlock } from "../base/blocks.ts";
 import { DamageError } from "../base/errors.ts";
-import { type Hashers, inThisThread } from "../base/hasher.ts";
+import type { Hashers } from "../base/hasher.ts";
 import { isAtHand, readRange, type Target } from "../base/target.ts";
 import { chunksOf, decodeTable, type MappedPiece, tableRange } from "../pack/chunks.ts";
 import type { Piece } from "../pack/manifest.ts";
@@ -55,8 +56,7 @@ export async function readChunks(
       const ranges = await readRanges(target, key, found);
       const chunks = chunksOf({ piece: found, ranges }, sums);
       const chosen = await user.choose(chunks, ranges, isAtHand(target));
-      // A reader who waits for one chunk gains nothing from a thread, which may have a queue.
-      await readFromCopy(target, key, chosen, chosen.length > 1 ? hashers : inThisThread, user);
+      await readFromCopy(target, key, chosen, hashers, user);
     });
   try {
     await read();
@@ -88,9 +88,16 @@ async function readFromCopy(
   /** Oldest first. Each gives its buffer back, or fails with the first `take` that has failed. */
   const underWay: Promise<Uint8Array>[] = [];
   let spoilt: Piece | undefined;
+  // A reader gets a lone chunk sooner if it is hashed as it arrives, and not in a thread's queue.
+  using lone = chunks.length === 1 ? hashers.beginSha256() : null;
+  const onPart = (part: Uint8Array) => {
+    lone?.update(part);
+    user.onData(part.length);
+  };
+  const sumOf = (data: Uint8Array) => lone?.finish() ?? hashers.sha256Of(data);
   const checkAndTake = async (chunk: MappedPiece, buffer: Uint8Array, isComplete: boolean) => {
     const { length, sha256 } = chunk.piece, chunkBefore = underWay.at(-1);
-    const isGood = isComplete && await hashers.sha256Of(buffer.subarray(0, length)) === sha256;
+    const isGood = isComplete && await sumOf(buffer.subarray(0, length)) === sha256;
     await chunkBefore;
     if (isGood) await user.take(chunk, buffer.subarray(0, padded(length)).fill(0, length));
     else spoilt ??= chunk.piece;
@@ -101,9 +108,9 @@ async function readFromCopy(
       await using stream = new RunStream(target, key, run);
       for (const chunk of run) {
         const buffer = underWay.length < CHUNKS_AT_ONCE
-          ? new Uint8Array(padded(most))
+          ? takeBlock(padded(most))
           : await underWay.shift()!;
-        const isComplete = await stream.fill(buffer.subarray(0, chunk.piece.length), user.onData);
+        const isComplete = await stream.fill(buffer.subarray(0, chunk.piece.length), onPart);
         const taken = checkAndTake(chunk, buffer, isComplete);
         taken.catch(() => {}); // Thrown where it is awaited.
         underWay.push(taken);
@@ -112,6 +119,7 @@ async function readFromCopy(
   } finally {
     await underWay.at(-1);
   }
+  (await Promise.all(underWay)).forEach(giveBlockBack);
   if (spoilt) throw new DamageError(`the data at byte ${spoilt.at} has a wrong checksum`);
 }
 
@@ -151,10 +159,10 @@ class RunStream implements AsyncDisposable {
   }
 
   /** Returns false if the copy lacks some of the bytes. */
-  async fill(into: Uint8Array, onData: (bytes: number) => void): Promise<boolean> {
+  async fill(into: Uint8Array, onPart: (part: Uint8Array) => void): Promise<boolean> {
     this.#next += into.length;
     try {
-      return await this.#fill(into, onData);
+      return await this.#fill(into, onPart);
     } catch (e) {
       // An encrypted or compressed target stops at a damaged block, but the later ones may be good. On
       // tape, each further bad spot would cost two passes.
@@ -164,7 +172,7 @@ class RunStream implements AsyncDisposable {
     }
   }
 
-  async #fill(into: Uint8Array, onData: (bytes: number) => void): Promise<boolean> {
+  async #fill(into: Uint8Array, onPart: (part: Uint8Array) => void): Promise<boolean> {
     for (let at = 0; at < into.length;) {
       if (this.#unused.length === 0) {
         const next = await this.#parts.next();
@@ -175,7 +183,7 @@ class RunStream implements AsyncDisposable {
       this.#unused = this.#unused.subarray(part.length);
       into.set(part, at);
       at += part.length;
-      onData(part.length);
+      onPart(part);
     }
     return true;
   }

@@ -43,7 +43,7 @@ import { type Recall, type Wait, type Waiter, Waits, WHOLE_FILE } from "./waits.
  * The mount cannot tell us of a new waiter, so we ask. The pause is a twentieth of the time since
  * there was one, within these bounds.
  */
-const POLL = { leastMs: 10, mostMs: 50, share: 1 / 20 };
+const POLL = { leastMs: 10, mostMs: 30, share: 1 / 20 };
 /** Waiters' files are traced together up to this depth. A deeper one would hold up the others. */
 const MAX_DEPTH = 64;
 const RECORDS_MS = 1000;

@@ -222,16 +222,21 @@ export class DirectoryTarget implements Target {
     if (uncached) await this.#call("read", path, () => file.dropCache());
     const unit = file.setDirect(uncached === true) ? PAGE : 1, pair = this.#takePair();
     const start = range?.offset ?? 0, end = start + (range?.length ?? Infinity);
+    // A short range comes in parts too, so that its beginning is checked while its end is read.
+    const step = end - start <= CHUNK ? SMALL_READ : CHUNK;
     const fetch = (at: number) => {
-      const into = pair.reverse()[0].subarray(0, Math.ceil((end - at) / unit) * unit);
+      const into = pair.reverse()[0].subarray(
+        0,
+        Math.min(step, Math.ceil((end - at) / unit) * unit),
+      );
       return ahead(
         this.#call("read", path, async () => into.subarray(0, await file.read(into, at))),
       );
     };
     let at = start - start % unit;
-    for (let next: Promise<Uint8Array> | null = fetch(at); next !== null; at += CHUNK) {
+    for (let next: Promise<Uint8Array> | null = fetch(at); next !== null; at += step) {
       const chunk: Uint8Array = await next;
-      next = chunk.length === CHUNK && at + CHUNK < end ? fetch(at + CHUNK) : null;
+      next = chunk.length === step && at + step < end ? fetch(at + step) : null;
       const wanted = chunk.subarray(Math.max(0, start - at), end - at);
       if (wanted.length > 0) yield wanted;
     }

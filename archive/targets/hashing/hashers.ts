@@ -6,6 +6,7 @@
  * data. So bytes that have the fingerprint have the checksums, whatever the caller's buffers held later.
  */
 
+import { BLOCK_BYTES, giveBlockBack, takeBlock } from "../../base/blocks.ts";
 import {
   type Checksums,
   type Hasher,
@@ -14,17 +15,13 @@ import {
   inThisThread,
   RuntimeDigest,
 } from "../../base/hasher.ts";
-import { beginFingerprint, hasOpenSslDigests } from "./digests.ts";
+import { beginFingerprint, beginSha256, hasOpenSslDigests } from "./digests.ts";
 import { FINGERPRINT_KEY, HashStream } from "./hash_threads.ts";
 
 /** Below this, a message to a thread and back costs more than it saves. */
 const LEAST_BYTES = 1 << 20;
-const BLOCK_BYTES = 4 << 20;
 /** Of one hasher. A thread that has finished a block finds the next one waiting. */
 const BLOCKS_AT_ONCE = 3;
-const MOST_SPARE_BLOCKS = 2 * BLOCKS_AT_ONCE;
-
-const spareBlocks: Uint8Array[] = [];
 
 /** Gathers parts of any size in blocks, so that its caller reads on while they are hashed. */
 class ThreadHasher implements Hasher {
@@ -50,7 +47,7 @@ class ThreadHasher implements Hasher {
       // A caller whose write has failed meanwhile disposes of it without waiting.
       if (this.#checksums !== undefined) return;
       const part = data.subarray(at, at + BLOCK_BYTES - this.#filled);
-      this.#block ??= spareBlocks.pop() ?? new Uint8Array(BLOCK_BYTES);
+      this.#block ??= takeBlock();
       this.#block.set(part, this.#filled);
       this.#filled += part.length;
       at += part.length;
@@ -73,7 +70,7 @@ class ThreadHasher implements Hasher {
     [this.#block, this.#filled] = [null, 0];
     const streams = [this.#whole, this.#chunks, this.#fingerprint];
     const answers = await Promise.all(streams.map((one) => one ? give(one, data) : undefined));
-    if (block !== null && spareBlocks.length < MOST_SPARE_BLOCKS) spareBlocks.push(block);
+    if (block !== null) giveBlockBack(block);
     return answers;
   }
 
@@ -93,5 +90,6 @@ export async function digestOf(algorithm: "sha256" | "md5", data: Uint8Array): P
 export const inThreads: Hashers = {
   begin: (job) => job.length < LEAST_BYTES ? inThisThread.begin(job) : new ThreadHasher(job),
   sha256Of: (data) => digestOf("sha256", data),
+  beginSha256,
   beginFingerprint: () => beginFingerprint(FINGERPRINT_KEY),
 };
