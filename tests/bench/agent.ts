@@ -10,7 +10,7 @@
 import assert from "node:assert/strict";
 import { parseArgs } from "node:util";
 import { ensurePackages } from "../setup.ts";
-import { freePort, loopDevice, must, ROOT, serve, tmpfs, touchMemory } from "./beds.ts";
+import { freePort, keepMemoryTouched, loopDevice, must, ROOT, serve, tmpfs } from "./beds.ts";
 import { benchMovers } from "./movers.ts";
 import { benchFirstByte, benchS3 } from "./recall.ts";
 import { benchTape } from "./tape.ts";
@@ -23,6 +23,8 @@ const CHANGES = 100, LARGE_FILES = 2, FIRST_READS = 41, TURNS = 20;
 const TOUCHED_MIB = 4608;
 const ours = (words: string) => `${SCOUTFS} archive ${words} -c archive.toml`;
 const MAKE_LARGE = `for i in $(seq ${LARGE_FILES}); do head -c 1G /dev/urandom >mnt/t/$i; done`;
+/** The least that copying and verifying by SHA-256 takes, without storing anything. */
+const READ_AND_HASH = `python3 ${ROOT}/tests/bench/read_and_hash.py mnt/t/* target/packs/*/*`;
 const RESTIC = "RESTIC_PASSWORD=bench restic -q -r restic --cache-dir restic-cache";
 const RCLONE = "rclone -q --config /dev/null";
 
@@ -56,7 +58,7 @@ class Bench {
     this.sh("sync mnt; echo 3 >/proc/sys/vm/drop_caches; sync mnt");
     // Programs are read from the disk again now, which is not what is measured.
     this.sh(`${ours("run --help")}; restic version; rclone version; ls -l`);
-    touchMemory(this.store, TOUCHED_MIB);
+    keepMemoryTouched(this.store, TOUCHED_MIB);
   }
 
   #time(script: string): { seconds: number; mib: number } {
@@ -300,6 +302,7 @@ class Bench {
     this.sh(MAKE_LARGE);
     const sums = this.sh("cksum mnt/t/*");
     this.#copyAndVerify(`${LARGE_FILES} files of 1 GiB`);
+    this.#row("", "only reading and hashing files and copies", READ_AND_HASH);
     this.#export(`${LARGE_FILES} files of 1 GiB`);
     this.sh(`rm -rf restic; ${ours("release -r mnt/t")}`);
     this.#row("the same, staged", "scoutfs", ours("stage -r mnt/t"));

@@ -215,3 +215,17 @@ export async function beds(
 export function touchMemory(store: string, mib: number): void {
   must("sh", ["-c", `fallocate -l ${mib}M "$0" && rm "$0"`, `${store}/touched`]);
 }
+
+/**
+ * As `touchMemory`, for a row that takes longer than the few seconds after which a virtual machine gives
+ * free memory back. It gives back only free runs of 2 MiB, so a page of each MiB stays in use.
+ */
+export function keepMemoryTouched(store: string, mib: number): void {
+  const page = new Uint8Array(4096), rest = new Uint8Array(2 ** 20 - page.length);
+  using kept = Deno.createSync(`${store}/kept`), freed = Deno.createSync(`${store}/touched`);
+  Deno.removeSync(`${store}/touched`);
+  for (let i = 0; i < mib; i++) {
+    kept.writeSync(page);
+    freed.writeSync(rest);
+  }
+}

@@ -4,11 +4,12 @@
  */
 
 import assert from "node:assert/strict";
+import { inThreads } from "../../archive/targets/hashing/hashers.ts";
 import { libc } from "../../fs/sys/libc.ts";
 import { backlogSpeed, fiveCartridges, loadsOf, recall } from "../archive/tape/scenes.ts";
 import { MIB, TapeSite } from "../archive/tape/site.ts";
 
-type PrintRow = (work: string, virtualSeconds: number, result: string) => void;
+type PrintRow = (work: string, seconds: number, result: string) => void;
 
 const CLOCK_THREAD_CPUTIME_ID = 3;
 
@@ -41,23 +42,52 @@ async function ratedSpeed(print: PrintRow, drives: number, packMib: number, reco
   );
 }
 
+/** Virtual time stands still while a thread is waited for, or the agent's timers would spin. */
+function hashInThreads(site: TapeSite): void {
+  const sleep = site.sleep.bind(site), awaited = new Set<Promise<unknown>>();
+  const noted = <T>(result: T): T => {
+    if (result instanceof Promise) {
+      awaited.add(result);
+      result.then(() => awaited.delete(result));
+    }
+    return result;
+  };
+  site.sleep = async (ms) => {
+    await Promise.all(awaited);
+    await sleep(ms);
+  };
+  site.hashers = {
+    ...inThreads,
+    begin(job) {
+      const hasher = inThreads.begin(job);
+      if (job.length < MIB) return hasher;
+      return {
+        update: (data) => noted(hasher.update(data)),
+        finish: () => noted(hasher.finish()),
+        [Symbol.dispose]: () => hasher[Symbol.dispose](),
+      };
+    },
+  };
+}
+
 /** By the processor time of this thread, which all drives share. */
 async function hostSpeed(print: PrintRow, work: string, count: number, size: number) {
   await using site = await TapeSite.begin({ capacity: 2 ** 40 });
   const { library, disk } = site, read = disk.read.bind(disk);
   // On a real host the mount and the kernel do this, in other threads.
   disk.read = (...args) => library.uncharged(() => read(...args));
+  hashInThreads(site);
   site.set({ packBytes: 256 * MIB });
   site.files(count, size);
   library.realTime = processorMs;
-  const used = () => library.hostTime() - site.now, began = used(), beganAt = site.now;
+  const used = () => library.hostTime() - site.now, began = used();
   let flushed = began;
   site.before(/tape: flush/, () => flushed = used());
   assert.doesNotMatch(await site.copy(), /later|failed/);
   const rate = (ms: number) => `${(count * size / ms / 1000).toFixed(0)} MB/s`;
   print(
     `${work} to tape`,
-    (site.now - beganAt) / 1000,
+    (used() - began) / 1000,
     `its thread can pack and write ${rate(flushed - began)}, and verify ${rate(used() - flushed)}`,
   );
 }
