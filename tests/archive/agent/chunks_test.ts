@@ -231,3 +231,23 @@ Deno.test("a file makes room for its own reader, but only while its copies are t
     assert.equal(await reading, 0);
   });
 });
+
+Deno.test("chunks whose checksums arrive late and in any order are staged only if they are right", async () => {
+  const { rig, file, spoil } = await released(["a", "b"]), { hashers } = rig;
+  let underWay = 0, mostUnderWay = 0;
+  rig.hashers = {
+    ...hashers,
+    async sha256Of(data) {
+      mostUnderWay = Math.max(mostUnderWay, ++underWay);
+      await rig.sleep(rig.random.u32() % 100);
+      underWay--;
+      return hashers.sha256Of(data);
+    },
+  };
+  for (const chunk of [0, 6, 7, 39]) spoil("a", chunk * CHUNK);
+  // These are needed from `a`, although they were under way beside spoilt ones.
+  for (const chunk of [1, 5, 8, 38]) spoil("b", chunk * CHUNK);
+  assert.equal(await rig.stage(), "f done");
+  file.reads();
+  assert.ok(mostUnderWay > 1 && mostUnderWay <= 4, `${mostUnderWay} chunks at once`);
+});
