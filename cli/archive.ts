@@ -4,6 +4,7 @@ import { EPERM } from "../format/errno.ts";
 import { FsError } from "../fs/io/errors.ts";
 import { questionCommands } from "./archive/question_commands.ts";
 import { type Common, Report } from "./archive/report.ts";
+import { exitOnUncaughtErrors } from "./archive/uncaught.ts";
 import { type Command, type CommandSpec, UsageError } from "./terminal/command.ts";
 
 const DRY_RUN = ["-n, --dry-run", "show what would be done, and change nothing"] as const;
@@ -34,6 +35,7 @@ function refuseUser(): never {
 }
 
 const performer = (common: () => Common): Perform => async (asRoot, asUser = refuseUser) => {
+  exitOnUncaughtErrors();
   using report = new Report(common());
   await report.attempt(() => (Deno.uid() === 0 ? asRoot : asUser)(report));
 };

@@ -59,6 +59,8 @@ class Thread {
   constructor() {
     isStarting = true;
     this.#worker.on("message", (result: number) => this.#returned(result));
+    // The runtime would only print it, and calls would wait for ever.
+    this.#worker.on("error", (error: Error) => reportError(error));
     if (++threads > KEPT_THREADS) this.#endWhenSpare();
   }
 

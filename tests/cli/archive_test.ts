@@ -208,3 +208,32 @@ Deno.test("progress shows the latest phase for as long as it lasts", () => {
   assert.match(line()!, /^restored 0 files/);
   assert.equal(progressLine(monitor, undefined, 1000), null);
 });
+
+archiveTest(
+  "an agent whose hashing thread fails says so and ends, and the next one makes the copy",
+  String.raw`
+  configure main; archive init; cp original $MNT/f
+  install_for_users; rm program/dist/archive/targets/hashing/hash_worker.ts
+  status=0; timeout 120 program/packaging/launcher.sh archive run -c $TOML 2>agent.log || status=$?
+  has "$(<agent.log)" 'internal error: .*a hashing thread has failed'; is $status 1
+  has "$(archive run --once)" '^copied 1 file'
+  down`,
+);
+
+Deno.test("an error that nobody catches is printed, also while threads hash", async () => {
+  for (const failure of ['throw new Error("stray")', 'Promise.reject(new Error("stray"))']) {
+    const script = `
+      import { inThreads } from "${
+      import.meta.resolve("../../archive/targets/hashing/hashers.ts")
+    }";
+      import { exitOnUncaughtErrors } from "${
+      import.meta.resolve("../../cli/archive/uncaught.ts")
+    }";
+      exitOnUncaughtErrors();
+      await Array.from({ length: 16 }, () => inThreads.sha256Of(new Uint8Array(8 << 20)))[0];
+      setTimeout(() => { ${failure} });`;
+    const run = await new Deno.Command(Deno.execPath(), { args: ["eval", script] }).output();
+    assert.match(new TextDecoder().decode(run.stderr), /^internal error: Error: stray/);
+    assert.equal(run.code, 1);
+  }
+});

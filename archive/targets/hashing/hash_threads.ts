@@ -4,6 +4,7 @@
  * Invariants:
  * - A buffer stays referenced until its thread has answered.
  * - Idle threads do not keep the process alive.
+ * - A thread that fails is an uncaught error, so that nobody waits for it for ever.
  */
 
 import { Worker } from "node:worker_threads";
@@ -31,6 +32,9 @@ class HashThread {
     this.#worker.on("message", (sums: string[]) => {
       this.#waiting.shift()!.resolve(sums);
       if (this.#waiting.length === 0) this.#worker.unref();
+    });
+    this.#worker.on("error", ({ message }: Error) => {
+      reportError(new Error(`a hashing thread has failed: ${message}`));
     });
   }
 
