@@ -35,7 +35,7 @@ export const PLANTED_FAULTS: Record<string, PlantedFault> = {
   },
   "stage-skips-checksum": {
     file: "archive/data/fetch.ts",
-    right: ` || hash.digest("hex") !== sha256`,
+    right: " || (await hasher.finish()).sha256 !== sha256",
     wrong: "",
     symptom: /has wrong contents/,
   },
