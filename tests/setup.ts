@@ -69,6 +69,7 @@ const PACKAGES = {
   ffmpeg: { name: "ffmpeg", probes: program("ffprobe") },
   file: { name: "file", probes: program("file") },
   chromium: { name: "chromium", probes: program("chromium") },
+  fincore: { name: "util-linux-extra", probes: program("fincore") },
   pngquant: { name: "pngquant", probes: program("pngquant") },
   xz: { name: "xz-utils", probes: program("xz") },
 } satisfies Record<string, Package>;
@@ -99,6 +100,7 @@ export const TEST_PACKAGES: PackageName[] = [
   "sambavfs",
   "smbclient",
   "chromium",
+  "fincore",
 ];
 /** What the comparison with other filesystems needs besides. */
 export const BENCH_PACKAGES: PackageName[] = [

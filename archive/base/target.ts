@@ -65,6 +65,16 @@ export interface StoreBatch {
   finish(): Promise<ReadonlyMap<string, FsError>>;
 }
 
+/** An object that is written on its target in any order, and has no key until it is committed. */
+export interface Draft {
+  /** One at a time. It never fails: `commit` throws what has gone wrong. */
+  write(data: Uint8Array, offset: number): Promise<void>;
+  /** As `Target.store`, of its first `size` bytes. Call it at most once. */
+  commit(key: string, size: number): Promise<void>;
+  /** Removes it unless it was committed. It never fails. */
+  discard(): Promise<void>;
+}
+
 /** What reading a pack takes, the cheapest first: a request, loading a cartridge, or a billed thaw. */
 const READ_COSTS = ["request", "cartridge", "thaw"] as const;
 export type ReadCost = typeof READ_COSTS[number];
@@ -80,6 +90,8 @@ export interface Target extends Disposable {
   /** For `init`: makes the place if need be, and proves that it keeps the promises above. */
   prepare(): Promise<void>;
   store(key: string, source: Source): Promise<void>;
+  /** Null if it cannot have one now. `store` may still work, or tells why not. */
+  beginDraft?(): Promise<Draft | null>;
   /** Only of a target that is slow if each pack is stored and read back by itself. */
   beginBatch?(): StoreBatch;
   /** An encrypted or compressed target throws a `DamageError` for an object that is not whole. */

@@ -2,7 +2,7 @@
  * The packs that are being filled, one for each set of targets, and what happens when one is closed.
  *
  * Four packs are under way at once: one is filled, one stored, one read back, and one's files are
- * stamped. Only the first two are in the spool.
+ * stamped. Only the first two can be in the spool.
  * Packs for tape gather in a batch (pack_batch.ts), which is then verified in the place of one pack.
  *
  * Invariant: a file is stamped after all of its packs have a verified copy and a record of it. So
@@ -15,6 +15,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import type { InodeChange, Position } from "../../fs/live/volume.ts";
 import { newId } from "../base/env.ts";
 import { SpoolError, survivable } from "../base/errors.ts";
+import { beginPackFile } from "../pack/pack_file.ts";
 import { MAX_PIECE_BYTES, PackWriter } from "../pack/writer.ts";
 import { changeAll } from "../state/inodes.ts";
 import { originNames } from "../state/origin.ts";
@@ -172,7 +173,7 @@ export class OpenPacks implements AsyncDisposable {
   }
 
   async #begin(key: string, names: readonly string[]): Promise<OpenPack> {
-    const { destinations, spool, random, clock, id, volume } = this.agent;
+    const { destinations, spool, targets, random, clock, id, volume } = this.agent;
     const ids = await Promise.all(names.map((name) => destinations.writable(name)));
     // The packs that were written before the targets failed still count.
     if (ids.every((id) => id instanceof FsError)) await this.#finishStoring();
@@ -180,7 +181,7 @@ export class OpenPacks implements AsyncDisposable {
     if (this.#blocked.has(key)) throw this.#blocked.get(key);
     await this.#requireRecordable(key);
     const era = (await this.agent.home.get("era"))!;
-    const writer = new PackWriter(spool.create(), {
+    const head = {
       format: await this.agent.home.format(),
       archive: id,
       volume: volume.fsid,
@@ -188,7 +189,10 @@ export class OpenPacks implements AsyncDisposable {
       pack: newId(random),
       created: clock.now(),
       targets: names,
-    }, this.agent.hashers);
+    };
+    const writable = names.filter((_, i) => !(ids[i] instanceof FsError));
+    const file = await beginPackFile(names, writable.map((name) => targets.get(name)!), spool);
+    const writer = new PackWriter(file, head, this.agent.hashers);
     const pack = { writer, files: [], unfinished: new Map(), since: this.position };
     this.#open.set(key, pack);
     return pack;
@@ -269,18 +273,18 @@ export class OpenPacks implements AsyncDisposable {
   /** It is written while the pack before it is read back, and waits for that one with all the rest. */
   #storeAndSettle(pack: ClosedPack, writer: PackWriter, isToBeStored: boolean): void {
     const before = this.#storing.at(-1)?.done, written = Promise.withResolvers<void>();
-    const spooled = new DisposableStack(), bytes = spooled.use(writer).size;
+    const bytes = writer.size;
     let unwritten = writer.head.targets.length;
     const afterWriting = async () => {
       const isLast = --unwritten === 0;
-      if (isLast) spooled.dispose();
+      if (isLast) writer[Symbol.dispose]();
       const [earlier] = await Promise.allSettled([before]);
       if (isLast && earlier.status === "fulfilled") written.resolve();
     };
     const settle = async () => {
       const stored = isToBeStored ? this.#store(writer, afterWriting) : null;
       await Promise.allSettled([stored]);
-      spooled.dispose();
+      await writer[Symbol.asyncDispose]();
       await before;
       await this.#settle(pack, stored && (() => stored));
     };
@@ -395,7 +399,7 @@ export class OpenPacks implements AsyncDisposable {
     await this.#batch?.rest();
     await Promise.allSettled(this.#storing.map(({ done }) => done));
     await Promise.allSettled([this.#stamping?.done]);
-    for (const { writer } of this.#open.values()) writer[Symbol.dispose]();
+    for (const { writer } of this.#open.values()) await writer[Symbol.asyncDispose]();
   }
 }
 

@@ -77,7 +77,7 @@ export class PackBatch<Note> {
   }
 
   async #write(writer: PackWriter): Promise<StoredPack<Stored | Unverified>> {
-    using _spooled = writer;
+    await using _spooled = writer;
     const { destinations } = this.agent, { pieces, head: { targets } } = writer;
     const pack = await writer.finish(), { id, size, seal } = pack;
     const stores = targets.map((name) => {

@@ -236,7 +236,8 @@ async function storeVerified(
   if (target.isCold) {
     await storeManifest(target, pack, key, await checkPack(chunksOf(pack), pack, hashers));
   }
-  await target.store(key, pack);
+  const draft = pack.drafts?.get(target.name);
+  await (draft === undefined ? target.store(key, pack) : draft.commit(key, pack.size));
   await written?.();
   if (target.media === undefined) await checkCopy(target, key, pack, hashers);
   else {

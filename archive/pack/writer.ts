@@ -1,5 +1,5 @@
 /**
- * Puts a pack together in a file of the spool.
+ * Puts a pack together in a file (pack_file.ts).
  *
  * Invariant: a member whose data fails leaves no trace, and the pack goes on without it.
  */
@@ -8,7 +8,6 @@ import { createHash } from "node:crypto";
 import { bytesOfText } from "../../format/text.ts";
 import { assert } from "../../fs/io/errors.ts";
 import type { Range } from "../../fs/live/volume.ts";
-import type { SpoolFile } from "../base/env.ts";
 import { type Checksums, type Hasher, inThisThread } from "../base/hasher.ts";
 import type { Source } from "../base/target.ts";
 import type { ExpectedPack } from "./check.ts";
@@ -23,6 +22,7 @@ import {
   sha256Of,
 } from "./manifest.ts";
 import { changePath, listPath, partPath, partsList, piecePath } from "./names.ts";
+import type { PackFile } from "./pack_file.ts";
 import { encodeMap, lengthOf } from "./sparse_map.ts";
 import { headerOf, paddingOf, TAR_BLOCK } from "./tar.ts";
 
@@ -56,9 +56,11 @@ export interface PackedCut extends Cut {
   readonly isChanging?: boolean | undefined;
 }
 
-export interface SealedPack extends Source, ExpectedPack {}
+export interface SealedPack extends Source, ExpectedPack {
+  readonly drafts?: PackFile["drafts"];
+}
 
-export class PackWriter implements Disposable {
+export class PackWriter implements Disposable, AsyncDisposable {
   readonly #seal = createHash("sha256");
   readonly #lines: string[] = [];
   readonly #fingerprints = new Map<number, string>();
@@ -68,7 +70,7 @@ export class PackWriter implements Disposable {
   #written = 0;
 
   constructor(
-    private readonly file: SpoolFile,
+    private readonly file: PackFile,
     readonly head: PackHead,
     private readonly hashers = inThisThread,
   ) {
@@ -170,12 +172,18 @@ export class PackWriter implements Disposable {
     await this.#append(trailer(seal));
     await this.#append(ZEROS.subarray(0, paddingOf(length) + 2 * TAR_BLOCK));
     await this.#flush();
-    const { size } = this, fingerprints = this.#fingerprints;
-    return { id, seal, fingerprints, size, read: (into, at) => this.file.read(into, at) };
+    const { size, file } = this, { drafts } = file, fingerprints = this.#fingerprints;
+    return { id, seal, fingerprints, size, drafts, read: (into, at) => file.read(into, at) };
   }
 
+  /** Frees the spool. That is enough for a file without drafts. */
   [Symbol.dispose](): void {
     this.file[Symbol.dispose]();
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this[Symbol.dispose]();
+    for (const draft of this.file.drafts?.values() ?? []) await draft.discard();
   }
 
   #ownHeader(path: string, size: number): Uint8Array {

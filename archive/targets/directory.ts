@@ -25,12 +25,13 @@ import {
 import { FsError } from "../../fs/io/errors.ts";
 import { addressOf, cString, O_NONBLOCK, O_RDONLY } from "../../fs/sys/libc.ts";
 import { PAGE } from "../../fs/sys/memory.ts";
-import { TargetError } from "../base/errors.ts";
+import { survivable, TargetError } from "../base/errors.ts";
 import { DAY_MS } from "../policy/units.ts";
+import { DirectoryDraft, type IncomingFile } from "./directory_draft.ts";
 import { CREATE_NEW, DiskFile, errnoOfCall, reasonOfCall } from "./disk_file.ts";
 import { checkedKey, isKey } from "../base/keys.ts";
 import { probeKey, proveTarget } from "./probe.ts";
-import type { ReadOptions, Source, Target } from "../base/target.ts";
+import type { Draft, ReadOptions, Source, Target } from "../base/target.ts";
 
 const CHUNK = 4 << 20;
 /** Many such reads run at once, and a pair of chunks for each costs more than the read. */
@@ -144,26 +145,49 @@ export class DirectoryTarget implements Target {
   }
 
   async store(key: string, source: Source): Promise<void> {
-    const path = this.#pathOf(key), incoming = `${INCOMING}/${crypto.randomUUID()}`;
-    const temporary = `${this.root}/${incoming}`;
-    await this.#makeDirectories(incoming);
-    await this.#sweep();
+    const path = this.#pathOf(key), incoming = await this.#beginIncoming(path);
     try {
-      using file = await this.#call("write", path, () => DiskFile.open(temporary, CREATE_NEW));
-      await this.#fill(file, path, source);
-      const directories = await this.#makeDirectories(key);
-      const named = await this.#call(
-        "write",
-        path,
-        () => giveName(temporary, path).catch(except(EEXIST)),
-      );
-      // Also where it exists: whoever stored it may have died before this.
-      for (const directory of directories) await this.#call("sync", directory, syncDirectory);
-      if (named === null) throw new TargetError(this.name, "exists", `${path} exists already`);
+      await this.#fill(incoming.file, path, source);
+      await incoming.publish(key);
     } finally {
-      // What cannot be removed now is swept later.
-      await this.#remove(temporary).catch(() => {});
+      await incoming.discard();
     }
+  }
+
+  async beginDraft(): Promise<Draft | null> {
+    const incoming = await this.#beginIncoming(`${this.root}/${INCOMING}`).catch(survivable);
+    if (incoming instanceof FsError) return null;
+    const draft = new DirectoryDraft(incoming);
+    if (await draft.canRewrite()) return draft;
+    await draft.discard();
+    return null;
+  }
+
+  /** Failures name `path`. */
+  async #beginIncoming(path: string): Promise<IncomingFile> {
+    const name = `${INCOMING}/${crypto.randomUUID()}`, temporary = `${this.root}/${name}`;
+    await this.#makeDirectories(name);
+    await this.#sweep();
+    const file = await this.#call("write", path, () => DiskFile.open(temporary, CREATE_NEW));
+    return {
+      file,
+      call: (work) => this.#call("write", path, work),
+      publish: (key) => this.#publish(temporary, key),
+      discard: async () => {
+        file[Symbol.dispose]();
+        // What cannot be removed now is swept later.
+        await this.#remove(temporary).catch(() => {});
+      },
+    };
+  }
+
+  async #publish(temporary: string, key: string): Promise<void> {
+    const path = this.#pathOf(key), directories = await this.#makeDirectories(key);
+    const rename = () => giveName(temporary, path).catch(except(EEXIST));
+    const named = await this.#call("write", path, rename);
+    // Also where it exists: whoever stored it may have died before this.
+    for (const directory of directories) await this.#call("sync", directory, syncDirectory);
+    if (named === null) throw new TargetError(this.name, "exists", `${path} exists already`);
   }
 
   async #fill(file: DiskFile, path: string, source: Source): Promise<void> {

@@ -25,6 +25,7 @@ const { symbols: c } = Deno.dlopen("librt.so.1", {
   aio_fsync: { parameters: ["i32", "buffer"], result: "i32" },
   aio_suspend: { parameters: ["buffer", "i32", "pointer"], result: "i32", nonblocking: true },
   posix_fadvise: { parameters: ["i32", "i64", "i64", "i32"], result: "i32", nonblocking: true },
+  ftruncate: { parameters: ["i32", "i64"], result: "i32", nonblocking: true },
   close: { parameters: ["i32"], result: "i32", nonblocking: true },
 });
 
@@ -72,6 +73,13 @@ export class DiskFile implements Disposable {
     return new DiskFile(fd);
   }
 
+  /** The calls of one descriptor run one after another. Those of its duplicate run beside them. */
+  duplicate(): DiskFile {
+    const fd = libc.fcntl(this.fd, F_DUPFD_CLOEXEC, 0);
+    if (fd < 0) throw new FsError(errno());
+    return new DiskFile(fd);
+  }
+
   /** Direct I/O needs whole pages. False: it is off, as on filesystems that have none. */
   setDirect(on: boolean): boolean {
     return this.#isDirect = libc.fcntl(this.fd, F_SETFL, on ? O_DIRECT : 0) === 0 && on;
@@ -104,6 +112,11 @@ export class DiskFile implements Disposable {
     await this.#call((request) => c.aio_fsync(constants.O_SYNC, request));
   }
 
+  /** Any failure is EIO, since POSIX AIO has no such call. */
+  async truncate(size: number): Promise<void> {
+    if (await this.#track(c.ftruncate(this.fd, BigInt(size))) !== 0) throw new FsError(EIO);
+  }
+
   #call(submit: Submit, buffer?: Uint8Array, offset = 0): Promise<number> {
     const request = new Uint8Array(AIOCB.size), view = new DataView(request.buffer);
     view.setInt32(AIOCB.fd, this.fd, true);
@@ -112,7 +125,11 @@ export class DiskFile implements Disposable {
     view.setInt32(AIOCB.notify, SIGEV_NONE, true);
     view.setBigInt64(AIOCB.offset, BigInt(offset), true);
     if (submit(request) !== 0) throw new FsError(errno());
-    const call: Promise<number> = completion(request).finally(() => this.#calls.delete(call));
+    return this.#track(completion(request), buffer);
+  }
+
+  #track(result: Promise<number>, buffer?: Uint8Array): Promise<number> {
+    const call: Promise<number> = result.finally(() => this.#calls.delete(call));
     this.#calls.set(call, buffer);
     return call;
   }

@@ -55,6 +55,71 @@ testUnless(whyNoTmpfs(), "a directory's refusal says what helps", async () => {
   await assert.rejects(target.prepare(), /Read-only.*; mount it for writing/);
 });
 
+Deno.test("a draft is rewritten and cut, gets its key only when committed, and replaces nothing", async () => {
+  using at = place(), target = new DirectoryTarget("t", at.root);
+  assert.equal(await target.beginDraft(), null);
+  assert.ok(!existsSync(at.root));
+  await target.prepare();
+  const [first, second, third] = await Promise.all([1, 2, 3].map(() => target.beginDraft()));
+  for (const offset of [0, LARGE.length]) await first!.write(LARGE, offset);
+  await first!.write(SMALL, 7);
+  assert.deepEqual(await keysOf(target), []);
+  await first!.commit("a/b", LARGE.length);
+  await first!.discard();
+  await second!.write(SMALL, 0);
+  await assert.rejects(second!.commit("a/b", SMALL.length), { kind: "exists" });
+  await third!.write(LARGE, 0);
+  await third!.discard();
+  const expected = new Uint8Array(LARGE);
+  expected.set(SMALL, 7);
+  await assertReads(target, "a/b", expected, { uncached: true });
+  assert.equal(at.sh("find m -perm /077; ls m/root/.incoming"), "");
+});
+
+testUnless(whyNoTmpfs(), "a draft that has lost a write is not committed", async () => {
+  using at = place("mount -t tmpfs -o size=1M none"), target = new DirectoryTarget("t", at.root);
+  at.sh("mkdir m/root");
+  const draft = (await target.beginDraft())!;
+  await draft.write(LARGE, 0);
+  at.sh("mount -o remount,size=100M m");
+  await draft.write(SMALL, LARGE.length);
+  await assert.rejects(draft.commit("a", LARGE.length), /No space left.*; make room/);
+  assert.equal(at.sh("find m -type f"), "");
+});
+
+testUnless(
+  whyNoExt4(),
+  "a committed draft is on the medium, and has not filled the cache",
+  async () => {
+    using at = place(EXT4), target = new DirectoryTarget("t", at.root);
+    await target.prepare();
+    const draft = (await target.beginDraft())!, size = LARGE.length + SMALL.length;
+    await draft.write(LARGE, 0);
+    await draft.write(SMALL, LARGE.length);
+    await draft.commit("a", size);
+    assert.ok(Number(at.sh("fincore -nbo RES m/root/a")) < size / 2);
+    // The image as it is now is what a power cut would leave.
+    at.sh("cp image cut; mkdir after; mount -o loop cut after; cp after/root/a .; umount after");
+    at.sh("cmp a m/root/a");
+  },
+);
+
+testUnless(whyNoExt4(), "a filesystem that hangs under a draft holds up one write", async () => {
+  using at = place(EXT4), target = new DirectoryTarget("t", at.root, 3000);
+  at.sh("mkdir m/root");
+  const draft = (await target.beginDraft())!;
+  at.sh("fsfreeze -f m");
+  try {
+    for (const offset of [0, 1]) await draft.write(LARGE, offset);
+    await assert.rejects(draft.commit("a", LARGE.length), /cannot write .* no reply/);
+  } finally {
+    at.sh("fsfreeze -u m");
+  }
+  while (await target.sizeOf("a").catch((e) => e.kind) !== "missing") {
+    await new Promise((resolve) => setTimeout(resolve, 10));
+  }
+});
+
 testUnless(whyNoExt4(), "an uncached read sees the medium", async () => {
   using at = place(EXT4), target = new DirectoryTarget("t", at.root);
   const bytes = (text: string) => new TextEncoder().encode(text);
