@@ -54,10 +54,10 @@ function agentCommands(c: Command, perform: Perform): void {
       "--replace <target>",
       "this target is lost: label its empty replacement, to be refilled",
     )
-    .option("--format <number>", "of a new archive: 1 if older agents are to use it (default: 2)")
+    .option("--format <number>", "of a new archive: 1 or 2 for older agents (default: 3)")
     .option(...DRY_RUN)
     .action((o) => perform(async (r) => (await import("./archive/init.ts")).init(r, o)));
-  c.command("upgrade").description("Bring the archive to format 2, which older agents refuse")
+  c.command("upgrade").description("Bring the archive to format 3, which older agents refuse")
     .option(...DRY_RUN)
     .action((o) => perform(async (r) => (await import("./archive/upgrade.ts")).upgradeAll(r, o)));
   c.command("run").description("Run the agent in the foreground")

@@ -6,6 +6,7 @@
  */
 
 import { createHash } from "node:crypto";
+import { type ChainLink, PortableSha256, type ResumeSha256 } from "./sha256_chain.ts";
 
 /** One hash function at work in the calling thread. */
 export interface Digest extends Disposable {
@@ -20,12 +21,16 @@ export interface HashJob {
   readonly length: number;
   /** Asks for `chunks`. */
   readonly chunkBytes?: number | undefined;
+  /** Makes those the lines of a chained table. */
+  readonly isChained?: boolean | undefined;
+  /** The data is one chunk, and `sha256` is to be its line in a chained table. */
+  readonly link?: ChainLink | undefined;
   readonly wantsFingerprint?: boolean;
 }
 
 export interface Checksums {
   readonly sha256: string;
-  /** The SHA-256 of each chunk; at least one. */
+  /** The lines of the table, one for each chunk; at least one. */
   readonly chunks?: string[] | undefined;
   /** Absent also if the data is small, or the host has no fingerprints. */
   readonly fingerprint?: string | undefined;
@@ -40,8 +45,8 @@ export interface Hasher extends Disposable {
 export interface Hashers {
   begin(job: HashJob): Hasher;
   /** Leave `data` unchanged until it has ended. Several calls can run side by side. */
-  sha256Of(data: Uint8Array): string | Promise<string>;
-  beginSha256(): Digest;
+  sha256Of(data: Uint8Array, link?: ChainLink): string | Promise<string>;
+  beginSha256(link?: ChainLink): Digest;
   /** Only for data that one of these hashers has given a fingerprint. */
   beginFingerprint?(): Digest;
 }
@@ -64,62 +69,104 @@ export class RuntimeDigest implements Digest {
   [Symbol.dispose](): void {}
 }
 
-/** Begins a new digest every `chunkBytes`. */
+/** `finish` returns the line that a chunk has in a chained table. */
+export function linkDigest(resume: ResumeSha256, { from, isLast }: ChainLink): Digest {
+  const hash = resume(from);
+  return {
+    update: (data) => hash.update(data),
+    finish: () => isLast ? hash.finish() : hash.state(),
+    [Symbol.dispose]() {},
+  };
+}
+
+/** A hash function that gives a line for each chunk. */
+export interface TableHash {
+  update(data: Uint8Array): void;
+  endChunk(isLast: boolean): string;
+}
+
+/** Each line is the checksum of its chunk alone. */
+export function separateTable(begin: () => Digest): TableHash {
+  let digest = begin();
+  return {
+    update: (data) => digest.update(data),
+    endChunk(isLast) {
+      using ended = digest;
+      if (!isLast) digest = begin();
+      return ended.finish();
+    },
+  };
+}
+
+export function chainedTable(resume: ResumeSha256): TableHash {
+  const hash = resume(null);
+  return {
+    update: (data) => hash.update(data),
+    endChunk: (isLast) => isLast ? hash.finish() : hash.state(),
+  };
+}
+
+/** Ends a chunk every `chunkBytes`. */
 export class ChunkDigests {
-  readonly #sums: string[] = [];
-  #digest: Digest;
+  readonly #lines: string[] = [];
   #filled = 0;
 
-  constructor(private readonly begin: () => Digest, private readonly chunkBytes = Infinity) {
-    this.#digest = begin();
-  }
+  constructor(private readonly hash: TableHash, private readonly chunkBytes = Infinity) {}
 
   update(data: Uint8Array): void {
     for (let at = 0; at < data.length;) {
       if (this.#filled === this.chunkBytes) {
-        this.#endChunk();
-        [this.#digest, this.#filled] = [this.begin(), 0];
+        this.#lines.push(this.hash.endChunk(false));
+        this.#filled = 0;
       }
       const part = data.subarray(at, at + this.chunkBytes - this.#filled);
-      this.#digest.update(part);
+      this.hash.update(part);
       this.#filled += part.length;
       at += part.length;
     }
   }
 
   finish(): string[] {
-    this.#endChunk();
-    return this.#sums;
-  }
-
-  #endChunk(): void {
-    using digest = this.#digest;
-    this.#sums.push(digest.finish());
+    return [...this.#lines, this.hash.endChunk(true)];
   }
 }
 
 class LocalHasher implements Hasher {
-  readonly #whole = new RuntimeDigest();
-  readonly #chunks: ChunkDigests | null;
-
-  constructor({ chunkBytes }: HashJob) {
-    this.#chunks = chunkBytes ? new ChunkDigests(() => new RuntimeDigest(), chunkBytes) : null;
-  }
+  constructor(
+    /** Null if the table is chained, and so ends with the checksum. */
+    private readonly whole: Digest | null,
+    private readonly chunks: ChunkDigests | null,
+  ) {}
 
   update(data: Uint8Array): void {
-    this.#whole.update(data);
-    this.#chunks?.update(data);
+    this.whole?.update(data);
+    this.chunks?.update(data);
   }
 
   finish(): Checksums {
-    return { sha256: this.#whole.finish(), chunks: this.#chunks?.finish() };
+    const chunks = this.chunks?.finish();
+    return { sha256: this.whole?.finish() ?? chunks!.at(-1)!, chunks };
   }
 
   [Symbol.dispose](): void {}
 }
 
-export const inThisThread: Hashers = {
-  begin: (job) => new LocalHasher(job),
-  sha256Of: (data) => createHash("sha256").update(data).digest("hex"),
-  beginSha256: () => new RuntimeDigest(),
-};
+/** Hashers that use no other thread. */
+export function localHashers(resume: ResumeSha256): Hashers {
+  const beginSha256 = (link?: ChainLink) => link ? linkDigest(resume, link) : new RuntimeDigest();
+  return {
+    begin({ chunkBytes, isChained, link }) {
+      if (!chunkBytes) return new LocalHasher(beginSha256(link), null);
+      const table = isChained ? chainedTable(resume) : separateTable(beginSha256);
+      return new LocalHasher(isChained ? null : beginSha256(), new ChunkDigests(table, chunkBytes));
+    },
+    sha256Of(data, link) {
+      const digest = beginSha256(link);
+      digest.update(data);
+      return digest.finish();
+    },
+    beginSha256,
+  };
+}
+
+export const inThisThread: Hashers = localHashers((from) => new PortableSha256(from));

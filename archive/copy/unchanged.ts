@@ -17,7 +17,7 @@ import type { Copies } from "../data/copies.ts";
 import type { Agent } from "../data/destinations.ts";
 import { PackReader } from "../data/pack_reader.ts";
 import { nameOf, type Subject } from "../data/survey.ts";
-import { chunksOf, type MappedPiece, sliceOf, tableSum } from "../pack/chunks.ts";
+import { type Chunk, chunksOf, type MappedPiece, sliceOf, tableSum } from "../pack/chunks.ts";
 import { contentsOf, memberOf } from "../pack/editions.ts";
 import { type ManifestEntry, type Piece, readManifest, sha256Of } from "../pack/manifest.ts";
 import { clipped, encodeMap, endOf } from "../pack/sparse_map.ts";
@@ -119,7 +119,7 @@ class Comparison {
   }
 
   /** Returns slices of the member; none if too little of it is unchanged. */
-  async #unchangedRuns(member: MappedPiece, chunks: readonly MappedPiece[]): Promise<Piece[]> {
+  async #unchangedRuns(member: MappedPiece, chunks: readonly Chunk[]): Promise<Piece[]> {
     const { hashers } = this.agent, least = LEAST_SHARE * member.piece.length, slices: Piece[] = [];
     const endRun = async ({ first: { offset, at }, end, hasher }: Run) => {
       const { sha256 } = await hasher.finish();
@@ -130,7 +130,7 @@ class Comparison {
     for (const chunk of chunks) {
       if (hoped < least) break;
       const { piece } = chunk, data = await this.#read(chunk);
-      if (await hashers.sha256Of(data) !== piece.sha256) {
+      if (await hashers.sha256Of(data, piece.link) !== piece.sha256) {
         hoped -= piece.length;
         continue;
       }

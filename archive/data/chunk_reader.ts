@@ -11,7 +11,7 @@ import { giveBlockBack, takeBlock } from "../base/blocks.ts";
 import { DamageError } from "../base/errors.ts";
 import type { Hashers } from "../base/hasher.ts";
 import { isAtHand, readRange, type Target } from "../base/target.ts";
-import { chunksOf, decodeTable, type MappedPiece, tableRange } from "../pack/chunks.ts";
+import { type Chunk, chunksOf, decodeTable, tableRange } from "../pack/chunks.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { type Fetcher, readRanges } from "./fetch.ts";
 
@@ -24,14 +24,14 @@ export interface ChunkUser {
    * those of the piece's data. `canJump`: reading them out of order costs little.
    */
   choose(
-    chunks: readonly MappedPiece[],
+    chunks: readonly Chunk[],
     ranges: readonly Range[],
     canJump: boolean,
-  ): Promise<MappedPiece[]>;
+  ): Promise<Chunk[]>;
   /** Called as bytes arrive, before they are checked. */
   onData(bytes: number): void;
   /** Gets one chunk at a time, filled with zeros to whole blocks, while the next ones are read. */
-  take(chunk: MappedPiece, data: Uint8Array): Promise<void>;
+  take(chunk: Chunk, data: Uint8Array): Promise<void>;
 }
 
 /**
@@ -79,7 +79,7 @@ function readSpan(piece: Piece): Range {
 async function readFromCopy(
   target: Target,
   key: string,
-  chunks: readonly MappedPiece[],
+  chunks: readonly Chunk[],
   hashers: Hashers,
   user: ChunkUser,
 ): Promise<void> {
@@ -89,15 +89,15 @@ async function readFromCopy(
   const underWay: Promise<Uint8Array>[] = [];
   let spoilt: Piece | undefined;
   // A reader gets a lone chunk sooner if it is hashed as it arrives, and not in a thread's queue.
-  using lone = chunks.length === 1 ? hashers.beginSha256() : null;
+  using lone = chunks.length === 1 ? hashers.beginSha256(chunks[0].piece.link) : null;
   const onPart = (part: Uint8Array) => {
     lone?.update(part);
     user.onData(part.length);
   };
-  const sumOf = (data: Uint8Array) => lone?.finish() ?? hashers.sha256Of(data);
-  const checkAndTake = async (chunk: MappedPiece, buffer: Uint8Array, isComplete: boolean) => {
-    const { length, sha256 } = chunk.piece, chunkBefore = underWay.at(-1);
-    const isGood = isComplete && await sumOf(buffer.subarray(0, length)) === sha256;
+  const checkAndTake = async (chunk: Chunk, buffer: Uint8Array, isComplete: boolean) => {
+    const { length, sha256, link } = chunk.piece, chunkBefore = underWay.at(-1);
+    const checksum = () => lone?.finish() ?? hashers.sha256Of(buffer.subarray(0, length), link);
+    const isGood = isComplete && await checksum() === sha256;
     await chunkBefore;
     if (isGood) await user.take(chunk, buffer.subarray(0, padded(length)).fill(0, length));
     else spoilt ??= chunk.piece;
@@ -124,8 +124,8 @@ async function readFromCopy(
 }
 
 /** Groups the chunks that follow each other in the pack. */
-function runsOf(chunks: readonly MappedPiece[]): MappedPiece[][] {
-  const runs: MappedPiece[][] = [];
+function runsOf(chunks: readonly Chunk[]): Chunk[][] {
+  const runs: Chunk[][] = [];
   let end = -1;
   for (const chunk of chunks) {
     if (chunk.piece.at !== end) runs.push([]);
@@ -146,7 +146,7 @@ class RunStream implements AsyncDisposable {
   constructor(
     private readonly target: Target,
     private readonly key: string,
-    run: readonly MappedPiece[],
+    run: readonly Chunk[],
   ) {
     this.#next = run[0].piece.at;
     this.#end = run.reduce((end, { piece }) => end + piece.length, this.#next);

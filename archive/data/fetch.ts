@@ -4,6 +4,7 @@ import type { Range } from "../../fs/live/volume.ts";
 import { DamageError, TargetError } from "../base/errors.ts";
 import { firstReadable } from "../base/first_readable.ts";
 import { inThisThread } from "../base/hasher.ts";
+import type { ChunkPiece } from "../pack/chunks.ts";
 import { type Piece, sha256Of } from "../pack/manifest.ts";
 import { clipped, decodeMap } from "../pack/sparse_map.ts";
 import type { Archive } from "../state/home.ts";
@@ -31,14 +32,14 @@ export async function readRanges(target: Readable, key: string, piece: Piece): P
   return clipped(decodeMap(found, bytes, length), own);
 }
 
-/** The data of a piece, as `Fetched` has it. */
+/** The data of a piece or a chunk, as `Fetched` has it. */
 export async function* dataOf(
   target: Readable,
   key: string,
-  { at, length, sha256 }: Piece,
+  { at, length, sha256, link }: ChunkPiece,
   hashers = inThisThread,
 ) {
-  using hasher = hashers.begin({ length });
+  using hasher = hashers.begin({ length, link });
   let left = length;
   for await (const chunk of length > 0 ? target.read(key, { range: { offset: at, length } }) : []) {
     if ((left -= chunk.length) < 0) break;

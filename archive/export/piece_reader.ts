@@ -15,7 +15,7 @@ import { dataOf, type Fetched, readRanges } from "../data/fetch.ts";
 import type { CopyLocation } from "../data/listing.ts";
 import { orderThaw } from "../data/thaw.ts";
 import { chunksOf, decodeTable, tableRange } from "../pack/chunks.ts";
-import { type Piece, sha256Of } from "../pack/manifest.ts";
+import type { Piece } from "../pack/manifest.ts";
 import type { Reading } from "../restore/inventory.ts";
 import type { KnownPacks } from "../restore/known_packs.ts";
 import { ForwardReader } from "./forward_reader.ts";
@@ -93,10 +93,12 @@ export class PieceReader implements AsyncDisposable {
       async ({ target, key }) =>
         decodeTable(await readRange(target, key, tableRange(piece)), piece),
     );
-    for (const { piece: { at, length, sha256 } } of chunksOf({ piece, ranges }, sums)) {
+    for (const { piece: { at, length, sha256, link } } of chunksOf({ piece, ranges }, sums)) {
       yield await this.#fromCopies(piece, async ({ target, key }) => {
         const bytes = await readRange(target, key, { offset: at, length });
-        if (sha256Of(bytes) === sha256) return bytes;
+        const found = bytes.length === length &&
+          await this.reading.env.hashers.sha256Of(bytes, link);
+        if (found === sha256) return bytes;
         throw new DamageError(`the data at byte ${at} has a wrong checksum`);
       });
     }

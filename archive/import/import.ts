@@ -176,7 +176,7 @@ export async function importTree(
   }
   // An agent that knows only format 1 would take imported files for lost ones.
   if (await archive.home.format() < 2) {
-    throw new FsError(EINVAL, "importing needs format 2: run `scoutfs archive upgrade`");
+    throw new FsError(EINVAL, "importing needs format 2 or later: run `scoutfs archive upgrade`");
   }
   using tables = new Tables(archive.spool);
   const making = new Making(archive, dryRun ? null : await Workshop.open(archive), tell);

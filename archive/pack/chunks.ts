@@ -10,6 +10,7 @@
 import { bytesOfText, textOfBytes } from "../../format/text.ts";
 import type { Range } from "../../fs/live/volume.ts";
 import { DamageError } from "../base/errors.ts";
+import type { ChainLink } from "../base/sha256_chain.ts";
 import { memberOf } from "./editions.ts";
 import { type Piece, sha256Of } from "./manifest.ts";
 import { clipped, encodeMap, lengthOf } from "./sparse_map.ts";
@@ -22,6 +23,16 @@ const LINE_BYTES = 65;
 export interface MappedPiece {
   readonly piece: Piece;
   readonly ranges: readonly Range[];
+}
+
+/** A slice of one chunk. It is never stored: its `sha256` is its line of the table. */
+export interface ChunkPiece extends Piece {
+  /** If the table is chained: how its data leads to that line. */
+  readonly link?: ChainLink;
+}
+
+export interface Chunk extends MappedPiece {
+  readonly piece: ChunkPiece;
 }
 
 /** A piece without data has one chunk too. */
@@ -63,11 +74,11 @@ export function sliceOf(
 }
 
 /**
- * The piece's chunks, each as a slice; `sums` is its whole table. They cover the piece: a hole belongs
+ * The piece's chunks; `sums` is its whole table. They cover the piece: a hole belongs
  * to the chunk before it.
  */
-export function chunksOf(mapped: MappedPiece, sums: readonly string[]): MappedPiece[] {
-  const { piece, ranges } = mapped, { chunkBytes } = piece.table!, starts = [piece.offset];
+export function chunksOf(mapped: MappedPiece, sums: readonly string[]): Chunk[] {
+  const { piece, ranges } = mapped, { chunkBytes, chained } = piece.table!, starts = [piece.offset];
   let before = 0;
   for (const { offset, length } of ranges) {
     while (starts.length * chunkBytes < before + length) {
@@ -76,12 +87,16 @@ export function chunksOf(mapped: MappedPiece, sums: readonly string[]): MappedPi
     before += length;
   }
   const first = (piece.at - memberOf(piece).at) / chunkBytes;
-  return starts.map((offset, i) =>
-    sliceOf(mapped, {
+  return starts.map((offset, i) => {
+    const nr = first + i;
+    const chunk = sliceOf(mapped, {
       offset,
       bytes: (starts[i + 1] ?? piece.offset + piece.bytes) - offset,
       at: piece.at + i * chunkBytes,
-      sha256: sums[first + i],
-    })
-  );
+      sha256: sums[nr],
+    });
+    if (!chained) return chunk;
+    const from = nr === 0 ? null : { bytes: nr * chunkBytes, state: sums[nr - 1] };
+    return { ...chunk, piece: { ...chunk.piece, link: { from, isLast: nr === sums.length - 1 } } };
+  });
 }

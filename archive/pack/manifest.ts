@@ -16,7 +16,7 @@ import { readRange, type Target } from "../base/target.ts";
 import { MAX_MAP_BYTES } from "./sparse_map.ts";
 
 export const MAX_MANIFEST_BYTES = 32 << 20;
-/** Of one file in format 2, where one entry lists them all. */
+/** Of one file with tables, where one entry lists them all. */
 export const MAX_PIECES = 30_000;
 /** The trailer, its padding and the end of the tar file lie within it. */
 const TAIL_BYTES = 2048;
@@ -35,11 +35,19 @@ export interface Extent {
   readonly map?: { readonly length: number; readonly sha256: string };
 }
 
+export interface ChunkTable {
+  readonly chunkBytes: number;
+  /** Of its lines. */
+  readonly sha256: string;
+  /** Its lines are states of the member's SHA-256 (base/sha256_chain.ts). */
+  readonly chained?: true;
+}
+
 /** What a file's contents consist of: a member of a pack, or a slice of one (chunks.ts). */
 export interface Piece extends Extent {
   readonly pack: string;
   /** The member's table of chunks, if it has one. */
-  readonly table?: { readonly chunkBytes: number; readonly sha256: string };
+  readonly table?: ChunkTable;
   /** The member, for a piece that is shared with the version for which that was stored. */
   readonly within?: Extent;
   /** The file was being changed while this version of it was read. */
@@ -140,7 +148,7 @@ function isExtent({ offset, bytes, at, length, sha256, map }: Extent): boolean {
 
 const isTable = (table: Piece["table"]): boolean =>
   isCount(table?.chunkBytes) && table!.chunkBytes > 0 && table!.chunkBytes % SM_SIZE === 0 &&
-  isSum(table!.sha256);
+  isSum(table!.sha256) && (table!.chained ?? true) === true;
 
 const isSlice = ({ offset, bytes, at, length, map, table, within }: Piece): boolean =>
   isTable(table) && within !== null && isExtent(within!) && (!map || !!within!.map) &&

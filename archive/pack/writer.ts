@@ -107,7 +107,8 @@ export class PackWriter implements Disposable, AsyncDisposable {
       : { ...given, path: `.scoutfs-long-path/${given.ino}` };
     const { offset, bytes, chunkBytes } = cut, length = lengthOf(cut.ranges), start = this.size;
     const map = length === bytes ? null : encodeMap(cut.ranges, bytes);
-    using hasher = this.hashers.begin({ length, chunkBytes, wantsFingerprint: true });
+    const isChained = this.head.format >= 3;
+    using hasher = this.hashers.begin({ length, chunkBytes, isChained, wantsFingerprint: true });
     // The table comes before the data, and is filled in afterwards.
     const blanks = chunkBytes ? Array(chunkCount(length, chunkBytes)).fill(NO_SUM) : undefined;
     let header = memberHeader(file, cut, map, blanks), sums: Checksums;
@@ -133,7 +134,14 @@ export class PackWriter implements Disposable, AsyncDisposable {
     const piece: Piece = {
       ...{ offset, bytes, pack: this.head.pack, at, length, sha256 },
       ...map && { map: { length: map.length, sha256: sha256Of(map) } },
-      ...chunks && { table: { chunkBytes: chunkBytes!, sha256: tableSum(chunks) } },
+      ...chunks &&
+        {
+          table: {
+            chunkBytes: chunkBytes!,
+            sha256: tableSum(chunks),
+            ...isChained && { chained: true },
+          },
+        },
       ...cut.isChanging && { changing: true },
     };
     if (chunks || file.links.length > 0) await this.#addNames(file, cut, piece);

@@ -6,7 +6,7 @@
  */
 
 import type { Spool, SpoolFile } from "../base/env.ts";
-import type { Piece } from "../pack/manifest.ts";
+import type { ChunkPiece } from "../pack/chunks.ts";
 import { Shared } from "./shared.ts";
 
 /** A larger piece goes to the spool. Only an archive of format 1 has such. */
@@ -23,7 +23,8 @@ export type Fetch = (take: (data: AsyncIterable<Uint8Array>) => Promise<void>) =
 /** Gets a chunk's data, without holes. Returns whether it has read the last byte. */
 export type UseData = (data: SpoolFile) => Promise<boolean>;
 
-const keyOf = ({ sha256, length }: Piece): string => `${sha256} ${length}`;
+const keyOf = ({ sha256, length, link }: ChunkPiece): string =>
+  `${sha256} ${length} ${link?.from?.state ?? ""}`;
 
 function memoryFile(length: number): SpoolFile {
   const bytes = new Uint8Array(length);
@@ -67,7 +68,7 @@ class Room implements Disposable {
 
   constructor(private readonly most: number, private readonly create: (n: number) => SpoolFile) {}
 
-  fetchAhead(chunk: Piece, fetch: Fetch): void {
+  fetchAhead(chunk: ChunkPiece, fetch: Fetch): void {
     const key = keyOf(chunk);
     if (this.#ahead.size >= MOST_AHEAD || this.#entries.has(key)) return;
     // The read that needs the chunk tries again, and tells of the failure.
@@ -75,7 +76,7 @@ class Room implements Disposable {
     this.#ahead.add(key);
   }
 
-  use(chunk: Piece, fetch: Fetch, work: UseData): Promise<void> {
+  use(chunk: ChunkPiece, fetch: Fetch, work: UseData): Promise<void> {
     const key = keyOf(chunk),
       kept = this.#entries.get(key) ??
         { entry: new Shared(new Entry(fetch, () => this.create(chunk.length))), bytes: 0 };
@@ -129,7 +130,7 @@ export class ChunkCache implements Disposable {
   }
 
   /** Readers of one chunk share one `fetch`. */
-  use(chunk: Piece, fetch: Fetch, work: UseData): Promise<void> {
+  use(chunk: ChunkPiece, fetch: Fetch, work: UseData): Promise<void> {
     return (chunk.length > LARGEST_IN_MEMORY ? this.#spooled : this.#memory).use(
       chunk,
       fetch,
@@ -138,7 +139,7 @@ export class ChunkCache implements Disposable {
   }
 
   /** Begins to fetch a chunk that will probably be read, if there is room for that. */
-  fetchAhead(chunk: Piece, fetch: Fetch): void {
+  fetchAhead(chunk: ChunkPiece, fetch: Fetch): void {
     if (chunk.length <= LARGEST_IN_MEMORY) this.#memory.fetchAhead(chunk, fetch);
   }
 

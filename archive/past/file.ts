@@ -11,11 +11,12 @@ import { FsError } from "../../fs/io/errors.ts";
 import type { TreeFile } from "../../fs/io/read_only_tree.ts";
 import type { SpoolFile } from "../base/env.ts";
 import { DamageError, isColdFailure, survivable } from "../base/errors.ts";
+import type { Hashers } from "../base/hasher.ts";
 import { readRange } from "../base/target.ts";
 import type { InodeRecord } from "../catalog/record.ts";
 import { dataOf, readRanges } from "../data/fetch.ts";
 import type { CopyLocation } from "../data/listing.ts";
-import { chunksOf, decodeTable, type MappedPiece, tableRange } from "../pack/chunks.ts";
+import { type Chunk, type ChunkPiece, chunksOf, decodeTable, tableRange } from "../pack/chunks.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { isChanging, newestStamp } from "../state/stamp.ts";
 import type { ChunkCache, Fetch } from "./chunk_cache.ts";
@@ -27,6 +28,7 @@ export interface FileParts {
   readonly views: Views;
   readonly reader: CopyReader;
   readonly cache: ChunkCache;
+  readonly hashers: Hashers;
   /** Adds the file's path to the line. */
   readonly log: (kind: "warning" | "error", message: string) => void;
 }
@@ -35,7 +37,7 @@ export interface FileParts {
 interface Layout {
   readonly copies: readonly CopyLocation[];
   /** They cover the piece. One without a table is a single chunk. */
-  readonly chunks: readonly MappedPiece[];
+  readonly chunks: readonly Chunk[];
 }
 
 const LAYOUTS_KEPT = 4;
@@ -64,7 +66,7 @@ export function ownPieces({ xattrs, version, size }: InodeRecord): readonly Piec
 }
 
 /** Copies what the chunk has of the bytes from `offset` on. Holes are left as they are. It is a `UseData`. */
-async function copyOut(chunk: MappedPiece, data: SpoolFile, into: Uint8Array, offset: number) {
+async function copyOut(chunk: Chunk, data: SpoolFile, into: Uint8Array, offset: number) {
   let before = 0;
   for (const range of chunk.ranges) {
     const start = chunk.piece.offset + range.offset;
@@ -174,12 +176,12 @@ export class PastFile implements TreeFile {
     }
   }
 
-  #fetchOf({ copies }: Layout, chunk: Piece): Fetch {
+  #fetchOf({ copies }: Layout, chunk: ChunkPiece): Fetch {
     return (take) =>
       this.parts.reader.read(
         copies,
         this.uid,
-        ({ target, key }) => take(dataOf(target, key, chunk)),
+        ({ target, key }) => take(dataOf(target, key, chunk, this.parts.hashers)),
       );
   }
 

@@ -176,7 +176,13 @@ export class PastTree implements ReadOnlyTree, Disposable {
     );
     const log = (kind: string, message: string) =>
       this.#log(`${kind}: ${this.#pathOf(point, record)}: ${message}`);
-    const parts = { views: this.views, reader: this.#reader, cache: this.#cache, log };
+    const parts = {
+      views: this.views,
+      reader: this.#reader,
+      cache: this.#cache,
+      hashers: this.env.hashers,
+      log,
+    };
     return await PastFile.open(parts, point, record, uid);
   }
 

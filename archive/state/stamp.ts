@@ -47,7 +47,7 @@ const PACK_TAG = `scoutfs.hide.srch.totl.archive.${TOTALS}.`;
 const PIECE_NAME = /^scoutfs\.hide\.archive\.(\d+)(?:\.(\d+)(\.changing|\.unfinished)?)?$/;
 const SUM = "[0-9a-f]{64}", DATA = `\\d+ \\d+ ${SUM}(?: \\d+ ${SUM})?`;
 const PIECE_VALUE = new RegExp(
-  `^([12]) (\\d+) (\\d+) (\\d+) ([0-9a-f]{16}) (${DATA})` +
+  `^([123]) (\\d+) (\\d+) (\\d+) ([0-9a-f]{16}) (${DATA})` +
     `(?: table ([1-9]\\d*) (${SUM})(?: within (\\d+) (\\d+) (${DATA}))?)?$`,
 );
 
@@ -94,7 +94,11 @@ function newAttributeOf(
   let rest = ` ${size} ${piece.bytes} ${piece.pack} ${dataText(piece)}`;
   if (table) rest += ` table ${table.chunkBytes} ${table.sha256}`;
   if (within) rest += ` within ${within.offset} ${within.bytes} ${dataText(within)}`;
-  return [pieceName(dataVersion, piece.offset, suffix), table ? "2 " : "1 ", rest];
+  return [
+    pieceName(dataVersion, piece.offset, suffix),
+    table?.chained ? "3 " : table ? "2 " : "1 ",
+    rest,
+  ];
 }
 
 function attributeOf(one: StampPiece): [string, string] {
@@ -112,11 +116,12 @@ function pieceAt(
   const match = PIECE_VALUE.exec(xattrs.get(pieceName(dataVersion, offset, suffix)) ?? "");
   if (match === null) return null;
   const [, format, dataSeq, size, bytes, pack, data, chunkBytes, tableSum, ...within] = match;
-  if ((format === "2") !== (tableSum !== undefined)) return null;
+  if ((format === "1") !== (tableSum === undefined)) return null;
+  const kind = format === "3" && { chained: true as const };
   const piece: Piece = {
     pack,
     ...extentOf(offset, +bytes, data),
-    ...tableSum && { table: { chunkBytes: +chunkBytes, sha256: tableSum } },
+    ...tableSum && { table: { chunkBytes: +chunkBytes, sha256: tableSum, ...kind } },
     ...within[0] && { within: extentOf(+within[0], +within[1], within[2]) },
     ...suffix === ".changing" && { changing: true },
   };

@@ -15,12 +15,10 @@ const EVP = {
   },
   EVP_CipherUpdate: { parameters: ["pointer", "buffer", "buffer", "buffer", "i32"], result: "i32" },
   EVP_CipherFinal_ex: { parameters: ["pointer", "buffer", "buffer"], result: "i32" },
-  EVP_sha256: { parameters: [], result: "pointer" },
-  EVP_MD_CTX_new: { parameters: [], result: "pointer" },
-  EVP_MD_CTX_free: { parameters: ["pointer"], result: "void" },
-  EVP_DigestInit_ex: { parameters: ["pointer", "pointer", "pointer"], result: "i32" },
-  EVP_DigestUpdate: { parameters: ["pointer", "buffer", "usize"], result: "i32" },
-  EVP_DigestFinal_ex: { parameters: ["pointer", "buffer", "pointer"], result: "i32" },
+  // EVP hides the state of a hash. OpenSSL 3 can be built without these older calls.
+  SHA256_Init: { parameters: ["buffer"], result: "i32", optional: true },
+  SHA256_Update: { parameters: ["buffer", "buffer", "usize"], result: "i32", optional: true },
+  SHA256_Final: { parameters: ["buffer", "buffer"], result: "i32", optional: true },
   OPENSSL_init_crypto: { parameters: ["u64", "pointer"], result: "i32" },
 } as const;
 

@@ -7,33 +7,46 @@
  */
 
 import { Buffer } from "node:buffer";
-import { type Digest, RuntimeDigest } from "../../base/hasher.ts";
+import { type Digest, linkDigest, RuntimeDigest } from "../../base/hasher.ts";
+import {
+  type ChainLink,
+  type Midstate,
+  PortableSha256,
+  type ResumableSha256,
+  stateOfWords,
+  wordsOfState,
+} from "../../base/sha256_chain.ts";
 import { ENCRYPT, GET_TAG, must, type OpenSsl, openSsl } from "../openssl.ts";
 
 export const FINGERPRINT_KEY_BYTES = 16;
 /** One serves for all, since nobody gets to see a fingerprint. */
 const NONCE = new Uint8Array(12);
 
-class OpenSslSha256 implements Digest {
-  readonly #context: Deno.PointerValue;
+/** The public `SHA256_CTX`, in words: the state, then the low and high half of the count of bits. */
+const STATE_WORDS = 8, CONTEXT_WORDS = 28;
 
-  constructor(private readonly evp: OpenSsl) {
-    this.#context = evp.EVP_MD_CTX_new();
-    must(evp.EVP_DigestInit_ex(this.#context, evp.EVP_sha256(), null));
+class OpenSslSha256 implements ResumableSha256 {
+  readonly #context = new Uint32Array(CONTEXT_WORDS);
+
+  constructor(private readonly ssl: OpenSsl, from: Midstate | null) {
+    must(ssl.SHA256_Init!(this.#context));
+    if (from === null) return;
+    const bits = 8 * from.bytes;
+    this.#context.set([...wordsOfState(from.state), bits % 2 ** 32, Math.floor(bits / 2 ** 32)]);
   }
 
   update(data: Uint8Array): void {
-    must(this.evp.EVP_DigestUpdate(this.#context, data, BigInt(data.length)));
+    must(this.ssl.SHA256_Update!(this.#context, data, BigInt(data.length)));
+  }
+
+  state(): string {
+    return stateOfWords(this.#context.subarray(0, STATE_WORDS));
   }
 
   finish(): string {
     const sum = Buffer.alloc(32);
-    must(this.evp.EVP_DigestFinal_ex(this.#context, sum, null));
+    must(this.ssl.SHA256_Final!(sum, this.#context));
     return sum.toString("hex");
-  }
-
-  [Symbol.dispose](): void {
-    this.evp.EVP_MD_CTX_free(this.#context);
   }
 }
 
@@ -67,21 +80,26 @@ class Gmac implements Digest {
 
 let isUsable: boolean | undefined;
 
-/** False if the host has no OpenSSL, or one whose configuration offers no SHA-256 or AES. */
-export function hasOpenSslDigests(): boolean {
+/** False if the host has no OpenSSL, or one whose configuration offers no AES. */
+export function hasFingerprints(): boolean {
   if (isUsable !== undefined) return isUsable;
   const evp = openSsl();
   if (evp === null) return isUsable = false;
-  const digest = evp.EVP_MD_CTX_new(), cipher = evp.EVP_CIPHER_CTX_new();
-  isUsable = evp.EVP_DigestInit_ex(digest, evp.EVP_sha256(), null) === 1 &&
-    evp.EVP_CipherInit_ex(cipher, evp.EVP_aes_128_gcm(), null, null, null, ENCRYPT) === 1;
-  evp.EVP_MD_CTX_free(digest);
+  const cipher = evp.EVP_CIPHER_CTX_new();
+  isUsable = evp.EVP_CipherInit_ex(cipher, evp.EVP_aes_128_gcm(), null, null, null, ENCRYPT) === 1;
   evp.EVP_CIPHER_CTX_free(cipher);
   return isUsable;
 }
 
-export const beginSha256 = (): Digest =>
-  hasOpenSslDigests() ? new OpenSslSha256(openSsl()!) : new RuntimeDigest();
+export function resumeSha256(from: Midstate | null): ResumableSha256 {
+  const ssl = openSsl();
+  return ssl?.SHA256_Init ? new OpenSslSha256(ssl, from) : new PortableSha256(from);
+}
 
-/** Only if `hasOpenSslDigests`: the runtime's GMAC is slower than SHA-256. */
+export function beginSha256(link?: ChainLink): Digest {
+  if (link === undefined && !openSsl()?.SHA256_Init) return new RuntimeDigest();
+  return linkDigest(resumeSha256, link ?? { from: null, isLast: true });
+}
+
+/** Only if `hasFingerprints`: the runtime's GMAC is slower than SHA-256. */
 export const beginFingerprint = (key: Uint8Array): Digest => new Gmac(openSsl()!, key);

@@ -10,7 +10,7 @@
 import { Worker } from "node:worker_threads";
 import { addressOf } from "../../../fs/sys/libc.ts";
 import { FINGERPRINT_KEY_BYTES } from "./digests.ts";
-import type { Order } from "./hash_worker.ts";
+import type { HashKind, Order } from "./hash_worker.ts";
 
 /** Each is an isolate of some megabytes. One starts only while all others are in use. */
 const MOST_THREADS = Math.min(8, navigator.hardwareConcurrency);
@@ -60,10 +60,7 @@ export class HashStream {
   readonly #id = ++lastId;
   readonly #thread = leastUsed();
 
-  constructor(
-    private readonly algorithm: Order["algorithm"],
-    private readonly chunkBytes?: number,
-  ) {
+  constructor(private readonly kind: HashKind) {
     this.#thread.users++;
   }
 
@@ -77,7 +74,7 @@ export class HashStream {
   }
 
   #ask(data: Uint8Array, isLast: boolean): Promise<string[]> {
-    const { algorithm, chunkBytes } = this, address = addressOf(data), { length } = data;
-    return this.#thread.ask({ id: this.#id, algorithm, chunkBytes, address, length, isLast }, data);
+    const { kind } = this, address = addressOf(data), { length } = data;
+    return this.#thread.ask({ id: this.#id, kind, address, length, isLast }, data);
   }
 }

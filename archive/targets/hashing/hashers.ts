@@ -12,11 +12,12 @@ import {
   type Hasher,
   type Hashers,
   type HashJob,
-  inThisThread,
+  localHashers,
   RuntimeDigest,
 } from "../../base/hasher.ts";
-import { beginFingerprint, beginSha256, hasOpenSslDigests } from "./digests.ts";
+import { beginFingerprint, beginSha256, hasFingerprints, resumeSha256 } from "./digests.ts";
 import { FINGERPRINT_KEY, HashStream } from "./hash_threads.ts";
+import type { HashKind } from "./hash_worker.ts";
 
 /** Below this, a message to a thread and back costs more than it saves. */
 const LEAST_BYTES = 1 << 20;
@@ -25,7 +26,8 @@ const BLOCKS_AT_ONCE = 3;
 
 /** Gathers parts of any size in blocks, so that its caller reads on while they are hashed. */
 class ThreadHasher implements Hasher {
-  readonly #whole = new HashStream("sha256");
+  /** Null if the table is chained, and so ends with the checksum. */
+  readonly #whole: HashStream | null;
   readonly #chunks: HashStream | null;
   readonly #fingerprint: HashStream | null;
   /** One for each block that the threads were given, oldest first. */
@@ -34,10 +36,12 @@ class ThreadHasher implements Hasher {
   #filled = 0;
   #checksums: Promise<Checksums> | undefined;
 
-  constructor({ chunkBytes, wantsFingerprint }: HashJob) {
-    this.#chunks = chunkBytes ? new HashStream("sha256", chunkBytes) : null;
-    this.#fingerprint = wantsFingerprint && hasOpenSslDigests()
-      ? new HashStream("fingerprint")
+  constructor({ chunkBytes, isChained, link, wantsFingerprint }: HashJob) {
+    const algorithm = chunkBytes && isChained ? "chained" : "sha256";
+    this.#whole = algorithm === "chained" ? null : new HashStream({ algorithm, link });
+    this.#chunks = chunkBytes ? new HashStream({ algorithm, chunkBytes }) : null;
+    this.#fingerprint = wantsFingerprint && hasFingerprints()
+      ? new HashStream({ algorithm: "fingerprint" })
       : null;
   }
 
@@ -59,7 +63,7 @@ class ThreadHasher implements Hasher {
   finish(): Promise<Checksums> {
     return this.#checksums ??= this.#handOver((stream, rest) => stream.end(rest)).then(
       ([whole, chunks, fingerprint]) => (
-        { sha256: whole![0], chunks, fingerprint: fingerprint?.[0] }
+        { sha256: (whole ?? chunks)!.at(-1)!, chunks, fingerprint: fingerprint?.[0] }
       ),
     );
   }
@@ -79,9 +83,14 @@ class ThreadHasher implements Hasher {
   }
 }
 
+const inThisThread = localHashers(resumeSha256);
+
+const inOneThread = async (kind: HashKind, data: Uint8Array): Promise<string> =>
+  (await new HashStream(kind).end(data))[0];
+
 /** In hexadecimal. Leave `data` unchanged until it has ended. */
 export async function digestOf(algorithm: "sha256" | "md5", data: Uint8Array): Promise<string> {
-  if (data.length >= LEAST_BYTES) return (await new HashStream(algorithm).end(data))[0];
+  if (data.length >= LEAST_BYTES) return await inOneThread({ algorithm }, data);
   const digest = new RuntimeDigest(algorithm);
   digest.update(data);
   return digest.finish();
@@ -89,7 +98,10 @@ export async function digestOf(algorithm: "sha256" | "md5", data: Uint8Array): P
 
 export const inThreads: Hashers = {
   begin: (job) => job.length < LEAST_BYTES ? inThisThread.begin(job) : new ThreadHasher(job),
-  sha256Of: (data) => digestOf("sha256", data),
+  sha256Of: (data, link) =>
+    data.length < LEAST_BYTES
+      ? inThisThread.sha256Of(data, link)
+      : inOneThread({ algorithm: "sha256", link }, data),
   beginSha256,
   beginFingerprint: () => beginFingerprint(FINGERPRINT_KEY),
 };

@@ -237,11 +237,11 @@ Deno.test("chunks whose checksums arrive late and in any order are staged only i
   let underWay = 0, mostUnderWay = 0;
   rig.hashers = {
     ...hashers,
-    async sha256Of(data) {
+    async sha256Of(data, link) {
       mostUnderWay = Math.max(mostUnderWay, ++underWay);
       await rig.sleep(rig.random.u32() % 100);
       underWay--;
-      return hashers.sha256Of(data);
+      return hashers.sha256Of(data, link);
     },
   };
   for (const chunk of [0, 6, 7, 39]) spoil("a", chunk * CHUNK);

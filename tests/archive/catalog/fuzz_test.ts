@@ -122,7 +122,7 @@ Deno.test("nonsense with right sums causes no defect and nothing outside its pla
 
 Deno.test("a newer format is refused, and not taken for damage", async () => {
   for await (const { s } of cases(1)) {
-    s.places.a.objects.set(s.keys("catalog/points/")[1], encodeDocument({ format: 3 }));
-    await assert.rejects(s.restore(), /has format 3: it needs a newer scoutfs/);
+    s.places.a.objects.set(s.keys("catalog/points/")[1], encodeDocument({ format: 4 }));
+    await assert.rejects(s.restore(), /has format 4: it needs a newer scoutfs/);
   }
 });

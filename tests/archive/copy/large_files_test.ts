@@ -1,4 +1,4 @@
-/** Format 2 stores what has changed: copies resume, versions share chunks, and busy files get a copy. */
+/** Tables let the agent store what has changed: copies resume, and versions share chunks. */
 
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
@@ -68,8 +68,14 @@ function withoutCatalog(y: Yard): Yard {
   return other;
 }
 
-Deno.test("a piece's table lies before its data, and checks each chunk alone", async () => {
-  const { y, ino } = await withFile();
+async function inFormat2() {
+  const y = await Yard.begin(["a"], 2);
+  y.set({ chunkBytes: CHUNK, packBytes: PACK });
+  return { y, ino: y.disk.put("big", y.bytes(SIZE)) };
+}
+
+Deno.test("in format 2 a piece's table lies before its data, and checks each chunk alone", async () => {
+  const { y, ino } = await inFormat2();
   await y.run();
   for (const piece of piecesOf(y, ino)) {
     const pack = y.places.a.objects.get(y.keyOf(piece.pack))!,
@@ -84,6 +90,20 @@ Deno.test("a piece's table lies before its data, and checks each chunk alone", a
     }
     assert.throws(() => decodeTable(table.with(0, table[0] ^ 1), piece), /wrong checksum/);
   }
+});
+
+Deno.test("after an upgrade a changed file shares the chunks of format 2, and then both kinds", async () => {
+  const { y, ino } = await inFormat2();
+  await y.run();
+  await upgrade(await y.open());
+  const append = () => y.disk.write(ino, SIZE, y.bytes(PACK));
+  assert.equal(await storedBy(y, append), PACK + 100);
+  const change = () => [1, 33].map((nr) => y.disk.write(ino, nr * CHUNK, y.bytes(8)));
+  assert.equal(await storedBy(y, change), 2 * CHUNK + 100);
+  const shared = piecesOf(y, ino).filter(({ within }) => within);
+  assert.deepEqual(new Set(shared.map(({ table }) => table!.chained)), new Set([undefined, true]));
+  await assertStagesAlike(y, ino);
+  assert.deepEqual(await restored(withoutCatalog(y)), [sumOf(y)]);
 });
 
 Deno.test("an append, a change and a truncation store their chunks and the last one", async () => {
@@ -156,28 +176,31 @@ Deno.test("nothing is shared with a pack that a new rule's target lacks, or that
   await assertStagesAlike(y, ino);
 });
 
-Deno.test("shared slices follow their pack into its next edition, in files and in points", async () => {
-  const y = await Yard.begin();
-  y.set({ chunkBytes: CHUNK });
-  y.disk.put("a neighbour", y.bytes(4 * PACK));
-  const ino = y.disk.put("big", y.bytes(PACK));
-  await y.run();
-  const pack = y.packOf("big");
-  y.remove("a neighbour");
-  await y.run();
-  await y.days(KEEP - 1);
-  y.disk.write(ino, 3 * CHUNK, y.bytes(1));
-  const then = await y.run(), sum = sumOf(y);
-  await y.days(GRACE + 4);
-  assert.ok(!y.has(pack));
-  assert.equal(piecesOf(y, ino).filter(({ within }) => within).length, 2);
-  await assertStagesAlike(y, ino);
-  assert.deepEqual(await restored(y, then), [sum]);
-  assert.deepEqual(await restored(withoutCatalog(y)), [sum]);
-  // What only the last version shares stays when the version that stored it has expired.
-  await y.days(KEEP + GRACE);
-  await assertStagesAlike(y, ino);
-});
+for (const format of [2, 3]) {
+  Deno.test(`shared slices follow a pack of format ${format} into its next edition, in files and in points`, async () => {
+    const y = await Yard.begin(["a"], format);
+    y.set({ chunkBytes: CHUNK });
+    y.disk.put("a neighbour", y.bytes(4 * PACK));
+    const ino = y.disk.put("big", y.bytes(PACK));
+    await y.run();
+    const pack = y.packOf("big");
+    await upgrade(await y.open());
+    y.remove("a neighbour");
+    await y.run();
+    await y.days(KEEP - 1);
+    y.disk.write(ino, 3 * CHUNK, y.bytes(1));
+    const then = await y.run(), sum = sumOf(y);
+    await y.days(GRACE + 4);
+    assert.ok(!y.has(pack));
+    assert.equal(piecesOf(y, ino).filter(({ within }) => within).length, 2);
+    await assertStagesAlike(y, ino);
+    assert.deepEqual(await restored(y, then), [sum]);
+    assert.deepEqual(await restored(withoutCatalog(y)), [sum]);
+    // What only the last version shares stays when the version that stored it has expired.
+    await y.days(KEEP + GRACE);
+    await assertStagesAlike(y, ino);
+  });
+}
 
 Deno.test("a copy that is killed at any step resumes, and leaves only its stamp", async () => {
   const { y: start, ino } = await withFile(), sum = sumOf(start);
@@ -390,7 +413,7 @@ Deno.test("a copy that began before an upgrade ends without tables, and `cat` jo
   const ino = y.disk.put("big", y.bytes(SIZE));
   const step = before(/^a: store packs/, async () => upgrade(await y.open()));
   await copyFiles(await y.open({ step }), [1], AT_ONCE, () => {});
-  assert.equal(await (await y.open()).home.format(), 2);
+  assert.equal(await (await y.open()).home.format(), 3);
   using out = unpacked(y, "cat big.scoutfs-part-* >big");
   assert.deepEqual([out.errors, out.sumOf("big")], ["", sumOf(y)]);
   await assertStagesAlike(y, ino);

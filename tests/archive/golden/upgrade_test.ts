@@ -54,7 +54,7 @@ async function assertStagesAndRestores(site: GoldenSite, facts: Facts): Promise<
   await site.archive("release", "-r", site.mnt);
 }
 
-/** A file of several pieces, which only format 2 gives tables. Returns its contents. */
+/** A file of several pieces, which format 1 gives no tables. Returns its contents. */
 async function copyLargeFile(site: GoldenSite, path: string): Promise<Uint8Array> {
   const contents = new Uint8Array(randomBytes(5 << 20));
   await Deno.writeFile(path, contents);
@@ -73,7 +73,7 @@ for (const name of IS_LONG ? [DIRECTORIES, MEDIA] : [DIRECTORIES]) {
       await assertStagesAndRestores(site, facts);
 
       const [again] = (await site.archive("upgrade")).objects<{ to: number; labelled: string[] }>();
-      assert.deepEqual([again.to, again.labelled.length], [2, step === 1 ? 1 : 0]);
+      assert.deepEqual([again.to, again.labelled.length], [3, step === 1 ? 1 : 0]);
       if (IS_LONG) await assertStagesAndRestores(site, facts);
       await assertVerifies(site);
 
@@ -86,7 +86,7 @@ for (const name of IS_LONG ? [DIRECTORIES, MEDIA] : [DIRECTORIES]) {
       await site.archive("restore", "--all");
       await site.archive("adopt");
       const [{ from }] = (await site.archive("upgrade", "--dry-run")).objects<{ from: number }>();
-      assert.equal(from, 2);
+      assert.equal(from, 3);
       await site.archive("stage", "--wait", path);
       assert.deepEqual(await Deno.readFile(path), contents);
       await Deno.remove(path);
@@ -131,7 +131,7 @@ if (IS_LONG) {
       const outcome = await old.tryArchive(...command);
       assert.notEqual(outcome.code, 0, `${outcome}`);
       if (command[0] !== "stage") {
-        assert.match(`${outcome}`, /has format 2: it needs a newer scoutfs/);
+        assert.match(`${outcome}`, /has format 3: it needs a newer scoutfs/);
       }
     }
     assert.equal(await objects(), before);

@@ -27,13 +27,13 @@ export class Yard extends Scene {
   /** Of the last pass. */
   alerts = "";
 
-  static override async begin(names = ["a"]): Promise<Yard> {
+  static override async begin(names = ["a"], format?: number): Promise<Yard> {
     const yard = new Yard(names), { catalog, reclaim } = yard.policy;
     yard.set({
       catalog: { ...catalog, keepMs: KEEP * DAY_MS },
       reclaim: { ...reclaim, graceMs: GRACE * DAY_MS },
     });
-    await initArchive(yard.env());
+    await initArchive(yard.env(), undefined, format);
     return yard;
   }
 

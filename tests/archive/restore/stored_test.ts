@@ -15,6 +15,9 @@
  * - `large/log` has only a copy that was taken during changes.
  * - `large/unfinished` and `large/never finished` have the first pieces of an interrupted copy. The
  *   former also has an earlier version.
+ *
+ * `format3.json.gz` began in format 2, with chunks of 8 KiB. `mixed` shares slices of both formats,
+ * `sparse` shares slices with holes, `even` ends with a full chunk, and `hole` has no data.
  */
 
 import assert from "node:assert/strict";
@@ -23,6 +26,7 @@ import { gunzipSync } from "node:zlib";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { verify } from "../../../archive/reclaim/verify.ts";
 import { adopt } from "../../../archive/restore/adopt.ts";
+import { upgrade } from "../../../archive/state/upgrade.ts";
 import { offlineBlocks } from "../model/disk.ts";
 import { GRACE, KEEP, Yard } from "../reclaim/yard.ts";
 
@@ -70,25 +74,36 @@ Deno.test("an archive of format 1 is restored", () => assertRestores("format1.js
 Deno.test("an archive of format 2 is restored", () =>
   assertRestores("format2.json.gz", UNFINISHED_OR_MARKED));
 
+Deno.test("an archive of format 3 is restored", () => assertRestores("format3.json.gz", []));
+
+Deno.test("the packs of an archive of format 3 give its files without the catalog", async () => {
+  const { s, texts } = await load("format3.json.gz");
+  s.drop("catalog/");
+  assert.deepEqual([await restoreAll(s), await s.texts()], [[], texts]);
+});
+
 Deno.test("the packs of an archive of format 2 give its files without the catalog", async () => {
   const { s, texts } = await load("format2.json.gz");
   s.drop("catalog/");
   assert.deepEqual([await restoreAll(s), await s.texts()], [UNFINISHED_OR_MARKED, texts]);
 });
 
-Deno.test("an archive of format 2 is adopted, verified and reclaimed, and loses no file", async () => {
-  const { s, texts } = await load("format2.json.gz"), { catalog, reclaim } = s.policy;
-  s.set({
-    catalog: { ...catalog, keepMs: KEEP * DAY_MS },
-    reclaim: { ...reclaim, graceMs: GRACE * DAY_MS },
+for (const how of ["adopted", "upgraded"]) {
+  Deno.test(`an archive of format 2 is ${how}, verified and reclaimed, and loses no file`, async () => {
+    const { s, texts } = await load("format2.json.gz"), { catalog, reclaim } = s.policy;
+    s.set({
+      catalog: { ...catalog, keepMs: KEEP * DAY_MS },
+      reclaim: { ...reclaim, graceMs: GRACE * DAY_MS },
+    });
+    await adopt(s.env());
+    assert.deepEqual(await restoreAll(s), UNFINISHED_OR_MARKED);
+    if (how === "upgraded") assert.equal((await upgrade(await s.open())).from, 2);
+    const packs = s.keys("packs/"), results = new Set<string>();
+    await verify(await s.open(), { dryRun: false }, ({ result }) => void results.add(result));
+    assert.deepEqual([...results], ["good"]);
+    await s.days(KEEP + GRACE + 3);
+    assert.ok(packs.some((key) => !s.places.a.objects.has(key)), "no pack was removed");
+    assert.ok(offlineBlocks(s.disk.tree().get("large/big")!) > 0);
+    assert.deepEqual(await s.texts(), texts);
   });
-  await adopt(s.env());
-  assert.deepEqual(await restoreAll(s), UNFINISHED_OR_MARKED);
-  const packs = s.keys("packs/"), results = new Set<string>();
-  await verify(await s.open(), { dryRun: false }, ({ result }) => void results.add(result));
-  assert.deepEqual([...results], ["good"]);
-  await s.days(KEEP + GRACE + 3);
-  assert.ok(packs.some((key) => !s.places.a.objects.has(key)), "no pack was removed");
-  assert.ok(offlineBlocks(s.disk.tree().get("large/big")!) > 0);
-  assert.deepEqual(await s.texts(), texts);
-});
+}

@@ -1,4 +1,4 @@
-/** From format 1 to 2 on the model: no target is left open to an agent that would misread the volume. */
+/** Upgrades on the model: no target is left open to an agent that would misread the volume. */
 
 import assert from "node:assert/strict";
 import { readLabelling } from "../../../archive/catalog/documents.ts";
@@ -12,10 +12,10 @@ import { Yard } from "../reclaim/yard.ts";
 
 const LARGE = "0123456789".repeat(5000);
 
-async function inFormat1(): Promise<Yard> {
+async function inFormat(format: number): Promise<Yard> {
   const y = new Yard(["a", "b"]);
   y.set({ chunkBytes: 2 * BLOCK, packBytes: 8 * BLOCK });
-  await initArchive(y.env(), undefined, 1);
+  await initArchive(y.env(), undefined, format);
   y.put("old", LARGE);
   await y.run();
   await y.release();
@@ -30,35 +30,37 @@ async function formats(y: Yard): Promise<number[]> {
   return [await home.format(), ...labels.map(({ label }) => label!.format)];
 }
 
-async function getsTables(y: Yard, name: string): Promise<boolean> {
+async function getsChainedTables(y: Yard, name: string): Promise<boolean> {
   const ino = y.put(name, LARGE);
   await y.run();
-  return currentStamp(y.disk.get(ino))!.pieces.every(({ table }) => table !== undefined);
+  return currentStamp(y.disk.get(ino))!.pieces.every(({ table }) => table?.chained);
 }
 
-Deno.test("an upgrade that is killed at any step leaves a working archive, and can be repeated", async () => {
-  const start = await inFormat1(), seen = new Set<string>();
-  for (let nr = 0, wasKilled = true; wasKilled; nr++) {
-    const y = start.fork();
-    wasKilled = await y.interrupted(nr, async (env) => upgrade(await openArchive(env)));
-    const left = await formats(y);
-    seen.add(left.join(" "));
-    assert.equal(await getsTables(y, "between"), left[0] === 2);
-    await upgrade(await y.open());
-    assert.deepEqual(await formats(y), [2, 2, 2]);
-    assert.ok(await getsTables(y, "new"));
-    await y.release();
-    const all = { old: LARGE, between: LARGE, new: LARGE };
-    assert.deepEqual([await y.textsAt(), await y.texts()], [all, all]);
-  }
-  assert.deepEqual([...seen], ["1 1 1", "1 2 1", "1 2 2", "2 2 2"]);
-});
+for (const old of [1, 2]) {
+  Deno.test(`an upgrade from ${old} that is killed at any step leaves a working archive, and can be repeated`, async () => {
+    const start = await inFormat(old), seen = new Set<string>();
+    for (let nr = 0, wasKilled = true; wasKilled; nr++) {
+      const y = start.fork();
+      wasKilled = await y.interrupted(nr, async (env) => upgrade(await openArchive(env)));
+      const left = await formats(y);
+      seen.add(left.join(" "));
+      assert.equal(await getsChainedTables(y, "between"), left[0] === 3);
+      await upgrade(await y.open());
+      assert.deepEqual(await formats(y), [3, 3, 3]);
+      assert.ok(await getsChainedTables(y, "new"));
+      await y.release();
+      const all = { old: LARGE, between: LARGE, new: LARGE };
+      assert.deepEqual([await y.textsAt(), await y.texts()], [all, all]);
+    }
+    assert.deepEqual([...seen], [`${old} ${old} ${old}`, `${old} 3 ${old}`, `${old} 3 3`, "3 3 3"]);
+  });
+}
 
 Deno.test("an upgrade only adds labels, and none in a dry run or while a target is away", async () => {
-  const y = await inFormat1(), had = new Set(y.everything());
+  const y = await inFormat(1), had = new Set(y.everything());
   const added = () => [...new Set(y.everything()).symmetricDifference(had)];
   const planned = await upgrade(await y.open(), { dryRun: true });
-  assert.deepEqual(planned, { from: 1, to: 2, labelled: ["a", "b"] });
+  assert.deepEqual(planned, { from: 1, to: 3, labelled: ["a", "b"] });
   for (const [fault, why] of [["away", /it is away/], ["unmounted", /has no label/]] as const) {
     y.places.b.fault = fault;
     await assert.rejects(upgrade(await y.open()), why);
@@ -66,24 +68,24 @@ Deno.test("an upgrade only adds labels, and none in a dry run or while a target 
   y.places.b.fault = null;
   assert.deepEqual([added(), await formats(y)], [[], [1, 1, 1]]);
   assert.deepEqual(await upgrade(await y.open()), planned);
-  assert.deepEqual(await upgrade(await y.open()), { from: 2, to: 2, labelled: [] });
+  assert.deepEqual(await upgrade(await y.open()), { from: 3, to: 3, labelled: [] });
   assert.deepEqual(added().map((key) => /^. label/.test(key)), [true, true]);
 });
 
 Deno.test("a target that missed the upgrade gets nothing until it is repeated", async () => {
-  const y = await inFormat1(), had = y.keys("", "b");
+  const y = await inFormat(1), had = y.keys("", "b");
   await upgrade(await y.open({ targets: ["a"] }));
   await assert.rejects(requireOwned(await y.open(), "b"), /still in format 1: run .*upgrade/);
   y.put("new", LARGE);
   await y.run();
   assert.deepEqual(y.keys("", "b"), had);
-  assert.deepEqual(await upgrade(await y.open()), { from: 2, to: 2, labelled: ["b"] });
+  assert.deepEqual(await upgrade(await y.open()), { from: 3, to: 3, labelled: ["b"] });
   await y.run();
   assert.deepEqual(await y.textsAt(undefined, ["b"]), { old: LARGE, new: LARGE });
 });
 
 Deno.test("init changes no format, and a new volume or an old snapshot takes that of the targets", async () => {
-  const y = await inFormat1(), snapshot = y.disk.snapshot();
+  const y = await inFormat(1), snapshot = y.disk.snapshot();
   await assert.rejects(initArchive(y.env(), undefined, 2), /only `scoutfs archive upgrade`/);
   await initArchive(y.env());
   assert.deepEqual(await formats(y), [1, 1, 1]);
@@ -96,8 +98,8 @@ Deno.test("init changes no format, and a new volume or an old snapshot takes tha
   };
   assert.deepEqual(await adoptedBy(y.fork()), [1, 1, 1]);
   await upgrade(await y.open());
-  assert.ok(await getsTables(y, "new"));
-  assert.deepEqual(await adoptedBy(y.fork()), [2, 2, 2]);
-  assert.deepEqual(await adoptedBy(y, snapshot), [2, 2, 2]);
+  assert.ok(await getsChainedTables(y, "new"));
+  assert.deepEqual(await adoptedBy(y.fork()), [3, 3, 3]);
+  assert.deepEqual(await adoptedBy(y, snapshot), [3, 3, 3]);
   assert.deepEqual(await y.texts(), { old: LARGE, new: LARGE });
 });

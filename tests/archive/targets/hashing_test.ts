@@ -1,9 +1,10 @@
 /** Hashing in other threads gives what hashing here gives, and fingerprints notice any change. */
 
 import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
 import { createCipheriv, createHash, randomBytes } from "node:crypto";
 import { DamageError } from "../../../archive/base/errors.ts";
-import type { Hashers } from "../../../archive/base/hasher.ts";
+import { type Hashers, inThisThread } from "../../../archive/base/hasher.ts";
 import { chunksOf, sourceOf } from "../../../archive/base/target.ts";
 import { wholeCut } from "../../../archive/data/cuts.ts";
 import { checkPack } from "../../../archive/pack/check.ts";
@@ -65,6 +66,62 @@ Deno.test("whole buffers, small and large", async () => {
       );
     }
   }
+});
+
+/**
+ * Data whose chunks each end in SHA-256's padding of all that comes before that. The state after such a
+ * chunk is an ordinary checksum, so the runtime can tell what the table must be.
+ */
+function withKnownStates(length: number, chunkBytes: number) {
+  const data = Buffer.from(ALL.subarray(0, length)), lines = [];
+  for (let end = chunkBytes; end < length; end += chunkBytes) {
+    data[end - 9] = 0x80;
+    data.writeBigUInt64BE(8n * BigInt(end - 9), end - 8);
+    lines.push(sha256Of(data.subarray(0, end - 9)));
+  }
+  return { data, lines: [...lines, sha256Of(data)] };
+}
+
+for (const [name, hashers] of Object.entries({ inThreads, inThisThread })) {
+  Deno.test(`${name}: a chained table has the states of SHA-256, and checks each chunk alone`, async () => {
+    const cases = [[0, 4096], [4096, 4096], [8193, 4096], [2 * MIB, MIB], [7 * MIB + 5, 3 * MIB]];
+    for (const [length, chunkBytes] of cases) {
+      const { data, lines } = withKnownStates(length, chunkBytes);
+      using hasher = hashers.begin({ length, chunkBytes, isChained: true });
+      for (const part of partsOf(data, 300_001)) await hasher.update(part);
+      const { sha256, chunks } = await hasher.finish();
+      assert.deepEqual([sha256, chunks], [sha256Of(data), lines]);
+      for (const [nr, chunk] of partsOf(data, chunkBytes).entries()) {
+        const from = nr === 0 ? null : { bytes: nr * chunkBytes, state: lines[nr - 1] };
+        const link = { from, isLast: nr === lines.length - 1 };
+        using alone = hashers.begin({ length: chunk.length, link });
+        await alone.update(chunk);
+        assert.equal((await alone.finish()).sha256, lines[nr]);
+        assert.equal(await hashers.sha256Of(chunk, link), lines[nr]);
+        assert.notEqual(await hashers.sha256Of(chunk.with(-1, chunk.at(-1)! ^ 1), link), lines[nr]);
+      }
+    }
+  });
+}
+
+Deno.test("the specification's example of a chained table", async () => {
+  const page = Deno.readTextFileSync(
+    new URL("../../../docs/spec/archive-format.md", import.meta.url),
+  );
+  using hasher = inThreads.begin({ length: 4097, chunkBytes: 4096, isChained: true });
+  await hasher.update(new Uint8Array(4097));
+  assert.deepEqual((await hasher.finish()).chunks, page.match(/\b[0-9a-f]{64}\b/g));
+});
+
+Deno.test("with and without OpenSSL a hash resumes alike where its count of bits passes 2^32", async () => {
+  const data = ALL.subarray(0, 4096), state = sha256Of(data), found = new Set();
+  for (const bytes of [2 ** 29 - 4096, 2 ** 29, 2 ** 31, 2 ** 32 - 4096]) {
+    const link = { from: { bytes, state }, isLast: true },
+      sum = await inThreads.sha256Of(data, link);
+    assert.equal(inThisThread.sha256Of(data, link), sum);
+    found.add(sum);
+  }
+  assert.equal(found.size, 4);
 });
 
 const ID = "0123456789abcdef", SIZES = [100, 5 * MIB + 1, MIB, MIB];
