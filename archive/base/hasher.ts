@@ -43,6 +43,8 @@ export interface Hasher extends Disposable {
 }
 
 export interface Hashers {
+  /** How many of them can each have a processor. */
+  readonly atOnce: number;
   begin(job: HashJob): Hasher;
   /** Leave `data` unchanged until it has ended. Several calls can run side by side. */
   sha256Of(data: Uint8Array, link?: ChainLink): string | Promise<string>;
@@ -155,6 +157,7 @@ class LocalHasher implements Hasher {
 export function localHashers(resume: ResumeSha256): Hashers {
   const beginSha256 = (link?: ChainLink) => link ? linkDigest(resume, link) : new RuntimeDigest();
   return {
+    atOnce: 1,
     begin({ chunkBytes, isChained, link }) {
       if (!chunkBytes) return new LocalHasher(beginSha256(link), null);
       const table = isChained ? chainedTable(resume) : separateTable(beginSha256);

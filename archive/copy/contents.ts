@@ -21,6 +21,8 @@ export interface Contents {
   read(cut: Cut): AsyncIterable<Uint8Array>;
   /** All cuts must be read, once and in order: the last one fails if the whole has a wrong checksum. */
   readonly mustBeReadWhole: boolean;
+  /** Only one cut may be read at a time. */
+  readonly isSequential: boolean;
 }
 
 /** `version` as for `CutReader`. */
@@ -32,6 +34,7 @@ export const volumeContents = (
   dataRanges: () => open.dataRanges(),
   read: (cut) => reader.read(open, version, cut),
   mustBeReadWhole: false,
+  isSequential: false,
 });
 
 export async function importedContents(
@@ -62,6 +65,7 @@ export async function importedContents(
       if (cut.offset + cut.bytes === origin.size) checksums.finish();
     },
     mustBeReadWhole: isListed,
+    isSequential: true,
   };
 }
 

@@ -38,7 +38,7 @@ import { currentStamp, type Stamp } from "../state/stamp.ts";
 import { Origins } from "../data/origins.ts";
 import { FileCopy } from "./file_copy.ts";
 import { type Contents, importedContents, readSmallImported, volumeContents } from "./contents.ts";
-import { Blocked, OpenPacks } from "./open_packs.ts";
+import { Blocked, type OpenPack, OpenPacks } from "./open_packs.ts";
 import { Pacer } from "./pacer.ts";
 import { unchangedPieces } from "./unchanged.ts";
 import { retryNames, tryingAgain } from "../data/retries.ts";
@@ -64,6 +64,10 @@ export class Copier implements AsyncDisposable {
   readonly #reader = new CutReader();
   readonly #pacer: Pacer;
   #changes: InodeChange[] = [];
+  /** The copies whose last pieces are still being read. One that fails the whole pass stays. */
+  readonly #ending = new Set<Promise<void>>();
+  /** Ends all reading, when one of those has failed so or the copier is disposed of. */
+  readonly #stop = new AbortController();
   /** Callers survey a batch while the one before it is added. */
   #lastAddAt: number;
 
@@ -104,8 +108,7 @@ export class Copier implements AsyncDisposable {
       }
       if (this.isCalledOff()) break;
     }
-    await changeAll(this.agent.volume, this.#changes.splice(0));
-    await this.packs.closeOld();
+    await this.#endBatch();
   }
 
   /**
@@ -114,12 +117,20 @@ export class Copier implements AsyncDisposable {
    */
   async addChanging(files: readonly Subject[], copies: Copies): Promise<void> {
     for (const file of files) await this.#attempt(file, () => this.#copyLarge(file, copies, true));
+    await this.#endBatch();
+  }
+
+  async #endBatch(): Promise<void> {
+    await this.packs.closeAside();
+    await Promise.all(this.#ending);
     await changeAll(this.agent.volume, this.#changes.splice(0));
     await this.packs.closeOld();
   }
 
-  [Symbol.asyncDispose](): Promise<void> {
-    return this.packs[Symbol.asyncDispose]();
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#stop.abort();
+    await Promise.allSettled(this.#ending);
+    await this.packs[Symbol.asyncDispose]();
   }
 
   /** By inode. A second copy would stay on the targets for all of `keep`. */
@@ -181,13 +192,18 @@ export class Copier implements AsyncDisposable {
   }
 
   async #attempt(file: Subject, copy: () => Promise<void>): Promise<void> {
+    this.#throwIfStopped();
+    await copy().catch((e) => this.#survive(file, e));
+  }
+
+  #survive(file: Subject, e: unknown): void {
+    if (e instanceof SpoolError) throw e;
+    this.#failed(file, survivable(e));
+  }
+
+  #throwIfStopped(): void {
     this.agent.signal.throwIfAborted();
-    try {
-      await copy();
-    } catch (e) {
-      if (e instanceof SpoolError) throw e;
-      this.#failed(file, survivable(e));
-    }
+    this.#stop.signal.throwIfAborted();
   }
 
   async #copySmall(file: Subject, contents: Uint8Array): Promise<void> {
@@ -202,20 +218,30 @@ export class Copier implements AsyncDisposable {
     await using origins = new Origins(this.agent);
     await using source = await origins.open(origin);
     const contents = await importedContents(this.agent, file, origin, source, this.#reader);
-    await this.#copyPieces(file, copies, contents, false);
+    await (await this.#beginPieces(file, copies, contents, false)).ended;
   }
 
   async #copyLarge(file: Subject, copies: Copies, isChanging = false): Promise<void> {
     const { agent } = this, { info } = file;
     // It was grown while it was offline (`stampForStaging`), or released without a copy.
     if (info.offlineBlocks > 0) await stageFile(agent, file, copies);
-    await using open = await agent.volume.open(info.ino);
+    await using cleanup = new AsyncDisposableStack();
+    const open = cleanup.use(await agent.volume.open(info.ino));
     const contents = volumeContents(open, isChanging ? null : info.dataVersion, this.#reader);
-    await this.#copyPieces(file, copies, contents, isChanging);
+    const { ended, isFinished } = await this.#beginPieces(file, copies, contents, isChanging);
+    if (isFinished) return;
+    const opened = cleanup.move();
+    this.#endLater(file, ended.finally(() => opened.disposeAsync()));
   }
 
-  /** Stores the parts of the file that the targets do not have yet. */
-  async #copyPieces(file: Subject, copies: Copies, contents: Contents, isChanging: boolean) {
+  #endLater(file: Subject, copy: Promise<void>): void {
+    const ending = copy.catch((e) => this.#survive(file, e));
+    this.#ending.add(ending);
+    ending.then(() => this.#ending.delete(ending), (e) => this.#stop.abort(e));
+  }
+
+  /** Stores the parts of the file that the targets do not have yet. It returns when the last has begun. */
+  async #beginPieces(file: Subject, copies: Copies, contents: Contents, isChanging: boolean) {
     const { agent, packs } = this, { info } = file, names = file.verdict!.copies;
     const read = (cut: Cut) => this.#counted(contents.read(cut));
     const pieceLimit = packs.pieceLimit(names);
@@ -230,12 +256,23 @@ export class Copier implements AsyncDisposable {
     const copy = new FileCopy(agent, file, kept, isChanging),
       all = { offset: 0, length: info.size };
     const taken = kept.map(({ offset, bytes }) => ({ offset, length: bytes }));
-    for (const part of kept.length === 0 ? [all] : without([all], taken)) {
-      const data = kept.length === 0 ? contents.dataRanges() : clipped(await dataRanges(), part);
-      for await (const cut of cutsOf(data, part, pieceLimit)) {
-        await copy.add(await packs.roomFor(names, lengthOf(cut.ranges)), cut, read(cut));
+    try {
+      for (const part of kept.length === 0 ? [all] : without([all], taken)) {
+        const data = kept.length === 0 ? contents.dataRanges() : clipped(await dataRanges(), part);
+        for await (const cut of cutsOf(data, part, pieceLimit)) {
+          if (copy.hasFailed) await copy.ended;
+          const length = lengthOf(cut.ranges),
+            add = (to: OpenPack) => copy.addBeside(to, cut, read(cut));
+          if (contents.isSequential) await add(await packs.roomFor(names, length));
+          else await packs.fill(names, length, add);
+        }
       }
+    } catch (e) {
+      // The caller closes the file.
+      await copy.ended.catch(() => {});
+      throw e;
     }
+    return copy;
   }
 
   /** Takes each piece from the volume if it is online and has its checksum, else from its old pack. */
@@ -288,7 +325,7 @@ export class Copier implements AsyncDisposable {
 
   async *#counted(data: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
     for await (const chunk of data) {
-      this.agent.signal.throwIfAborted();
+      this.#throwIfStopped();
       await this.#pacer.count(chunk.length);
       yield chunk;
     }

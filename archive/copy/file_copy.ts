@@ -1,8 +1,10 @@
 /**
  * One file on its way into packs, from its first piece to its last.
  *
- * Invariant: the pack of the last piece stamps the file. In format 2 each earlier pack notes its piece
- * on the file as *unfinished*, which keeps that pack and lets an interrupted copy resume.
+ * Invariants:
+ * - The pack of the last piece stamps the file. From format 2 on each earlier pack notes its piece on the
+ *   file as *unfinished*, which keeps that pack and lets an interrupted copy resume.
+ * - Pieces that are read side by side end in order, and none ends well after one before it has failed.
  */
 
 import { EFBIG } from "../../format/errno.ts";
@@ -20,7 +22,15 @@ import type { OpenPack } from "./open_packs.ts";
 const MAX_EXTRA_CHARS = 128 << 10;
 
 export class FileCopy {
+  /** It has gaps for those that are being added. */
   readonly #pieces: Piece[] = [];
+  /** The places in `#pieces`, by offset. */
+  readonly #places = new Map<number, number>();
+  #hasTables: boolean | undefined;
+  /** The last call of `addBeside`. */
+  #latest = Promise.resolve();
+  #hasFailed = false;
+  #isFinished = false;
   readonly #unfinished: string[] = [];
   #begun: number | null = null;
   #storedBytes = 0;
@@ -37,35 +47,73 @@ export class FileCopy {
     private readonly isChanging = false,
   ) {}
 
-  /** Adds the next piece that is not among the kept ones. */
+  /** Whether its last piece is in a pack. */
+  get isFinished(): boolean {
+    return this.#isFinished;
+  }
+
+  /** Whether a call of `addBeside` has failed. */
+  get hasFailed(): boolean {
+    return this.#hasFailed;
+  }
+
+  /** Settles when all calls of `addBeside` have ended, and rejects if one has failed. */
+  get ended(): Promise<void> {
+    return this.#latest;
+  }
+
+  /** As `add`, while earlier pieces may still be on their way into other packs. */
+  addBeside(pack: OpenPack, cut: Cut, data: AsyncIterable<Uint8Array>): Promise<void> {
+    const earlier = this.#latest;
+    return this.#latest = this.add(pack, cut, this.#endingAfter(earlier, data)).catch(async (e) => {
+      this.#hasFailed = true;
+      await Promise.allSettled([earlier]);
+      throw e;
+    });
+  }
+
+  async *#endingAfter(earlier: Promise<void>, data: AsyncIterable<Uint8Array>) {
+    for await (const part of data) {
+      if (this.#hasFailed) await earlier;
+      yield part;
+    }
+    await earlier;
+  }
+
+  /** Adds the next piece that is not among the kept ones. After a failure it can be tried again. */
   async add(pack: OpenPack, cut: Cut, data: Uint8Array | AsyncIterable<Uint8Array>): Promise<void> {
     const { agent: { policy }, file: { info }, kept, isChanging } = this, pieces = this.#pieces;
     this.#takeKeptBefore(cut.offset);
     const { format, created } = pack.writer.head, isLast = cut.offset + cut.bytes === info.size;
     // A copy that began before an upgrade ends as it began: a list of parts needs all their tables.
-    const mayHaveTable = format >= 2 && (pieces.length === 0 || pieces[0].table !== undefined);
-    const hasTable = mayHaveTable && (cut.bytes < info.size || info.size > policy.chunkBytes);
-    if (hasTable && pieces.length >= MAX_PIECES) {
+    this.#hasTables ??= format >= 2 && (cut.bytes < info.size || info.size > policy.chunkBytes);
+    const hasTable = this.#hasTables, index = this.#placeOf(cut);
+    if (hasTable && index >= MAX_PIECES) {
       const advice = "raise pack_size, or give the spool more room";
       throw new FsError(EFBIG, `it would have more than ${MAX_PIECES} pieces: ${advice}`);
     }
     const piece = await pack.writer.add(packedFile(this.file), {
       ...cut,
-      part: kept.some(({ within }) => within !== undefined) ? undefined : pieces.length + 1,
+      part: kept.some(({ within }) => within !== undefined) ? undefined : index + 1,
       chunkBytes: hasTable ? policy.chunkBytes : undefined,
-      before: hasTable && isLast && pieces.length > 0 ? [...pieces] : undefined,
+      before: hasTable && isLast && index > 0 ? pieces : undefined,
       isChanging,
     }, data);
-    pieces.push(piece);
+    pieces[index] = piece;
     this.#begun ??= created;
     this.#storedBytes += piece.length;
     if (isLast) this.#finish(pack);
     else if (hasTable) this.#noteUnfinished(pack, piece);
   }
 
+  #placeOf({ offset }: Cut | Piece): number {
+    if (!this.#places.has(offset)) this.#places.set(offset, this.#places.size);
+    return this.#places.get(offset)!;
+  }
+
   #takeKeptBefore(offset: number): void {
     for (let piece; (piece = this.kept.at(this.#nextKept)) && piece.offset < offset;) {
-      this.#pieces.push(this.isChanging ? { ...piece, changing: true } : piece);
+      this.#pieces[this.#placeOf(piece)] = this.isChanging ? { ...piece, changing: true } : piece;
       this.#nextKept++;
     }
   }
@@ -80,6 +128,7 @@ export class FileCopy {
 
   #finish(pack: OpenPack): void {
     const { agent, file } = this, { ino, dataVersion, dataSeq, size } = file.info;
+    this.#isFinished = true;
     pack.unfinished.delete(ino);
     pack.files.push({
       outcome: outcome(file, "done"),

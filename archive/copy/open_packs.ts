@@ -3,6 +3,8 @@
  *
  * Four packs are under way at once: one is filled, one stored, one read back, and one's files are
  * stamped. Only the first two can be in the spool.
+ * One processor hashes a piece, so several packs can be filled at once: a large piece ends its pack,
+ * which is set aside while the caller goes on with the next.
  * Packs for tape gather in a batch (pack_batch.ts), which is then verified in the place of one pack.
  *
  * Invariant: a file is stamped after all of its packs have a verified copy and a record of it. So
@@ -42,6 +44,8 @@ const LARGE_BYTES = 512 << 20;
 /** They bound the agent's memory. */
 const MAX_OPEN_PIECES = 10_000;
 const STORES_AT_ONCE = 2;
+/** More would make disks seek, and an interrupted copy would lose more. */
+const MOST_ASIDE = 4;
 
 const MAX_OPEN_MS = 300_000;
 const LEAST_SPOOL_BYTES = 2 << 20;
@@ -75,6 +79,16 @@ export interface OpenPack {
   readonly since: Position;
 }
 
+/** A pack whose last piece is being added. */
+interface AsidePack {
+  readonly key: string;
+  readonly pack: OpenPack;
+  /** With that piece. */
+  readonly bytes: number;
+  /** It rejects if the pack is unusable, but not if only that piece has failed. */
+  readonly filled: Promise<void>;
+}
+
 /** What is needed of a pack after it was stored. */
 type ClosedPack = Omit<OpenPack, "writer"> & { readonly key: string };
 
@@ -102,6 +116,8 @@ export class OpenPacks implements AsyncDisposable {
   position = START;
   /** Oldest first. */
   readonly #open = new Map<string, OpenPack>();
+  /** Oldest first. They are closed in this order, and before any that is open. */
+  readonly #aside: AsidePack[] = [];
   /** A set of targets that failed is not tried again by this object. */
   readonly #blocked = new Map<string, Blocked>();
   #spoolBytes: number | null = null;
@@ -116,10 +132,11 @@ export class OpenPacks implements AsyncDisposable {
   get stampedUpTo(): Position | null {
     const [oldest] = this.#open.values();
     if (this.#blocked.size > 0) return null;
-    return [this.#batch, ...this.#storing, this.#stamping].reduce(
-      (first, job) => job !== null && isBefore(job.since, first) ? job.since : first,
-      oldest?.since ?? this.position,
-    );
+    return [...this.#aside.map(({ pack }) => pack), this.#batch, ...this.#storing, this.#stamping]
+      .reduce(
+        (first, job) => job !== null && isBefore(job.since, first) ? job.since : first,
+        oldest?.since ?? this.position,
+      );
   }
 
   /** Whether no rule has a target left. */
@@ -159,11 +176,45 @@ export class OpenPacks implements AsyncDisposable {
     if (hasNoRoom || Math.min(writer?.size ?? 0, length) >= LARGE_BYTES) await this.#close(key);
     const spooled = () => this.#storing.at(-1)?.bytes ?? 0;
     const closedBytes = () => spooled() + (this.#batch?.spoolBytes ?? 0);
+    const takenBytes = () => this.#aside.reduce((sum, { bytes }) => sum + bytes, closedBytes());
+    // Before any wait for room, or drives would stand idle beside full packs.
+    await this.closeAside(() => this.#aside.length >= this.#mostAside || isOver(takenBytes()));
     while (closedBytes() > 0 && isOver(closedBytes())) {
       await (spooled() > 0 ? this.#storing.at(-1)!.written : this.#batch!.nextWritten());
     }
     if (this.#blocked.has(key)) throw this.#blocked.get(key);
     return this.#open.get(key) ?? await this.#begin(key, names);
+  }
+
+  get #mostAside(): number {
+    return Math.min(MOST_ASIDE, this.agent.hashers.atOnce);
+  }
+
+  /**
+   * Calls `add` with the pack of `roomFor`. If the piece is large, this returns at once, and the caller has
+   * to see to what becomes of `add`.
+   */
+  async fill(names: readonly string[], length: number, add: (pack: OpenPack) => Promise<void>) {
+    const key = keyOf(names), pack = await this.roomFor(names, length);
+    const isLarge = length >= LARGE_BYTES || length > this.pieceLimit(names) / 2;
+    if (!isLarge || this.#mostAside === 1) return await add(pack);
+    const bytes = pack.writer.size + length;
+    const filled = add(pack).catch((e) => {
+      if (survivable(e) instanceof SpoolError) throw e;
+    });
+    filled.catch(() => {}); // `closeAside` throws it.
+    this.#aside.push({ key, pack, bytes, filled });
+    this.#open.delete(key);
+  }
+
+  /** Waits for the packs that were set aside and closes them, while that `isNeeded`. */
+  async closeAside(isNeeded = () => true): Promise<void> {
+    while (this.#aside.length > 0 && isNeeded()) {
+      const [{ key, pack, filled }] = this.#aside;
+      await filled;
+      await this.#queueForStoring(key, pack);
+      this.#aside.shift();
+    }
   }
 
   #sum(what: "size" | "pieces"): number {
@@ -235,6 +286,7 @@ export class OpenPacks implements AsyncDisposable {
   }
 
   async #closeAll(): Promise<void> {
+    await this.closeAside();
     for (const key of this.#open.keys()) await this.#close(key);
   }
 
@@ -246,16 +298,22 @@ export class OpenPacks implements AsyncDisposable {
   }
 
   async #close(key: string): Promise<void> {
+    await this.closeAside();
+    await this.#queueForStoring(key, this.#open.get(key)!);
+    this.#open.delete(key);
+  }
+
+  /** Begins to store a pack, once the one before it is written. */
+  async #queueForStoring(key: string, { writer, ...rest }: OpenPack): Promise<void> {
     if (this.#batch?.isDue) await this.#closeBatch();
     await this.#storing.at(-1)?.written;
-    const { writer, ...rest } = this.#open.get(key)!, pack = { ...rest, key }, { since } = pack;
+    const pack = { ...rest, key }, { since } = pack;
     const isToBeStored = writer.pieces > 0 && !this.#blocked.has(key);
     if (isToBeStored && PackBatch.isFor(this.agent, writer.head.targets)) {
       const batch = this.#batch ??= new PackBatch(this.agent, since);
       if (isBefore(since, batch.since)) batch.since = since;
       await batch.add(writer, pack);
     } else this.#storeAndSettle(pack, writer, isToBeStored);
-    this.#open.delete(key);
   }
 
   async #closeBatch(): Promise<void> {
@@ -399,7 +457,9 @@ export class OpenPacks implements AsyncDisposable {
     await this.#batch?.rest();
     await Promise.allSettled(this.#storing.map(({ done }) => done));
     await Promise.allSettled([this.#stamping?.done]);
-    for (const { writer } of this.#open.values()) await writer[Symbol.asyncDispose]();
+    await Promise.allSettled(this.#aside.map(({ filled }) => filled));
+    const unstored = [...this.#aside.map(({ pack }) => pack), ...this.#open.values()];
+    for (const { writer } of unstored) await writer[Symbol.asyncDispose]();
   }
 }
 

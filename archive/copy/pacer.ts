@@ -9,6 +9,7 @@ export class Pacer {
   #debtMs = 0;
   #bytes: number;
   #at: number;
+  #sleeping: Promise<void> | undefined;
 
   constructor(private readonly env: ArchiveEnv) {
     this.#bytes = env.monitor.done.copied.bytes;
@@ -17,6 +18,8 @@ export class Pacer {
 
   /** Counts the bytes. Nothing to wait for without a limit. */
   count(bytes: number): Promise<void> | undefined {
+    // Callers that slept side by side would each get the whole rate.
+    if (this.#sleeping) return this.#sleeping.then(() => this.count(bytes));
     // A new rate holds at once, also within a file of terabytes.
     const { monitor, clock } = this.env, { copyRate } = policyInForce(this.env);
     const total = monitor.done.copied.bytes += bytes;
@@ -27,6 +30,9 @@ export class Pacer {
     const sleepMs = debt < LEAST_SLEEP_MS ? 0 : Math.floor(debt);
     // The sleep pays, whatever the clock says of it.
     [this.#bytes, this.#at, this.#debtMs] = [total, now + sleepMs, debt - sleepMs];
-    return sleepMs === 0 ? undefined : clock.sleep(sleepMs);
+    if (sleepMs > 0) {
+      this.#sleeping = clock.sleep(sleepMs).finally(() => this.#sleeping = undefined);
+    }
+    return this.#sleeping;
   }
 }

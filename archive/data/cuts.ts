@@ -50,20 +50,22 @@ export type Readable = Pick<VolumeFile, "read" | "version">;
 
 const changed = (): FsError => new FsError(ESTALE, "it changed while it was read");
 
-/** Two buffers, so that a chunk is read while the one before it is used. One cut at a time. */
+/** Each cut has two buffers, so that a chunk is read while the one before it is used. */
 export class CutReader {
-  #buffers = [new Uint8Array(0), new Uint8Array(0)];
+  readonly #sparePairs: Uint8Array[][] = [];
 
   /** The cut's data. Ends with ESTALE unless all of it was of that version; null takes any. */
   async *read(file: Readable, dataVersion: bigint | null, cut: Cut) {
     const most = Math.min(CHUNK_BYTES, lengthOf(cut.ranges));
-    if (this.#buffers[0].length < most) this.#buffers = [0, 1].map(() => new Uint8Array(most));
+    const spare = this.#sparePairs.pop();
+    const pair = spare && spare[0].length >= most ? spare : [0, 1].map(() => new Uint8Array(most));
     const read = async ({ offset, length }: Range) => {
-      const chunk = this.#buffers.reverse()[0].subarray(0, length);
+      const chunk = pair.reverse()[0].subarray(0, length);
       if (await file.read(chunk, offset) !== length) throw changed();
       return chunk;
     };
     for await (const [, chunk] of loadedAhead(chunksOf(cut), read)) yield chunk;
+    this.#sparePairs.push(pair);
     if (dataVersion !== null && await file.version() !== dataVersion) throw changed();
   }
 }

@@ -51,7 +51,7 @@ export interface PackedCut extends Cut {
   readonly part?: number | undefined;
   /** Gives it a table. */
   readonly chunkBytes?: number | undefined;
-  /** Of a file's last piece: the others, for the list of its parts. */
+  /** Of a file's last piece: the others, for the list of its parts. It is read after the data. */
   readonly before?: readonly Piece[] | undefined;
   readonly isChanging?: boolean | undefined;
 }

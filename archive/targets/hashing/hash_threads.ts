@@ -13,15 +13,18 @@ import { FINGERPRINT_KEY_BYTES } from "./digests.ts";
 import type { HashKind, Order } from "./hash_worker.ts";
 
 /** Each is an isolate of some megabytes. One starts only while all others are in use. */
-const MOST_THREADS = Math.min(8, navigator.hardwareConcurrency);
+export const MOST_THREADS: number = Math.min(8, navigator.hardwareConcurrency);
 
 export const FINGERPRINT_KEY: Uint8Array = crypto.getRandomValues(
   new Uint8Array(FINGERPRINT_KEY_BYTES),
 );
 
+/** Roughly its cost for a byte. */
+const loadOf = ({ algorithm }: HashKind): number => algorithm === "fingerprint" ? 1 : 8;
+
 class HashThread {
-  /** How many streams it serves. */
-  users = 0;
+  /** The sum of `loadOf` for the streams that it serves. */
+  load = 0;
   readonly #worker = new Worker(new URL("./hash_worker.ts", import.meta.url), {
     workerData: FINGERPRINT_KEY,
   });
@@ -49,10 +52,10 @@ const threads: HashThread[] = [];
 let lastId = 0;
 
 function leastUsed(): HashThread {
-  if (threads.length < MOST_THREADS && threads.every(({ users }) => users > 0)) {
+  if (threads.length < MOST_THREADS && threads.every(({ load }) => load > 0)) {
     threads.push(new HashThread());
   }
-  return threads.reduce((a, b) => b.users < a.users ? b : a);
+  return threads.reduce((a, b) => b.load < a.load ? b : a);
 }
 
 /** One hash function in one thread. Calls may overlap; their data must not change until they end. */
@@ -61,7 +64,7 @@ export class HashStream {
   readonly #thread = leastUsed();
 
   constructor(private readonly kind: HashKind) {
-    this.#thread.users++;
+    this.#thread.load += loadOf(kind);
   }
 
   add(data: Uint8Array): Promise<unknown> {
@@ -70,7 +73,7 @@ export class HashStream {
 
   /** Returns a checksum for each chunk. Call it once, also to give up: the thread then forgets it. */
   end(data: Uint8Array): Promise<string[]> {
-    return this.#ask(data, true).finally(() => this.#thread.users--);
+    return this.#ask(data, true).finally(() => this.#thread.load -= loadOf(this.kind));
   }
 
   #ask(data: Uint8Array, isLast: boolean): Promise<string[]> {

@@ -16,7 +16,7 @@ import {
   RuntimeDigest,
 } from "../../base/hasher.ts";
 import { beginFingerprint, beginSha256, hasFingerprints, resumeSha256 } from "./digests.ts";
-import { FINGERPRINT_KEY, HashStream } from "./hash_threads.ts";
+import { FINGERPRINT_KEY, HashStream, MOST_THREADS } from "./hash_threads.ts";
 import type { HashKind } from "./hash_worker.ts";
 
 /** Below this, a message to a thread and back costs more than it saves. */
@@ -97,6 +97,7 @@ export async function digestOf(algorithm: "sha256" | "md5", data: Uint8Array): P
 }
 
 export const inThreads: Hashers = {
+  atOnce: MOST_THREADS,
   begin: (job) => job.length < LEAST_BYTES ? inThisThread.begin(job) : new ThreadHasher(job),
   sha256Of: (data, link) =>
     data.length < LEAST_BYTES

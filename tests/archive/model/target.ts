@@ -1,7 +1,9 @@
 /** A target in memory, with the faults of real ones. */
 
+import assert from "node:assert/strict";
 import { ColdError, TargetError } from "../../../archive/base/errors.ts";
-import type { Target } from "../../../archive/base/target.ts";
+import type { Draft, Target } from "../../../archive/base/target.ts";
+import { memoryFile } from "./site.ts";
 import type { Step } from "./volume.ts";
 
 export const FAULTS = [
@@ -24,6 +26,9 @@ export class ModelPlace {
   readonly objects = new Map<string, Uint8Array>();
   fault: typeof FAULTS[number] | null = null;
   isCold = false;
+  takesDrafts = false;
+  /** Those that were neither committed nor discarded. */
+  readonly drafts = new Set<Draft>();
   /** Packs that a lifecycle rule has made cold, whatever `isCold` says. */
   readonly aged = new Set<string>();
   /** Cold objects that were asked for; true once they can be read. */
@@ -43,6 +48,25 @@ export class ModelPlace {
 }
 
 const spoilt = (bytes: Uint8Array, at = bytes.length >> 1) => bytes.with(at, bytes[at] ^ 4);
+
+function modelDraft(target: Target, place: ModelPlace): Draft {
+  const file = memoryFile();
+  let hasFailed = false;
+  const draft: Draft = {
+    async write(data, offset) {
+      hasFailed ||= place.fault === "away" || place.fault === "full";
+      if (!hasFailed) await file.write(data, offset);
+    },
+    async commit(key, size) {
+      assert.ok(place.drafts.delete(draft), "the draft is gone");
+      if (hasFailed) throw new TargetError(target.name, "unavailable", "a write has failed");
+      await target.store(key, { size, read: file.read });
+    },
+    discard: () => Promise.resolve(void place.drafts.delete(draft)),
+  };
+  place.drafts.add(draft);
+  return draft;
+}
 
 export function modelTarget(name: string, place: ModelPlace, step: Step): Target {
   const objects = async (what: string) => {
@@ -70,6 +94,10 @@ export function modelTarget(name: string, place: ModelPlace, step: Step): Target
       if (fault === "cuts") all.set(key, bytes.subarray(0, -1));
       else if (fault !== "drops") all.set(key, fault === "spoils" ? spoilt(bytes) : bytes);
       if (fault === "timeout") throw new TargetError(name, "unavailable", "no answer");
+    },
+    beginDraft() {
+      const isPossible = place.takesDrafts && !place.isCold && place.fault !== "away";
+      return Promise.resolve(isPossible ? modelDraft(this, place) : null);
     },
     sizeOf: async (key) => (await get("size", key)).length,
     async *read(key, { range = { offset: 0, length: Infinity } } = {}) {

@@ -22,6 +22,7 @@ import { type Archive, openArchive } from "../../../archive/state/home.ts";
 import { isFile } from "../../../archive/state/inodes.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
 import { newestStamp, stampedPieces } from "../../../archive/state/stamp.ts";
+import { upgrade } from "../../../archive/state/upgrade.ts";
 import { BLOCK, type ModelDisk, type Node, OFFLINE, type Reader } from "../model/disk.ts";
 import { KILLED, rule, Site } from "../model/site.ts";
 import { FAULTS } from "../model/target.ts";
@@ -108,6 +109,8 @@ export class Life {
     this.#index = new IndexCheck(site);
     site.batch = users.pick([2, 7, 1024]);
     site.leastSleepMs = 250;
+    site.hashers = { ...site.hashers, atOnce: users.pick([1, 2, 4]) };
+    for (const place of Object.values(site.places)) place.takesDrafts = site.random.oneIn(2);
     site.policy = {
       ...site.policy,
       settleMs: users.pick([0, 3000]),
@@ -133,7 +136,7 @@ export class Life {
 
   async run(): Promise<void> {
     const { site } = this, users = this.#users;
-    await initArchive(site.env());
+    await initArchive(site.env(), undefined, users.pick([2, 3]));
     for (let storm = 0; storm < STORMS; storm++) {
       for (let i = 0; i < 20; i++) users.act();
       site.disk.capacity = site.disk.usedBytes + users.pick([20_000, 80_000, 2 ** 40]);
@@ -143,6 +146,7 @@ export class Life {
         );
       }
       await this.#calm();
+      if (site.random.oneIn(2)) await upgrade(await openArchive(site.env()));
     }
     if (!this.#hasMisread) assert.deepEqual(site.disk.failed, [], "waiters got errors");
     await this.#stageAll(site.disk, ["a", "b"]);

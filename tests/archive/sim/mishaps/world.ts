@@ -24,6 +24,8 @@ export class World {
 
   constructor(seed: number, private readonly tally: Map<string, number>) {
     const site = this.site = new Site(["a", "b"], seed);
+    site.hashers = { ...site.hashers, atOnce: 1 + seed % 3 };
+    site.places.a.takesDrafts = seed % 2 === 0;
     site.batch = this.pick([3, 1024]);
     site.leastSleepMs = 2000;
     site.policy = {
