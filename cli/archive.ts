@@ -49,7 +49,7 @@ function agentCommands(c: Command, perform: Perform): void {
   c.command("init").description("Check the configuration, then test and label the targets")
     .option("--mount <path>", "first write a configuration for this mount")
     .option("--directory <path>", "with --mount: the directory that gets the copies")
-    .option("--spool <path>", "with --mount: where packs are assembled")
+    .option("--spool <path>", "with --mount: a local directory for work in progress")
     .option(
       "--replace <target>",
       "this target is lost: label its empty replacement, to be refilled",

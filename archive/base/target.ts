@@ -90,8 +90,8 @@ export interface Target extends Disposable {
   /** For `init`: makes the place if need be, and proves that it keeps the promises above. */
   prepare(): Promise<void>;
   store(key: string, source: Source): Promise<void>;
-  /** Null if it cannot have one now. `store` may still work, or tells why not. */
-  beginDraft?(): Promise<Draft | null>;
+  /** Null if it has less room than that, or cannot have one now. `store` may still work, or tells why not. */
+  beginDraft?(roomBytes: number): Promise<Draft | null>;
   /** Only of a target that is slow if each pack is stored and read back by itself. */
   beginBatch?(): StoreBatch;
   /** An encrypted or compressed target throws a `DamageError` for an object that is not whole. */

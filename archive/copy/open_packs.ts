@@ -169,6 +169,8 @@ export class OpenPacks implements AsyncDisposable {
   /** The pack that takes `length` more bytes for these targets. Throws `Blocked`. */
   async roomFor(names: readonly string[], length: number): Promise<OpenPack> {
     const key = keyOf(names);
+    // A file of terabytes would keep the packs for other targets open for days.
+    if (this.#isLarge(names, length)) await this.#closeOldBut(key);
     const isOver = (bytes: number) => this.#sum("size") + length + bytes > this.#spoolRoom();
     if (isOver(0) || this.#sum("pieces") >= MAX_OPEN_PIECES) await this.#closeAll();
     const writer = this.#open.get(key)?.writer;
@@ -183,7 +185,11 @@ export class OpenPacks implements AsyncDisposable {
       await (spooled() > 0 ? this.#storing.at(-1)!.written : this.#batch!.nextWritten());
     }
     if (this.#blocked.has(key)) throw this.#blocked.get(key);
-    return this.#open.get(key) ?? await this.#begin(key, names);
+    return this.#open.get(key) ?? await this.#begin(key, names, length);
+  }
+
+  #isLarge(names: readonly string[], length: number): boolean {
+    return length >= LARGE_BYTES || length > this.pieceLimit(names) / 2;
   }
 
   get #mostAside(): number {
@@ -196,8 +202,7 @@ export class OpenPacks implements AsyncDisposable {
    */
   async fill(names: readonly string[], length: number, add: (pack: OpenPack) => Promise<void>) {
     const key = keyOf(names), pack = await this.roomFor(names, length);
-    const isLarge = length >= LARGE_BYTES || length > this.pieceLimit(names) / 2;
-    if (!isLarge || this.#mostAside === 1) return await add(pack);
+    if (!this.#isLarge(names, length) || this.#mostAside === 1) return await add(pack);
     const bytes = pack.writer.size + length;
     const filled = add(pack).catch((e) => {
       if (survivable(e) instanceof SpoolError) throw e;
@@ -223,7 +228,7 @@ export class OpenPacks implements AsyncDisposable {
     return sum;
   }
 
-  async #begin(key: string, names: readonly string[]): Promise<OpenPack> {
+  async #begin(key: string, names: readonly string[], length: number): Promise<OpenPack> {
     const { destinations, spool, targets, random, clock, id, volume } = this.agent;
     const ids = await Promise.all(names.map((name) => destinations.writable(name)));
     // The packs that were written before the targets failed still count.
@@ -242,7 +247,15 @@ export class OpenPacks implements AsyncDisposable {
       targets: names,
     };
     const writable = names.filter((_, i) => !(ids[i] instanceof FsError));
-    const file = await beginPackFile(names, writable.map((name) => targets.get(name)!), spool);
+    // On a target that is nearly full, drafts would take each other's room and none would be stored.
+    const packBytes = this.#isLarge(names, length) ? length : this.pieceLimit(names);
+    const roomBytes = (this.#mostAside + 1) * packBytes;
+    const file = await beginPackFile(
+      names,
+      writable.map((name) => targets.get(name)!),
+      spool,
+      roomBytes,
+    );
     const writer = new PackWriter(file, head, this.agent.hashers);
     const pack = { writer, files: [], unfinished: new Map(), since: this.position };
     this.#open.set(key, pack);
@@ -291,10 +304,15 @@ export class OpenPacks implements AsyncDisposable {
   }
 
   async closeOld(): Promise<void> {
-    for (const [key, { writer }] of this.#open) {
-      if (this.agent.clock.now() - writer.head.created >= MAX_OPEN_MS) await this.#close(key);
-    }
+    await this.#closeOldBut(null);
     if (this.#batch?.isDue) await this.#closeBatch();
+  }
+
+  async #closeOldBut(spared: string | null): Promise<void> {
+    for (const [key, { writer }] of this.#open) {
+      const isOld = this.agent.clock.now() - writer.head.created >= MAX_OPEN_MS;
+      if (isOld && key !== spared) await this.#close(key);
+    }
   }
 
   async #close(key: string): Promise<void> {

@@ -13,19 +13,20 @@ export interface PackFile extends SpoolFile {
 }
 
 /**
- * `names`: of all the pack's targets. Disposing of the file frees the spool, and may be repeated. Its
- * drafts have to be discarded too.
+ * `names`: of all the pack's targets. A target gets a draft only if it has `roomBytes` free. Disposing of
+ * the file frees the spool, and may be repeated. Its drafts have to be discarded too.
  */
 export async function beginPackFile(
   names: readonly string[],
   writable: readonly Target[],
   spool: Spool,
+  roomBytes: number,
 ): Promise<PackFile> {
   // First, so that a spool that fails leaves no draft behind.
   using cleanup = new DisposableStack();
   const spooled = cleanup.use(spool.create()), drafts = new Map<string, Draft>();
   for (const target of writable) {
-    const draft = await target.beginDraft?.();
+    const draft = await target.beginDraft?.(roomBytes);
     if (draft) drafts.set(target.name, draft);
   }
   const needsSpool = names.some((name) => !drafts.has(name)), kept = cleanup.move();

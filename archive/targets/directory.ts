@@ -8,6 +8,7 @@
  *   hangs does not use up the runtime's threads.
  */
 
+import { statfs } from "node:fs/promises";
 import { dirname } from "node:path";
 import {
   EACCES,
@@ -30,6 +31,7 @@ import { DAY_MS } from "../policy/units.ts";
 import { DirectoryDraft, type IncomingFile } from "./directory_draft.ts";
 import { CREATE_NEW, DiskFile, errnoOfCall, reasonOfCall } from "./disk_file.ts";
 import { checkedKey, isKey } from "../base/keys.ts";
+import { abandonIncomingName, isAbandoned, takeIncomingName } from "./incoming_names.ts";
 import { probeKey, proveTarget } from "./probe.ts";
 import type { Draft, ReadOptions, Source, Target } from "../base/target.ts";
 
@@ -39,6 +41,7 @@ const SMALL_READ = 1 << 20;
 /** As many as the catalog is read with at once: making a pair costs more than reading a head. */
 const SPARE_PAIRS = 8;
 const INCOMING = ".incoming";
+const SWEEP_MS = 60_000;
 const AT_FDCWD = -100, RENAME_NOREPLACE = 1;
 
 const OTHER_FILESYSTEM = "set directory to a place on another filesystem, or serve this one by S3";
@@ -154,9 +157,16 @@ export class DirectoryTarget implements Target {
     }
   }
 
-  async beginDraft(): Promise<Draft | null> {
-    const incoming = await this.#beginIncoming(`${this.root}/${INCOMING}`).catch(survivable);
-    if (incoming instanceof FsError) return null;
+  async beginDraft(roomBytes: number): Promise<Draft | null> {
+    const draft = await this.#beginDraft(roomBytes).catch(survivable);
+    return draft instanceof FsError ? null : draft;
+  }
+
+  async #beginDraft(roomBytes: number): Promise<Draft | null> {
+    await this.#sweep();
+    const { bavail, bsize } = await this.#call("read", this.root, (path) => statfs(path));
+    if (bavail * bsize < roomBytes) return null;
+    const incoming = await this.#beginIncoming(`${this.root}/${INCOMING}`);
     const draft = new DirectoryDraft(incoming);
     if (await draft.canRewrite()) return draft;
     await draft.discard();
@@ -165,16 +175,21 @@ export class DirectoryTarget implements Target {
 
   /** Failures name `path`. */
   async #beginIncoming(path: string): Promise<IncomingFile> {
-    const name = `${INCOMING}/${crypto.randomUUID()}`, temporary = `${this.root}/${name}`;
-    await this.#makeDirectories(name);
-    await this.#sweep();
-    const file = await this.#call("write", path, () => DiskFile.open(temporary, CREATE_NEW));
+    await this.#makeDirectories(`${INCOMING}/`);
+    if (Date.now() - this.#sweptAt >= SWEEP_MS) await this.#sweep();
+    const name = takeIncomingName(), temporary = `${this.root}/${INCOMING}/${name}`;
+    const open = () => DiskFile.open(temporary, CREATE_NEW);
+    const file = await this.#call("write", path, open).catch((e) => {
+      abandonIncomingName(name);
+      throw e;
+    });
     return {
       file,
       call: (work) => this.#call("write", path, work),
       publish: (key) => this.#publish(temporary, key),
       discard: async () => {
         file[Symbol.dispose]();
+        abandonIncomingName(name);
         // What cannot be removed now is swept later.
         await this.#remove(temporary).catch(() => {});
       },
@@ -219,14 +234,15 @@ export class DirectoryTarget implements Target {
     return paths;
   }
 
-  /** Removes what crashes left half written. */
+  /** Removes what crashes and outages have left half written. */
   async #sweep(): Promise<void> {
     const before = Date.now() - DAY_MS, incoming = `${this.root}/${INCOMING}`;
-    if (this.#sweptAt > before) return;
     this.#sweptAt = Date.now();
-    for (const { name } of await this.#call("list", incoming, entriesOf)) {
+    for (const { name } of await this.#find(incoming, entriesOf, "list") ?? []) {
       const path = `${incoming}/${name}`, info = await this.#find(path, Deno.lstat);
-      if (info?.isFile && Number(info.mtime) < before) await this.#remove(path);
+      if (info?.isFile && (isAbandoned(name) || Number(info.mtime) < before)) {
+        await this.#remove(path);
+      }
     }
   }
 

@@ -10,6 +10,7 @@ import { packOfKey } from "../../../archive/pack/manifest.ts";
 import { openArchive } from "../../../archive/state/home.ts";
 import { currentStamp, stampedPieces } from "../../../archive/state/stamp.ts";
 import { BLOCK } from "../model/disk.ts";
+import { rule } from "../model/site.ts";
 import type { Step } from "../model/volume.ts";
 import { before, Yard } from "../reclaim/yard.ts";
 import { piecesIn } from "../sim/audit.ts";
@@ -136,6 +137,22 @@ Deno.test("pieces that are read side by side share copy_rate", async () => {
   y.set({ copyRate: PACK / 10 });
   await copy(y.env());
   assert.equal(Math.floor((y.now - began) / 10_000), 7, "for 7.75 packs, in virtual time");
+});
+
+Deno.test("a long copy does not keep the pack of another rule open", async () => {
+  const y = await begin({ names: ["a", "b"] });
+  y.set({ rules: [rule("0", ["b"]), rule("", ["a"])], copyRate: PACK / 3600 });
+  y.put("0", "small");
+  let storedBefore = Infinity;
+  const step = before(/^b: store packs/, () => storedBefore = y.keys("packs/").length);
+  await copy(y.env({ step }));
+  assert.ok(storedBefore < 5, `it waited for ${storedBefore} packs`);
+});
+
+Deno.test("a draft asks for the room of all packs that can be under way", async () => {
+  const y = await begin(), env = y.env(), asked: number[] = [];
+  env.targets.get("a")!.beginDraft = (bytes) => (asked.push(bytes), Promise.resolve(null));
+  assert.deepEqual([await copy(env), asked[0]], [[], 4 * PACK]);
 });
 
 Deno.test("only a target without drafts needs the spool", async () => {

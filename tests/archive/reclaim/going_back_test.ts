@@ -564,9 +564,9 @@ Deno.test("a stamp or a pack that cannot be understood stops all removal", async
   const other = start.fork(), key = other.keyOf(await other.pack("stray"));
   const stray = other.places.a.objects.get(key)!, { id } = await start.open();
   const oddities: [(y: Yard) => unknown, RegExp][] = [
-    [(y) => y.edit("y").xattrs.set("scoutfs.hide.archive.1", "3 chunks"), /stamp .*understood/],
+    [(y) => y.edit("y").xattrs.set("scoutfs.hide.archive.1", "4 chunks"), /stamp .*understood/],
     [(y) => y.edit("y").xattrs.set("scoutfs.hide.archive.9.4096", ""), /stamp .*understood/],
-    [(y) => y.places.a.objects.set(key, withHead(stray, '"format":2', '"format":3')), /newer/],
+    [(y) => y.places.a.objects.set(key, withHead(stray, '"format":3', '"format":4')), /newer/],
     [(y) => y.places.a.objects.set(key, withHead(stray, id, "0".repeat(16))), /another archive/],
     [
       (y) => y.edit(recordPath(y.packOf("y"))).xattrs.set("scoutfs.hide.archive.pack", "{"),

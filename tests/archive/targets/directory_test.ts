@@ -57,10 +57,10 @@ testUnless(whyNoTmpfs(), "a directory's refusal says what helps", async () => {
 
 Deno.test("a draft is rewritten and cut, gets its key only when committed, and replaces nothing", async () => {
   using at = place(), target = new DirectoryTarget("t", at.root);
-  assert.equal(await target.beginDraft(), null);
+  assert.equal(await target.beginDraft(0), null);
   assert.ok(!existsSync(at.root));
   await target.prepare();
-  const [first, second, third] = await Promise.all([1, 2, 3].map(() => target.beginDraft()));
+  const [first, second, third] = await Promise.all([1, 2, 3].map(() => target.beginDraft(0)));
   for (const offset of [0, LARGE.length]) await first!.write(LARGE, offset);
   await first!.write(SMALL, 7);
   assert.deepEqual(await keysOf(target), []);
@@ -76,10 +76,27 @@ Deno.test("a draft is rewritten and cut, gets its key only when committed, and r
   assert.equal(at.sh("find m -perm /077; ls m/root/.incoming"), "");
 });
 
+Deno.test("drafts that a dead process or an outage has left go at once, and no others", async () => {
+  using at = place(), target = new DirectoryTarget("t", at.root);
+  await target.prepare();
+  const incoming = `${at.root}/.incoming`, live = (await target.beginDraft(0))!;
+  const [own] = readdirSync(incoming), [space] = own.split("."), dead = at.sh("printf $$");
+  const lost = (await target.beginDraft(0))!;
+  at.sh("mv m away");
+  await lost.discard();
+  const kept = [own, `${space}.${Deno.ppid}.alive`, `0123456789abcdef.${dead}.elsewhere`];
+  at.sh(`mv away m; cd ${incoming}; touch ${space}.${dead}.crashed ${kept.join(" ")}`);
+  assert.equal(readdirSync(incoming).length, 5);
+  await (await target.beginDraft(0))!.discard();
+  assert.deepEqual(readdirSync(incoming).sort(), kept.sort());
+  await live.commit("a", 0);
+});
+
 testUnless(whyNoTmpfs(), "a draft that has lost a write is not committed", async () => {
   using at = place("mount -t tmpfs -o size=1M none"), target = new DirectoryTarget("t", at.root);
   at.sh("mkdir m/root");
-  const draft = (await target.beginDraft())!;
+  assert.equal(await target.beginDraft(2 << 20), null);
+  const draft = (await target.beginDraft(1 << 19))!;
   await draft.write(LARGE, 0);
   at.sh("mount -o remount,size=100M m");
   await draft.write(SMALL, LARGE.length);
@@ -93,7 +110,7 @@ testUnless(
   async () => {
     using at = place(EXT4), target = new DirectoryTarget("t", at.root);
     await target.prepare();
-    const draft = (await target.beginDraft())!, size = LARGE.length + SMALL.length;
+    const draft = (await target.beginDraft(0))!, size = LARGE.length + SMALL.length;
     await draft.write(LARGE, 0);
     await draft.write(SMALL, LARGE.length);
     await draft.commit("a", size);
@@ -107,7 +124,7 @@ testUnless(
 testUnless(whyNoExt4(), "a filesystem that hangs under a draft holds up one write", async () => {
   using at = place(EXT4), target = new DirectoryTarget("t", at.root, 3000);
   at.sh("mkdir m/root");
-  const draft = (await target.beginDraft())!;
+  const draft = (await target.beginDraft(0))!;
   at.sh("fsfreeze -f m");
   try {
     for (const offset of [0, 1]) await draft.write(LARGE, offset);
