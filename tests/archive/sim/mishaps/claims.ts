@@ -32,7 +32,13 @@ export class Claims {
     this.#settle((owed) => owed.version.file === version.file && owed.version === version.previous);
   }
 
-  deleted({ file }: Version): void {
+  /** Whoever deletes a file that no target has destroys its last copy. A point may still name it. */
+  deleted(version: Version): void {
+    if (!this.world.holdings().has(version)) this.#safe.delete(version);
+    this.#waive(version);
+  }
+
+  #waive({ file }: Version): void {
     this.#deleted.add(file);
     this.#settle((owed) => owed.version.file === file);
   }
@@ -84,7 +90,7 @@ export class Claims {
     const node = this.world.site.disk.tree().get(path);
     if (node === undefined) return;
     const { versions } = this.world, first = versions.firstOf(versions.of(node));
-    this.deleted(versions.of(node));
+    this.#waive(versions.of(node));
     // Its later contents count as another file's if fsck has made the inode anew since.
     this.#settle((owed) => versions.firstOf(owed.version) === first);
   }
