@@ -148,10 +148,18 @@ export class Life {
       await this.#calm();
       if (site.random.oneIn(2)) await upgrade(await openArchive(site.env()));
     }
+    await this.#stormOfReaders();
     if (!this.#hasMisread) assert.deepEqual(site.disk.failed, [], "waiters got errors");
     await this.#stageAll(site.disk, ["a", "b"]);
     for (const node of site.disk.tree().values()) users.check(node);
     for (const [at, tree] of this.#points) await this.#restore(at, tree);
+  }
+
+  /** The other storms release too little for readers to meet many large offline files. */
+  async #stormOfReaders(): Promise<void> {
+    await releaseFiles(await openArchive(this.site.env()), [1], NOW, quiet);
+    await this.#inStorm(runAgent);
+    await this.#calm();
   }
 
   async #inStorm(program: (archive: Archive) => Promise<unknown>): Promise<void> {
