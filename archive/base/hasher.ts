@@ -36,6 +36,12 @@ export interface Checksums {
   readonly fingerprint?: string | undefined;
 }
 
+/**
+ * `Hasher.update` does not copy a part of this size or more, but waits until it is hashed. Give it such
+ * parts only if the next one is read meanwhile.
+ */
+export const IN_PLACE_BYTES = 8 << 20;
+
 export interface Hasher extends Disposable {
   /** Await it before the next call, and before `data` changes. Hashing may go on after that. */
   update(data: Uint8Array): void | Promise<void>;

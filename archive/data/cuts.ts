@@ -4,10 +4,11 @@ import { ESTALE } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { Range, VolumeFile } from "../../fs/live/volume.ts";
 import { loadedAhead } from "../base/ahead.ts";
+import { IN_PLACE_BYTES } from "../base/hasher.ts";
 import { endOf, lengthOf, MAX_RANGES } from "../pack/sparse_map.ts";
 import type { Cut } from "../pack/writer.ts";
 
-const CHUNK_BYTES = 4 << 20;
+const CHUNK_BYTES = IN_PLACE_BYTES;
 
 export const wholeCut = (size: number): Cut => (
   { offset: 0, bytes: size, ranges: [{ offset: 0, length: size }] }

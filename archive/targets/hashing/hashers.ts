@@ -2,8 +2,8 @@
  * Hashes large data in other threads. One processor hashes more slowly than a few tape drives or a fast
  * link move data, and the main thread has to serve them all.
  *
- * Invariant: a stream's checksums and its fingerprint are computed from the same private copy of the
- * data. So bytes that have the fingerprint have the checksums, whatever the caller's buffers held later.
+ * Invariant: once `update` has ended, no thread reads the caller's buffer. So bytes that have a stream's
+ * fingerprint have its checksums, whatever that buffer held later.
  */
 
 import { BLOCK_BYTES, giveBlockBack, takeBlock } from "../../base/blocks.ts";
@@ -12,6 +12,7 @@ import {
   type Hasher,
   type Hashers,
   type HashJob,
+  IN_PLACE_BYTES,
   localHashers,
   RuntimeDigest,
 } from "../../base/hasher.ts";
@@ -24,7 +25,7 @@ const LEAST_BYTES = 1 << 20;
 /** Of one hasher. A thread that has finished a block finds the next one waiting. */
 const BLOCKS_AT_ONCE = 3;
 
-/** Gathers parts of any size in blocks, so that its caller reads on while they are hashed. */
+/** Gathers the smaller parts in blocks, so that its caller reads on while they are hashed. */
 class ThreadHasher implements Hasher {
   /** Null if the table is chained, and so ends with the checksum. */
   readonly #whole: HashStream | null;
@@ -45,7 +46,17 @@ class ThreadHasher implements Hasher {
       : null;
   }
 
-  async update(data: Uint8Array): Promise<void> {
+  update(data: Uint8Array): Promise<void> {
+    return data.length >= IN_PLACE_BYTES ? this.#hashInPlace(data) : this.#gather(data);
+  }
+
+  async #hashInPlace(data: Uint8Array): Promise<void> {
+    if (this.#checksums !== undefined) return;
+    const gathered = this.#filled > 0 && this.#handOver((stream, block) => stream.add(block));
+    await Promise.all([gathered, this.#askAll((stream) => stream.add(data))]);
+  }
+
+  async #gather(data: Uint8Array): Promise<void> {
     for (let at = 0; at < data.length;) {
       if (this.#hashing.length === BLOCKS_AT_ONCE) await this.#hashing.shift();
       // A caller whose write has failed meanwhile disposes of it without waiting.
@@ -72,10 +83,14 @@ class ThreadHasher implements Hasher {
   async #handOver<T>(give: (stream: HashStream, data: Uint8Array) => Promise<T>) {
     const block = this.#block, data = block?.subarray(0, this.#filled) ?? new Uint8Array(0);
     [this.#block, this.#filled] = [null, 0];
-    const streams = [this.#whole, this.#chunks, this.#fingerprint];
-    const answers = await Promise.all(streams.map((one) => one ? give(one, data) : undefined));
+    const answers = await this.#askAll((stream) => give(stream, data));
     if (block !== null) giveBlockBack(block);
     return answers;
+  }
+
+  #askAll<T>(ask: (stream: HashStream) => Promise<T>) {
+    const streams = [this.#whole, this.#chunks, this.#fingerprint];
+    return Promise.all(streams.map((one) => one ? ask(one) : undefined));
   }
 
   [Symbol.dispose](): void {

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { createCipheriv, createHash, randomBytes } from "node:crypto";
 import { DamageError } from "../../../archive/base/errors.ts";
-import { type Hashers, inThisThread } from "../../../archive/base/hasher.ts";
+import { type Hashers, IN_PLACE_BYTES, inThisThread } from "../../../archive/base/hasher.ts";
 import { chunksOf, sourceOf } from "../../../archive/base/target.ts";
 import { wholeCut } from "../../../archive/data/cuts.ts";
 import { checkPack } from "../../../archive/pack/check.ts";
@@ -47,9 +47,28 @@ Deno.test("more hashers than threads, in parts of any size from a buffer that is
   }));
 });
 
+Deno.test("parts that are hashed in place, among others, from a buffer that is used again", async () => {
+  const sizes = [IN_PLACE_BYTES, 5, IN_PLACE_BYTES + 1, IN_PLACE_BYTES, 5 * MIB, IN_PLACE_BYTES, 7];
+  const parts = sizes.map((size, i) => ALL.subarray(i, i + size)), data = Buffer.concat(parts);
+  const buffer = new Uint8Array(ALL.length), { length } = data;
+  using hasher = inThreads.begin({ length, chunkBytes: 3 * MIB, wantsFingerprint: true });
+  for (const part of parts) {
+    buffer.set(part);
+    await hasher.update(buffer.subarray(0, part.length));
+    buffer.fill(0);
+  }
+  const chunks = partsOf(data, 3 * MIB).map(sha256Of), fingerprint = gmacOf(data);
+  assert.deepEqual(await hasher.finish(), { sha256: sha256Of(data), chunks, fingerprint });
+});
+
 Deno.test("a hasher that is given up in the middle of an update disturbs no other", async () => {
-  const abandoned = inThreads.begin({ length: ALL.length }), updating = abandoned.update(ALL);
-  abandoned[Symbol.dispose]();
+  const updating = Promise.all([IN_PLACE_BYTES, IN_PLACE_BYTES - 1].map(async (bytes) => {
+    const abandoned = inThreads.begin({ length: Infinity }), part = ALL.subarray(0, bytes);
+    await abandoned.update(part);
+    const last = abandoned.update(part);
+    abandoned[Symbol.dispose]();
+    await last;
+  }));
   using hasher = inThreads.begin({ length: Infinity }),
     empty = inThreads.begin({ length: Infinity });
   await Promise.all([hasher.update(ALL.subarray(1)), updating]);
