@@ -38,8 +38,8 @@ const OPEN_FLAGS = 8;
 const BY_NAME = [abi.UNLINK, abi.RENAME, abi.RENAME2, abi.LINK];
 const WITHOUT_CACHES = [abi.FORGET, abi.RELEASE, abi.FLUSH, abi.GETLK, abi.SETLK, abi.SETLKW];
 const WITH_ATTRIBUTES = [abi.GETATTR, abi.SETATTR, abi.STATX];
-/** Before these the kernel writes out the dirty pages of the node, which are the file's. */
-const AFTER_WRITE_OUT = [abi.READ, abi.FSYNC, abi.FALLOCATE];
+/** Before these, as before a READ, the kernel writes out the node's dirty pages, which are the file's. */
+const AFTER_WRITE_OUT = [abi.FSYNC, abi.FALLOCATE];
 
 export class NodeAliases {
   /** Inode numbers, by alias. */
@@ -134,7 +134,8 @@ export class NodeAliases {
     req.ino = ino;
     if (opcode === abi.FORGET) this.#forget(node);
     if (WITHOUT_CACHES.includes(opcode)) return plain(req);
-    return this.#expiring([ino], this.#serve(req, plain));
+    const answer = opcode === abi.READ ? this.#read(req, plain) : this.#serve(req, plain);
+    return this.#expiring([ino], answer);
   }
 
   /** The node number at byte `o` of the arguments, which is returned, becomes that of the file. */
@@ -144,20 +145,26 @@ export class NodeAliases {
     return node;
   }
 
-  async #expiring(inos: Iterable<number>, answer: Answer): Promise<number> {
-    try {
-      return await answer;
-    } finally {
+  #expiring(inos: Iterable<number>, answer: Answer): Answer {
+    const expire = () => {
       for (const ino of inos) this.context.notifier.invalidateAttributes(ino);
-    }
+    };
+    if (answer instanceof Promise) return answer.finally(expire);
+    expire();
+    return answer;
   }
 
-  /** A request of an alias. */
+  /** Answers at once if it can: the agent reads whole volumes, and a later answer needs a copy. */
+  #read(req: FuseRequest, plain: Handler): Answer {
+    if ((req.u32(20) & abi.READ_LOCKOWNER) === 0) throw errnoError(EIO);
+    return this.context.cache.changed(req.ino)?.then(this.#later(req, plain)) ?? plain(req);
+  }
+
+  /** Any other request of an alias. */
   async #serve(req: FuseRequest, plain: Handler): Promise<number> {
     const { cache } = this.context, { opcode, ino, out: { view } } = req;
     if (opcode === abi.WRITE) return await plain(req);
     if (opcode === abi.LOOKUP) throw errnoError(ESTALE);
-    if (opcode === abi.READ && (req.u32(20) & abi.READ_LOCKOWNER) === 0) throw errnoError(EIO);
     const handle = this.#later(req, plain);
     if (AFTER_WRITE_OUT.includes(opcode)) await cache.changed(ino);
     const mayTruncate = opcode === abi.SETATTR || opcode === abi.OPEN;
