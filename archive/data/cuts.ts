@@ -2,6 +2,7 @@
 
 import { ESTALE } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { alignedBuffer } from "../../fs/live/buffers.ts";
 import type { Range, VolumeFile } from "../../fs/live/volume.ts";
 import { loadedAhead } from "../base/ahead.ts";
 import { IN_PLACE_BYTES } from "../base/hasher.ts";
@@ -59,7 +60,7 @@ export class CutReader {
   async *read(file: Readable, dataVersion: bigint | null, cut: Cut) {
     const most = Math.min(CHUNK_BYTES, lengthOf(cut.ranges));
     const spare = this.#sparePairs.pop();
-    const pair = spare && spare[0].length >= most ? spare : [0, 1].map(() => new Uint8Array(most));
+    const pair = spare && spare[0].length >= most ? spare : [0, 1].map(() => alignedBuffer(most));
     const read = async ({ offset, length }: Range) => {
       const chunk = pair.reverse()[0].subarray(0, length);
       if (await file.read(chunk, offset) !== length) throw changed();

@@ -24,7 +24,8 @@ import {
   EROFS,
 } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { addressOf, cString, O_NONBLOCK, O_RDONLY } from "../../fs/sys/libc.ts";
+import { alignedBuffer } from "../../fs/live/buffers.ts";
+import { cString, O_NONBLOCK, O_RDONLY } from "../../fs/sys/libc.ts";
 import { PAGE } from "../../fs/sys/memory.ts";
 import { survivable, TargetError } from "../base/errors.ts";
 import { DAY_MS } from "../policy/units.ts";
@@ -121,12 +122,6 @@ async function makeRoot(path: string): Promise<void> {
 }
 
 const entriesOf = (path: string) => Array.fromAsync(Deno.readDir(path));
-
-/** Not `mapMemory`: the collector must know what buffers weigh that failed transfers drop. */
-function alignedChunk(): Uint8Array {
-  const bytes = new Uint8Array(CHUNK + PAGE), start = PAGE - Number(addressOf(bytes)) % PAGE;
-  return bytes.subarray(start, start + CHUNK);
-}
 
 export class DirectoryTarget implements Target {
   readonly isCold = false;
@@ -357,7 +352,7 @@ export class DirectoryTarget implements Target {
   }
 
   #takePair(): Uint8Array[] {
-    return this.#sparePairs.pop() ?? [alignedChunk(), alignedChunk()];
+    return this.#sparePairs.pop() ?? [alignedBuffer(CHUNK), alignedBuffer(CHUNK)];
   }
 
   /** Never after a failure, when a call may still use it. */
