@@ -231,8 +231,11 @@ export class DirectoryTarget implements Target {
 
   /** Removes what crashes and outages have left half written. */
   async #sweep(): Promise<void> {
-    const before = Date.now() - DAY_MS, incoming = `${this.root}/${INCOMING}`;
     this.#sweptAt = Date.now();
+    const incoming = `${this.root}/${INCOMING}`, folder = await this.#find(incoming, Deno.stat);
+    if (folder === null) return;
+    // A file server dates files by its own clock. If that is behind, ours would take live ones for old.
+    const before = Math.min(Date.now(), Number(folder.mtime)) - DAY_MS;
     for (const { name } of await this.#find(incoming, entriesOf, "list") ?? []) {
       const path = `${incoming}/${name}`, info = await this.#find(path, Deno.lstat);
       if (info?.isFile && (isAbandoned(name) || Number(info.mtime) < before)) {

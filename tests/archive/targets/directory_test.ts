@@ -92,6 +92,17 @@ Deno.test("drafts that a dead process or an outage has left go at once, and no o
   await live.commit("a", 0);
 });
 
+Deno.test("on a server whose clock is days behind, only what is old by that clock is swept", async () => {
+  using at = place(), target = new DirectoryTarget("t", at.root);
+  await target.prepare();
+  const incoming = `${at.root}/.incoming`, live = (await target.beginDraft(0))!;
+  const kept = [...readdirSync(incoming), "of-another-host"];
+  at.sh(`cd ${incoming}; touch -d '5 days ago' old; touch -d '3 days ago' ${kept.join(" ")} .`);
+  await (await target.beginDraft(0))!.discard();
+  assert.deepEqual(readdirSync(incoming).sort(), kept.sort());
+  await live.commit("a", 0);
+});
+
 testUnless(whyNoTmpfs(), "a draft that has lost a write is not committed", async () => {
   using at = place("mount -t tmpfs -o size=1M none"), target = new DirectoryTarget("t", at.root);
   at.sh("mkdir m/root");
