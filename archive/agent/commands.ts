@@ -4,16 +4,16 @@
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
-import { mendIncomplete } from "../reclaim/mend.ts";
+import { mendIncomplete } from "../verify/mend.ts";
 import type { Archive } from "../state/home.ts";
 import { FOREVER, START } from "../state/queues.ts";
 import { Copier } from "../copy/copier.ts";
-import { Copies } from "../data/copies.ts";
+import { Copies } from "../copies/copies.ts";
 import { catchUp } from "../copy/copy_pass.ts";
-import { type Agent, agentOf } from "../data/destinations.ts";
-import { releaseBatch } from "../data/release.ts";
+import { type Agent, agentOf } from "../copies/destinations.ts";
+import { releaseBatch } from "../space/release.ts";
 import { requeue } from "../copy/requeue.ts";
-import { Stager } from "../data/stager.ts";
+import { Stager } from "../stage/stager.ts";
 import {
   outcome,
   type Subject,
@@ -21,7 +21,7 @@ import {
   surveyTrees,
   type Tell,
   unreadableOutcome,
-} from "../data/survey.ts";
+} from "../copies/survey.ts";
 
 const FIRST_PAUSE_MS = 500;
 const MAX_PAUSE_MS = 30_000;

@@ -3,8 +3,8 @@
 import { FsError } from "../../fs/io/errors.ts";
 import { survivable } from "../base/errors.ts";
 import type { FileAction } from "../base/monitor.ts";
-import { Copies } from "../data/copies.ts";
-import { type Subject, survey } from "../data/survey.ts";
+import { Copies } from "../copies/copies.ts";
+import { type Subject, survey } from "../copies/survey.ts";
 import { type LoggedFailure, readFailureLogs } from "../nodes/failure_log.ts";
 import { runningAgents } from "../nodes/roster.ts";
 import type { Archive } from "../state/home.ts";

@@ -11,9 +11,9 @@ import type { InodeChange, InodeInfo } from "../../fs/live/volume.ts";
 import { changeAll, isFile } from "../state/inodes.ts";
 import { FOREVER, TO_STAGE } from "../state/queues.ts";
 import { SAM_FLAGS, samFlagsOf, STAGE, STAGE_FAILED } from "../state/sam_flags.ts";
-import { type Agent, renewedAgent } from "../data/destinations.ts";
-import type { Stager } from "../data/stager.ts";
-import { type Outcome, type Subject, subjectsOf, survey } from "../data/survey.ts";
+import { type Agent, renewedAgent } from "../copies/destinations.ts";
+import type { Stager } from "../stage/stager.ts";
+import { type Outcome, type Subject, subjectsOf, survey } from "../copies/survey.ts";
 
 const CURSOR = "gateway.cursor";
 /** Files that are staged from here at once. More go through the queue. */

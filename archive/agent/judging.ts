@@ -1,6 +1,6 @@
 /** Keeps the verdict of `status` up to date in a running agent, for its metrics. */
 
-import type { Agent } from "../data/destinations.ts";
+import type { Agent } from "../copies/destinations.ts";
 import { runningAgents } from "../nodes/roster.ts";
 import { archiveStatus } from "./status.ts";
 import { attempt, repeat } from "./steps.ts";

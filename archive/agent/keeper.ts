@@ -8,14 +8,14 @@ import { DAY_MS } from "../policy/units.ts";
 import { newestPointTime } from "../points/point.ts";
 import { Member } from "../nodes/member.ts";
 import { reclaimIfDue } from "../reclaim/reclaim.ts";
-import { verifyDue } from "../reclaim/scrub.ts";
+import { verifyDue } from "../verify/scrub.ts";
 import { clockJump } from "../state/clock.ts";
 import { type Term } from "../state/term.ts";
 import { copyPass } from "../copy/copy_pass.ts";
-import { type Agent, tendTapes } from "../data/destinations.ts";
+import { type Agent, tendTapes } from "../copies/destinations.ts";
 import { Gateway } from "./gateway.ts";
-import { releasePass } from "../data/release.ts";
-import { Stager } from "../data/stager.ts";
+import { releasePass } from "../space/release.ts";
+import { Stager } from "../stage/stager.ts";
 import {
   attempt,
   CHORES_MS,

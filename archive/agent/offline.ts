@@ -2,16 +2,16 @@
  * Offline files that the archive cannot bring back, found without a scan of the volume.
  *
  * A file goes offline or loses its stamp by a change of its inode. So the keeper follows the meta_seq
- * index and queues the files that it finds without a stamp (reclaim/following.ts), and `status` reads
+ * index and queues the files that it finds without a stamp (verify/following.ts), and `status` reads
  * that queue and the rest of the index. Files whose pack has no record or no good copy are found from
  * the pack.
  */
 
 import type { InodeInfo, Position } from "../../fs/live/volume.ts";
-import { Copies } from "../data/copies.ts";
-import { nameOf, subjectsOf } from "../data/survey.ts";
-import { described, isOffline } from "../reclaim/following.ts";
-import { goodCopies } from "../reclaim/health.ts";
+import { Copies } from "../copies/copies.ts";
+import { nameOf, subjectsOf } from "../copies/survey.ts";
+import { described, isOffline } from "../verify/following.ts";
+import { goodCopies } from "../copies/health.ts";
 import type { Archive } from "../state/home.ts";
 import type { OfflineCursor } from "../state/home_values.ts";
 import { originOf } from "../state/origin.ts";

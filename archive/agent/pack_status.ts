@@ -4,10 +4,10 @@
  * all records instead.
  */
 
-import type { Copies } from "../data/copies.ts";
-import { allFolders, followedUpTo } from "../reclaim/following.ts";
-import { goodCopies, type Health, healthOf, isWeak } from "../reclaim/health.ts";
-import { Tallier, Tallies } from "../reclaim/media.ts";
+import type { Copies } from "../copies/copies.ts";
+import { allFolders, followedUpTo } from "../verify/following.ts";
+import { goodCopies, type Health, healthOf, isWeak } from "../copies/health.ts";
+import { Tallier, Tallies } from "../copies/media.ts";
 import type { Archive } from "../state/home.ts";
 import { RecordFolders } from "../state/record_folders.ts";
 import { packsInUse } from "../state/stamp.ts";

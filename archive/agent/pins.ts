@@ -1,4 +1,4 @@
-/** Setting, removing and listing pins. The keeper does what follows from them (data/pinned.ts). */
+/** Setting, removing and listing pins. The keeper does what follows from them (stage/pinned.ts). */
 
 import { ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";

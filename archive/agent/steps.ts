@@ -3,17 +3,17 @@
 import { writePoint } from "../points/point.ts";
 import { isOutdated } from "../base/env.ts";
 import { SpoolError, survivable } from "../base/errors.ts";
-import { enforceQuotas } from "../quota/enforce.ts";
-import { watchDamagedFiles } from "../reclaim/damaged_files.ts";
-import { followChanges } from "../reclaim/following.ts";
-import { recordStorage } from "../reclaim/growth.ts";
+import { enforceQuotas } from "../query/quota/enforce.ts";
+import { watchDamagedFiles } from "../copies/damaged_files.ts";
+import { followChanges } from "../verify/following.ts";
+import { recordStorage } from "../verify/growth.ts";
 import { extendLocksIfDue, relockUnmarked } from "../reclaim/locks.ts";
-import { mendIncomplete } from "../reclaim/mend.ts";
-import { watchCatalog } from "../reclaim/mend_catalog.ts";
-import { reconcileIfDue } from "../reclaim/reconcile.ts";
+import { mendIncomplete } from "../verify/mend.ts";
+import { watchCatalog } from "../verify/mend_catalog.ts";
+import { reconcileIfDue } from "../verify/reconcile.ts";
 import type { Archive } from "../state/home.ts";
-import { type Agent, renewedAgent } from "../data/destinations.ts";
-import { followPins } from "../data/pinned.ts";
+import { type Agent, renewedAgent } from "../copies/destinations.ts";
+import { followPins } from "../stage/pinned.ts";
 import { requeueChanged } from "../copy/requeue.ts";
 
 const TICK_MS = 250;

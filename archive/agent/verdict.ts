@@ -8,7 +8,7 @@
  * `scoutfs_archive_problem{reason="ID"}`, and of its alert in packaging/alerts.yml.
  */
 
-import { writersRoom } from "../data/release.ts";
+import { writersRoom } from "../space/release.ts";
 import type { ArchiveStatus } from "./status.ts";
 
 /** By their exit status, as monitoring plugins have it. */

@@ -101,7 +101,7 @@ export interface Target extends Disposable {
    * object fails as `cold` or `thawing`, and asking again and again costs few requests.
    */
   read(key: string, options?: ReadOptions): AsyncIterable<Uint8Array>;
-  /** Orders the thaw of an object that `read` found cold. It is billed: see data/thaw.ts. */
+  /** Orders the thaw of an object that `read` found cold. It is billed: see read/thaw.ts. */
   thaw(key: string): Promise<void>;
   /** The keys that begin with `prefix`, sorted; with `after`, only those that sort behind it. */
   list(prefix: string, after?: string): AsyncIterable<string>;

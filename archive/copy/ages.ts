@@ -8,9 +8,9 @@
 
 import { FsError } from "../../fs/io/errors.ts";
 import type { InodeChange, InodeInfo, Position } from "../../fs/live/volume.ts";
-import { Copies } from "../data/copies.ts";
-import { LEAST_PAUSE_MS, uncopiedSince } from "../data/retries.ts";
-import { survey } from "../data/survey.ts";
+import { Copies } from "../copies/copies.ts";
+import { LEAST_PAUSE_MS, uncopiedSince } from "../copies/retries.ts";
+import { survey } from "../copies/survey.ts";
 import type { Archive } from "../state/home.ts";
 import type { Moment } from "../state/home_values.ts";
 import { changeAll, millisecondsOf } from "../state/inodes.ts";

@@ -3,10 +3,10 @@
  * `copy_within`. Such a copy serves a restore, with a warning, and never a release.
  */
 
-import { Copies } from "../data/copies.ts";
-import type { Agent } from "../data/destinations.ts";
-import { failureOf } from "../data/retries.ts";
-import { type Subject, survey, type Tell } from "../data/survey.ts";
+import { Copies } from "../copies/copies.ts";
+import type { Agent } from "../copies/destinations.ts";
+import { failureOf } from "../copies/retries.ts";
+import { type Subject, survey, type Tell } from "../copies/survey.ts";
 import { awaitCommits } from "../state/barrier.ts";
 import { millisecondsOf } from "../state/inodes.ts";
 import { CHANGED, TO_COPY } from "../state/queues.ts";

@@ -22,7 +22,7 @@ import {
   survivable,
   TargetError,
 } from "../base/errors.ts";
-import { MismatchError, OnlinePieces, without } from "../data/compare.ts";
+import { MismatchError, OnlinePieces, without } from "../read/compare.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { clipped, lengthOf } from "../pack/sparse_map.ts";
 import type { Cut } from "../pack/writer.ts";
@@ -30,20 +30,20 @@ import { DAMAGE_ALERT, markingDamaged } from "../state/damage.ts";
 import { changeAll } from "../state/inodes.ts";
 import { type Origin, originOf } from "../state/origin.ts";
 import { IMPORTED, TO_COPY } from "../state/queues.ts";
-import { Copies } from "../data/copies.ts";
-import { CutReader, cutsOf, wholeCut } from "../data/cuts.ts";
-import type { Agent } from "../data/destinations.ts";
-import { type Fetched, Fetcher } from "../data/fetch.ts";
+import { Copies } from "../copies/copies.ts";
+import { CutReader, cutsOf, wholeCut } from "../read/cuts.ts";
+import type { Agent } from "../copies/destinations.ts";
+import { type Fetched, Fetcher } from "../read/fetch.ts";
 import { currentStamp, type Stamp } from "../state/stamp.ts";
-import { Origins } from "../data/origins.ts";
+import { Origins } from "../read/origins.ts";
 import { FileCopy } from "./file_copy.ts";
 import { type Contents, importedContents, readSmallImported, volumeContents } from "./contents.ts";
 import { Blocked, type OpenPack, OpenPacks } from "./open_packs.ts";
 import { Pacer } from "./pacer.ts";
 import { unchangedPieces } from "./unchanged.ts";
-import { retryNames, tryingAgain } from "../data/retries.ts";
-import { stageFile } from "../data/stage_file.ts";
-import { nameOf, outcome, type Subject, survey, type Tell } from "../data/survey.ts";
+import { retryNames, tryingAgain } from "../copies/retries.ts";
+import { stageFile } from "../stage/stage_file.ts";
+import { nameOf, outcome, type Subject, survey, type Tell } from "../copies/survey.ts";
 
 /** Files up to this size are read many at a time, and so many bytes of them. From a source, up to a chunk. */
 const SMALL_BYTES = 256 << 10;

@@ -19,14 +19,14 @@ import { FOREVER, isBefore, TO_COPY } from "../state/queues.ts";
 import { noteChanges, oldestNote } from "./ages.ts";
 import { copyChanging } from "./changing.ts";
 import { Copier } from "./copier.ts";
-import { Copies } from "../data/copies.ts";
+import { Copies } from "../copies/copies.ts";
 import { copyCursor, Cursor, judgedUpTo } from "./cursor.ts";
-import type { Agent } from "../data/destinations.ts";
+import type { Agent } from "../copies/destinations.ts";
 import { copyImported } from "./imported.ts";
 import { notePlaces } from "./moves.ts";
 import { requeueMoved } from "./requeue.ts";
-import { failureOf, MAX_PAUSE_MS, uncopiedSince } from "../data/retries.ts";
-import { nameOf, type Outcome, type Subject, survey } from "../data/survey.ts";
+import { failureOf, MAX_PAUSE_MS, uncopiedSince } from "../copies/retries.ts";
+import { nameOf, type Outcome, type Subject, survey } from "../copies/survey.ts";
 
 /** Waits until the indexes have what any node has changed up to now. */
 export async function catchUp(archive: Archive): Promise<void> {

@@ -9,9 +9,9 @@
 
 import { EFBIG } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import type { Agent } from "../data/destinations.ts";
-import { placeForReleasing } from "../data/release.ts";
-import { outcome, type Subject } from "../data/survey.ts";
+import type { Agent } from "../copies/destinations.ts";
+import { placeForReleasing } from "../space/release.ts";
+import { outcome, type Subject } from "../copies/survey.ts";
 import { MAX_PIECES, type PackedFile, type Piece } from "../pack/manifest.ts";
 import type { Cut } from "../pack/writer.ts";
 import { millisecondsOf } from "../state/inodes.ts";

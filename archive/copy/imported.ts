@@ -4,9 +4,9 @@
  */
 
 import type { Volume } from "../../fs/live/volume.ts";
-import { Copies } from "../data/copies.ts";
-import type { Agent } from "../data/destinations.ts";
-import { survey, type Tell } from "../data/survey.ts";
+import { Copies } from "../copies/copies.ts";
+import type { Agent } from "../copies/destinations.ts";
+import { survey, type Tell } from "../copies/survey.ts";
 import { awaitsItsImport } from "../state/origin.ts";
 import { FOREVER, IMPORTED } from "../state/queues.ts";
 import { isOutdated } from "../base/env.ts";

@@ -5,10 +5,10 @@
  */
 
 import { Copier } from "./copier.ts";
-import { Copies } from "../data/copies.ts";
+import { Copies } from "../copies/copies.ts";
 import { logFailure } from "./copy_pass.ts";
-import type { Agent } from "../data/destinations.ts";
-import { survey } from "../data/survey.ts";
+import type { Agent } from "../copies/destinations.ts";
+import { survey } from "../copies/survey.ts";
 import { ElsewhereTarget } from "../base/elsewhere.ts";
 import { isOutdated } from "../base/env.ts";
 import type { Folder } from "../nodes/folder.ts";

@@ -30,10 +30,10 @@ import {
   type StampPiece,
   unfinishedAttributes,
 } from "../state/stamp.ts";
-import type { Agent } from "../data/destinations.ts";
-import { retryNames } from "../data/retries.ts";
+import type { Agent } from "../copies/destinations.ts";
+import { retryNames } from "../copies/retries.ts";
 import { Slots } from "../base/slots.ts";
-import type { Outcome, Tell } from "../data/survey.ts";
+import type { Outcome, Tell } from "../copies/survey.ts";
 import { noteChangedDuringCopy } from "./ages.ts";
 import { PackBatch, type StoredPack } from "./pack_batch.ts";
 

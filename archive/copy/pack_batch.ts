@@ -8,7 +8,7 @@
 import { FsError } from "../../fs/io/errors.ts";
 import type { Position } from "../../fs/live/volume.ts";
 import type { StoreBatch } from "../base/target.ts";
-import type { Agent, Stored, Unverified } from "../data/destinations.ts";
+import type { Agent, Stored, Unverified } from "../copies/destinations.ts";
 import type { PackWriter } from "../pack/writer.ts";
 import type { PackFacts } from "../state/pack_records.ts";
 

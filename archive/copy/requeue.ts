@@ -6,11 +6,11 @@ import type { Archive } from "../state/home.ts";
 import { changeAll } from "../state/inodes.ts";
 import { awaitsItsImport, originNames, originOf } from "../state/origin.ts";
 import { FOREVER, IMPORTED, isBefore, MOVED, RELEASABLE, TO_COPY } from "../state/queues.ts";
-import { Copies } from "../data/copies.ts";
+import { Copies } from "../copies/copies.ts";
 import { judgedUpTo } from "./cursor.ts";
 import { hasPlace, notePlaces } from "./moves.ts";
-import { placeForReleasing } from "../data/release.ts";
-import { type Subject, subjectsOf, type Survey, surveyTrees } from "../data/survey.ts";
+import { placeForReleasing } from "../space/release.ts";
+import { type Subject, subjectsOf, type Survey, surveyTrees } from "../copies/survey.ts";
 
 const isQueued = (info: InodeInfo): boolean => TO_COPY.has(info) || awaitsItsImport(info);
 

@@ -15,7 +15,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import type { Stat } from "../../fs/live/stat.ts";
 import { SpoolError, survivable } from "../base/errors.ts";
 import { type InodeRecord, timeOf } from "../catalog/record.ts";
-import type { Fetched } from "../data/fetch.ts";
+import type { Fetched } from "../read/fetch.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { isWithin, nameOf, parentOf } from "../restore/paths.ts";
 import type { PlannedDirectory, PlannedFile } from "../restore/plan.ts";

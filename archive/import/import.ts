@@ -14,7 +14,7 @@ import { survivable } from "../base/errors.ts";
 import type { Listed, SourceEntry, SourceListing } from "../base/import_source.ts";
 import { Tables } from "../base/tables.ts";
 import type { InodeRecord } from "../catalog/record.ts";
-import { ListedChecksums } from "../data/origins.ts";
+import { ListedChecksums } from "../read/origins.ts";
 import { isUsersPath, isWithin, join, parentOf } from "../restore/paths.ts";
 import { Workshop } from "../restore/workshop.ts";
 import type { Archive } from "../state/home.ts";

@@ -2,7 +2,7 @@
 
 import { unreadable } from "../base/first_readable.ts";
 import { inFlight } from "../base/in_flight.ts";
-import { ForeignPackError, PackListing, readListedManifest } from "../data/listing.ts";
+import { ForeignPackError, PackListing, readListedManifest } from "../copies/listing.ts";
 import { contentsOf, stemOf } from "../pack/editions.ts";
 import { type ManifestEntry, packOfKey } from "../pack/manifest.ts";
 import type { Sources } from "../state/sources.ts";

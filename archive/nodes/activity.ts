@@ -10,7 +10,7 @@ import { S_IFREG } from "../../format/linux.ts";
 import { newId } from "../base/env.ts";
 import type { DriveState } from "../base/media.ts";
 import type { Phase } from "../base/monitor.ts";
-import type { WaitState } from "../data/waits.ts";
+import type { WaitState } from "../stage/waits.ts";
 import type { Archive } from "../state/home.ts";
 import { changeOne, describeOne, ensure } from "../state/inodes.ts";
 

@@ -7,8 +7,8 @@
  */
 
 import type { Position } from "../../fs/live/volume.ts";
-import { uncopiedSince } from "../data/retries.ts";
-import type { Subject } from "../data/survey.ts";
+import { uncopiedSince } from "../copies/retries.ts";
+import type { Subject } from "../copies/survey.ts";
 import { newId } from "../base/env.ts";
 import type { Archive } from "../state/home.ts";
 import type { Folder } from "./folder.ts";

@@ -5,7 +5,7 @@
 
 import { S_IFLNK } from "../../format/linux.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import type { Subject } from "../data/survey.ts";
+import type { Subject } from "../copies/survey.ts";
 import type { Archive } from "../state/home.ts";
 import { Folder } from "./folder.ts";
 

@@ -8,10 +8,10 @@
 
 import { EIO } from "../../format/errno.ts";
 import { S_IFREG } from "../../format/linux.ts";
-import { Copies } from "../data/copies.ts";
-import { nameOf, type Subject } from "../data/survey.ts";
-import type { Waiters } from "../data/waiter_service.ts";
-import type { Waiter } from "../data/waits.ts";
+import { Copies } from "../copies/copies.ts";
+import { nameOf, type Subject } from "../copies/survey.ts";
+import type { Waiters } from "../stage/waiter_service.ts";
+import type { Waiter } from "../stage/waits.ts";
 import type { Archive } from "../state/home.ts";
 import { stampForStaging } from "../state/stamp.ts";
 import { ElsewhereTarget } from "../base/elsewhere.ts";

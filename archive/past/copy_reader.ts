@@ -10,8 +10,8 @@ import { ColdError, DamageError, TargetError } from "../base/errors.ts";
 import { FairSlots } from "../base/fair_slots.ts";
 import { firstReadable } from "../base/first_readable.ts";
 import { byReadCost, type Target } from "../base/target.ts";
-import type { CopyLocation } from "../data/listing.ts";
-import { orderThaw } from "../data/thaw.ts";
+import type { CopyLocation } from "../copies/listing.ts";
+import { orderThaw } from "../read/thaw.ts";
 
 export interface Allowed {
   readonly tape?: boolean | undefined;

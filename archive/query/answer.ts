@@ -2,10 +2,10 @@
 
 import { ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { quotaStates } from "../quota/enforce.ts";
+import { quotaStates } from "./quota/enforce.ts";
 import { isUsersPath, namesOf } from "../restore/paths.ts";
 import type { Archive } from "../state/home.ts";
-import { withTree } from "../tree/open.ts";
+import { withTree } from "./tree/open.ts";
 import type { Viewer } from "./access.ts";
 import { withLiveAccessTimes } from "./access_times.ts";
 import { findDeleted } from "./deleted.ts";

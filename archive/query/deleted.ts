@@ -13,7 +13,7 @@ import { isUnfinished, type Span, STILL } from "../index/inodes.ts";
 import type { History, Point } from "../restore/history.ts";
 import { join, nameOf, namesOf, parentOf } from "../restore/paths.ts";
 import { isInHome } from "../state/home.ts";
-import type { Facts } from "../tree/entry.ts";
+import type { Facts } from "./tree/entry.ts";
 import { mayList, maySearch, type Viewer } from "./access.ts";
 import type { Matcher } from "./matcher.ts";
 import { factsOf } from "./past.ts";

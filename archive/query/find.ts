@@ -2,7 +2,7 @@
 
 import { unescaped } from "../base/tables.ts";
 import { join, nameOf } from "../restore/paths.ts";
-import type { Entry } from "../tree/entry.ts";
+import type { Entry } from "./tree/entry.ts";
 import { mayList } from "./access.ts";
 import { conditionOf, type Matcher } from "./matcher.ts";
 import { descend, type TreeView } from "./walk.ts";

@@ -4,11 +4,11 @@ import { EINVAL, EPERM } from "../../format/errno.ts";
 import { S_IFMT } from "../../format/linux.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { escaped } from "../base/tables.ts";
-import { Copies } from "../data/copies.ts";
+import { Copies } from "../copies/copies.ts";
 import { nameMatcher } from "../policy/globs.ts";
 import type { Archive } from "../state/home.ts";
-import type { Facts } from "../tree/entry.ts";
-import type { Condition } from "../tree/tree_index.ts";
+import type { Facts } from "./tree/entry.ts";
+import type { Condition } from "./tree/tree_index.ts";
 import type { Viewer } from "./access.ts";
 import type { Filter, Found, Send } from "./question.ts";
 

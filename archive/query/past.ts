@@ -16,7 +16,7 @@ import { type Archive, isInHome } from "../state/home.ts";
 import { isDirectory, isFile } from "../state/inodes.ts";
 import { findSources } from "../state/sources.ts";
 import { newestStamp } from "../state/stamp.ts";
-import { ACCESS_ACL, aclText, bounded, boundedTime, type Facts, packsText } from "../tree/entry.ts";
+import { ACCESS_ACL, aclText, bounded, boundedTime, type Facts, packsText } from "./tree/entry.ts";
 import { mayList, maySearch, pathError, type Viewer } from "./access.ts";
 import type { Matcher } from "./matcher.ts";
 import { descend } from "./walk.ts";

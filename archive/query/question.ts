@@ -1,8 +1,8 @@
 /** What `find`, `du` and `quota` ask, and what they are told. Both travel as JSON between users and the agent. */
 
 import * as v from "valibot";
-import type { QuotaState } from "../quota/enforce.ts";
-import type { Facts } from "../tree/entry.ts";
+import type { QuotaState } from "./quota/enforce.ts";
+import type { Facts } from "./tree/entry.ts";
 
 const whole = v.pipe(v.number(), v.safeInteger());
 const text = v.pipe(v.string(), v.maxLength(1 << 16));

@@ -3,8 +3,8 @@
 import { EACCES, ENOENT, ENOTDIR } from "../../format/errno.ts";
 import { unescaped } from "../base/tables.ts";
 import { join, namesOf } from "../restore/paths.ts";
-import { type Entry, NO_PARENT } from "../tree/entry.ts";
-import type { TreeIndex } from "../tree/tree_index.ts";
+import { type Entry, NO_PARENT } from "./tree/entry.ts";
+import type { TreeIndex } from "./tree/tree_index.ts";
 import { mayList, maySearch, pathError, type Viewer } from "./access.ts";
 
 /** The tree as one user sees it. The archive's own directory, `home`, is not part of it. */

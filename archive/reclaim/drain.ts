@@ -7,10 +7,10 @@
 
 import { EINVAL, EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { Copies } from "../data/copies.ts";
-import { checkCopy } from "../data/copy_checks.ts";
-import { type Agent, agentOf } from "../data/destinations.ts";
-import { orderThaw } from "../data/thaw.ts";
+import { Copies } from "../copies/copies.ts";
+import { checkCopy } from "../copies/copy_checks.ts";
+import { type Agent, agentOf } from "../copies/destinations.ts";
+import { orderThaw } from "../read/thaw.ts";
 import { POINTS } from "../catalog/documents.ts";
 import { markGap } from "../catalog/gaps.ts";
 import { copyPoints, missingPoints } from "../points/heads.ts";
@@ -26,9 +26,10 @@ import { requireOwned } from "../state/ownership.ts";
 import type { PackFacts } from "../state/pack_records.ts";
 import { tapesOf } from "../base/media.ts";
 import { writeFreshPoint } from "./fresh_point.ts";
-import { removeSuperseded, requireHeads, segmentsOf } from "./points.ts";
+import { requireHeads, segmentsOf } from "../points/kept.ts";
 import { Remover } from "./remover.ts";
-import { Stock, type Stocked } from "./stock.ts";
+import { Stock, type Stocked } from "../copies/stock.ts";
+import { removeSuperseded } from "./superseded.ts";
 
 export interface DrainRequest {
   readonly target: string;

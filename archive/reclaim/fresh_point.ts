@@ -8,7 +8,7 @@ import { isTargetFailure, type TargetError } from "../base/errors.ts";
 import { stemOf } from "../pack/editions.ts";
 import { awaitCommits } from "../state/barrier.ts";
 import type { Archive } from "../state/home.ts";
-import { knownPieces } from "./needs.ts";
+import { knownPieces } from "../copies/stamped_files.ts";
 
 const NOTHING = "so nothing is removed";
 

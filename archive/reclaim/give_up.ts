@@ -24,8 +24,8 @@ import {
 import { survivable } from "../base/errors.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
-import { mendCatalog } from "./mend_catalog.ts";
-import { segmentsOf } from "./points.ts";
+import { mendCatalog } from "../verify/mend_catalog.ts";
+import { segmentsOf } from "../points/kept.ts";
 import { Remover } from "./remover.ts";
 
 export interface GivenUp {

@@ -11,13 +11,13 @@ import type { FsError } from "../../fs/io/errors.ts";
 import { DamageError, isColdFailure, NotUnderstoodError, survivable } from "../base/errors.ts";
 import { requireMemory } from "../base/memory.ts";
 import { isLost } from "../catalog/objects.ts";
-import { ForeignPackError } from "../data/listing.ts";
+import { ForeignPackError } from "../copies/listing.ts";
 import { LEAST_GAIN, MOSTLY, PACK_OVERHEAD } from "../index/waste.ts";
 import { contentsOf, latestFirst, spaceOf } from "../pack/editions.ts";
 import type { Needs } from "./needs.ts";
 import { isAtHand } from "../base/target.ts";
-import type { SpooledStock } from "./spooled_stock.ts";
-import type { Stock, Stocked } from "./stock.ts";
+import type { SpooledStock } from "../copies/spooled_stock.ts";
+import type { Stock, Stocked } from "../copies/stock.ts";
 
 /** A new edition adds to a target until the old one is removed: at most this share of the needed data. */
 const REPACK_LIMIT = 0.1;

@@ -11,11 +11,11 @@ import { survivable, TargetError } from "../base/errors.ts";
 import { unreadable } from "../base/first_readable.ts";
 import { inFlight } from "../base/in_flight.ts";
 import type { LockedObject, ObjectLocks, Target } from "../base/target.ts";
-import { Copies } from "../data/copies.ts";
+import { Copies } from "../copies/copies.ts";
 import { Condemned } from "../state/condemned.ts";
 import type { Archive } from "../state/home.ts";
 import type { LockRound, LockState } from "../state/home_values.ts";
-import { findSuperseded } from "./points.ts";
+import { findSuperseded } from "./superseded.ts";
 
 /** Rounds begin so many times in `lock_for`. */
 export const ROUNDS_PER_LOCK = 3;

@@ -1,9 +1,5 @@
 /** The contents that kept points and files refer to, in a temporary database. */
 
-import { ENOENT } from "../../format/errno.ts";
-import { FsError } from "../../fs/io/errors.ts";
-import type { InodeInfo, Volume } from "../../fs/live/volume.ts";
-import { NotUnderstoodError } from "../base/errors.ts";
 import { InodeSet } from "../catalog/inode_set.ts";
 import { recordsFrom } from "../catalog/reader.ts";
 import type { InodeRecord } from "../catalog/record.ts";
@@ -14,44 +10,9 @@ import { packRecordIn } from "../index/packs.ts";
 import { factsOf, type PackFacts } from "../state/pack_records.ts";
 import { Tables } from "../base/tables.ts";
 import { isFile } from "../state/inodes.ts";
-import {
-  newestStamp,
-  packTag,
-  type Stamp,
-  stampedPieces,
-  type StampPiece,
-  unknownPiece,
-} from "../state/stamp.ts";
-import { type Keeping, requireHeads } from "./points.ts";
-
-export interface Stamped {
-  readonly ino: number;
-  /** Of all its stamps, in any pack. */
-  readonly pieces: readonly StampPiece[];
-}
-
-/** The files that have a piece of some stamp in the pack. Throws if one cannot be looked at. */
-export async function* filesIn(volume: Volume, pack: string): AsyncIterable<Stamped[]> {
-  for await (const inos of volume.search(packTag(pack))) {
-    const files = (await volume.describe(inos)).flatMap((info) => {
-      if (info instanceof FsError) {
-        if (info.errno === ENOENT) return [];
-        throw info;
-      }
-      const { ino, xattrs } = info, pieces = knownPieces(ino, xattrs);
-      return pieces.some(({ piece }) => piece.pack === pack) ? [{ ino, pieces }] : [];
-    });
-    if (files.length > 0) yield files;
-  }
-}
-
-/** The pieces of all stamps of an inode. Throws if one cannot be understood: it may name any pack. */
-export function knownPieces(ino: number, xattrs: InodeInfo["xattrs"], where = ""): StampPiece[] {
-  const name = unknownPiece(xattrs);
-  if (name === undefined) return stampedPieces(xattrs);
-  const what = `inode ${ino} has a stamp${where} that cannot be understood (${name})`;
-  throw new NotUnderstoodError(`${what}: it needs a newer scoutfs, or is damaged`);
-}
+import { newestStamp, packTag, type Stamp, type StampPiece } from "../state/stamp.ts";
+import { type Keeping, requireHeads } from "../points/kept.ts";
+import { filesIn, knownPieces } from "../copies/stamped_files.ts";
 
 export class Needs implements Disposable {
   /** Inodes that some point has with a piece whose pack they have no tag of. */

@@ -13,9 +13,9 @@
 import { EINVAL, EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { unreadable } from "../base/first_readable.ts";
-import { Copies } from "../data/copies.ts";
-import { type Agent, agentOf } from "../data/destinations.ts";
-import { nameOf } from "../data/survey.ts";
+import { Copies } from "../copies/copies.ts";
+import { type Agent, agentOf } from "../copies/destinations.ts";
+import { nameOf } from "../copies/survey.ts";
 import { timeText } from "../policy/times.ts";
 import { Chain } from "../points/chain.ts";
 import { lacking } from "../points/heads.ts";
@@ -36,29 +36,25 @@ import type { Archive } from "../state/home.ts";
 import { forgetLosses, lostTipsOn } from "../state/losses.ts";
 import { requireOwned } from "../state/ownership.ts";
 import type { Term } from "../state/term.ts";
-import { unlessJustFailed } from "./failed_passes.ts";
+import { unlessJustFailed } from "../verify/failed_passes.ts";
 import { type Unwritten, writeOrRehearsePoint } from "./fresh_point.ts";
 import { type Dead, type Death, type Deed, deedOf, heldBy, Judgement } from "./judge.ts";
-import { restoreLostStamps } from "./lost_stamps.ts";
-import { mendIncomplete } from "./mend.ts";
-import { mendCatalog } from "./mend_catalog.ts";
+import { restoreLostStamps } from "../verify/lost_stamps.ts";
+import { mendIncomplete } from "../verify/mend.ts";
+import { mendCatalog } from "../verify/mend_catalog.ts";
 import { isPassTooEarly, needsWholePass } from "./need_of_pass.ts";
-import { filesIn, Needs } from "./needs.ts";
-import {
-  isFenceable,
-  type Keeping,
-  keepingOf,
-  type Leftovers,
-  removeSuperseded,
-  unreadableCatalog,
-} from "./points.ts";
-import { markMissing, NewestCopies } from "./reconcile.ts";
+import { Needs } from "./needs.ts";
+import { type Keeping, keepingOf } from "../points/kept.ts";
+import { markMissing, NewestCopies } from "../verify/reconcile.ts";
 import { Remover } from "./remover.ts";
-import { repack, restamp, retag } from "./repack.ts";
+import { repack } from "./repack.ts";
 import { isAtHand } from "../base/target.ts";
-import { orderThaw } from "../data/thaw.ts";
-import { SpooledStock } from "./spooled_stock.ts";
-import { Stock, type Stocked } from "./stock.ts";
+import { orderThaw } from "../read/thaw.ts";
+import { SpooledStock } from "../copies/spooled_stock.ts";
+import { Stock, type Stocked } from "../copies/stock.ts";
+import { unreadableCatalog } from "../catalog/advice.ts";
+import { filesIn, restamp, retag } from "../copies/stamped_files.ts";
+import { isFenceable, type Leftovers, removeSuperseded } from "./superseded.ts";
 
 export interface ReclaimOptions {
   readonly dryRun?: boolean | undefined;

@@ -7,21 +7,15 @@
 
 import { textOfBytes } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import type { Volume } from "../../fs/live/volume.ts";
-import { batchesOf } from "../catalog/inode_set.ts";
 import type { SpoolFile } from "../base/env.ts";
 import { DamageError } from "../base/errors.ts";
-import { contentsOf, movedTo, nextEditionId } from "../pack/editions.ts";
+import { contentsOf, nextEditionId } from "../pack/editions.ts";
 import type { Manifest, ManifestEntry, Piece } from "../pack/manifest.ts";
 import { decodeMap } from "../pack/sparse_map.ts";
 import { PackWriter } from "../pack/writer.ts";
-import { changeAll } from "../state/inodes.ts";
-import { newestStamp, packTag, restamping, stamping } from "../state/stamp.ts";
-import { filesIn } from "./needs.ts";
-import type { Stock, Stocked } from "./stock.ts";
+import type { Stock, Stocked } from "../copies/stock.ts";
 
 const CHUNK_BYTES = 1 << 20;
-const BATCH = 1024;
 
 async function bytesAt(file: SpoolFile, offset: number, length: number): Promise<Uint8Array> {
   const bytes = new Uint8Array(length);
@@ -121,41 +115,4 @@ export async function repack(
   if (failure !== undefined) throw failure;
   await records.setComplete(pack.record!);
   return pack;
-}
-
-/** Stamps the files of the packs `ids` with `to`, as far as it has their contents. */
-export async function restamp(stock: Stock, ids: readonly string[], to: Stocked): Promise<void> {
-  const { volume, signal } = stock.agent, places = await stock.copies.editions.piecesOf(to);
-  for (const id of ids) {
-    for await (const files of filesIn(volume, id)) {
-      signal.throwIfAborted();
-      const moved = (piece: Piece) => {
-        const member = places.get(contentsOf(piece));
-        return member && movedTo(piece, member);
-      };
-      await changeAll(
-        volume,
-        files.map(({ ino, pieces }) => ({ ino, ...restamping(pieces, id, moved) })),
-      );
-    }
-  }
-}
-
-/**
- * Gives files the tags of their stamps. A process that stands still between a tag and its piece can
- * find the tag removed by another, and no search would find that file when its pack is repacked.
- */
-export async function retag(volume: Volume, inos: Iterable<number>): Promise<void> {
-  for (const batch of batchesOf(inos, BATCH)) {
-    const changes = (await volume.describe(batch)).flatMap((info) => {
-      const stamp = info instanceof FsError ? null : newestStamp(info.xattrs);
-      if (info instanceof FsError || stamp === null) return [];
-      const tags = new Set(stamp.pieces.map(({ pack }) => packTag(pack))).difference(info.xattrs);
-      const set = stamping(stamp, []).set.filter(([name]) => tags.has(name));
-      return set.length === 0 ? [] : [{ ino: info.ino, set }];
-    });
-    if (changes.length === 0) continue;
-    await changeAll(volume, changes);
-    await volume.sync();
-  }
 }

@@ -4,7 +4,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import { unreadable } from "../base/first_readable.ts";
 import { type InodeRecord, isRecord, timeOf } from "../catalog/record.ts";
 import type { ReadingEnv } from "../base/env.ts";
-import { Editions, SpooledManifests } from "../data/editions.ts";
+import { Editions, SpooledManifests } from "../copies/editions.ts";
 import type { CatalogIndex } from "../index/catalog_index.ts";
 import type { Findings } from "../index/update.ts";
 import { dataKeyOf } from "../pack/editions.ts";

@@ -4,7 +4,7 @@ import { EINVAL, ENOENT } from "../../format/errno.ts";
 import { printable } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { ArchiveEnv } from "../base/env.ts";
-import { PackListing } from "../data/listing.ts";
+import { PackListing } from "../copies/listing.ts";
 import type { Archive } from "../state/home.ts";
 import { type PackRecord, PackRecords } from "../state/pack_records.ts";
 import { packsInUse } from "../state/stamp.ts";

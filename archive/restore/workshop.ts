@@ -20,7 +20,7 @@ import {
   type Volume,
   type WholeInode,
 } from "../../fs/live/volume.ts";
-import { punchHoles } from "../data/stage_file.ts";
+import { punchHoles } from "../stage/stage_file.ts";
 import { type InodeRecord, timeOf } from "../catalog/record.ts";
 import { newId } from "../base/env.ts";
 import { type Archive, PRIVATE_DIRECTORY } from "../state/home.ts";

@@ -71,13 +71,13 @@ export interface HomeValues {
   "reclaim.audit": { readonly at: number; readonly tookMs: number };
   /** When the keeper last read the whole catalog. */
   "verify.catalog": number;
-  /** The keeper's last pass of each kind, if it has failed (reclaim/failed_passes.ts). */
+  /** The keeper's last pass of each kind, if it has failed (verify/failed_passes.ts). */
   "reclaim.failed": FailedPass | null;
   "verify.failed": FailedPass | null;
   /** By target id: how far its locks are extended (reclaim/locks.ts). */
   [key: `locks.${string}`]: LockState;
 
-  /** By host and folder of a tree index: how often it was updated (tree/update.ts). */
+  /** By host and folder of a tree index: how often it was updated (query/tree/update.ts). */
   [key: `tree.${string}`]: number;
 
   /** By target id: the last one (rehearsals.ts). */

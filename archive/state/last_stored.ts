@@ -3,7 +3,7 @@
  * target lacks the pack that was stored on it last, so one request tells.
  *
  * Invariant: once that pack is missing, no later one takes its place here until the records were
- * compared with the target's listing (reclaim/reconcile.ts).
+ * compared with the target's listing (verify/reconcile.ts).
  */
 
 import type { Target } from "../base/target.ts";

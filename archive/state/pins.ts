@@ -48,7 +48,7 @@ export const unpinning = (info: InodeInfo): InodeChange => (
   { ino: info.ino, remove: [...PINS.entriesOf(info), PIN_ID] }
 );
 
-/** The attributes which say what was done for an inode that pins cover (data/pinned.ts). */
+/** The attributes which say what was done for an inode that pins cover (stage/pinned.ts). */
 export const heldEntries = (words: readonly string[]) =>
   [HELD.entry(0), [HELD_FOR, words.join(" ")]] as const;
 

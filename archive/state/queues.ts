@@ -103,5 +103,5 @@ export const CHANGING = new Queue(172);
 export const IMPORTED = new Queue(173);
 /** Files and directories that have a pin, by when it ends. */
 export const PINS = new Queue(174);
-/** Files and directories that were dealt with because a pin covers them (data/pinned.ts). */
+/** Files and directories that were dealt with because a pin covers them (stage/pinned.ts). */
 export const HELD = new Queue(175);

@@ -1,4 +1,4 @@
-/** The last rehearsal of each target, as Home's `rehearsal.TARGET_ID` (archive/rehearse/). */
+/** The last rehearsal of each target, as Home's `rehearsal.TARGET_ID` (archive/verify/rehearse/). */
 
 import type { Archive } from "./home.ts";
 import type { Rehearsal } from "./home_values.ts";

@@ -1,7 +1,7 @@
 /**
  * The tally of a pack's record: attributes that follow from the record, by which the volume sums and
  * sorts all records for us (docs/spec/archive-format.md). The keeper sets them after a record has
- * changed (reclaim/following.ts), so agents that know nothing of them can change records too.
+ * changed (verify/following.ts), so agents that know nothing of them can change records too.
  *
  * Invariant: a tally only leads to records. Whatever is decided of a pack goes by its record.
  */

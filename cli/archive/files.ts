@@ -7,7 +7,7 @@ import {
   rescan,
   stageFiles,
 } from "../../archive/agent/commands.ts";
-import type { Outcome } from "../../archive/data/survey.ts";
+import type { Outcome } from "../../archive/copies/survey.ts";
 import { type Archive, openArchive } from "../../archive/state/home.ts";
 import { envOf, type HostEnv } from "./env.ts";
 import { DONE, type FileOptions, Outcomes } from "./outcomes.ts";

@@ -11,7 +11,7 @@ import { dirname } from "node:path";
 import type { Monitor } from "../../archive/base/monitor.ts";
 import type { Config } from "../../archive/policy/config.ts";
 import { ROOT, type Viewer } from "../../archive/query/access.ts";
-import { treeIndexName } from "../../archive/tree/open.ts";
+import { treeIndexName } from "../../archive/query/tree/open.ts";
 import { EAGAIN, EINVAL } from "../../format/errno.ts";
 import type { MountEntry } from "../../fs/sys/mount_table.ts";
 import { exists } from "../../fs/sys/paths.ts";

@@ -2,7 +2,7 @@
 
 import { parseBytes } from "../../archive/policy/units.ts";
 import type { ShownQuota } from "../../archive/query/question.ts";
-import type { Account, Limits } from "../../archive/quota/limits.ts";
+import type { Account, Limits } from "../../archive/query/quota/limits.ts";
 import { printable } from "../../format/text.ts";
 import { UsageError } from "../terminal/command.ts";
 import { formatSize } from "../terminal/sizes.ts";
@@ -88,8 +88,8 @@ export async function setQuota(report: Report, options: QuotaOptions): Promise<v
   const [{ envOf }, { openArchive }, { setLimits }, { enforceQuotas }] = await Promise.all([
     import("./env.ts"),
     import("../../archive/state/home.ts"),
-    import("../../archive/quota/limits.ts"),
-    import("../../archive/quota/enforce.ts"),
+    import("../../archive/query/quota/limits.ts"),
+    import("../../archive/query/quota/enforce.ts"),
   ]);
   await using env = await envOf(report);
   const archive = await openArchive(env);

@@ -3,7 +3,7 @@
 import { ElsewhereTarget } from "../../archive/base/elsewhere.ts";
 import { suggestion } from "../../archive/policy/document.ts";
 import { parseBytes } from "../../archive/policy/units.ts";
-import { type RehearsalRequest, rehearse } from "../../archive/rehearse/rehearse.ts";
+import { type RehearsalRequest, rehearse } from "../../archive/verify/rehearse/rehearse.ts";
 import { openArchive } from "../../archive/state/home.ts";
 import { invalidValue } from "../terminal/command.ts";
 import { envOf } from "./env.ts";

@@ -14,7 +14,7 @@ import { ElsewhereTarget } from "../../archive/base/elsewhere.ts";
 import type { Configured } from "../../archive/base/env.ts";
 import { TargetError } from "../../archive/base/errors.ts";
 import type { Target } from "../../archive/base/target.ts";
-import { Copies } from "../../archive/data/copies.ts";
+import { Copies } from "../../archive/copies/copies.ts";
 import { runningAgents } from "../../archive/nodes/roster.ts";
 import type { Config, TargetSettings } from "../../archive/policy/config.ts";
 import type { Archive } from "../../archive/state/home.ts";

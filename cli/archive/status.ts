@@ -8,7 +8,7 @@ import {
 } from "../../archive/agent/status.ts";
 import { LEVELS, verdictOf } from "../../archive/agent/verdict.ts";
 import type { ImportStatus, Need } from "../../archive/import/status.ts";
-import type { MediumStatus, VerifyRound } from "../../archive/reclaim/health.ts";
+import type { MediumStatus, VerifyRound } from "../../archive/copies/health.ts";
 import type { LockStatus } from "../../archive/reclaim/locks.ts";
 import { openArchive } from "../../archive/state/home.ts";
 import { jsonText } from "../../format/text.ts";

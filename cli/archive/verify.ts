@@ -1,8 +1,8 @@
 /** `scoutfs archive verify`. */
 
-import { SIZE_ONLY } from "../../archive/reclaim/mend.ts";
-import { verify } from "../../archive/reclaim/verify.ts";
-import { type FileFinding, verifyOnline } from "../../archive/reclaim/verify_online.ts";
+import { SIZE_ONLY } from "../../archive/verify/mend.ts";
+import { verify } from "../../archive/verify/verify.ts";
+import { type FileFinding, verifyOnline } from "../../archive/verify/verify_online.ts";
 import { REPAIR_ADVICE } from "../../archive/state/damage.ts";
 import { type Archive, openArchive } from "../../archive/state/home.ts";
 import { ROOT_INO } from "../../format/constants.ts";

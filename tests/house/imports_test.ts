@@ -14,7 +14,7 @@ const VOLUME = [...TREES, "fs/volume/"];
 const archive = (...folders: string[]) =>
   ["format/", "fs/io/", "fs/live/"].concat(folders.map((folder) => `archive/${folder}/`));
 const FORMATS = ["policy", "base", "pack", "catalog"];
-const DATA = [...FORMATS, "state", "data"];
+const DATA = [...FORMATS, "state", "copies", "read", "space", "stage"];
 const MAY_IMPORT: Record<string, string[]> = {
   "format/": [],
   "fs/io/": ["format/"],
@@ -38,7 +38,10 @@ const MAY_IMPORT: Record<string, string[]> = {
   "archive/sources/": [...archive("policy", "base", "pack", "targets"), "fs/sys/"],
   "archive/catalog/": archive("policy", "base", "pack"),
   "archive/state/": archive(...FORMATS),
-  "archive/data/": archive(...FORMATS, "state"),
+  "archive/copies/": archive(...FORMATS, "state"),
+  "archive/read/": archive(...FORMATS, "state", "copies"),
+  "archive/space/": archive(...FORMATS, "state", "copies", "read"),
+  "archive/stage/": archive(...FORMATS, "state", "copies", "read", "space"),
   "archive/index/": archive(...DATA),
   "archive/points/": archive(...FORMATS, "state", "index"),
   "archive/nodes/": archive(...DATA),
@@ -47,12 +50,9 @@ const MAY_IMPORT: Record<string, string[]> = {
   "archive/export/": [...archive(...DATA, "restore"), "fs/sys/"],
   "archive/past/": archive(...DATA, "index", "restore"),
   "archive/import/": archive(...DATA, "index", "restore"),
-  "archive/tree/": archive(...FORMATS, "state", "index"),
-  "archive/query/": archive(...DATA, "index", "restore", "tree", "quota"),
-  "archive/quota/": archive(...FORMATS, "state", "tree"),
-  "archive/reclaim/": archive(...DATA, "index", "points", "copy", "restore"),
-  "archive/rehearse/": archive(...DATA, "points"),
-  "archive/report/": archive(...FORMATS, "state", "tree", "query"),
+  "archive/query/": archive(...DATA, "index", "restore"),
+  "archive/verify/": archive(...DATA, "index", "points", "copy", "restore"),
+  "archive/reclaim/": archive(...DATA, "index", "points", "copy", "restore", "verify"),
   "archive/agent/": archive(
     ...DATA,
     "index",
@@ -61,8 +61,9 @@ const MAY_IMPORT: Record<string, string[]> = {
     "copy",
     "restore",
     "import",
+    "verify",
     "reclaim",
-    "quota",
+    "query",
   ),
   "cli/": ["format/", "fs/", "net/", "archive/", "mod.ts"],
   "packaging/": ["cli/"],

@@ -2,7 +2,7 @@
 
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import type { Usage } from "../../../archive/query/question.ts";
-import type { Tile } from "../../../archive/report/treemap.ts";
+import type { Tile } from "../../../archive/query/report/treemap.ts";
 import { escapedText } from "./markup.ts";
 import { filesText, shareText, sizeText } from "./words.ts";
 

@@ -7,7 +7,7 @@
 
 import { dirname } from "node:path";
 import { archiveStatus } from "../../../archive/agent/status.ts";
-import { figuresOf } from "../../../archive/report/figures.ts";
+import { figuresOf } from "../../../archive/query/report/figures.ts";
 import { openArchive } from "../../../archive/state/home.ts";
 import { errnoOfCall } from "../../../archive/targets/disk_file.ts";
 import { EINVAL, ENOENT, strerror } from "../../../format/errno.ts";

@@ -2,7 +2,7 @@
 
 import type { ArchiveStatus } from "../../../archive/agent/status.ts";
 import { type Level, verdictOf } from "../../../archive/agent/verdict.ts";
-import type { MediumStatus } from "../../../archive/reclaim/health.ts";
+import type { MediumStatus } from "../../../archive/copies/health.ts";
 import { sampleText } from "../rehearsals.ts";
 import { type Markup, markup } from "./markup.ts";
 import { countText, dayText, minuteText, sizeText } from "./words.ts";

@@ -10,7 +10,7 @@ import plotly from "plotly.js-dist-min" with { type: "text" };
 import type { ArchiveStatus } from "../../../archive/agent/status.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import type { Usage } from "../../../archive/query/question.ts";
-import type { Figures } from "../../../archive/report/figures.ts";
+import type { Figures } from "../../../archive/query/report/figures.ts";
 import type { TreeSample } from "../../../archive/state/home_values.ts";
 import { localTime } from "../times.ts";
 import {

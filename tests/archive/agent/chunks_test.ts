@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { tableRange } from "../../../archive/pack/chunks.ts";
 import type { Policy, Rule } from "../../../archive/policy/policy.ts";
-import { type FileFinding, verifyOnline } from "../../../archive/reclaim/verify_online.ts";
+import { type FileFinding, verifyOnline } from "../../../archive/verify/verify_online.ts";
 import { restore } from "../../../archive/restore/restore.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
 import { EIO } from "../../../format/errno.ts";

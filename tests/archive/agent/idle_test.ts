@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { EEXIST } from "../../../format/errno.ts";
-import { Stager } from "../../../archive/data/stager.ts";
-import { agentOf } from "../../../archive/data/destinations.ts";
+import { Stager } from "../../../archive/stage/stager.ts";
+import { agentOf } from "../../../archive/copies/destinations.ts";
 import { runAgent } from "../../../archive/agent/agent.ts";
 import { openArchive } from "../../../archive/state/home.ts";
 import { ensure } from "../../../archive/state/inodes.ts";

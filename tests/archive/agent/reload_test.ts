@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import type { ArchiveEnv, Configured } from "../../../archive/base/env.ts";
-import { agentOf } from "../../../archive/data/destinations.ts";
-import { releaseOldest, releasePass } from "../../../archive/data/release.ts";
+import { agentOf } from "../../../archive/copies/destinations.ts";
+import { releaseOldest, releasePass } from "../../../archive/space/release.ts";
 import type { Policy } from "../../../archive/policy/policy.ts";
 import { FOREVER } from "../../../archive/state/queues.ts";
 import { rule } from "../model/site.ts";

@@ -3,8 +3,8 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { archiveStatus } from "../../../archive/agent/status.ts";
-import { agentOf } from "../../../archive/data/destinations.ts";
-import { Stager } from "../../../archive/data/stager.ts";
+import { agentOf } from "../../../archive/copies/destinations.ts";
+import { Stager } from "../../../archive/stage/stager.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
 import { restore } from "../../../archive/restore/restore.ts";
 import { ROOT_ONLY_XATTR } from "../../../format/archive_names.ts";

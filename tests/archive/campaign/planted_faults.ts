@@ -28,13 +28,13 @@ export const PLANTED_FAULTS: Record<string, PlantedFault> = {
     symptom: /is \{.*"inode":("[^"]*").*should be \{.*"inode":(?!\1)/,
   },
   "release-accepts-one-copy": {
-    file: "archive/data/release.ts",
+    file: "archive/space/release.ts",
     right: "if (doubt !== null) return",
     wrong: "if (doubt !== null && name === verdict.copies[0]) return",
     symptom: /was released with one copy/,
   },
   "stage-skips-checksum": {
-    file: "archive/data/fetch.ts",
+    file: "archive/read/fetch.ts",
     right: " || (await hasher.finish()).sha256 !== sha256",
     wrong: "",
     symptom: /has wrong contents/,

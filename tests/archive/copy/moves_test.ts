@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { point } from "../../../archive/agent/steps.ts";
 import { copyPass, copyQueued } from "../../../archive/copy/copy_pass.ts";
-import { agentOf } from "../../../archive/data/destinations.ts";
+import { agentOf } from "../../../archive/copies/destinations.ts";
 import { writePoint } from "../../../archive/points/point.ts";
 import { requeueChanged, requeueMoved } from "../../../archive/copy/requeue.ts";
 import { globAlikeBelow, globMatcher } from "../../../archive/policy/globs.ts";

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { copyPass } from "../../../archive/copy/copy_pass.ts";
-import { agentOf } from "../../../archive/data/destinations.ts";
+import { agentOf } from "../../../archive/copies/destinations.ts";
 import type { ArchiveEnv } from "../../../archive/base/env.ts";
 import { runningAgents } from "../../../archive/nodes/roster.ts";
 import { restore } from "../../../archive/restore/restore.ts";

@@ -5,7 +5,7 @@ import { writePoint } from "../../../archive/points/point.ts";
 import { readShelf } from "../../../archive/catalog/shelf.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { drain } from "../../../archive/reclaim/drain.ts";
-import { segmentsOf } from "../../../archive/reclaim/points.ts";
+import { segmentsOf } from "../../../archive/points/kept.ts";
 import { before, KEEP, textsOf, Yard } from "./yard.ts";
 
 /** The next point has a change to record. */

@@ -5,7 +5,7 @@ import { EIO } from "../../../format/errno.ts";
 import { errnoError } from "../../../fs/io/errors.ts";
 import { writePoint } from "../../../archive/points/point.ts";
 import { readShelf } from "../../../archive/catalog/shelf.ts";
-import { segmentsOf } from "../../../archive/reclaim/points.ts";
+import { segmentsOf } from "../../../archive/points/kept.ts";
 import { survivable } from "../../../archive/base/errors.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { reclaim } from "../../../archive/reclaim/reclaim.ts";

@@ -2,15 +2,15 @@
 
 import assert from "node:assert/strict";
 import { runOnce } from "../../../archive/agent/agent.ts";
-import { agentOf } from "../../../archive/data/destinations.ts";
+import { agentOf } from "../../../archive/copies/destinations.ts";
 import { archiveStatus } from "../../../archive/agent/status.ts";
 import { writePoint } from "../../../archive/points/point.ts";
 import { readShelf } from "../../../archive/catalog/shelf.ts";
 import { TargetError } from "../../../archive/base/errors.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { type GivenUp, giveUpPoints } from "../../../archive/reclaim/give_up.ts";
-import { mendCatalog, watchCatalog } from "../../../archive/reclaim/mend_catalog.ts";
-import { verifyDue } from "../../../archive/reclaim/scrub.ts";
+import { mendCatalog, watchCatalog } from "../../../archive/verify/mend_catalog.ts";
+import { verifyDue } from "../../../archive/verify/scrub.ts";
 import { drain } from "../../../archive/reclaim/drain.ts";
 import { versionsOf } from "../../../archive/restore/versions.ts";
 import { adopt } from "../../../archive/restore/adopt.ts";

@@ -1,12 +1,12 @@
 /** Verification that runs by itself, and what `status` makes of it. */
 
 import assert from "node:assert/strict";
-import { agentOf } from "../../../archive/data/destinations.ts";
+import { agentOf } from "../../../archive/copies/destinations.ts";
 import { archiveStatus } from "../../../archive/agent/status.ts";
-import { verify } from "../../../archive/reclaim/verify.ts";
+import { verify } from "../../../archive/verify/verify.ts";
 import { TargetError } from "../../../archive/base/errors.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
-import { verifyDue } from "../../../archive/reclaim/scrub.ts";
+import { verifyDue } from "../../../archive/verify/scrub.ts";
 import type { Archive } from "../../../archive/state/home.ts";
 import { before, Yard } from "./yard.ts";
 

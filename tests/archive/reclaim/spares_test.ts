@@ -1,9 +1,9 @@
 /** Damaged segments of the catalog. */
 
 import assert from "node:assert/strict";
-import { agentOf } from "../../../archive/data/destinations.ts";
-import { verify } from "../../../archive/reclaim/verify.ts";
-import { verifyDue } from "../../../archive/reclaim/scrub.ts";
+import { agentOf } from "../../../archive/copies/destinations.ts";
+import { verify } from "../../../archive/verify/verify.ts";
+import { verifyDue } from "../../../archive/verify/scrub.ts";
 import { KEEP, textsOf, Yard } from "./yard.ts";
 
 async function begin(): Promise<[Yard, segment: string, hadX: number]> {

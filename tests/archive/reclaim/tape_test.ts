@@ -1,11 +1,11 @@
 /** Reclaiming, draining and verifying with the model of a tape library. */
 
 import assert from "node:assert/strict";
-import { agentOf } from "../../../archive/data/destinations.ts";
+import { agentOf } from "../../../archive/copies/destinations.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { drain } from "../../../archive/reclaim/drain.ts";
 import { reclaim } from "../../../archive/reclaim/reclaim.ts";
-import { verifyDue } from "../../../archive/reclaim/scrub.ts";
+import { verifyDue } from "../../../archive/verify/scrub.ts";
 import { restore } from "../../../archive/restore/restore.ts";
 import type { Archive } from "../../../archive/state/home.ts";
 import { tapesOf } from "../../../archive/base/media.ts";

@@ -1,7 +1,7 @@
 /** A scene whose points are kept for ten days and whose packs get three days of grace. */
 
 import assert from "node:assert/strict";
-import { verify } from "../../../archive/reclaim/verify.ts";
+import { verify } from "../../../archive/verify/verify.ts";
 import { packOfKey } from "../../../archive/pack/manifest.ts";
 import type { Policy } from "../../../archive/policy/policy.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";

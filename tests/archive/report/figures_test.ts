@@ -5,10 +5,10 @@ import { Database } from "../../../archive/index/database.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { ROOT } from "../../../archive/query/access.ts";
 import { TreeView } from "../../../archive/query/walk.ts";
-import { figuresOf } from "../../../archive/report/figures.ts";
-import { type Tile, treemapOf } from "../../../archive/report/treemap.ts";
+import { figuresOf } from "../../../archive/query/report/figures.ts";
+import { type Tile, treemapOf } from "../../../archive/query/report/treemap.ts";
 import { MOST_SAMPLES, recordSample } from "../../../archive/state/growth.ts";
-import { withTree } from "../../../archive/tree/open.ts";
+import { withTree } from "../../../archive/query/tree/open.ts";
 import { Rig } from "../agent/rig.ts";
 
 function linesOf(tiles: readonly Tile[]): string[] {

@@ -6,7 +6,7 @@ import { verdictOf } from "../../../archive/agent/verdict.ts";
 import { packKey } from "../../../archive/pack/manifest.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { reclaim } from "../../../archive/reclaim/reclaim.ts";
-import { type RehearsalRequest, rehearse } from "../../../archive/rehearse/rehearse.ts";
+import { type RehearsalRequest, rehearse } from "../../../archive/verify/rehearse/rehearse.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
 import { Rig } from "../agent/rig.ts";
 import { rule } from "../model/site.ts";

@@ -24,7 +24,7 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { gunzipSync } from "node:zlib";
 import { DAY_MS } from "../../../archive/policy/units.ts";
-import { verify } from "../../../archive/reclaim/verify.ts";
+import { verify } from "../../../archive/verify/verify.ts";
 import { adopt } from "../../../archive/restore/adopt.ts";
 import { upgrade } from "../../../archive/state/upgrade.ts";
 import { offlineBlocks } from "../model/disk.ts";

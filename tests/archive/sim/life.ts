@@ -15,7 +15,7 @@ import { Buffer } from "node:buffer";
 import { FsError } from "../../../fs/io/errors.ts";
 import { runAgent, runOnce } from "../../../archive/agent/agent.ts";
 import { copyFiles, releaseFiles, stageFiles } from "../../../archive/agent/commands.ts";
-import { verify } from "../../../archive/reclaim/verify.ts";
+import { verify } from "../../../archive/verify/verify.ts";
 import { packKey, sha256Of } from "../../../archive/pack/manifest.ts";
 import { restore } from "../../../archive/restore/restore.ts";
 import { type Archive, openArchive } from "../../../archive/state/home.ts";

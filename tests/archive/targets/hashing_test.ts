@@ -6,7 +6,7 @@ import { createCipheriv, createHash, randomBytes } from "node:crypto";
 import { DamageError } from "../../../archive/base/errors.ts";
 import { type Hashers, IN_PLACE_BYTES, inThisThread } from "../../../archive/base/hasher.ts";
 import { chunksOf, sourceOf } from "../../../archive/base/target.ts";
-import { wholeCut } from "../../../archive/data/cuts.ts";
+import { wholeCut } from "../../../archive/read/cuts.ts";
 import { checkPack } from "../../../archive/pack/check.ts";
 import { sha256Of } from "../../../archive/pack/manifest.ts";
 import { PackWriter } from "../../../archive/pack/writer.ts";

@@ -1,0 +1,34 @@
+/** What the files that one process is staging may take of the data device (room.ts). */
+
+import { Slots } from "./slots.ts";
+
+export interface SpaceClaim {
+  readonly ino: number;
+  /** What the file has yet to take. */
+  bytes: number;
+  readonly ended: Promise<void>;
+}
+
+export class SpaceClaims {
+  readonly all = new Set<SpaceClaim>();
+  /** One file at a time makes room. */
+  readonly turns = new Slots(1);
+  /** The file whose turn that is. */
+  making: number | null = null;
+  /** Bytes that further files may take without making room, as of `lookedAt`. */
+  budget = 0;
+  lookedAt = 0;
+  /** Bytes that were left to writers when room was made last. */
+  kept = 0;
+  /** The most that fitted at the last refusal, and until when that is believed. */
+  refusal = { most: Infinity, from: 0, until: 0 };
+
+  get pendingBytes(): number {
+    return this.all.values().reduce((sum, { bytes }) => sum + bytes, 0);
+  }
+
+  /** Releasing such a file would make no room. */
+  has(ino: number): boolean {
+    return ino === this.making || this.all.values().some((claim) => claim.ino === ino);
+  }
+}

@@ -1,0 +1,142 @@
+/** For `status`: when each medium was read, and which files have too few good copies. */
+
+import type { Copies } from "./copies.ts";
+import { nameOf, survey } from "./survey.ts";
+import { clockJump } from "../state/clock.ts";
+import type { Archive } from "../state/home.ts";
+import { lossOn } from "../state/losses.ts";
+import type { PackRecord } from "../state/pack_records.ts";
+import { packTag, stampForStaging } from "../state/stamp.ts";
+import { type DamagedFiles, damagedFiles } from "./damaged_files.ts";
+import type { GroupSum, Kind, Medium } from "./media.ts";
+import { lossText } from "../catalog/advice.ts";
+
+const MAX_COUNTED = 100_000;
+const MAX_NAMED = 100;
+
+export interface MediumStatus {
+  readonly target: string;
+  readonly barcode: string | null;
+  readonly packs: number;
+  readonly bytes: number;
+  readonly badPacks: number;
+  /** When a copy was last stored or verified there. Of cold ones only the size is checked. */
+  readonly lastRead: number;
+  /** All were, since then. */
+  readonly allReadSince: number;
+}
+
+/** One round of the agent's verifying, which reads every copy that is not cold. */
+export interface VerifyRound {
+  readonly bytes: number;
+  /** How long it takes at `verify.rate`, at the least. Null at a rate of 0: the agent verifies nothing. */
+  readonly ms: number | null;
+  /** The settings `verify.rate` and `verify.every`. */
+  readonly bytesPerSecond: number;
+  readonly everyMs: number;
+  /** A round takes longer than `verify.every`. */
+  readonly isTooSlow: boolean;
+}
+
+export interface Health {
+  readonly media: MediumStatus[];
+  readonly verifyRound: VerifyRound;
+  /** Files that were copied, and of whose copies one is bad or missing. */
+  readonly endangered: {
+    files: number;
+    /** There may be more than were counted. */
+    isPartial: boolean;
+    /** Those with the fewest good copies. */
+    named: { path: string; good: number; wanted: number }[];
+  };
+  /** Files whose online data does not have its checksum. */
+  readonly damaged: DamagedFiles;
+  /** The volume has adopted the archive, and `restore --all` is outstanding. */
+  readonly isRestoreDue: boolean;
+  /** Why reclaiming does not believe the clock. */
+  readonly clockProblem: string | null;
+  /** A line for each target on which a kept point was found unreadable. */
+  readonly catalogProblems: string[];
+}
+
+const sumOf = (groups: readonly GroupSum[], field: "packs" | "bytes"): number =>
+  groups.reduce((sum, group) => sum + group[field], 0);
+
+const statusOf = ({ target, barcode, groups }: Medium): MediumStatus => ({
+  target,
+  barcode,
+  packs: sumOf(groups, "packs"),
+  bytes: sumOf(groups, "bytes"),
+  badPacks: sumOf(groups.filter(({ state }) => state === "bad"), "packs"),
+  lastRead: groups.reduce((at, { newest }) => Math.max(at, newest), 0),
+  allReadSince: groups.reduce((at, { oldest }) => Math.min(at, oldest), Infinity),
+});
+
+function verifyRoundOf({ targets, policy }: Archive, media: readonly Medium[]): VerifyRound {
+  const { bytesPerSecond, everyMs } = policy.verify;
+  const read = media.filter(({ target }) => !targets.get(target)!.isCold);
+  const bytes = sumOf(read.flatMap(({ groups }) => groups), "bytes");
+  const ms = bytesPerSecond === 0 ? null : Math.ceil(1000 * bytes / bytesPerSecond);
+  return { bytes, ms, bytesPerSecond, everyMs, isTooSlow: ms !== null && ms > everyMs };
+}
+
+const isGood = (copies: Copies, name: string, record: PackRecord | null): boolean =>
+  copies.isVerified(name, record) || copies.isUnread(name, record);
+
+/** On the configured targets. */
+export const goodCopies = ({ targets }: Archive, copies: Copies, record: PackRecord | null) =>
+  [...targets.keys()].filter((name) => isGood(copies, name, record)).length;
+
+/** Whether the pack has fewer good copies than it should, or none. */
+export function isWeak(archive: Archive, copies: Copies, record: PackRecord): boolean {
+  const wanted = [...archive.targets.keys()].filter((name) => copies.belongs(name, record));
+  return goodCopies(archive, copies, record) < Math.max(1, wanted.length);
+}
+
+async function* weakestFirst(archive: Archive, copies: Copies, weak: readonly Kind[]) {
+  const goodOf = ({ sample }: Kind) => goodCopies(archive, copies, sample);
+  for (const kind of weak.toSorted((a, b) => goodOf(a) - goodOf(b))) yield* kind.packs();
+}
+
+async function endangeredIn(archive: Archive, copies: Copies, weak: readonly Kind[]) {
+  const seen = new Set<number>();
+  const found: Health["endangered"] = { files: 0, isPartial: false, named: [] };
+  for await (const id of weakestFirst(archive, copies, weak)) {
+    for await (const inos of archive.volume.search(packTag(id))) {
+      if (seen.size >= MAX_COUNTED) return { ...found, isPartial: true };
+      const unseen = inos.filter((ino) => !seen.has(ino) && seen.add(ino));
+      for (const file of (await survey(archive, unseen.map((ino) => ({ ino })))).files) {
+        const stamp = stampForStaging(file.info), wanted = file.verdict?.copies ?? [];
+        if (stamp === null) continue;
+        const packs = await copies.packsOf(stamp);
+        const good = wanted.filter((name) => packs.every((p) => isGood(copies, name, p))).length;
+        if (good === wanted.length) continue;
+        if (found.files++ < MAX_NAMED) {
+          found.named.push({ path: nameOf(file), good, wanted: wanted.length });
+        }
+      }
+    }
+  }
+  return found;
+}
+
+/** `weak`: the kinds of records that are so by `isWeak`. */
+export async function healthOf(
+  archive: Archive,
+  copies: Copies,
+  media: readonly Medium[],
+  weak: readonly Kind[],
+): Promise<Health> {
+  const losses = await Promise.all(archive.targets.keys().map((name) => lossOn(archive, name)));
+  return {
+    catalogProblems: losses.flatMap((loss) =>
+      loss === null ? [] : lossText(loss.reason, loss.triedAt > 0)
+    ),
+    media: media.map(statusOf),
+    verifyRound: verifyRoundOf(archive, media),
+    endangered: await endangeredIn(archive, copies, weak),
+    damaged: await damagedFiles(archive),
+    isRestoreDue: await archive.home.get("partial") === true,
+    clockProblem: await clockJump(archive, archive.clock.now()),
+  };
+}

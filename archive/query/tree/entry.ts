@@ -1,0 +1,99 @@
+/** What the tree index keeps of one name, and how that follows from an inode. */
+
+import { ROOT_INO, SM_SIZE } from "../../../format/constants.ts";
+import { bytesOfText, textOfBytes } from "../../../format/text.ts";
+import { XATTR_NAME_ACL_ACCESS } from "../../../format/xattr_tags.ts";
+import type { InodeInfo, Time } from "../../../fs/live/volume.ts";
+import { escaped } from "../../base/tables.ts";
+import { isDirectory, isFile, millisecondsOf } from "../../state/inodes.ts";
+import { stampForStaging, trustedStamp } from "../../state/stamp.ts";
+
+/** Who may use an inode. */
+export interface Rights {
+  /** With the type. */
+  readonly mode: number;
+  readonly uid: number;
+  readonly gid: number;
+  /** The access ACL of a directory in hexadecimal, or empty. */
+  readonly acl: string;
+}
+
+/** What questions can ask about an inode. Times are milliseconds since 1970. */
+export interface Facts extends Rights {
+  readonly ino: number;
+  /** In decimal. */
+  readonly project: string;
+  readonly size: number;
+  readonly atime: number;
+  readonly mtime: number;
+  readonly ctime: number;
+  /** Bytes of a regular file that are not on the data device. */
+  readonly offline: number;
+  /** 1 for a regular file that is not empty, and whose contents have no copy. */
+  readonly uncopied: number;
+  /** The ids of the packs that have its contents, with spaces between them. */
+  readonly packs: string;
+}
+
+export interface Entry extends Facts {
+  readonly parent: number;
+  /** 0 or 1. It is part of the key, so that finding subdirectories reads no files. */
+  readonly isDir: number;
+  /** As `escaped` gives it. */
+  readonly name: string;
+  /** How many names the inode has. */
+  readonly links: number;
+  readonly dataSeq: number;
+}
+
+/** The parent in the entry of the root. */
+export const NO_PARENT = 0;
+export const ACCESS_ACL = textOfBytes(XATTR_NAME_ACL_ACCESS);
+
+/** Users can give a file any size and time, and the runtime reads no larger number from SQLite. */
+export const bounded = (n: number): number =>
+  Math.max(-Number.MAX_SAFE_INTEGER, Math.min(n, Number.MAX_SAFE_INTEGER));
+
+export const boundedTime = (time: Time): number => bounded(millisecondsOf(time));
+export const aclText = (value = ""): string => bytesOfText(value).toHex();
+
+export const packsText = (pieces: readonly { pack: string }[] = []): string =>
+  [...new Set(pieces.map(({ pack }) => pack))].join(" ");
+
+/** Holes count as offline once any block is, so that a released file has no online bytes. */
+function offlineBytes({ size, onlineBlocks, offlineBlocks }: InodeInfo): number {
+  if (offlineBlocks === 0) return 0;
+  return bounded(Math.max(Math.min(size, offlineBlocks * SM_SIZE), size - onlineBlocks * SM_SIZE));
+}
+
+/** One for each name. */
+export function entriesOf(info: InodeInfo): Entry[] {
+  const { ino, mode, uid, gid, dataSeq } = info, isDir = isDirectory(info);
+  const links = ino === ROOT_INO ? [{ parent: NO_PARENT, name: "" }] : info.links;
+  const hasData = isFile(info) && info.size > 0;
+  const stamp = !hasData
+    ? null
+    : info.offlineBlocks > 0
+    ? stampForStaging(info)
+    : trustedStamp(info);
+  return (isDir ? links.slice(0, 1) : links).map(({ parent, name }) => ({
+    parent,
+    isDir: Number(isDir),
+    name: escaped(name),
+    ino,
+    mode,
+    uid,
+    gid,
+    acl: isDir ? aclText(info.xattrs.get(ACCESS_ACL)) : "",
+    project: `${info.project}`,
+    size: bounded(info.size),
+    atime: boundedTime(info.atime),
+    mtime: boundedTime(info.mtime),
+    ctime: boundedTime(info.ctime),
+    offline: offlineBytes(info),
+    uncopied: Number(hasData && stamp === null),
+    packs: packsText(stamp?.pieces),
+    links: isDir ? 1 : links.length,
+    dataSeq,
+  }));
+}

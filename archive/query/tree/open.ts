@@ -1,0 +1,47 @@
+/** Opens this host's tree index. One that is damaged, foreign or out of room is removed. */
+
+import { IndexError } from "../../index/database.ts";
+import { sharedDatabase } from "../../index/open.ts";
+import { recordSample } from "../../state/growth.ts";
+import type { Archive } from "../../state/home.ts";
+import { TreeIndex } from "./tree_index.ts";
+import { updateTree } from "./update.ts";
+
+/** The name of its folder, beside the index of the catalog. */
+export const treeIndexName = (archive: string): string => `${archive}.tree`;
+
+const recordTree = (archive: Archive, tree: TreeIndex): Promise<void> =>
+  recordSample(archive, "growth.tree", (day) => {
+    const { all } = tree.totals.ofUsersFiles(archive.home.ino, ["project"]);
+    const [files, bytes, , offlineBytes] = all.map(Number);
+    return Promise.resolve([day, files, bytes, offlineBytes]);
+  });
+
+/**
+ * Brings the index up to date, and gives it to `use`. Damage that the update meets is told in one line,
+ * and the index is built anew. If `use` meets some, it fails, and the next call builds the index.
+ */
+export async function withTree<T>(
+  archive: Archive,
+  use: (tree: TreeIndex) => T | Promise<T>,
+): Promise<T> {
+  const source = `${archive.volume.fsid} ${await archive.home.get("era")}`;
+  for (let mayRepeat = true;; mayRepeat = false) {
+    const file = archive.spool.keptDatabase(treeIndexName(archive.id));
+    let close = () => file[Symbol.dispose]();
+    try {
+      const tree = new TreeIndex(sharedDatabase(file), source);
+      await updateTree(archive, tree, file.place);
+      await recordTree(archive, tree);
+      mayRepeat = false;
+      return await use(tree);
+    } catch (e) {
+      if (!(e instanceof IndexError) || e.kind === "unavailable") throw e;
+      close = () => file.discard();
+      if (e.kind === "full" || !mayRepeat) throw e;
+      archive.monitor.log(`warning: ${e.message}: it is built anew`);
+    } finally {
+      close();
+    }
+  }
+}

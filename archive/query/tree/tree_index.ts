@@ -1,0 +1,173 @@
+/**
+ * The index of the volume's present tree, in a database of this host. Unlike the index of the catalog it
+ * knows what is offline, and has the files that are in no restore point yet. update.ts fills it.
+ *
+ * Invariants:
+ * - It is derived from the volume alone, and can be thrown away at any time.
+ * - Entries form no circle. A directory may lack an entry for a while, and keeps its totals meanwhile.
+ */
+
+import type { Position } from "../../../fs/live/volume.ts";
+import { escaped } from "../../base/tables.ts";
+import { type Database, Table, type Value } from "../../index/database.ts";
+import { START } from "../../state/queues.ts";
+import type { Entry } from "./entry.ts";
+import { TotalsTable } from "./totals.ts";
+
+/** Raise it when the tables or the meaning of their rows change. Other versions are built anew. */
+const VERSION = 2;
+const PAGE_ROWS = 1024;
+
+export interface TreeState {
+  readonly version: number;
+  /** The volume and its era. */
+  readonly source: string;
+  /** The first position in meta_seq that was not looked at. */
+  readonly next: Position;
+  /** What was committed when the last update began that has ended. */
+  readonly seq: number;
+  /** All changes before this time are in it. Null until it is built. */
+  readonly asOf: number | null;
+  /** The volume has this number too, or a higher one, unless it has gone back (update.ts). */
+  readonly serial: number;
+}
+
+/**
+ * What remains to be done for an inode. `look`: read it. `check`: also compare it with its entries, if it
+ * is a directory. `listed`: this update has listed it. The next update checks those, and the `later` ones.
+ */
+const STEPS = ["look", "check", "listed", "later"] as const;
+export type Step = typeof STEPS[number];
+
+/** A condition in SQL on the columns of an entry, and its values. */
+export type Condition = readonly [sql: string, ...values: Value[]];
+
+export class TreeIndex {
+  readonly entries: Table<Entry>;
+  readonly totals: TotalsTable;
+  /** The bytes of the names that each directory has here, unless it has none. */
+  readonly #sizes: Table<{ dir: number; bytes: number }>;
+  readonly #states: Table<{ nr: number; data: string }>;
+
+  /** Makes the tables if the database is empty. */
+  constructor(readonly db: Database, source: string) {
+    this.entries = new Table(db, {
+      name: "entries",
+      key: ["parent", "isDir", "name", "ino"],
+      values: [
+        ...["mode", "uid", "gid", "acl", "project", "size", "atime", "mtime", "ctime"] as const,
+        ...["offline", "uncopied", "packs", "links", "dataSeq"] as const,
+      ],
+      texts: ["name", "acl", "project", "packs"],
+      indexes: ["(ino)"],
+    });
+    this.totals = new TotalsTable(db);
+    this.#sizes = new Table(db, { name: "sizes", key: ["dir"], values: ["bytes"] });
+    this.#states = new Table(db, { name: "state", key: ["nr"], values: ["data"], texts: ["data"] });
+    const isEmpty = () => db.all("SELECT 1 FROM sqlite_schema LIMIT 1").length === 0;
+    if (isEmpty()) db.change(() => isEmpty() && this.#create(source));
+    if (this.state.version !== VERSION) throw db.damage("it is of another version of scoutfs");
+    if (this.state.source !== source) throw db.damage("it is of another volume");
+  }
+
+  get state(): TreeState {
+    const [row] = this.#states.select("TRUE");
+    if (row === undefined) throw this.db.damage("its state is missing");
+    return JSON.parse(row.data);
+  }
+
+  /** Call it, and all else that changes something, within `Database.change`. */
+  setState(changed: Partial<TreeState>): void {
+    this.#states.put({ nr: 0, data: JSON.stringify({ ...this.state, ...changed }) });
+  }
+
+  /** By inode; those without an entry are left out. */
+  entriesOf(inos: readonly number[]): Map<number, Entry[]> {
+    const where = "ino IN (SELECT value FROM json_each(?))";
+    return Map.groupBy(this.entries.select(where, JSON.stringify(inos)), ({ ino }) => ino);
+  }
+
+  lookup(parent: number, name: string): Entry | undefined {
+    return this.entries.select("parent = ? AND isDir IN (0, 1) AND name = ?", parent, escaped(name))
+      .at(-1);
+  }
+
+  /** The subdirectories of a directory or its other entries, by name. */
+  *entriesIn(
+    dir: number,
+    isDir: boolean,
+    [sql, ...values]: Condition = ["TRUE"],
+  ): Generator<Entry> {
+    const where = `parent = ? AND isDir = ? AND (name, ino) > (?, ?) AND ${sql}
+      ORDER BY name, ino LIMIT ${PAGE_ROWS}`;
+    for (let after = { name: "", ino: 0 };;) {
+      const page = this.entries.select(where, dir, Number(isDir), after.name, after.ino, ...values);
+      yield* page;
+      if (page.length < PAGE_ROWS) return;
+      after = page.at(-1)!;
+    }
+  }
+
+  /** Batches of the inodes that have an entry in a directory. */
+  *inodesIn(dir: number): Generator<number[]> {
+    const sql = `SELECT isDir, name, ino FROM entries WHERE parent = ?
+      AND (isDir, name, ino) > (?, ?, ?) ORDER BY isDir, name, ino LIMIT ${PAGE_ROWS}`;
+    for (let after: Value[] | undefined = [0, "", 0]; after !== undefined;) {
+      const page = this.db.all(sql, [dir, ...after]);
+      yield page.map(([, , ino]) => ino as number);
+      after = page.at(PAGE_ROWS - 1);
+    }
+  }
+
+  /** The size that a directory would have with its entries here. */
+  sizeByNames(dir: number): number {
+    return this.#sizes.select("dir = ?", dir)[0]?.bytes ?? 0;
+  }
+
+  grow(dir: number, by: number): void {
+    const bytes = this.sizeByNames(dir) + by;
+    if (bytes === 0) this.#sizes.remove(dir);
+    else this.#sizes.put({ dir, bytes });
+  }
+
+  /** Some of the inodes that wait for a step. */
+  due(step: Step): number[] {
+    const sql = `SELECT ino FROM pending WHERE step = ? LIMIT ${PAGE_ROWS}`;
+    return this.db.all(sql, [STEPS.indexOf(step)]).map(([ino]) => ino as number);
+  }
+
+  isDue(step: Step, ino: number): boolean {
+    const sql = "SELECT 1 FROM pending WHERE step = ? AND ino = ?";
+    return this.db.all(sql, [STEPS.indexOf(step), ino]).length > 0;
+  }
+
+  schedule(step: Step, inos: Iterable<number>): void {
+    const sql = "INSERT OR IGNORE INTO pending SELECT ?, value FROM json_each(?)";
+    this.db.run(sql, [STEPS.indexOf(step), JSON.stringify([...inos])]);
+  }
+
+  finish(step: Step, inos: readonly number[]): void {
+    const sql = "DELETE FROM pending WHERE step = ? AND ino IN (SELECT value FROM json_each(?))";
+    this.db.run(sql, [STEPS.indexOf(step), JSON.stringify(inos)]);
+  }
+
+  /** For the beginning of an update. */
+  carryOver(): void {
+    const sql = "UPDATE OR REPLACE pending SET step = ?1 WHERE step > ?1";
+    this.db.run(sql, [STEPS.indexOf("check")]);
+  }
+
+  #create(source: string): void {
+    for (const table of [this.entries, this.totals, this.#sizes, this.#states]) table.create();
+    this.db.exec("CREATE TABLE pending (step INT, ino INT, PRIMARY KEY (step, ino)) WITHOUT ROWID");
+    const state: TreeState = {
+      version: VERSION,
+      source,
+      next: START,
+      seq: 0,
+      asOf: null,
+      serial: 0,
+    };
+    this.#states.put({ nr: 0, data: JSON.stringify(state) });
+  }
+}

@@ -1,0 +1,491 @@
+/**
+ * Brings offline data of one file back.
+ *
+ * Invariant: no byte is staged before its checksum was checked, since readers get it at once. A chunk or
+ * a small piece waits for that in memory. A large piece without a table waits in a scratch file whose
+ * blocks are then moved, or in the spool where a quota or a full metadata device allows no such file.
+ */
+
+import { SM_SIZE } from "../../format/constants.ts";
+import { EDQUOT, EINVAL, ENOSPC, EPERM, ETXTBSY } from "../../format/errno.ts";
+import { errnoOf, FsError } from "../../fs/io/errors.ts";
+import { nullFor } from "../../fs/live/descriptor.ts";
+import type {
+  FileVersion,
+  InodeInfo,
+  Range,
+  ScratchFile,
+  VolumeFile,
+} from "../../fs/live/volume.ts";
+import { DamageError, SpoolError, survivable } from "../base/errors.ts";
+import type { Piece } from "../pack/manifest.ts";
+import { clipped, endOf } from "../pack/sparse_map.ts";
+import type { Archive } from "../state/home.ts";
+import { isDamaged, unmarkingDamaged } from "../state/damage.ts";
+import { changeAll, describeOne } from "../state/inodes.ts";
+import { type Origin, originOf } from "../state/origin.ts";
+import { DAMAGED, RELEASABLE } from "../state/queues.ts";
+import { type Stamp, stampForStaging } from "../state/stamp.ts";
+import { readChunks } from "../read/chunk_reader.ts";
+import { blocksOf, without } from "../read/compare.ts";
+import { Copies } from "../copies/copies.ts";
+import type { Agent } from "../copies/destinations.ts";
+import { type Fetched, Fetcher, type Via } from "../read/fetch.ts";
+import { makeRoomAgain, type Room, roomFor } from "../space/room.ts";
+import { copyFirst, stageImported } from "./stage_imported.ts";
+import type { Subject } from "../copies/survey.ts";
+import { inTapeOrder, rotated } from "../read/tape_order.ts";
+import { thawFile } from "../read/thaw.ts";
+
+export const IN_MEMORY_BYTES = 4 << 20;
+const ONE_CALL_BYTES = 256 << 10;
+/** For so long watermarks spare a staged file, so that its reader gets to read it. */
+const GRACE_MS = 60_000;
+const TRIES = 4;
+const ZEROS = new Uint8Array(1 << 20);
+
+export const roundUp = (bytes: number): number => Math.ceil(bytes / SM_SIZE) * SM_SIZE;
+
+/** What staging takes of the data device. A restored file's holes are offline too, and take nothing. */
+export function bytesLacking(info: InodeInfo, stamp = stampForStaging(info)): number {
+  if (stamp === null && originOf(info) !== null) return info.offlineBlocks * SM_SIZE;
+  const data = stamp?.pieces.reduce((sum, { length }) => sum + roundUp(length), 0) ?? 0;
+  return Math.max(0, Math.min(info.offlineBlocks * SM_SIZE, data - info.onlineBlocks * SM_SIZE));
+}
+
+export function requireStamp(info: InodeInfo): Stamp {
+  const stamp = stampForStaging(info);
+  if (stamp === null) throw new DamageError("it is offline, and the archive has no copy of it");
+  return stamp;
+}
+
+export const pieceAt = ({ pieces }: Stamp, byte: number): Piece =>
+  pieces.findLast((piece) => piece.offset <= byte)!;
+
+/** The size of the chunks in which a piece is staged; null if it is staged whole. */
+export const chunkBytesOf = ({ table }: Piece): number | null =>
+  table !== undefined && table.chunkBytes <= IN_MEMORY_BYTES ? table.chunkBytes : null;
+
+export interface StageOptions {
+  /** The byte that somebody waits for. Staging begins there. */
+  readonly wanted?: number;
+  readonly via?: Via;
+  /** Called as bytes arrive. It ends the staging by throwing. */
+  readonly onData?: (bytes: number) => void;
+}
+
+/** The staging of one file, or of a part of it. */
+interface Job extends StageOptions {
+  readonly stamp: Stamp;
+  /** The contents that are staged. */
+  readonly info: InodeInfo;
+  /** The same file, with the counts and the entries in queues that it has now. */
+  readonly current: InodeInfo;
+  readonly copies: Copies;
+  /** The names of the targets that are read first. */
+  readonly preferred: readonly string[];
+  readonly fetcher: Fetcher;
+}
+
+async function jobOf(agent: Agent, file: Subject, copies: Copies, options: StageOptions) {
+  const { info, verdict } = file, stamp = requireStamp(info);
+  const preferred = verdict?.copies ?? [];
+  const fetcher = new Fetcher(agent, copies, preferred, options.via);
+  // From tape each piece is a call of its own, and `info` is older than the earlier ones.
+  const hasParts = stamp.pieces.length > 1 || stamp.pieces[0].table !== undefined;
+  const current = hasParts ? await describeOne(agent.volume, info.ino) : info;
+  return { ...options, stamp, info, current, copies, preferred, fetcher } satisfies Job;
+}
+
+/** DamageError: no good copy. NoRoomError: it does not fit, and nothing was fetched. */
+export async function stageFile(
+  agent: Agent,
+  file: Subject,
+  copies: Copies,
+  options: StageOptions = {},
+): Promise<void> {
+  const { ino } = file.info;
+  if (originOf(file.info) !== null) {
+    await copyFirst(agent, file.info);
+    const bytesNow = async () => bytesLacking(await describeOne(agent.volume, ino));
+    using room = await roomFor(agent, ino, bytesLacking(file.info), bytesNow);
+    return await stageInto(agent, file, copies, room, options);
+  }
+  const job = await jobOf(agent, file, copies, options);
+  const bytesNow = async () => bytesLacking(await describeOne(agent.volume, ino), job.stamp);
+  using room = await roomFor(agent, ino, bytesLacking(job.current, job.stamp), bytesNow);
+  await stageAll(agent, job, room);
+}
+
+/** As `stageFile`, for a caller that has the room. */
+export async function stageInto(
+  agent: Agent,
+  file: Subject,
+  copies: Copies,
+  room: Room,
+  options: StageOptions,
+): Promise<void> {
+  const all = { offset: 0, length: file.info.size };
+  const stamped = await unlessImported(agent, file, copies, all, room, options);
+  if (stamped !== null) await stageAll(agent, await jobOf(agent, stamped, copies, options), room);
+}
+
+/** Stages the chunks that `range` touches, and all of each piece without a table that it touches. */
+export async function stageRange(
+  agent: Agent,
+  file: Subject,
+  copies: Copies,
+  range: Range,
+  room: Room,
+  options: StageOptions,
+): Promise<void> {
+  const stamped = await unlessImported(agent, file, copies, range, room, options);
+  if (stamped === null) return;
+  const job = await jobOf(agent, stamped, copies, options);
+  const pieces = job.stamp.pieces.filter((piece) => clipped([blocksOf(piece)], range).length > 0);
+  await forgetDamage(agent, job.current);
+  await stagePieces(agent, job, room, pieces, range);
+  const { offlineBlocks } = await describeOne(agent.volume, job.info.ino);
+  if (offlineBlocks === 0) agent.monitor.done.staged.files++;
+}
+
+/** Stages an imported file from its source, and returns null. Returns any other file. */
+async function unlessImported(
+  agent: Agent,
+  file: Subject,
+  copies: Copies,
+  range: Range,
+  room: Room,
+  options: StageOptions,
+): Promise<Subject | null> {
+  const origin = originOf(file.info), now = () => describeOne(agent.volume, file.info.ino);
+  if (origin === null) return file;
+  try {
+    await stageFromSource(agent, file.info, origin, copies, range, room, options);
+  } catch (e) {
+    survivable(e);
+    // It may have got its copy meanwhile, and its source may then be removed.
+    const info = await now();
+    if (stampForStaging(info) === null) throw e;
+    return { ...file, info };
+  }
+  if ((await now()).offlineBlocks === 0) agent.monitor.done.staged.files++;
+  return null;
+}
+
+async function stageFromSource(
+  agent: Agent,
+  info: InodeInfo,
+  origin: Origin,
+  copies: Copies,
+  range: Range,
+  room: Room,
+  { wanted = 0, onData }: StageOptions,
+): Promise<void> {
+  await using open = await agent.volume.open(info.ino);
+  const staging = new Staging(agent, open, info, new Fetcher(agent, copies));
+  let isInQueue = false;
+  await stageImported(agent, origin, {
+    open,
+    range,
+    wanted,
+    onData: counting(agent, onData),
+    clear: (hole) => staging.clear(hole),
+    async put({ offset, length }, data) {
+      const chunk = { piece: { offset, bytes: length, length }, ranges: [{ offset: 0, length }] };
+      await withRoom(agent, () => length, () => staging.putChecked(chunk, data));
+      room.bytes = Math.max(0, room.bytes - data.length);
+      if (!isInQueue) await agent.change(enqueuing(agent, info.ino, RELEASABLE.entriesOf(info)));
+      isInQueue = true;
+    },
+  });
+}
+
+async function stageAll(agent: Agent, job: Job, room: Room): Promise<void> {
+  const { stamp, wanted = 0 } = job, { pieces } = stamp;
+  await forgetDamage(agent, job.current);
+  if (await stageInOneCall(agent, job)) room.bytes = 0;
+  else {
+    const fromWanted = rotated(pieces, pieces.indexOf(pieceAt(stamp, wanted)));
+    const inOrder = await inTapeOrder(agent, job.copies, job.preferred, fromWanted);
+    await stagePieces(agent, job, room, inOrder, { offset: 0, length: roundUp(stamp.size) });
+  }
+  agent.monitor.done.staged.files++;
+}
+
+/** The damage went with the data that was released, and its mark would count again from now on. */
+async function forgetDamage({ volume }: Agent, info: InodeInfo): Promise<void> {
+  if (!DAMAGED.has(info) || isDamaged(info)) return;
+  await changeAll(volume, [unmarkingDamaged(info)]).catch(nullFor(ENOSPC));
+}
+
+/** Puts a staged file into the queue for releasing. Should that fail, requeue.ts does it. */
+function enqueuing({ clock }: Agent, ino: number, entries: readonly string[]) {
+  const entry = RELEASABLE.entry(clock.now() + GRACE_MS);
+  return { ino, set: [entry], remove: entries.filter((name) => name !== entry[0]) };
+}
+
+/** Of a small file without holes. False leaves it to `stagePieces`, which knows what failures mean. */
+async function stageInOneCall(agent: Agent, { info, stamp, fetcher, onData }: Job) {
+  const { size, dataVersion } = info, [piece] = stamp.pieces;
+  if (size > ONE_CALL_BYTES || piece.length !== size || info.onlineBlocks > 0) return false;
+  if (piece.table !== undefined) return false;
+  const data = new Uint8Array(size), count = counting(agent, onData);
+  await fetcher.fetch(piece, (fetched) => receive(fetched.data, count, (c, at) => data.set(c, at)));
+  const change = enqueuing(agent, info.ino, RELEASABLE.entriesOf(info));
+  return await agent.change({ ...change, stage: { dataVersion, data } }) === null;
+}
+
+async function stagePieces(
+  agent: Agent,
+  { info, current, stamp, fetcher, wanted = 0, onData }: Job,
+  room: Room,
+  pieces: readonly Piece[],
+  range: Range,
+) {
+  await using open = await agent.volume.open(info.ino);
+  const staging = new Staging(agent, open, info, fetcher, onData), end = roundUp(stamp.size);
+  let entries = RELEASABLE.entriesOf(current), isInQueue = true;
+  const onStaged = (bytes: number) => {
+    room.bytes = Math.max(0, room.bytes - roundUp(bytes));
+    isInQueue = false;
+  };
+  for (const piece of pieces) {
+    const offline = piece.bytes === 0 ? [] : await open.offlineRanges(blocksOf(piece));
+    if (clipped(offline, range).length === 0) continue;
+    try {
+      const bytes = () => Math.min(piece.length, room.bytes);
+      await withRoom(agent, bytes, () => staging.stage(piece, { range, wanted, onStaged }));
+    } finally {
+      // After each piece: a file that gets stuck must give way, or two that fit only alone both wait.
+      if (!isInQueue) {
+        const change = enqueuing(agent, info.ino, entries);
+        await agent.change(change);
+        [entries, isInQueue] = [change.set.map(([name]) => name), true];
+      }
+    }
+  }
+  if (info.size > end) await staging.clear({ offset: end, length: roundUp(info.size) - end });
+}
+
+type Count = (bytes: number) => void;
+
+const counting = ({ signal, monitor }: Archive, onData?: Count): Count => (bytes) => {
+  signal.throwIfAborted();
+  onData?.(bytes);
+  monitor.done.staged.bytes += bytes;
+};
+
+async function receive(
+  data: Fetched["data"],
+  count: Count,
+  keep: (chunk: Uint8Array, at: number) => unknown,
+) {
+  let at = 0;
+  for await (const chunk of data) {
+    count(chunk.length);
+    await keep(chunk, at);
+    at += chunk.length;
+  }
+}
+
+/** Also tries again after EINVAL: another process has staged some of the blocks. */
+async function withRoom(agent: Agent, bytes: () => number, stage: () => Promise<void>) {
+  for (let tries = 1;; tries++) {
+    try {
+      return await stage();
+    } catch (e) {
+      const mayPass = [ENOSPC, EINVAL].includes(errnoOf(e)) && !(e instanceof SpoolError);
+      if (tries === TRIES || !mayPass) throw e;
+      if (errnoOf(e) === ENOSPC) await makeRoomAgain(agent, bytes());
+    }
+  }
+}
+
+/** Gives a restored file its holes, which cannot be punched once it is under retention. */
+export async function punchHoles(archive: Archive, ino: number, stamp: Stamp): Promise<void> {
+  const copies = await Copies.of(archive), fetcher = new Fetcher(archive, copies);
+  const info = await describeOne(archive.volume, ino);
+  await using open = await archive.volume.open(ino);
+  const staging = new Staging(archive, open, { ino, ...stamp }, fetcher);
+  for (const piece of stamp.pieces.filter(({ map }) => map !== undefined)) {
+    await fetcher.fetch(piece, ({ ranges }) => staging.clearHoles(piece, ranges))
+      .catch((e) => thawFile(archive, copies, info, e));
+  }
+}
+
+/** Stages `range` of the file from the byte `from` of a piece's checked data. */
+type Put = (range: Range, from: number) => Promise<void>;
+
+/** The part of a file that checked data belongs to, and where that part has no holes. */
+type Span = Pick<Piece, "offset" | "bytes" | "length">;
+type MappedSpan = { readonly piece: Span; readonly ranges: readonly Range[] };
+
+/** What is asked of a piece. */
+interface Demand {
+  /** Of the file. A piece without a table is staged whole all the same. */
+  readonly range: Range;
+  readonly wanted: number;
+  readonly onStaged: Count;
+}
+
+class Staging {
+  readonly #count: Count;
+
+  constructor(
+    private readonly archive: Archive,
+    private readonly open: VolumeFile,
+    private readonly file: FileVersion,
+    private readonly fetcher: Fetcher,
+    onData?: Count,
+  ) {
+    this.#count = counting(archive, onData);
+  }
+
+  async stage(piece: Piece, demand: Demand): Promise<void> {
+    if (chunkBytesOf(piece) !== null && await this.#stageChunks(piece, demand)) return;
+    await this.#stageWhole(piece);
+    demand.onStaged(piece.length);
+  }
+
+  /** Returns false if no copy has the piece's table. Its data may be whole all the same. */
+  #stageChunks(piece: Piece, { range, wanted, onStaged }: Demand): Promise<boolean> {
+    return readChunks(this.fetcher, this.archive.hashers, piece, {
+      choose: async (chunks, ranges, canJump) => {
+        const offline = await this.clearHoles(piece, ranges);
+        const needed = clipped(offline, range).map((r) => ({
+          ...r,
+          offset: r.offset + range.offset,
+        }));
+        const chosen = chunks.filter((chunk) => clipped(needed, blocksOf(chunk.piece)).length > 0);
+        const first = chosen.findIndex((chunk) => endOf(blocksOf(chunk.piece)) > wanted);
+        return rotated(chosen, canJump ? Math.max(0, first) : 0);
+      },
+      onData: this.#count,
+      take: async (chunk, data) => {
+        await this.putChecked(chunk, data);
+        onStaged(chunk.piece.length);
+      },
+    });
+  }
+
+  /** `data` is filled with zeros to whole blocks. */
+  async putChecked({ piece, ranges }: MappedSpan, data: Uint8Array): Promise<void> {
+    const { dataVersion } = this.file;
+    try {
+      const put: Put = ({ offset, length }, from) =>
+        this.open.stage(dataVersion, offset, data.subarray(from, from + length));
+      await this.#place(piece, ranges, put);
+    } catch (e) {
+      if (errnoOf(e) !== ETXTBSY) throw e;
+      await using scratch = await this.#scratchFile();
+      await scratch.write(data.subarray(0, piece.length), 0);
+      await this.#moveIn(piece, ranges, scratch);
+    }
+  }
+
+  #stageWhole(piece: Piece): Promise<void> {
+    return this.fetcher.fetch(piece, async ({ ranges, data }) => {
+      if (piece.length <= IN_MEMORY_BYTES) {
+        const all = new Uint8Array(roundUp(piece.length));
+        await receive(data, this.#count, (chunk, at) => all.set(chunk, at));
+        await this.clearHoles(piece, ranges);
+        return await this.putChecked({ piece, ranges }, all);
+      }
+      await using scratch = await this.#scratchFile().catch(nullFor(EDQUOT, ENOSPC));
+      if (scratch === null) return await this.#throughSpool(piece, { ranges, data });
+      await receive(data, this.#count, (chunk, at) => scratch.write(chunk, at));
+      await this.clearHoles(piece, ranges);
+      await this.#moveIn(piece, ranges, scratch);
+    });
+  }
+
+  /** One that takes data, which a quota can forbid too. */
+  async #scratchFile(): Promise<ScratchFile> {
+    await using stack = new AsyncDisposableStack();
+    const scratch = stack.use(await this.archive.volume.scratchFile(this.archive.home.ino));
+    await scratch.write(ZEROS.subarray(0, 1), 0);
+    stack.move();
+    return scratch;
+  }
+
+  async #throughSpool(piece: Piece, { ranges, data }: Fetched): Promise<void> {
+    const { spool } = this.archive, { dataVersion } = this.file;
+    if (spool.freeBytes() < piece.length) {
+      throw new SpoolError(ENOSPC, "neither the volume nor the spool has room to check its data");
+    }
+    using held = spool.create();
+    await receive(data, this.#count, (chunk, at) => held.write(chunk, at));
+    await this.clearHoles(piece, ranges);
+    const buffer = new Uint8Array(ZEROS.length);
+    await this.#place(piece, ranges, async ({ offset, length }, from) => {
+      for (let done = 0; done < length; done += buffer.length) {
+        // A file that has grown needs its old last block filled.
+        const chunk = buffer.subarray(0, length - done).fill(0);
+        await held.read(chunk.subarray(0, piece.length - from - done), from + done);
+        await this.open.stage(dataVersion, offset + done, chunk);
+      }
+    });
+  }
+
+  /** `scratch` has the piece's checked data. */
+  async #moveIn(piece: Span, ranges: readonly Range[], scratch: ScratchFile): Promise<void> {
+    const { dataVersion, size } = this.file;
+    // A file that has grown needs its old last block filled.
+    const filler = Math.min(
+      roundUp(piece.length) - piece.length,
+      size - piece.offset - piece.bytes,
+    );
+    if (filler > 0) await scratch.write(ZEROS.subarray(0, filler), piece.length);
+    const put: Put = (range, from) => this.open.stageFrom(dataVersion, range, scratch, from);
+    await this.#place(piece, ranges, put);
+  }
+
+  async #place(piece: Span, ranges: readonly Range[], put: Put): Promise<void> {
+    let from = 0;
+    for (const { offset, length } of ranges) {
+      const blocks = { offset: piece.offset + offset, length: roundUp(length) };
+      for (const offline of await this.open.offlineRanges(blocks)) {
+        await put(this.#withinFile(offline), from + offline.offset - blocks.offset);
+      }
+      from += length;
+    }
+  }
+
+  /**
+   * Returns the piece's offline data. It comes before any data is staged: staging reserves space ahead,
+   * and blocks with space cannot be punched.
+   */
+  async clearHoles(piece: Piece, ranges: readonly Range[]): Promise<Range[]> {
+    if (ranges.some(({ offset }) => offset % SM_SIZE !== 0)) {
+      throw new DamageError("a hole ends within a block");
+    }
+    const data = ranges.map((r) => ({
+      offset: piece.offset + r.offset,
+      length: roundUp(r.length),
+    }));
+    const offline = await this.open.offlineRanges(blocksOf(piece)), holes = without(offline, data);
+    for (const hole of holes) await this.clear(hole);
+    return without(offline, holes);
+  }
+
+  /** Makes the offline blocks of a range read as zeros: by a hole where the volume allows one. */
+  async clear(range: Range): Promise<void> {
+    const { open, file: { dataVersion } } = this;
+    for (const offline of await open.offlineRanges(range)) {
+      try {
+        await open.punch(dataVersion, offline);
+      } catch (e) {
+        if (!(e instanceof FsError) || ![EPERM, EINVAL].includes(e.errno)) throw e;
+        const end = endOf(this.#withinFile(offline));
+        for (let at = offline.offset; at < end; at += ZEROS.length) {
+          await open.stage(dataVersion, at, ZEROS.subarray(0, end - at));
+        }
+      }
+    }
+  }
+
+  #withinFile({ offset, length }: Range): Range {
+    return { offset, length: Math.min(length, this.file.size - offset) };
+  }
+}

@@ -1,0 +1,206 @@
+/**
+ * Makes the volume's records of packs agree with what the targets list. Either side may have gone back
+ * in time or lost a piece, and the targets say what exists.
+ *
+ * It removes nothing from a target, and copies nothing: it queues that for mend.ts and the copier.
+ */
+
+import { FsError } from "../../fs/io/errors.ts";
+import { DamageError, isColdFailure, survivable } from "../base/errors.ts";
+import { nullIfLost } from "../catalog/objects.ts";
+import { Copies } from "../copies/copies.ts";
+import type { Agent } from "../copies/destinations.ts";
+import { listingGap } from "../copies/listing.ts";
+import { latestFirst } from "../pack/editions.ts";
+import { packOfKey } from "../pack/manifest.ts";
+import { Condemned } from "../state/condemned.ts";
+import { LastStored, NO_PACK } from "../state/last_stored.ts";
+import { requireOwned } from "../state/ownership.ts";
+import { type Copy, type PackRecord, storedAt } from "../state/pack_records.ts";
+import { packsInUse } from "../state/stamp.ts";
+import { queueFilesOf } from "./mend.ts";
+import { Stock, type Stocked } from "../copies/stock.ts";
+import { StockParts } from "../copies/stock_parts.ts";
+import { filesIn, restamp } from "../copies/stamped_files.ts";
+
+/** The targets that are this volume's, answer, and list all that they have. */
+export async function listableTargets(agent: Agent): Promise<string[]> {
+  const names: string[] = [];
+  for (const [name, target] of agent.targets) {
+    if (await requireOwned(agent, name).catch(survivable) instanceof FsError) continue;
+    if (await listingGap(target) === null) names.push(name);
+  }
+  return names;
+}
+
+/** Marks the recorded copies of the pack as bad that their target does not have. Returns how many. */
+export async function markMissing(stock: Stock, pack: Stocked): Promise<number> {
+  const { copies } = stock;
+  const isMissing = (name: string, record: PackRecord | null) =>
+    copies.isVerified(name, record) &&
+    !pack.locations.some(({ target, key }) =>
+      target.name === name && key === copies.on(name, record)!.key
+    );
+  let missing = 0;
+  for (const name of stock.listed.filter((name) => isMissing(name, pack.record))) {
+    // It may have been reclaimed, drained or stored anew since it was listed.
+    const record = await copies.records.reread(pack.id);
+    if (!isMissing(name, record)) continue;
+    await stock.requireCopy(pack.record = record, name, false).catch((e: unknown) => {
+      if (!(e instanceof DamageError)) throw e;
+      missing++;
+    });
+  }
+  return missing;
+}
+
+/** Has mend.ts read the listed copies that the record lacks, if it has no good one left. */
+async function noteUnrecorded({ copies, agent }: Stock, pack: Stocked): Promise<void> {
+  const { record, locations } = pack;
+  if (record === null || agent.targets.keys().some((name) => copies.isVerified(name, record))) {
+    return;
+  }
+  const names = new Set(
+    locations.map(({ target }) => target.name).filter((n) => !copies.on(n, record)),
+  );
+  if (names.size === 0 || await copies.records.reread(record.id) === null) return;
+  // The pack may have been drained onto them.
+  await copies.records.add({ ...record, targets: [...new Set(record.targets).union(names)] });
+  for (const name of names) await copies.records.setUnread(record, name, true);
+}
+
+/** The copies of a pack without a record are then read, and recorded, by mend.ts. */
+async function addRecord(stock: Stock, pack: Stocked): Promise<void> {
+  const { records } = stock.copies;
+  pack.record ??= await records.reread(pack.id) ?? await records.add(await stock.learnFacts(pack));
+  pack.facts = pack.record;
+}
+
+/** Moves the files of a pack that was repacked and removed to its latest edition. False if it has none. */
+async function followEdition(stock: Stock, pack: Stocked): Promise<boolean> {
+  const editions: Stocked[] = [];
+  for (const other of stock.editionsOf(pack.id).filter(({ locations }) => locations.length > 0)) {
+    const facts = other.facts ?? await stock.learnFacts(other).catch(nullIfLost);
+    if (facts?.repacked && latestFirst(facts, pack.facts ?? pack) < 0) editions.push(other);
+  }
+  const [latest] = editions.sort((a, b) => latestFirst(a.facts!, b.facts!));
+  if (latest === undefined) return false;
+  await addRecord(stock, latest);
+  await restamp(stock, [pack.id], latest);
+  for await (const _ of filesIn(stock.agent.volume, pack.id)) return false;
+  if (pack.record !== null) await stock.copies.records.remove(pack.record);
+  pack.record = null;
+  return true;
+}
+
+async function reconcilePack(stock: Stock, pack: Stocked, isInUse: boolean): Promise<void> {
+  const isNowhere = stock.listed.length === stock.agent.targets.size && pack.locations.length === 0;
+  // A pack that is newer than the listing has its record by now.
+  if (pack.record === null && (!isInUse || await stock.copies.records.reread(pack.id))) return;
+  if (isNowhere && await followEdition(stock, pack)) return;
+  if (pack.record !== null) {
+    await markMissing(stock, pack);
+    return await noteUnrecorded(stock, pack);
+  }
+  const isRecorded = pack.locations.length > 0 &&
+    await addRecord(stock, pack).catch(nullIfLost) !== null;
+  if (!isRecorded) await queueFilesOf(stock.agent, pack.id);
+}
+
+/** `inUse`: the packs that files name. Returns the packs that could not be looked at, with the reason. */
+export async function reconcile(
+  stock: Stock,
+  inUse: ReadonlySet<string>,
+): Promise<Map<string, FsError>> {
+  const { agent } = stock, failures = new Map<string, FsError>();
+  const removing = new Set((await new Condemned(agent).list("removing")).map(({ id }) => id));
+  for (const id of inUse) stock.get(id);
+  for (const pack of stock.all().filter(({ id }) => !removing.has(id))) {
+    agent.signal.throwIfAborted();
+    await reconcilePack(stock, pack, inUse.has(pack.id))
+      .catch((e) => failures.set(pack.id, survivable(e)));
+  }
+  return failures;
+}
+
+/** Has each listed target watched by its newest copy, unless a later one has been stored there since. */
+async function renewLastStored(stock: Stock, leaving: ReadonlySet<string>): Promise<void> {
+  const { agent, copies } = stock;
+  for (const name of stock.listed) {
+    const last = new LastStored(agent, agent.targets.get(name)!, copies.ids.get(name)!);
+    const key = await last.get();
+    if (key && !leaving.has(packOfKey(key)!) && await last.state() === "current") continue;
+    const newest = stock.all()
+      .filter(({ id, record }) => !leaving.has(id) && copies.isVerified(name, record))
+      .map(({ record }) => copies.on(name, record)!)
+      .reduce<Copy | null>((a, b) => a === null || storedAt(b) > storedAt(a) ? b : a, null);
+    if (key !== (newest?.key ?? NO_PACK)) await last.set(newest?.key ?? NO_PACK);
+  }
+}
+
+/** The newest copy on each target, of a stock that comes in parts. */
+export class NewestCopies {
+  /** By the name of the target. */
+  readonly #newest = new Map<string, { record: PackRecord; at: number }>();
+
+  /** `leaving`: the packs that are about to be removed. */
+  constructor(
+    private readonly agent: Agent,
+    private readonly names: string[],
+    private readonly leaving = new Set<string>(),
+  ) {}
+
+  add(part: Stock): void {
+    for (const { record } of part.all().filter(({ id }) => !this.leaving.has(id))) {
+      for (const name of this.names.filter((name) => part.copies.isVerified(name, record))) {
+        const at = storedAt(part.copies.on(name, record)!);
+        if (at > (this.#newest.get(name)?.at ?? -1)) {
+          this.#newest.set(name, { record: record!, at });
+        }
+      }
+    }
+  }
+
+  async renewLastStored(): Promise<void> {
+    const stock = new Stock(this.agent, await Copies.of(this.agent), this.names);
+    for (const { record } of this.#newest.values()) stock.get(record.id).record = record;
+    await renewLastStored(stock, this.leaving);
+  }
+}
+
+/** Compares all records with all targets that can be listed. Throws the first failure at the end. */
+export async function reconcileAll(agent: Agent): Promise<void> {
+  using parts = new StockParts(agent);
+  for await (const pack of packsInUse(agent.volume)) parts.addInUse(pack);
+  const names = await listableTargets(agent), newest = new NewestCopies(agent, names);
+  let failure: FsError | undefined, areRecordsCompared = true;
+  for await (const { stock, inUse } of parts.ofAll(names)) {
+    for (const [id, e] of await reconcile(stock, inUse)) {
+      // A pack whose manifest is cold stays unknown, however often it is tried.
+      if (!isColdFailure(e)) failure ??= new FsError(e.errno, `pack ${id}: ${e.message}`);
+      // A pack without a record that keeps failing must not have all targets listed again and again.
+      areRecordsCompared &&= stock.get(id).record === null;
+    }
+    newest.add(stock);
+  }
+  if (areRecordsCompared) await newest.renewLastStored();
+  if (failure) throw failure;
+}
+
+/** For the keeper. `ids`: by name, of the targets that were just found to be this volume's. */
+export async function reconcileIfDue(
+  agent: Agent,
+  ids: ReadonlyMap<string, string>,
+): Promise<void> {
+  for (const [name, id] of ids) {
+    const target = agent.targets.get(name)!,
+      state = await new LastStored(agent, target, id).state();
+    if (state === "current" || await listingGap(target) !== null) continue;
+    if (state === "went back") {
+      agent.monitor.log(
+        `warning: target ${name} has lost its newest pack: all others are looked for`,
+      );
+    }
+    return await reconcileAll(agent);
+  }
+}

@@ -1,0 +1,132 @@
+/**
+ * Draws files at random from one target: from its newest restore point, or from the manifests of its
+ * packs. Either way it reads a bounded number of objects, however large the archive is.
+ */
+
+import type { Random } from "../../../fs/io/env.ts";
+import { newId } from "../../base/env.ts";
+import { DamageError, isColdFailure } from "../../base/errors.ts";
+import type { PointHead } from "../../catalog/documents.ts";
+import { isLost } from "../../catalog/objects.ts";
+import { parseRecords, readRecords } from "../../catalog/reader.ts";
+import { readShelf } from "../../catalog/shelf.ts";
+import type { Piece } from "../../pack/manifest.ts";
+import { Chain } from "../../points/chain.ts";
+import { newestStamp, packsInUse } from "../../state/stamp.ts";
+import type { Trial } from "./trial.ts";
+
+/** A file as the target describes it. */
+export interface Candidate {
+  readonly ino: number;
+  readonly size: number;
+  /** All of them, or one. */
+  readonly pieces: readonly Piece[];
+}
+
+/** Most candidates are dropped if the target has only some of the files, or a few cartridges are read. */
+const CANDIDATES_PER_FILE = 20;
+const LEAST_OBJECTS = 32, FILES_PER_OBJECT = 4;
+/** So many packs of other targets are passed over, in search of one of this target. */
+const MOST_PASSED = 256;
+
+/** A uniform sample of all that it is offered, in random order. */
+class Reservoir {
+  readonly kept: Candidate[] = [];
+  #offered = 0;
+
+  constructor(private readonly size: number, private readonly random: Random) {}
+
+  offer(candidate: Candidate): void {
+    const { kept } = this, at = this.random.below(++this.#offered);
+    if (at >= this.size) return;
+    if (kept.length < this.size) kept.push(kept[at]);
+    kept[at] = candidate;
+  }
+}
+
+const objectsFor = (files: number): number =>
+  Math.max(LEAST_OBJECTS, Math.ceil(files / FILES_PER_OBJECT));
+
+/** The heads that a restore of the newest point reads, the newest first. None before the first point. */
+async function readChain({ archive, target }: Trial): Promise<PointHead[]> {
+  const tip = await Chain.tipOf(archive, target.name);
+  const { live, unreadable } = await readShelf(target, archive.id);
+  const heads = new Map(live.map(({ head }) => [head.id, head])), chain: PointHead[] = [];
+  const lacking = (id: string) =>
+    unreadable.at(-1)?.error ??
+      new DamageError(`target ${target.name}: restore point ${id} is lost`);
+  if (tip !== null && !heads.has(tip)) throw lacking(tip);
+  for (let id = live.at(-1)?.head.id; id !== undefined; id = chain.at(-1)!.previous?.id) {
+    if (!heads.has(id)) throw lacking(id);
+    chain.push(heads.get(id)!);
+    heads.delete(id);
+  }
+  return chain;
+}
+
+/** Reclaiming may merge the points while they are read. */
+export const newestChain = (trial: Trial): Promise<PointHead[]> =>
+  readChain(trial).catch((e) => isLost(e) ? readChain(trial) : Promise.reject(e));
+
+/** A segment's chance follows its length. Those that failed last time are read again. */
+export async function fromCatalog(trial: Trial, chain: readonly PointHead[], files: number) {
+  const { archive: { random, signal }, target } = trial;
+  const failed = new Set(trial.earlierFailures.map(({ segment }) => segment));
+  const drawn = chain.flatMap((head) =>
+    head.records.map(({ key, length }, nr) => {
+      const rank = failed.has(key) ? -1 : -Math.log((random.u32() + 1) / 2 ** 32) / length;
+      return { head, nr, key, rank };
+    })
+  ).sort((a, b) => a.rank - b.rank).slice(0, objectsFor(files));
+  const reservoir = new Reservoir(CANDIDATES_PER_FILE * files, random);
+  for (const { head, nr, key } of drawn) {
+    signal.throwIfAborted();
+    await trial.attempt({ segment: key }, async () => {
+      const { lines, damage } = parseRecords(await readRecords([{ target, head }], nr));
+      if (damage !== null) throw damage;
+      for (const { record: { ino, xattrs } } of lines) {
+        const stamp = newestStamp(new Map(xattrs));
+        if (stamp?.size) reservoir.offer({ ino, size: stamp.size, pieces: stamp.pieces });
+      }
+    });
+  }
+  return reservoir.kept;
+}
+
+/** The volume names the packs, since the target's own listing would not show a lost one. */
+async function drawPacks(trial: Trial, count: number): Promise<Set<string>> {
+  const { volume, random } = trial.archive;
+  const packs = new Set(trial.earlierFailures.flatMap(({ pack }) => pack ?? []));
+  for (const pack of packs) if (!await trial.isExpected(pack)) packs.delete(pack);
+  const firstAmong = async (ids: AsyncIterable<string>) => {
+    let passed = 0;
+    for await (const id of ids) {
+      if (!packs.has(id) && await trial.isExpected(id)) return id;
+      if (++passed === MOST_PASSED) break;
+    }
+    return null;
+  };
+  for (let draw = 0; draw < count; draw++) {
+    const pack = await firstAmong(packsInUse(volume, "", newId(random))) ??
+      await firstAmong(packsInUse(volume));
+    if (pack !== null) packs.add(pack);
+  }
+  return packs;
+}
+
+export async function fromManifests(trial: Trial, files: number): Promise<Candidate[]> {
+  const { random, signal } = trial.archive;
+  const reservoir = new Reservoir(CANDIDATES_PER_FILE * files, random);
+  for (const pack of await drawPacks(trial, objectsFor(files))) {
+    signal.throwIfAborted();
+    await trial.attempt({ pack }, async () => {
+      // A pack that a lifecycle rule has made cold has its manifest only within itself.
+      const entries = await trial.manifestOf(pack)
+        .catch((e) => isColdFailure(e) ? [] : Promise.reject(e));
+      for (const { ino, size, piece, before = [] } of entries) {
+        if (size > 0) reservoir.offer({ ino, size, pieces: [...before, piece] });
+      }
+    });
+  }
+  return reservoir.kept;
+}

@@ -1,0 +1,101 @@
+/**
+ * One rehearsal of one target: finds and reads pieces there, and collects what fails.
+ *
+ * Invariant: every place, checksum and byte comes from that target. The volume only says what the target
+ * should have, since the rules may send a file elsewhere and reclaiming removes what is old.
+ */
+
+import { DamageError } from "../../base/errors.ts";
+import { firstReadable, unreadable } from "../../base/first_readable.ts";
+import type { Readable, Target } from "../../base/target.ts";
+import type { Copies } from "../../copies/copies.ts";
+import { dataOf, readRanges } from "../../read/fetch.ts";
+import { type ListedPack, PackListing, readListedManifest } from "../../copies/listing.ts";
+import { stemOf } from "../../pack/editions.ts";
+import type { ManifestEntry, Piece } from "../../pack/manifest.ts";
+import type { Archive } from "../../state/home.ts";
+import type { RehearsalFailure } from "../../state/home_values.ts";
+
+/** They are kept in the volume. A target that fails so often is not tried any further. */
+export const MOST_FAILURES = 10;
+const MOST_CHARS = 300;
+
+/** A piece in the edition of its pack that the target has, and the keys of that pack's copies. */
+export interface Located {
+  readonly piece: Piece;
+  readonly keys: readonly string[];
+}
+
+export class Trial {
+  readonly failures: RehearsalFailure[] = [];
+  readonly #listing = new PackListing((pack) => pack);
+  readonly #listedStems = new Set<string>();
+
+  constructor(
+    readonly archive: Archive,
+    readonly target: Target,
+    private readonly copies: Copies,
+    readonly earlierFailures: readonly RehearsalFailure[],
+  ) {}
+
+  get hasGivenUp(): boolean {
+    return this.failures.length >= MOST_FAILURES;
+  }
+
+  /** Returns null if `work` fails for the target's sake, or if the trial has given up. */
+  async attempt<T>(subject: Omit<RehearsalFailure, "reason">, work: () => Promise<T>) {
+    try {
+      return this.hasGivenUp ? null : await work();
+    } catch (e) {
+      const reason = unreadable(e).message.replace(`target ${this.target.name}: `, "");
+      this.failures.push({ ...subject, reason: reason.slice(0, MOST_CHARS) });
+      return null;
+    }
+  }
+
+  /** Whether the volume has a copy of the pack on record for the target, good or bad. */
+  async isExpected(pack: string): Promise<boolean> {
+    const { copies, target: { name } } = this, record = await copies.records.get(pack);
+    return copies.on(name, record) !== undefined || copies.isUnread(name, record);
+  }
+
+  async manifestOf(id: string): Promise<readonly ManifestEntry[]> {
+    const pack = (await this.#editionsOf(id)).find((edition) => edition.id === id);
+    if (pack === undefined) throw new DamageError(`pack ${id} is missing`);
+    return (await readListedManifest(pack, this.archive.id)).manifest.entries;
+  }
+
+  /** `current`: the pack that has the piece now. Restore points go on naming earlier editions. */
+  async locate(named: Piece, current: string): Promise<Located> {
+    const pack = (await this.#editionsOf(current)).find(({ id }) => id === current);
+    if (pack === undefined) throw new DamageError(`pack ${current} is missing`);
+    const piece = named.pack === current ? named : await this.copies.editions.find(named, [pack]);
+    if (piece === null) throw new DamageError(`the manifest of pack ${current} does not list it`);
+    return { piece, keys: pack.locations.map(({ key }) => key) };
+  }
+
+  /** Reads the piece from the medium, past this host's caches, and checks it. */
+  read({ piece, keys }: Located): Promise<void> {
+    const { target, archive: { monitor, signal, hashers } } = this;
+    // A tape has no cache but its last record, and would go back for each piece in that.
+    const uncached = target.media === undefined;
+    const medium: Readable = { read: (key, options) => target.read(key, { ...options, uncached }) };
+    return firstReadable(keys, async (key) => {
+      try {
+        await readRanges(medium, key, piece);
+        for await (const { length } of dataOf(medium, key, piece, hashers)) {
+          signal.throwIfAborted();
+          monitor.done.compared.bytes += length;
+        }
+      } catch (e) {
+        throw e instanceof DamageError ? new DamageError(`${key}: ${e.message}`) : e;
+      }
+    });
+  }
+
+  async #editionsOf(id: string): Promise<readonly ListedPack[]> {
+    if (!this.#listedStems.has(stemOf(id))) await this.#listing.list(this.target, id);
+    this.#listedStems.add(stemOf(id));
+    return this.#listing.editionsOf(id);
+  }
+}
