@@ -1,13 +1,20 @@
 /** What the records of packs say of a file's copies, in the configuration's names of targets. */
 
 import type { InodeInfo } from "../../fs/live/volume.ts";
+import type { Verdict } from "../policy/policy.ts";
 import type { Archive } from "../state/home.ts";
-import { millisecondsOf } from "../state/inodes.ts";
+import { isUnlinked, millisecondsOf } from "../state/inodes.ts";
 import { type Copy, type PackRecord, PackRecords, storedAt } from "../state/pack_records.ts";
 import { currentStamp, type Stamp, trustedStamp } from "../state/stamp.ts";
 import { EarlierInodes } from "./earlier_inodes.ts";
 import { Editions } from "./editions.ts";
-import type { Subject } from "./survey.ts";
+
+/** What decides whether a file needs a copy. */
+interface Judged {
+  readonly info: InodeInfo;
+  readonly verdict: Verdict | null;
+  readonly stamp: Stamp | null;
+}
 
 /** Remembers what it has read: make one for each batch of work. */
 export class Copies {
@@ -74,8 +81,8 @@ export class Copies {
    * Whether the file has to go into a new pack. A pack never gets further targets: its other files
    * may be meant to stay away from them.
    */
-  async needsPacking({ verdict, stamp }: Subject): Promise<boolean> {
-    if (verdict?.copies.length === 0) return false;
+  async needsPacking({ info, verdict, stamp }: Judged): Promise<boolean> {
+    if (verdict?.copies.length === 0 || isUnlinked(info)) return false;
     if (verdict === null || stamp === null) return true;
     for (const { pack } of stamp.pieces) if (!await this.serves(pack, verdict.copies)) return true;
     return false;

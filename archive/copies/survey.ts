@@ -6,9 +6,10 @@ import { FsError } from "../../fs/io/errors.ts";
 import type { InodeInfo, Link, Volume } from "../../fs/live/volume.ts";
 import { judge, type Verdict } from "../policy/policy.ts";
 import { type Archive, isInHome } from "../state/home.ts";
-import { isDirectory, isFile } from "../state/inodes.ts";
+import { isDirectory, isFile, isUnlinked } from "../state/inodes.ts";
 import { NO_COPIES, samFlagsOf } from "../state/sam_flags.ts";
 import { type Stamp, trustedStamp } from "../state/stamp.ts";
+import { Copies } from "./copies.ts";
 
 const BATCH = 1024;
 
@@ -80,6 +81,20 @@ function pathOf(first: Link, names: ReadonlyMap<number, Link | undefined>): stri
   return path;
 }
 
+/**
+ * No rule matches a file without a name. If it has offline data, its readers depend on its packs anyway
+ * and may need the room of what was staged for them: so it asks for the copies that those packs should
+ * have. One that is wholly online stays so, since its rule or a pin may have kept it.
+ */
+async function judgeUnlinked(archive: Archive, file: Subject): Promise<Subject> {
+  const { info, stamp } = file;
+  if (stamp === null || info.offlineBlocks === 0) return file;
+  const copies = await Copies.of(archive), packs = await copies.packsOf(stamp);
+  const names = [...new Set(archive.policy.rules.flatMap((rule) => rule.copies))]
+    .filter((name) => packs.every((record) => record !== null && copies.belongs(name, record)));
+  return { ...file, verdict: { rules: [], copies: names, release: true } };
+}
+
 export async function subjectsOf(
   archive: Archive,
   infos: readonly InodeInfo[],
@@ -87,13 +102,16 @@ export async function subjectsOf(
 ): Promise<Pick<Survey, "files" | "above">> {
   const files = infos.filter(isFile),
     { names, above } = await ancestorsOf(archive.volume, files, maxDepth);
-  const subjects = files.map((info) => {
+  const subjects = files.map((info): Subject => {
     const all = info.links.map((link) => pathOf(link, names));
     const paths = all.filter((path): path is string => path !== null && !isInHome(path));
     const isExempt = archive.policy.samFlags && (samFlagsOf(info) & NO_COPIES) !== 0n;
     const verdict = all.includes(null) ? null : judge(archive.policy, info, isExempt ? [] : paths);
     return { info, paths, verdict, stamp: trustedStamp(info) };
   });
+  for (const [i, file] of subjects.entries()) {
+    if (isUnlinked(file.info)) subjects[i] = await judgeUnlinked(archive, file);
+  }
   return { files: subjects, above };
 }
 

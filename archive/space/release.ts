@@ -196,13 +196,19 @@ async function releaseExcept(volume: Volume, { info }: Subject, kept: readonly R
   }
 }
 
+/** Whether its rule or a pin keeps the watermarks from releasing the file. */
+export async function isKeptOnline(agent: Agent, file: Subject): Promise<boolean> {
+  if (file.verdict?.release === false || file.verdict?.copies.length === 0) return true;
+  return !isUnpinned((await pinsOfFiles(agent, [file]))(file));
+}
+
 /**
  * Releases a file that is being read, except for `kept`, if the watermarks may release it. Returns
  * whether that freed anything.
  */
 export async function releaseAround(agent: Agent, file: Subject, kept: Range): Promise<boolean> {
   const { volume, monitor } = agent, { info } = file;
-  if (!isForReleasing(file) || !isUnpinned((await pinsOfFiles(agent, [file]))(file))) return false;
+  if (!isForReleasing(file) || await isKeptOnline(agent, file)) return false;
   if (await new Proofs(agent, await Copies.of(agent)).obstacle(file) !== null) return false;
   const head = headOf(file), offset = Math.max(kept.offset, head.length);
   const rest = offset < endOf(kept) ? [{ offset, length: endOf(kept) - offset }] : [];

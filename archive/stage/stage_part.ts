@@ -13,9 +13,10 @@ import { originOf } from "../state/origin.ts";
 import { blocksOf } from "../read/compare.ts";
 import type { Copies } from "../copies/copies.ts";
 import type { Agent } from "../copies/destinations.ts";
-import { releaseAround } from "../space/release.ts";
+import { isKeptOnline, releaseAround } from "../space/release.ts";
 import { NoRoomError, type Room, roomFor } from "../space/room.ts";
 import {
+  bytesLacking,
   chunkBytesOf,
   pieceAt,
   requireStamp,
@@ -96,13 +97,24 @@ export async function stagePart(
   options: StageOptions,
 ): Promise<void> {
   await copyFirst(agent, file.info);
-  using room = await roomForPart(agent, file.info.ino, part);
+  using room = await roomForPart(agent, file, part);
   await stageRange(agent, file, copies, part, room, options);
 }
 
+/**
+ * The parts of a file that is kept online are never released again. Unless all of it fits, they leave
+ * as much room as they take: its reader cannot get to the end, and must not hold up other readers.
+ */
+async function bytesToClaim(agent: Agent, file: Subject, part: Part): Promise<number> {
+  const { info } = file, online = info.onlineBlocks * SM_SIZE;
+  if (online === 0 || !await isKeptOnline(agent, file)) return part.bytes;
+  return Math.max(part.bytes, Math.min(bytesLacking(info), 2 * part.bytes + online));
+}
+
 /** Where other files cannot make the room, the rest of this file does. */
-async function roomForPart(agent: Agent, ino: number, part: Part): Promise<Room> {
-  const claim = () => roomFor(agent, ino, part.bytes, () => Promise.resolve(part.bytes));
+async function roomForPart(agent: Agent, seen: Subject, part: Part): Promise<Room> {
+  const { ino } = seen.info, bytes = await bytesToClaim(agent, seen, part);
+  const claim = () => roomFor(agent, ino, bytes, () => Promise.resolve(bytes));
   const releaseRest = async () => {
     // One call of the reader can begin in the chunk before, and needs both.
     const offset = Math.max(0, part.offset - agent.policy.chunkBytes);

@@ -1,5 +1,6 @@
 /** Single inodes of a volume, where a batch is not worth it, and their times and types. */
 
+import { ROOT_INO } from "../../format/constants.ts";
 import { EEXIST, ENOENT, EPERM } from "../../format/errno.ts";
 import { S_IFDIR, S_IFMT, S_IFREG } from "../../format/linux.ts";
 import { errnoOf, FsError } from "../../fs/io/errors.ts";
@@ -7,6 +8,9 @@ import type { InodeChange, InodeInfo, Link, Time, Volume } from "../../fs/live/v
 
 export const isFile = ({ mode }: { mode: number }): boolean => (mode & S_IFMT) === S_IFREG;
 export const isDirectory = ({ mode }: { mode: number }): boolean => (mode & S_IFMT) === S_IFDIR;
+/** It has no name and is still open: it was removed or replaced, or made with O_TMPFILE. */
+export const isUnlinked = ({ ino, links }: InodeInfo): boolean =>
+  links.length === 0 && ino !== ROOT_INO;
 export const millisecondsOf = ({ sec, nsec }: Time): number => sec * 1000 + Math.floor(nsec / 1e6);
 
 export async function describeOne(volume: Volume, ino: number): Promise<InodeInfo> {

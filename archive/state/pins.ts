@@ -11,6 +11,7 @@ import { EAGAIN, ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { InodeChange, InodeInfo } from "../../fs/live/volume.ts";
 import type { Archive } from "./home.ts";
+import { isUnlinked } from "./inodes.ts";
 import { FOREVER, HELD, PINS, START } from "./queues.ts";
 
 /** Entries of queues can have no value, so these stand beside them. */
@@ -95,7 +96,8 @@ export class Coverage {
 
   /** The pins in force on the inode and above it, or why they are not known. */
   pinsOver(info: InodeInfo): readonly Pin[] | FsError {
-    if (info.ino === this.archive.home.ino) return [];
+    // Nobody could take the pin off a file that has no name.
+    if (info.ino === this.archive.home.ino || isUnlinked(info)) return [];
     const pins = new Map(this.#inForce(info).map((pin) => [pin.id, pin]));
     for (const { parent } of info.links) {
       const above = this.#pinsOfDirs.get(parent) ?? this.#pinsFrom(parent);

@@ -7,6 +7,7 @@ import type { Policy, Rule } from "../../../archive/policy/policy.ts";
 import { type FileFinding, verifyOnline } from "../../../archive/verify/verify_online.ts";
 import { restore } from "../../../archive/restore/restore.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
+import { FOREVER, PINS } from "../../../archive/state/queues.ts";
 import { EIO } from "../../../format/errno.ts";
 import { BLOCK, offlineBlocks, onlineBlocks } from "../model/disk.ts";
 import { rule } from "../model/site.ts";
@@ -230,6 +231,49 @@ Deno.test("a file makes room for its own reader, but only while its copies are t
     rig.places.b.fault = null;
     assert.equal(await reading, 0);
   });
+});
+
+Deno.test("a removed file makes room for its reader and for others, while its copies are there", async () => {
+  const { rig, file, online } = await released(["a", "b"]), { disk } = rig;
+  const other = rig.file("other", 12 * CHUNK);
+  await rig.release({ wait: true });
+  rig.file("scratch", 180 * CHUNK);
+  disk.capacity = 200 * CHUNK;
+  disk.edit(file.ino).xattrs.set(...PINS.entry(FOREVER));
+  disk.opened.add(file.ino);
+  disk.remove(disk.at("f"));
+  rig.places.b.fault = "away";
+  await rig.whileServing(async ({ alerts, done }) => {
+    const half = readAll(rig, { ...file, data: file.data.subarray(0, 50 * CHUNK) }, {
+      length: BLOCK,
+    });
+    await rig.sleep(60_000);
+    assert.match(alerts.get("staging")!, /^inode \d+ waits/);
+    assert.ok(online() > 0 && online() === done.staged.bytes, "nothing was released");
+    rig.places.b.fault = null;
+    assert.equal(await half, 0);
+    assert.equal(await readAt(rig, other, 0, { length: other.data.length }), 0);
+    assert.equal(await readAll(rig, file), 0);
+  });
+});
+
+Deno.test("a file that is kept online and does not fit leaves room for other readers", async () => {
+  for (const kept of [rule("f", []), { ...rule("f", ["a"]), release: false }, null]) {
+    const { rig, file } = await released(), { disk } = rig, other = rig.file("other", 4 * CHUNK);
+    await rig.release({ wait: true });
+    rig.file("scratch", 180 * CHUNK);
+    disk.capacity = 200 * CHUNK;
+    if (kept === null) disk.edit(file.ino).xattrs.set(...PINS.entry(FOREVER));
+    else rig.set({ rules: [kept, ...rig.policy.rules] });
+    await rig.whileServing(async ({ alerts }) => {
+      const reading = readAll(rig, file);
+      await rig.sleep(60_000);
+      assert.match(alerts.get("staging")!, /^f waits/);
+      assert.equal(await readAt(rig, other, 0, { length: other.data.length }), 0);
+      disk.remove(disk.at("scratch"));
+      assert.equal(await reading, 0);
+    });
+  }
 });
 
 Deno.test("chunks whose checksums arrive late and in any order are staged only if they are right", async () => {

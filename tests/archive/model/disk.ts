@@ -59,6 +59,8 @@ export class ModelDisk {
   /** Programs that wait for one block. They leave when it is online, or with an `errno`. */
   readonly reading = new Set<Reader>();
   readonly failed: number[] = [];
+  /** Files that a program has open. They outlast their last name, until `close`. */
+  readonly opened = new Set<number>();
   /** As `SCOPE.INO.BYTE`. */
   readonly locks = new Set<string>();
   /** Called with what each commit makes durable. */
@@ -211,7 +213,12 @@ export class ModelDisk {
     const node = this.editUnretained(ino);
     node.links = node.links.filter((link) => link.parent !== parent || link.name !== name);
     this.#editDirectory(parent, -bytesOfText(name).length).entries.delete(name);
-    if (node.links.length === 0) this.nodes.delete(ino);
+    if (node.links.length === 0 && !this.opened.has(ino)) this.nodes.delete(ino);
+  }
+
+  close(ino: number): void {
+    this.opened.delete(ino);
+    if (this.get(ino).links.length === 0) this.nodes.delete(this.edit(ino).ino);
   }
 
   remove(link: Link): void {

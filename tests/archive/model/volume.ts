@@ -62,6 +62,14 @@ function ofVersion(disk: ModelDisk, ino: number, version: bigint): Node {
   return disk.get(ino);
 }
 
+/** A mount hides a file without a name, unless somebody may yet need it staged. */
+function findable(disk: ModelDisk, ino: number): Node {
+  const node = disk.get(ino);
+  const isHidden = disk.opened.has(ino) && node.links.length === 0 && offlineBlocks(node) === 0;
+  if (isHidden) throw errnoError(ENOENT);
+  return node;
+}
+
 interface Scratch extends ScratchFile {
   readonly blocks: Node["blocks"];
   size: number;
@@ -292,7 +300,7 @@ export function modelVolume(
         return [...new Set(names.flatMap((name) => total.exec(name)?.slice(1).map(BigInt) ?? []))];
       });
     },
-    describe: (inos) => each(inos, (ino) => call("describe", () => infoOf(disk.get(ino)))),
+    describe: (inos) => each(inos, (ino) => call("describe", () => infoOf(findable(disk, ino)))),
     readWhole: (files) =>
       each(
         files,
