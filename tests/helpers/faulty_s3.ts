@@ -42,9 +42,9 @@ export class FaultyS3 implements AsyncDisposable {
   fault: (call: Call, serve: () => Response) => Response | Promise<Response> | void = () => {};
   readonly #server: Deno.HttpServer<Deno.NetAddr>;
 
-  constructor(tls?: Deno.TlsCertifiedKeyPem) {
+  constructor(tls?: Deno.TlsCertifiedKeyPem, address = { hostname: "127.0.0.1", port: 0 }) {
     this.#server = Deno.serve(
-      { hostname: "127.0.0.1", port: 0, onListen() {}, ...tls },
+      { ...address, onListen() {}, ...tls },
       async (request) => {
         const { pathname, searchParams: query } = new URL(request.url);
         const op = opOf(request.method, query),
@@ -60,7 +60,7 @@ export class FaultyS3 implements AsyncDisposable {
         return this.fault(call, () => this.#serve(call)) ?? this.#serve(call);
       },
     );
-    this.endpoint = `${tls ? "https" : "http"}://127.0.0.1:${this.#server.addr.port}`;
+    this.endpoint = `${tls ? "https" : "http"}://${address.hostname}:${this.#server.addr.port}`;
   }
 
   /** Ends the thawing of all that was asked for. */
@@ -113,16 +113,17 @@ export class FaultyS3 implements AsyncDisposable {
       part = bytes.subarray(first, last + 1);
     if (part.length === 0) return refusal(416, "InvalidRange");
     const given = `bytes ${first}-${first + part.length - 1}/${bytes.length}`;
-    return new Response(part, { status: 206, headers: { "content-range": given } });
+    return new Response(part, { status: 206, headers: { ...headers, "content-range": given } });
   }
 
   #list(query: URLSearchParams): Response {
     const prefix = query.get("prefix") ?? "",
       after = query.get("continuation-token") ?? query.get("start-after") ?? "";
     const keys = [...this.objects.keys()].filter((k) => k.startsWith(prefix) && k > after).sort();
-    const page = keys.slice(0, this.pageKeys).map((Key) => tags({ Contents: tags({ Key }) })).join(
-      "",
-    );
+    const page = keys.slice(0, this.pageKeys).map((Key) => {
+      const { bytes, headers: { etag: ETag = "" } } = this.objects.get(Key)!;
+      return tags({ Contents: tags({ Key, Size: bytes.length, ETag }) });
+    }).join("");
     return result(
       page +
         tags({

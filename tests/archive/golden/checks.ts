@@ -6,6 +6,7 @@ import { listTree } from "../../helpers/tree_listing.ts";
 import { type Facts, factsOf, type GoldenSite, type RestorePoint } from "./site.ts";
 
 export const DIRECTORIES = "af7330d-directories", MEDIA = "af7330d-media";
+export const FORMAT_2 = "5cb9a8d-format2", FORMAT_3 = "5cb9a8d-format3";
 const FOR_EVER = "100000d";
 
 export const keptOf = ({ points }: Facts) => points.filter(({ fate }) => fate === "kept");
@@ -14,7 +15,7 @@ export async function load(site: GoldenSite, name: string): Promise<Facts> {
   const facts = factsOf(name);
   await site.load(name);
   site.configure(facts.config, FOR_EVER, "1s");
-  if (name === MEDIA) site.useTapes();
+  if (name === MEDIA || name === FORMAT_3) site.useTapes();
   return facts;
 }
 
@@ -28,7 +29,10 @@ export async function restorePoints(
   }
 }
 
-/** The root must be the last point, and `then` must have those that `restorePoints` was given. */
+/**
+ * The root must be the last point, and `then` must have those that `restorePoints` was given. Imports
+ * lie below `old`, and are not compared.
+ */
 export async function assertContents(
   site: GoldenSite,
   facts: Facts,
@@ -43,7 +47,7 @@ export async function assertContents(
   if (cold.length > 0) await site.archive("stage", "-r", ...cold);
   await site.withAgent(() =>
     Promise.all(trees.map(async ({ root, tree }) => {
-      assert.deepEqual(await listTree(root, { skip: [".archive", "then"] }), tree, root);
+      assert.deepEqual(await listTree(root, { skip: [".archive", "then", "old"] }), tree, root);
       const report = Object.keys(tree).find((path) => path.endsWith("/report"))!;
       const colour = ["--only-values", "-n", "user.colour", `${root}/${report}`];
       assert.equal(await system("getfattr", ...colour), "blue");

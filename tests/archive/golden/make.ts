@@ -1,6 +1,6 @@
 /**
  * Makes the archives of tests/golden/archives with the program of a checkout:
- * `make.ts CHECKOUT PREFIX`. It needs root, FUSE, zstd, setfattr and libfaketime.
+ * `make.ts CHECKOUT PREFIX KIND…`. It needs root, FUSE, zstd, setfattr, age and libfaketime.
  *
  * The program's clock is set to days of January 2024, so that every reader's clock is later. What
  * users do is done twice, in the volume and in a plain directory. The expected trees are read from
@@ -10,12 +10,13 @@
 import { system } from "../../helpers/installation.ts";
 import { listTree } from "../../helpers/tree_listing.ts";
 import { GoldenSite, type RestorePoint } from "./site.ts";
+import { IMPORTS, makeSources, StoredSources } from "./stored_sources.ts";
 
 const DAY_MS = 86_400_000, DAY_ZERO = Date.UTC(2024, 0, 1, 12);
 
 /** `put PATH BYTES` writes text that differs by path, day and offset, and compresses well. */
 const WORDS = `set -e; umask 022
-text() { seq -f "\${PWD#$ROOT}/$1 $DAY %-500.0f" 9999 | head -c "$2"; }
+text() { seq -f "\${PWD#$ROOT}/$1 $DAY %-500.0f" 99999 | head -c "$2"; }
 dated() { touch -d "@$((NOW - 3600)).25" "$1"; }
 put() { mkdir -p "$(dirname "$1")"; text "$1" "$2" >"$1"; dated "$1"; }
 patch() { text patch "$3" | dd of="$1" seek="$2" oflag=seek_bytes conv=notrunc status=none; dated "$1"; }
@@ -29,9 +30,10 @@ ln docs/report data/report-link; ln -s ../docs/notes data/symlink; mkfifo data/f
 chown 1234:5678 docs/notes; chmod 640 docs/notes; chmod 2750 data
 setfattr -n user.colour -v blue docs/report`;
 
-const COMMON = `mount = "$DIR/mnt"\nspool = "$DIR/spool"\nsettle = "0s"\npack_size = "1 MiB"\n`;
+const COMMON = `mount = "$DIR/mnt"\nspool = "$DIR/spool"\nsettle = "0s"\n`;
 
 class Maker extends GoldenSite {
+  packSize = "1 MiB";
   readonly #points: RestorePoint[] = [];
   #config = "";
   #day = 0;
@@ -60,7 +62,7 @@ class Maker extends GoldenSite {
   }
 
   set(config: string, keep = "90d"): void {
-    this.configure(this.#config = COMMON + config, keep, "1h");
+    this.configure(this.#config = `${COMMON}pack_size = "${this.packSize}"\n${config}`, keep, "1h");
   }
 
   /** Goes to the next day, on which users run `script` and the agent writes a point. */
@@ -191,14 +193,107 @@ async function makeMedia(m: Maker): Promise<void> {
   await m.archive("tape", "save");
 }
 
-if (Deno.args.length !== 2) {
-  console.error("usage: make.ts CHECKOUT PREFIX");
+/** Three days of a file of four chunks, whose later versions share some with the earlier ones. */
+async function shareChunks(m: Maker, first: string): Promise<void> {
+  await m.day(`${first}; put big/film 13000000; patch big/film 14000000 5000`);
+  await m.day("patch big/film 5000000 100");
+  await m.day("patch big/film 13500000 100; mv docs papers");
+}
+
+/** A directory in format 2, whose tables are not chained. */
+async function makeFormat2(m: Maker): Promise<void> {
+  m.packSize = "16 MiB";
+  m.set(directories(["a"]));
+  await m.archive("init", "--format", "2");
+  await shareChunks(m, "put docs/report 30000; setfattr -n user.colour -v blue docs/report");
+  await m.release("big", "papers");
+}
+
+const SEALED = `compress = "zstd"\nencrypt = "$DIR/targets/age.key"`;
+const tapes = (name: string, barcodes: string) =>
+  `[target.${name}]
+changer = "/dev/model-changer"
+drives = ["/dev/model-drive"]
+barcodes = "${barcodes}"
+records = "$DIR/targets/${name}.db"`;
+
+/** Each target has the only copy of its files. `imported` are the copies of imported files. */
+const encodedTargets = (imported: string) =>
+  `[target.sealed]
+directory = "$DIR/targets/sealed"
+${SEALED}
+[target.encrypted]
+directory = "$DIR/targets/encrypted"
+encrypt = "$DIR/targets/age.key"
+[target.compressed]
+s3 = "$S3/vault"
+credentials = "$DIR/key"
+compress = "zstd"
+${tapes("lto", "A*")}
+${tapes("sealed_lto", "B*")}
+${SEALED}
+${
+    ["encrypted", "compressed", "lto", "sealed_lto"]
+      .map((name) => `[[rule]]\npath = "${name}/**"\ncopies = ["${name}"]\n`).join("")
+  }[[rule]]
+path = "old/**"
+copies = [${imported}]
+[[rule]]
+copies = ["sealed"]
+`;
+
+/** Format 3 with every encoding, tapes, pins, quotas, and imports that still need their sources. */
+async function makeFormat3(m: Maker): Promise<void> {
+  for (const barcode of ["A01", "A02", "B01", "B02"]) {
+    await system("mkdir", "-p", `${m.dir}/targets/tapes/${barcode}`);
+  }
+  await system("age-keygen", "-o", `${m.dir}/targets/age.key`);
+  m.useTapes();
+  m.packSize = "16 MiB";
+  m.set(encodedTargets(""));
+  for (const name of ["lto", "sealed_lto"]) await m.archive("tape", "label", "--target", name);
+  await m.archive("init");
+  const folders = ["encrypted", "compressed", "lto", "sealed_lto"];
+  await shareChunks(m, `${FIRST_TREE}; for d in ${folders.join(" ")}; do put $d/file 9000; done`);
+
+  await m.archive("pin", `${m.mnt}/data`);
+  await m.archive("pin", `${m.mnt}/papers/report`, "--until", "2124-01-01 00:00");
+  await m.archive("quota", "set", "--user", "1234", "--bytes", "1000");
+  await m.archive("quota", "set", "--group", "5678", "--files", "10");
+  await m.archive("quota", "set", "--project", "7", "--bytes", "1000000", "--files", "20");
+
+  await makeSources(m.dir);
+  await using sources = await StoredSources.of(m.dir);
+  await system("mkdir", `${m.mnt}/old`);
+  await m.archive("import", ...IMPORTS.tree, `${m.mnt}/old/tree`);
+  await m.archive("import", ...IMPORTS.tar, `${m.mnt}/old/tar`);
+  await m.archive("import", ...IMPORTS.bucket, `${m.mnt}/old/bucket`);
+  // When it is repeated, the listing of the bucket breaks off. So this import has no end.
+  sources.refuseLaterPages();
+  await m.tryArchive("import", ...IMPORTS.bucket, `${m.mnt}/old/bucket`);
+  // A restore point of files that have no copy. The facts leave it out, since it cannot be restored.
+  await m.archive("run", "--once");
+  m.set(encodedTargets('"sealed"'));
+  await m.archive("copy", `${m.mnt}/old/tree/copied`);
+  await m.release("big", "papers/draft", ...folders);
+  for (const name of ["lto", "sealed_lto"]) await m.archive("tape", "save", "--target", name);
+}
+
+const KINDS: Record<string, (m: Maker) => Promise<void>> = {
+  directories: makeDirectories,
+  media: makeMedia,
+  format2: makeFormat2,
+  format3: makeFormat3,
+};
+
+const [checkout, prefix, ...kinds] = Deno.args;
+if (kinds.length === 0 || kinds.some((kind) => !(kind in KINDS))) {
+  console.error(`usage: make.ts CHECKOUT PREFIX ${Object.keys(KINDS).join("|")}…`);
   Deno.exit(2);
 }
-const [checkout, prefix] = Deno.args;
-for (const [name, make] of Object.entries({ directories: makeDirectories, media: makeMedia })) {
+for (const kind of kinds) {
   await using maker = new Maker(Deno.realPathSync(checkout));
   await maker.begin();
-  await make(maker);
-  await maker.finish(`${prefix}-${name}`);
+  await KINDS[kind](maker);
+  await maker.finish(`${prefix}-${kind}`);
 }

@@ -59,7 +59,7 @@ export class GoldenSite extends Installation {
     });
     Deno.writeTextFileSync(`${this.dir}/targets/bucket.json`, JSON.stringify(objects));
     const tar = ["--sparse", "-I", "zstd -19 --long", "-cf", `${FOLDER}/${name}.tar.zst`];
-    await system("tar", ...tar, "-C", this.dir, "meta.img", "data.img", "targets");
+    await system("tar", ...tar, "-C", this.dir, "meta.img", "data.img", "targets", "spool");
     Deno.writeTextFileSync(`${FOLDER}/${name}.json`, JSON.stringify(facts, null, 2) + "\n");
   }
 
