@@ -12,9 +12,35 @@ export class TapeError extends FsError {
   }
 }
 
-/** A drive with a cartridge in it. After a failure its position is unknown until `rewind`. */
+/**
+ * Whose fault a failure is, as far as the device tells.
+ *
+ * - `moment`: nobody's, unless it keeps happening. A reset is of this kind.
+ * - `medium`: the cartridge's or the drive's, which only another drive can tell.
+ */
+export type Scope = "moment" | "medium" | "drive";
+
+/** A failure of one part. Any other `TapeError` is the whole target's. */
+export class DeviceError extends TapeError {
+  constructor(readonly scope: Scope, message: string, errno = EIO) {
+    super(message, errno);
+  }
+}
+
+/** The tape was to move beyond what is recorded on it. */
+export class EndOfData extends DeviceError {
+  constructor(message: string) {
+    super("medium", message);
+  }
+}
+
+/** A drive with a cartridge in it. At first and after a failure its position is unknown until `rewind`. */
 export interface OpenDrive {
   readonly isProtected: boolean;
+  /** No other host can move the tape. False: the drive does not know reservations. */
+  readonly isReserved: boolean;
+  /** How many file marks lie before the position. Null: the drive does not tell. */
+  fileNumber(): Promise<number | null>;
   rewind(): Promise<void>;
   /** Forwards it stops behind the last file mark that it passes, backwards before it. */
   spaceFiles(count: number): Promise<void>;
@@ -44,8 +70,8 @@ export interface Drive {
   readonly path: string;
   /** It needs no lock, and works while another process has the drive open. */
   identity(): Identity;
-  /** Whether it holds no cartridge at all, not even one that is getting ready. It must be closed. */
-  isEmpty(): Promise<boolean>;
+  /** Whether it has a cartridge that is ready, or will get so by itself. It must be closed. */
+  isLoading(): Promise<boolean>;
   /** The same for all names of one device. */
   lockName(): string;
   /** Null: no cartridge is ready in it. It can be open only once. */

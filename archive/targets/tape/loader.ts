@@ -185,7 +185,7 @@ export class Library implements Loader {
       const open = await drive.open();
       if (open !== null) return await Tape.open(open, this.env.hashers);
       if (waited === READY_MS) {
-        if (await drive.isEmpty()) break;
+        if (!await drive.isLoading()) break;
         monitor.log(`waiting for ${drive.path}, which may be calibrating`);
       }
       await clock.sleep(READY_POLL_MS);

@@ -1,24 +1,27 @@
 /**
- * The SCSI commands for which Linux's `st` driver and mtx(1) have no call, sent by the SG_IO ioctl,
- * and the parsing of their answers (SPC-4, SSC-3, SMC-3).
+ * Sending SCSI commands by the SG_IO ioctl, and parsing the answers of those that ask a drive or a
+ * changer about itself (SPC-4, SSC-3, SMC-3).
  */
 
-import { strerror } from "../../../format/errno.ts";
+import { EBUSY, EIO, EPERM, strerror } from "../../../format/errno.ts";
 import { addressOf } from "../../../fs/sys/libc.ts";
 import type { SystemCalls } from "../../../fs/sys/system_calls.ts";
-import { TapeError } from "./hardware.ts";
+import { DeviceError, TapeError } from "./hardware.ts";
+import { failureOf, isGood, KEY, parseSense, type Sense } from "./sense.ts";
 
 /** From scsi/sg.h: struct sg_io_hdr. */
-const SG_IO = 0x2285, SG_DXFER_NONE = -1, SG_DXFER_FROM_DEV = -3;
+const SG_IO = 0x2285, SG_DXFER_NONE = -1, SG_DXFER_TO_DEV = -2, SG_DXFER_FROM_DEV = -3;
 const SG = {
   ...{ id: 0, direction: 4, commandLength: 8, senseLength: 9, length: 12, data: 16 },
   ...{ command: 24, sense: 32, timeout: 40, status: 64, hostStatus: 68, size: 88 },
 };
-const TIMEOUT_MS = 900_000;
-
-/** Sense keys. */
-export const BLANK_CHECK = 8;
-const ILLEGAL_REQUEST = 5;
+const CHECK_CONDITION = 0x02, RESERVATION_CONFLICT = 0x18;
+/**
+ * A drive retries a bad spot for most of an hour, and seeks at the speed of reading if the tape's
+ * directory is lost. When the time is up, the kernel resets it.
+ */
+const TIMEOUT_MS = 3600_000, SLOW_TIMEOUT_MS = 14 * 3600_000;
+const NO_DATA = new Uint8Array(1).subarray(0, 0);
 
 export interface ScsiDevice {
   readonly path: string;
@@ -26,48 +29,62 @@ export interface ScsiDevice {
   readonly call: SystemCalls;
 }
 
-export interface ScsiAnswer {
-  readonly isGood: boolean;
-  readonly senseKey: number;
-  /** Zeros stand where the device sent nothing. */
-  readonly data: Uint8Array;
+interface Transfer {
+  readonly into?: Uint8Array;
+  readonly from?: Uint8Array;
+  /** The command moves the tape far. */
+  readonly isSlow?: boolean;
 }
 
-/** Sends a command that returns up to `length` bytes. `verb` is for the message of a failure. */
+/** Returns the device's answer, and fails without one. `verb` is for the message of a failure. */
 export async function send(
   { path, fd, call }: ScsiDevice,
   verb: string,
   bytes: readonly number[],
-  length = 0,
-): Promise<ScsiAnswer> {
-  const command = Uint8Array.from(bytes), data = new Uint8Array(length);
-  const sense = new Uint8Array(32), request = new Uint8Array(SG.size);
+  { into, from, isSlow }: Transfer = {},
+): Promise<Sense> {
+  const command = Uint8Array.from(bytes), data = into ?? from ?? NO_DATA;
+  const sense = new Uint8Array(64), request = new Uint8Array(SG.size);
   const view = new DataView(request.buffer);
   request[SG.id] = "S".charCodeAt(0);
   request[SG.commandLength] = command.length;
   request[SG.senseLength] = sense.length;
-  view.setInt32(SG.direction, length > 0 ? SG_DXFER_FROM_DEV : SG_DXFER_NONE, true);
-  view.setUint32(SG.length, length, true);
+  const direction = into ? SG_DXFER_FROM_DEV : from ? SG_DXFER_TO_DEV : SG_DXFER_NONE;
+  view.setInt32(SG.direction, direction, true);
+  view.setUint32(SG.length, data.length, true);
   view.setBigUint64(SG.data, addressOf(data), true);
   view.setBigUint64(SG.command, addressOf(command), true);
   view.setBigUint64(SG.sense, addressOf(sense), true);
-  view.setUint32(SG.timeout, TIMEOUT_MS, true);
+  view.setUint32(SG.timeout, isSlow ? SLOW_TIMEOUT_MS : TIMEOUT_MS, true);
   const result = await call("ioctl", [fd, SG_IO, request, data, command, sense]);
-  if (result < 0) throw new TapeError(`${path} cannot ${verb}: ${strerror(-result)}`, -result);
-  const isFixedFormat = (sense[0] & 0x7f) < 0x72;
-  return {
-    isGood: request[SG.status] === 0 && view.getUint16(SG.hostStatus, true) === 0,
-    senseKey: sense[isFixedFormat ? 2 : 1] & 0xf,
-    data,
-  };
+  const status = request[SG.status], hostStatus = view.getUint16(SG.hostStatus, true);
+  const cannot = (why: string) => `${path} cannot ${verb}: ${why}`;
+  if (result === -EPERM) throw new TapeError(cannot("only root may use it"), EPERM);
+  // Linux refuses so after it has noticed a reset.
+  if (result < 0) {
+    throw new DeviceError(result === -EIO ? "moment" : "drive", cannot(strerror(-result)));
+  }
+  if (status === RESERVATION_CONFLICT) {
+    throw new DeviceError("drive", cannot("another host has reserved it"), EBUSY);
+  }
+  // Linux sets a host status beside the sense of some errors.
+  if (status === CHECK_CONDITION ? sense[0] !== 0 : status === 0 && hostStatus === 0) {
+    return parseSense(sense);
+  }
+  const why = `it has not answered (status ${status}, host status ${hostStatus})`;
+  throw new DeviceError("moment", cannot(why));
 }
 
-/** As `send`, but it returns the data, or null if the device does not know the command. */
-async function ask(device: ScsiDevice, verb: string, bytes: number[], length: number) {
-  const { isGood, senseKey, data } = await send(device, verb, bytes, length);
-  if (isGood) return data;
-  if (senseKey === ILLEGAL_REQUEST) return null;
-  throw new TapeError(`${device.path} cannot ${verb}: sense key ${senseKey}`);
+/**
+ * Returns `length` bytes of the answer, with zeros where the device sent nothing; or null if it does
+ * not know the command.
+ */
+export async function ask(device: ScsiDevice, verb: string, bytes: number[], length = 0) {
+  const into = new Uint8Array(length);
+  const sense = await send(device, verb, bytes, length > 0 ? { into } : {});
+  if (isGood(sense)) return into;
+  if (sense.key === KEY.ILLEGAL_REQUEST) return null;
+  throw failureOf(device.path, verb, sense);
 }
 
 const uint16 = (bytes: Uint8Array, at: number): number => bytes[at] << 8 | bytes[at + 1];

@@ -205,7 +205,6 @@ class DriveTest implements Disposable {
     const file = this.#files.length + 1, found = await this.#tape.scan(file);
     if (!this.#isFull) {
       if (found !== "end") throw new TapeError("the drive does not report the end of data");
-      await this.#tape.confirmEnd();
       await this.#append(SEEK_BYTES);
       await this.#tape.flush();
     }

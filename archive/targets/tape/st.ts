@@ -1,32 +1,56 @@
 /**
- * A drive through Linux's `st` driver, in variable block mode. Calls run in other threads: one can
- * take minutes.
+ * A drive behind Linux's `st` driver. The driver only opens it, for one process at a time: the drive
+ * gets SCSI commands (SSC-3), and its own answers say what has failed. After a write(2) the driver
+ * would add a file mark when the device is closed, wherever a reset has left the tape, and also for a
+ * process that was killed. Calls run in other threads: one can take minutes.
  *
- * Invariant: only a tape device that does not rewind on closing is opened.
+ * Invariants:
+ * - Only a tape device that does not rewind on closing is opened, and closing it writes nothing.
+ * - The drive is reserved for this host while it is open, if it can be.
  */
 
-import { EBUSY, EIO, ENOMEM, ENOSPC, EROFS, strerror } from "../../../format/errno.ts";
+import { EBUSY, EIO, ENOSPC, EROFS, strerror } from "../../../format/errno.ts";
 import { callInThread } from "../../../fs/sys/call_threads.ts";
 import { O_RDONLY, O_RDWR } from "../../../fs/sys/libc.ts";
 import type { SystemCalls } from "../../../fs/sys/system_calls.ts";
 import { deviceNumbers, identityOf, openDevice } from "./device.ts";
-import { type Drive, type Identity, type OpenDrive, TapeError } from "./hardware.ts";
-import { BLANK_CHECK, readAlerts, send } from "./scsi.ts";
+import {
+  DeviceError,
+  type Drive,
+  EndOfData,
+  type Identity,
+  type OpenDrive,
+  TapeError,
+} from "./hardware.ts";
+import { ask, readAlerts, send } from "./scsi.ts";
+import { failureOf, isGood, KEY, type Sense } from "./sense.ts";
 
 const TAPE_MAJOR = 9, NO_REWIND = 0x80, MODE_BITS = 0x60;
 
 /** From sys/mtio.h, on 64-bit machines. */
-const MTIOCTOP = 0x40086d01, MTIOCGET = 0x80306d02;
-const MTGET = { gstat: 24, size: 48 };
-const MT = { FSF: 1, BSF: 2, FSR: 3, BSR: 4, WEOF: 5, REW: 6, OFFL: 7, SETBLK: 20, WEOFI: 35 };
-const GMT = {
-  ...{ EOT: 0x20000000, EOD: 0x08000000, WR_PROT: 0x04000000 },
-  ...{ ONLINE: 0x01000000, DR_OPEN: 0x00040000 },
-};
+const MTIOCTOP = 0x40086d01, MTREW = 6;
 
-/** READ(6) of a record's first bytes, and SPACE(6) back over one record or file mark. */
-const READ_ONE_BYTES = 512, READ_ONE = [0x08, 0, 0, READ_ONE_BYTES >> 8, 0, 0];
-const BACK_ONE = [0x11, 0, 0xff, 0xff, 0xff, 0];
+const OP = {
+  ...{ TEST_UNIT_READY: 0x00, REWIND: 0x01, READ: 0x08, WRITE: 0x0a, WRITE_FILEMARKS: 0x10 },
+  ...{ SPACE: 0x11, RESERVE: 0x16, RELEASE: 0x17, MODE_SENSE: 0x1a, LOAD_UNLOAD: 0x1b },
+};
+const RECORDS = 0, FILE_MARKS = 1, IMMEDIATE = 1;
+const READ_POSITION_LONG = [0x34, 6, 0, 0, 0, 0, 0, 0, 0, 0], POSITION_BYTES = 32;
+const AT_BEGINNING = 0x80, MARKS_UNKNOWN = 0x08;
+const MODE_BYTES = 12, WRITE_PROTECTED = 0x80;
+/** A drive reports a reset, a load and a change of its settings one by one. */
+const MOST_ATTENTIONS = 10;
+/** Of a drive that is not ready: the reasons that pass without anybody's help. */
+const BECOMING_READY = [0x0400, 0x0401, 0x0404, 0x0407, 0x3e00];
+
+const commandOf = (
+  op: number,
+  flags = 0,
+  count = 0,
+): number[] => [op, flags, count >> 16 & 0xff, count >> 8 & 0xff, count & 0xff, 0];
+
+const isEndOfData = ({ key, code }: Sense): boolean =>
+  key === KEY.BLANK_CHECK || (key === KEY.NO_SENSE && code === 0x0005);
 
 export class StDrive implements Drive {
   constructor(readonly path: string, private readonly call: SystemCalls = callInThread) {}
@@ -43,9 +67,9 @@ export class StDrive implements Drive {
     return identityOf(this.path);
   }
 
-  async isEmpty(): Promise<boolean> {
+  async isLoading(): Promise<boolean> {
     const drive = await this.#open();
-    return (await drive.firstStatus().finally(() => drive.close()) & GMT.DR_OPEN) !== 0;
+    return await drive.readiness().finally(() => drive.close()) !== "empty";
   }
 
   async open(): Promise<OpenDrive | null> {
@@ -64,113 +88,121 @@ export class StDrive implements Drive {
     this.lockName();
     let fd = await openDevice(call, path, O_RDWR);
     if (fd === -EROFS) fd = await openDevice(call, path, O_RDONLY);
-    if (fd === -EBUSY) throw new TapeError(`${path} is in use by another program`);
-    if (fd < 0) throw new TapeError(`cannot open ${path}: ${strerror(-fd)}`);
-    return new OpenSt(path, fd, call);
+    if (fd >= 0) return new OpenSt(path, fd, call);
+    if (fd === -EBUSY) {
+      throw new DeviceError("drive", `${path} is in use by another program`, EBUSY);
+    }
+    if (fd !== -EIO) throw new DeviceError("drive", `cannot open ${path}: ${strerror(-fd)}`);
+    // The driver has asked the drive whether it is ready, and keeps the answer to itself.
+    const causes = "it or its cartridge has failed, or another host has reserved it";
+    throw new DeviceError("medium", `cannot open ${path}: ${causes}`);
   }
 }
 
 class OpenSt implements OpenDrive {
   isProtected = false;
+  isReserved = false;
+  /** The drive has said that the tape is about to end. What is left is for file marks. */
+  #isPastWarning = false;
 
   constructor(readonly path: string, public fd: number, readonly call: SystemCalls) {}
 
-  /** After a reset, older kernels refuse even to tell the status until they are asked to rewind. */
-  async firstStatus(): Promise<number> {
-    try {
-      return await this.#status();
-    } catch (e) {
-      if (!(e instanceof TapeError && e.errno === EIO)) throw e;
-      // An empty drive fails to rewind, but the driver forgets the reset all the same.
-      await this.#try(MT.REW, 1);
-      return await this.#status();
+  async readiness(): Promise<"ready" | "loading" | "empty"> {
+    const verb = "get ready", test = () => send(this, verb, commandOf(OP.TEST_UNIT_READY));
+    for (let tries = 1;; tries++) {
+      const sense = await test().catch(async (e: unknown) => {
+        if (!(e instanceof DeviceError && e.scope === "moment")) throw e;
+        // A driver that has noticed a reset passes nothing on until it is asked to rewind. An empty
+        // drive fails to, but the driver forgets the reset all the same.
+        const rewind = new Uint8Array(Int32Array.of(MTREW, 1).buffer);
+        await this.call("ioctl", [this.fd, MTIOCTOP, rewind]);
+        return await test();
+      });
+      if (isGood(sense)) return "ready";
+      if (sense.key === KEY.NOT_READY) {
+        return BECOMING_READY.includes(sense.code) ? "loading" : "empty";
+      }
+      if (sense.key !== KEY.UNIT_ATTENTION || tries === MOST_ATTENTIONS) {
+        throw failureOf(this.path, verb, sense);
+      }
     }
   }
 
   /** False without a cartridge. */
   async begin(): Promise<boolean> {
-    const status = await this.firstStatus();
-    if ((status & GMT.ONLINE) === 0) return false;
-    this.isProtected = (status & GMT.WR_PROT) !== 0;
-    // After a reset the driver refuses all else.
-    await this.rewind();
-    await this.#operate("set the block size", MT.SETBLK, 0);
+    if (await this.readiness() !== "ready") return false;
+    // Unlike a persistent reservation, this one does not outlast the host.
+    this.isReserved = await ask(this, "be reserved", commandOf(OP.RESERVE)) !== null;
+    const modeSense = commandOf(OP.MODE_SENSE, 0, MODE_BYTES);
+    const mode = await ask(this, "report its mode", modeSense, MODE_BYTES);
+    this.isProtected = mode !== null && (mode[2] & WRITE_PROTECTED) !== 0;
     return true;
   }
 
-  rewind = () => this.#operate("rewind", MT.REW, 1);
-  eject = () => this.#operate("eject", MT.OFFL, 1);
-  spaceFiles = (n: number) => this.#operate("find a file", n < 0 ? MT.BSF : MT.FSF, Math.abs(n));
-  spaceRecords = (n: number) => this.#operate("seek", n < 0 ? MT.BSR : MT.FSR, Math.abs(n));
+  rewind = () => this.#move("rewind", commandOf(OP.REWIND));
+  eject = () => this.#move("eject", commandOf(OP.LOAD_UNLOAD));
+  spaceFiles = (count: number) => this.#move("find a file", commandOf(OP.SPACE, FILE_MARKS, count));
+  spaceRecords = (count: number) => this.#move("seek", commandOf(OP.SPACE, RECORDS, count));
 
-  /**
-   * The driver does not always tell the end of data: unless it has just passed a file mark, it gives
-   * EIO as for a medium error; and where the drive also flags the end of the medium, a record of stale
-   * bytes. The drive's own answer to one more read decides.
-   */
+  async #move(verb: string, command: number[]): Promise<void> {
+    this.#isPastWarning = false;
+    const sense = await send(this, verb, command, { isSlow: true });
+    if (isEndOfData(sense)) throw new EndOfData(`${this.path} cannot ${verb}: the data ends`);
+    // It has stopped early, at a file mark or at the beginning of the tape.
+    const isShort = sense.isAtMark || (sense.isAtEnd && sense.residue !== 0);
+    if (!isGood(sense) || isShort) throw failureOf(this.path, verb, sense);
+  }
+
+  async fileNumber(): Promise<number | null> {
+    const data = await ask(this, "report its position", READ_POSITION_LONG, POSITION_BYTES);
+    if (data === null || (data[0] & MARKS_UNKNOWN) !== 0) return null;
+    const view = new DataView(data.buffer), isAtBeginning = (data[0] & AT_BEGINNING) !== 0;
+    // Emulators answer with zeros wherever the tape is.
+    return view.getBigUint64(8) === 0n && !isAtBeginning ? null : Number(view.getBigUint64(16));
+  }
+
   async read(into: Uint8Array): Promise<number | "mark" | "end"> {
-    const result = await this.call("read", [this.fd, into, into.length]);
-    if (result === -ENOMEM) return Infinity;
-    if (result === -EIO && await this.#readsNothing()) return "end";
-    this.#checked("read", result);
-    if ((await this.#status() & (GMT.EOD | GMT.EOT)) !== 0) {
-      if (await this.#readsNothing()) return "end";
-      await send(this, "read", BACK_ONE);
-    }
-    return result === 0 ? "mark" : result;
-  }
-
-  async #readsNothing(): Promise<boolean> {
-    const { senseKey } = await send(this, "read", READ_ONE, READ_ONE_BYTES);
-    if (senseKey !== BLANK_CHECK) return false;
-    // Makes the driver forget that end of the medium, for which it would refuse the next write.
-    await this.spaceRecords(0);
-    return true;
+    const sense = await send(this, "read", commandOf(OP.READ, 0, into.length), { into });
+    if (isEndOfData(sense)) return "end";
+    if (!isGood(sense)) throw failureOf(this.path, "read", sense);
+    if (sense.isAtMark) return "mark";
+    if (!sense.hasOtherLength) return into.length;
+    return sense.residue > 0 ? into.length - sense.residue : Infinity;
   }
 
   async write(record: Uint8Array): Promise<void> {
-    const result = await this.call("write", [this.fd, record, record.length]);
-    if (result !== record.length) await this.#failToWrite(result < 0 ? result : -ENOSPC);
+    if (this.#isPastWarning) throw this.#full();
+    await this.#write(commandOf(OP.WRITE, 0, record.length), record);
   }
 
-  writeMark = () => this.#writeMarks(MT.WEOFI, 1);
+  writeMark = () => this.#write(commandOf(OP.WRITE_FILEMARKS, IMMEDIATE, 1));
   /** Writing no marks, and waiting for them, is how SCSI empties the drive's buffer. */
-  flush = () => this.#writeMarks(MT.WEOF, 0);
+  flush = () => this.#write(commandOf(OP.WRITE_FILEMARKS));
   alerts = () => readAlerts(this);
 
-  async #writeMarks(operation: number, count: number): Promise<void> {
-    const result = await this.#try(operation, count);
-    if (result < 0) await this.#failToWrite(result);
+  /** Only these two answers mean that the tape is full, whatever other errors say of its end. */
+  async #write(command: number[], from?: Uint8Array): Promise<void> {
+    const sense = await send(this, "write", command, from && { from });
+    if (sense.key === KEY.VOLUME_OVERFLOW) throw this.#full();
+    if (!isGood(sense)) throw failureOf(this.path, "write", sense);
+    this.#isPastWarning ||= sense.isAtEnd;
   }
 
-  async #failToWrite(result: number): Promise<void> {
-    const isAtEnd = result === -EIO && (await this.#status().catch(() => 0) & GMT.EOT) !== 0;
-    this.#checked("write", isAtEnd ? -ENOSPC : result);
+  #full(): TapeError {
+    return new TapeError(`${this.path} cannot write: ${strerror(ENOSPC)}`, ENOSPC);
   }
 
   async close(): Promise<void> {
     const { fd } = this;
-    this.fd = -1;
-    if (fd >= 0) await this.call("close", [fd]);
-  }
-
-  async #status(): Promise<number> {
-    const status = new Uint8Array(MTGET.size);
-    this.#checked("get its status", await this.call("ioctl", [this.fd, MTIOCGET, status]));
-    return new DataView(status.buffer).getUint32(MTGET.gstat, true);
-  }
-
-  #try(operation: number, count: number): Promise<number> {
-    const request = new Uint8Array(Int32Array.of(operation, count).buffer);
-    return this.call("ioctl", [this.fd, MTIOCTOP, request]);
-  }
-
-  async #operate(verb: string, operation: number, count: number): Promise<void> {
-    this.#checked(verb, await this.#try(operation, count));
-  }
-
-  #checked(verb: string, result: number): number {
-    if (result >= 0) return result;
-    throw new TapeError(`${this.path} cannot ${verb}: ${strerror(-result)}`, -result);
+    if (fd < 0) return;
+    try {
+      // If that fails, a reset has ended the reservation, or this host's next use of the drive will.
+      if (this.isReserved) await send(this, "be released", commandOf(OP.RELEASE));
+    } catch (e) {
+      if (!(e instanceof TapeError)) throw e;
+    } finally {
+      this.fd = -1;
+      await this.call("close", [fd]);
+    }
   }
 }

@@ -4,7 +4,7 @@
  *
  * Invariants:
  * - It writes only where the drive has said that nothing is recorded, or directly behind a file that it
- *   has just written, but for `overwrite`.
+ *   has just written, but for `overwrite`. Before each file and each mark the drive confirms that.
  * - No byte of a file is returned before its head was read and is the expected one.
  * - Only a read that fails twice, on a drive that reads the label before and after, proves damage.
  */
@@ -13,7 +13,7 @@ import { EIO, ENOSPC } from "../../../format/errno.ts";
 import { assert } from "../../../fs/io/errors.ts";
 import { DamageError } from "../../base/errors.ts";
 import type { Hashers } from "../../base/hasher.ts";
-import { type OpenDrive, TapeError } from "./hardware.ts";
+import { DeviceError, type OpenDrive, TapeError } from "./hardware.ts";
 import { decodeHead, FileSum, type Head, HEAD_BYTES, RECORD_BYTES, recordsOf } from "./layout.ts";
 
 export type Body = AsyncIterable<Uint8Array> | Iterable<Uint8Array>;
@@ -96,7 +96,7 @@ export class Tape {
     this.#at = null;
     try {
       const first = await this.#begin(0);
-      return first === "end" ? "blank" : this.#head ?? "foreign";
+      return first === "end" ? "blank" : this.#head?.file === 0 ? this.#head : "foreign";
     } catch (e) {
       // Every head names its cartridge, so a bad spot in the label does not lose the others.
       await this.#begin(1).catch(() => Promise.reject(e));
@@ -212,16 +212,16 @@ export class Tape {
   scan(file: number, sinkOf: (head: Head) => Sink | null = () => null): Promise<Found> {
     return this.#twice(`file ${file}`, async () => {
       let next = await this.#begin(file);
-      if (next === "end") return "end";
+      if (next === "end") return await this.#confirmed("end");
       const head = this.#isOwn(this.#head, file) ? this.#head : null;
       const sink = head && sinkOf(head);
       using sum = new FileSum(this.hashers, head);
       for (let from = HEAD_BYTES; next !== "mark"; from = 0, next = await this.#next()) {
-        if (next === "end") return "unmarked";
+        if (next === "end") return await this.#confirmed("unmarked");
         await sum.add(this.#buffer);
         await sink?.(this.#buffer.subarray(from));
       }
-      return head !== null && await sum.matches() ? head : "cut";
+      return head !== null && await sum.matches() ? head : await this.#confirmed("cut");
     });
   }
 
@@ -236,17 +236,38 @@ export class Tape {
     }
   }
 
-  /** Asks the drive again: one that was reset without the driver's notice has rewound. */
-  async confirmEnd(): Promise<void> {
-    if (await this.#next() === "end") return;
-    this.losePosition();
-    throw new TapeError("the drive has moved the tape by itself");
+  /** Returns whether the drive tells its position. It can rewind without failing any of our calls. */
+  async #requireFile(file: number): Promise<boolean> {
+    const found = await this.drive.fileNumber();
+    if (found !== null && found !== file) throw this.#moved();
+    return found !== null;
+  }
+
+  #moved(): DeviceError {
+    return new DeviceError("moment", "the drive has moved the tape by itself");
+  }
+
+  /** What was found instead of a whole file counts only if the tape is where it is thought to be. */
+  async #confirmed<T>(found: T): Promise<T> {
+    const at = this.#at;
+    this.#at = null;
+    await this.#requireFile(at!.file);
+    this.#at = at;
+    return found;
+  }
+
+  /** Reading stops the drive, so only one that does not tell its position is asked in that way. */
+  async #requireEnd(file: number): Promise<void> {
+    if (await this.#requireFile(file)) return;
+    if (await this.drive.read(this.#buffer) !== "end") throw this.#moved();
   }
 
   /** Ends an `unmarked` file. */
   async mark(): Promise<void> {
     assert(this.#isAtEnd, "a file mark is written before the end of a tape");
-    await this.#move(() => this.drive.writeMark(), this.#at!.file + 1, 0);
+    const { file } = this.#at!;
+    await this.#move(() => this.#requireEnd(file), file, 0);
+    await this.#move(() => this.drive.writeMark(), file + 1, 0);
     this.#isAtEnd = true;
   }
 
@@ -259,10 +280,12 @@ export class Tape {
     const before = this.#unflushed;
     let full: unknown = null;
     const write = async () => {
+      if (head.file > 0) await this.#requireEnd(head.file);
       await this.#writeRecords(head, body).catch((e: unknown) => {
         if (!isFull(e)) throw e;
         full = e;
       });
+      await this.#requireFile(head.file);
       // Also behind a cut-off file, so that tar's user gets past it. `scan` does without.
       await this.drive.writeMark().catch((e: unknown) => Promise.reject(full ?? e));
     };

@@ -274,7 +274,7 @@ export class Writer {
     const isThere = tape.nextFile === shelf.known(barcode).files + tape.unflushed.length;
     if (!isThere) {
       while (await shelf.readToEnd(tape) === "unmarked") await tape.mark();
-    } else if (tape.unflushed.length === 0) await tape.confirmEnd();
+    }
     const known = shelf.known(barcode);
     if (known.state !== "open") throw new UnfitCartridge(barcode);
     const manifests = isThere ? null : manifestsDue(shelf.records, known);

@@ -1,7 +1,6 @@
 /** Telling drives apart, resets, TapeAlert, cleaning, and `tape test`. */
 
 import assert from "node:assert/strict";
-import { EIO } from "../../../format/errno.ts";
 import { sourceOf } from "../../../archive/base/target.ts";
 import { numberDrives } from "../../../archive/targets/tape/drive_numbers.ts";
 import {
@@ -10,10 +9,8 @@ import {
   parseSerial,
 } from "../../../archive/targets/tape/scsi.ts";
 import { testDrives } from "../../../archive/targets/tape/self_test.ts";
-import { StDrive } from "../../../archive/targets/tape/st.ts";
-import type { SystemCalls } from "../../../fs/sys/system_calls.ts";
 import { assertReads, keysOf, SMALL } from "../targets/suite.ts";
-import { Cartridge } from "./library.ts";
+import { Cartridge } from "./drive.ts";
 import { HOUR, MIB, MINUTE, TapeSite } from "./site.ts";
 
 const label = (site: TapeSite) => site.admin((admin) => admin.label([], false));
@@ -106,25 +103,16 @@ Deno.test("tape: the answers to SCSI commands are parsed", () => {
   }
 });
 
-Deno.test("tape: a driver that refuses its status after a reset is made to rewind", async () => {
-  const MTIOCGET = 0x80306d02, REWIND = 6, ONLINE = 0x01000000, DOOR_OPEN = 0x00040000;
+Deno.test("tape: a driver that refuses all after a reset is made to rewind", async () => {
   for (const hasCartridge of [true, false]) {
-    let isReset = true;
-    const answer = (name: string, request: unknown, argument: Uint8Array): number => {
-      if (name !== "ioctl") return 0;
-      const isRewind = request !== MTIOCGET && argument[0] === REWIND;
-      if (isRewind) isReset = false;
-      if (isReset) return -EIO;
-      if (request !== MTIOCGET) return hasCartridge ? 0 : -EIO;
-      new DataView(argument.buffer).setUint32(24, hasCartridge ? ONLINE : DOOR_OPEN, true);
-      return 0;
-    };
-    const call: SystemCalls = (name, [, request, argument]) =>
-      Promise.resolve(answer(name, request, argument as Uint8Array));
-    const drive = Object.assign(new StDrive("/none/nst0", call), { lockName: () => "st" });
+    await using site = new TapeSite();
+    const { library } = site, [device] = library.devices;
+    const [drive] = site.target().shelf.env.host.drives;
+    if (hasCartridge) library.drives[0].insert(library.get("A01"));
+    device.isPositionUnknown = true;
+    assert.equal(await drive.isLoading(), hasCartridge);
+    device.isPositionUnknown = true;
     assert.equal(await drive.open() !== null, hasCartridge);
-    isReset = true;
-    assert.equal(await drive.isEmpty(), !hasCartridge);
   }
 });
 

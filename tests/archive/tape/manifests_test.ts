@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { decodeHead } from "../../../archive/targets/tape/layout.ts";
 import { LEAST_COLLECTED } from "../../../archive/targets/tape/manifests.ts";
-import type { Cartridge } from "./library.ts";
+import type { Cartridge } from "./drive.ts";
 import { TapeSite } from "./site.ts";
 
 /** A01 is full and has collected its manifests. A02 has one pack and the newest checkpoint. */

@@ -17,4 +17,7 @@ StDrive.prototype.identity = function () {
 StDrive.prototype.open = function () {
   return drives[nrOf(this)].open();
 };
+StDrive.prototype.isLoading = function () {
+  return drives[nrOf(this)].isLoading();
+};
 Object.assign(MtxChanger.prototype, changer);

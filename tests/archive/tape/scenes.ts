@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { RECORD_BYTES } from "../../../archive/targets/tape/layout.ts";
-import { LTO9 } from "./library.ts";
+import { LTO9 } from "./drive.ts";
 import { HOUR, MINUTE, TapeSite } from "./site.ts";
 
 /** Released files of 4 KiB on five cartridges, four packs or so on each, in a random order. */

@@ -1,0 +1,71 @@
+/** How drives and changers report a failure (SPC-4, "Sense data"), and whose fault it is. */
+
+import { DeviceError, type Scope } from "./hardware.ts";
+
+export const KEY = {
+  ...{ NO_SENSE: 0, RECOVERED_ERROR: 1, NOT_READY: 2, MEDIUM_ERROR: 3, HARDWARE_ERROR: 4 },
+  ...{ ILLEGAL_REQUEST: 5, UNIT_ATTENTION: 6, DATA_PROTECT: 7, BLANK_CHECK: 8 },
+  ...{ ABORTED_COMMAND: 11, VOLUME_OVERFLOW: 13 },
+};
+
+export interface Sense {
+  readonly key: number;
+  /** The additional sense code, and its qualifier as the low byte. */
+  readonly code: number;
+  readonly isAtMark: boolean;
+  /** At the beginning of the tape, or close to its end. */
+  readonly isAtEnd: boolean;
+  readonly hasOtherLength: boolean;
+  /** What was asked for, less what was done. */
+  readonly residue: number;
+}
+
+const INFORMATION = 0, STREAM_COMMANDS = 4;
+
+/** In the fixed or the descriptor format. Zeros are the sense of a command that has worked. */
+export function parseSense(bytes: Uint8Array): Sense {
+  const view = new DataView(bytes.buffer, bytes.byteOffset), isFixed = (bytes[0] & 0x7f) < 0x72;
+  let flags = isFixed ? bytes[2] : 0, residue = isFixed ? view.getInt32(3) : 0;
+  const end = isFixed ? 0 : Math.min(8 + bytes[7], bytes.length - 12);
+  for (let at = 8; at < end; at += 2 + bytes[at + 1]) {
+    if (bytes[at] === INFORMATION) residue = view.getInt32(at + 8);
+    if (bytes[at] === STREAM_COMMANDS) flags = bytes[at + 3];
+  }
+  return {
+    key: bytes[isFixed ? 2 : 1] & 0xf,
+    code: view.getUint16(isFixed ? 12 : 2),
+    isAtMark: (flags & 0x80) !== 0,
+    isAtEnd: (flags & 0x40) !== 0,
+    hasOtherLength: (flags & 0x20) !== 0,
+    residue,
+  };
+}
+
+export const isGood = ({ key }: Sense): boolean => key <= KEY.RECOVERED_ERROR;
+
+const BY_KEY: Record<number, readonly [Scope, string] | undefined> = {
+  [KEY.NO_SENSE]: ["medium", "it has stopped early"],
+  [KEY.NOT_READY]: ["medium", "it is not ready"],
+  [KEY.MEDIUM_ERROR]: ["medium", "medium error"],
+  [KEY.HARDWARE_ERROR]: ["drive", "hardware error"],
+  [KEY.ILLEGAL_REQUEST]: ["drive", "it refuses the command"],
+  [KEY.UNIT_ATTENTION]: ["moment", "it was reset, or its cartridge or settings were changed"],
+  [KEY.DATA_PROTECT]: ["medium", "the cartridge is protected"],
+  [KEY.ABORTED_COMMAND]: ["moment", "the command was aborted"],
+};
+
+/** By the code with its qualifier, or without. These go before the key. */
+const BY_CODE: Record<number, string | undefined> = {
+  0x1403: "the end of the data is not recorded, as after a loss of power",
+  0x300c: "a WORM cartridge cannot be overwritten",
+  0x30: "it does not support this kind of cartridge",
+  0x53: "the cartridge does not load or eject",
+  0x74: "the cartridge is encrypted with a key that the drive lacks",
+};
+
+export function failureOf(path: string, verb: string, { key, code }: Sense): DeviceError {
+  const named = BY_CODE[code] ?? BY_CODE[code >> 8];
+  const [scope, text] = named ? ["medium", named] as const : BY_KEY[key] ?? ["drive", "it failed"];
+  const numbers = [key, code >> 8, code & 0xff].map((n) => n.toString(16).padStart(2, "0"));
+  return new DeviceError(scope, `${path} cannot ${verb}: ${text} (sense ${numbers.join("/")})`);
+}
