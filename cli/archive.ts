@@ -89,13 +89,15 @@ function fileCommands(c: Command, perform: Perform): void {
   const files = () => import("./archive/files.ts"), user = () => import("./archive/user.ts");
   c.command("status").description("Show the state of the archive, or of files")
     .argument("[path...]").option(RECURSIVE[0], "the default: take all files below directories")
+    .option("--space", "say what holds the data device, however full it is")
     .addHelpText("after", "\nExit status without paths: 0 all is well, 1 warning, 2 critical.")
-    .action((paths) =>
-      perform(
-        async (r) => (await import("./archive/status.ts")).status(r, paths),
+    .action((paths, o) => {
+      if (o.space && paths.length > 0) throw new UsageError("--space takes no paths: use du");
+      return perform(
+        async (r) => (await import("./archive/status.ts")).status(r, paths, o),
         paths.length === 0 ? refuseUser : async (r) => (await user()).status(r, paths),
-      )
-    );
+      );
+    });
   for (const [verb, description, wait] of FILE_COMMANDS) {
     const sub = c.command(verb).description(description).argument("[path...]").option(...FILES_FROM)
       .option(...RECURSIVE).option("-w, --wait", wait).option(...DRY_RUN);

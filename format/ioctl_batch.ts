@@ -6,11 +6,14 @@
  *                      output:  as many records as the call returns, in any order; ask again for the rest
  *                      record:  u32 number of the request, u32 errno; without an error: the inode item
  *                               of format version 2, bytes link target, entries, u32 0, cursor
- *                      entry:   u32 LINKS, u64 directory, bytes name; or u32 XATTRS, bytes name, bytes value
- *                      cursor:  u32 LINKS, XATTRS or END, and two u64; at first LINKS, 0, 0
+ *                      entry:   u32 LINKS, u64 directory, bytes name; or u32 XATTRS, bytes name, bytes value;
+ *                               or with MEASURES u32 EXTENTS and three u64, which add up over the records:
+ *                               allocated blocks that are written, unwritten, and behind the file's end
+ *                      cursor:  u32 LINKS, XATTRS, EXTENTS or END, and two u64; at first LINKS, 0, 0
  *     READ_FILES       request: u64 ino, u64 data_version, u32 size
  *                      output:  a u32 errno for each, then `size` bytes for each
- *     CHANGE_INODES    request: u64 ino, u32 RELEASES | STAGES, u64 data_version to release,
+ *     CHANGE_INODES    request: u64 ino, u32 RELEASES | STAGES | FREES_BEHIND_END,
+ *                               u64 data_version to release,
  *                               with STAGES u64 data_version and bytes data, u32 attributes to set,
  *                               their bytes name and bytes value, u32 attributes to remove, their bytes name
  *                      output:  a u32 errno for each
@@ -31,8 +34,11 @@
 import { FormatError, getI64, getU64, setI64, setU64 } from "./bytes.ts";
 import { bytesOfText, textOfBytes } from "./text.ts";
 
-/** Flags of a change. */
-export const RELEASES = 1, STAGES = 2;
+/** Flag of DESCRIBE_INODES: it counts allocated blocks, and also finds files that have no name. */
+export const MEASURES = 0x80;
+
+/** Flags of a change. A mount that refuses `MEASURES` refuses the last too, with EINVAL. */
+export const RELEASES = 1, STAGES = 2, FREES_BEHIND_END = 4;
 
 /** Flag of a new inode. */
 export const RETAINED = 1;
@@ -46,12 +52,12 @@ export const MAX_BATCH_BYTES = 2 << 20;
 export const MAX_BATCH_FILE_BYTES = 1 << 20;
 /** No record is longer, and none is begun with less room. */
 export const MAX_RECORD_BYTES = 96 << 10;
-/** The argument: u64 input_ptr, output_ptr; u32 input_bytes, output_bytes, count, flags (0). */
+/** The argument: u64 input_ptr, output_ptr; u32 input_bytes, output_bytes, count, flags. */
 export const BATCH_ARGUMENT_BYTES = 32;
 
-export const END = 0, LINKS = 1, XATTRS = 2;
+export const END = 0, LINKS = 1, XATTRS = 2, EXTENTS = 3;
 
-/** Where a description goes on: at a directory and position, or an attribute's hash and id. */
+/** Where a description goes on: at a directory and position, an attribute's hash and id, or a block. */
 export interface Cursor {
   readonly list: number;
   readonly major: number;
@@ -146,5 +152,5 @@ export class BatchWriter extends Packed {
   }
 }
 
-/** An index of WALK_INODES that only our mounts have: data_seq as it was last committed. */
-export const WALK_COMMITTED_DATA_SEQ = 0x81;
+/** Indexes of WALK_INODES that only our mounts have: the usual two as they were last committed. */
+export const WALK_COMMITTED_META_SEQ = 0x80, WALK_COMMITTED_DATA_SEQ = 0x81;

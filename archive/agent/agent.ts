@@ -51,7 +51,7 @@ export async function runOnce(archive: Archive): Promise<{ hasUnsettled: boolean
   await tendPins(agent);
   const options = { settleMs: await release() ? 0 : agent.policy.settleMs, retriesAll: true };
   const hasUnsettled = await attempt(agent, "copying", () => copyPass(agent, options)) ?? false;
-  await release();
+  const isStuck = await release() ?? false;
   await attempt(agent, "requests", () => new Stager(agent).serveRequests());
   await catchUp(agent);
   // It changes the records of new packs, which would otherwise be in the next point once more.
@@ -69,7 +69,7 @@ export async function runOnce(archive: Archive): Promise<{ hasUnsettled: boolean
   await watchPoints(agent);
   await followPoints(agent);
   await watchFiles(agent);
-  await countQuotas(agent);
+  await countQuotas(agent, isStuck);
   await recordGrowth(agent);
   await agent.volume.sync();
   await tendTapes(agent, { now: true });

@@ -31,7 +31,7 @@ import { longestPins, type ShownPin } from "./pins.ts";
 import { packStatus } from "./pack_status.ts";
 
 /** Entries of an index that are looked at, and files that are named. */
-const MAX_COUNTED = 100_000;
+export const MAX_COUNTED = 100_000;
 const MAX_NAMED = 100;
 /** For so long `status` waits to see whether an agent serves this node's readers. */
 const PATIENCE_MS = 2 * TOLD_WAIT_MS, POLL_MS = 200;

@@ -3,6 +3,7 @@
 import { writePoint } from "../points/point.ts";
 import { isOutdated } from "../base/env.ts";
 import { SpoolError, survivable } from "../base/errors.ts";
+import { freePreallocated } from "../query/preallocation.ts";
 import { enforceQuotas } from "../query/quota/enforce.ts";
 import { watchDamagedFiles } from "../copies/damaged_files.ts";
 import { followChanges } from "../verify/following.ts";
@@ -89,8 +90,14 @@ export async function watchFiles(agent: Agent): Promise<void> {
 export const tendPins = (agent: Agent): Promise<unknown> =>
   attempt(agent, "following pins", () => followPins(agent));
 
-export const countQuotas = (agent: Agent): Promise<unknown> =>
-  attempt(agent, "counting quotas", () => enforceQuotas(agent));
+/** `isStuck`: nothing can be released, so preallocated space goes before the count. */
+export async function countQuotas(agent: Agent, isStuck = agent.monitor.alerts.has("space")) {
+  const freed = await attempt(agent, "freeing preallocated space", async () => {
+    if (isStuck) await freePreallocated(agent);
+  });
+  const states = await attempt(agent, "counting quotas", () => enforceQuotas(agent));
+  return freed === null ? null : states;
+}
 
 export const recordGrowth = (agent: Agent): Promise<unknown> =>
   attempt(agent, "recording the growth", () => recordStorage(agent));

@@ -55,10 +55,10 @@ async function ofPast(
 async function ofQuotas(archive: Archive, { uid, gids }: Viewer, send: Send): Promise<number> {
   const { states, asOf } = await quotaStates(archive);
   for (const state of states) {
-    const { kind, id } = state;
+    const { kind, id, limits, reached } = state;
     if (uid === 0 || kind === "user" && id === `${uid}`) await send({ quota: state });
     else if (kind === "group" && gids.includes(+id)) {
-      await send({ quota: { ...state, used: null } });
+      await send({ quota: { kind, id, limits, used: null, reached } });
     }
   }
   return asOf;

@@ -60,11 +60,17 @@ export interface Usage {
   readonly offlineBytes: number;
   readonly uncopiedFiles: number;
   readonly uncopiedBytes: number;
+  /** The blocks that they hold on the data device, with those that are only preallocated. */
+  readonly allocatedBytes: number;
 }
 
-export interface ShownQuota extends Omit<QuotaState, "used"> {
+/** The key of the row for files that have no name, beside those of the root's subdirectories. */
+export const UNLINKED = "/";
+
+export interface ShownQuota extends Omit<QuotaState, "used" | "allocatedBytes"> {
   /** Null: it is not this user's to know. */
   readonly used: QuotaState["used"] | null;
+  readonly allocatedBytes?: number;
 }
 
 /** An answer is a series of these. It ends with `asOf`, the time of the state that it tells of. */

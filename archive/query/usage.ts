@@ -3,14 +3,15 @@
  * It goes only into the directories whose totals say that they have either.
  */
 
+import { ROOT_INO } from "../../format/constants.ts";
 import { S_IFMT, S_IFREG } from "../../format/linux.ts";
 import { unescaped } from "../base/tables.ts";
 import { InodeSet } from "../catalog/inode_set.ts";
 import { DAY_MS } from "../policy/units.ts";
-import type { Entry } from "./tree/entry.ts";
+import { type Entry, NO_PARENT } from "./tree/entry.ts";
 import { addSums, type Dimension, noSums, rightsOfKey, type Sums, Totals } from "./tree/totals.ts";
 import { mayList } from "./access.ts";
-import type { Grouping, Reply, Send, Usage } from "./question.ts";
+import { type Grouping, type Reply, type Send, UNLINKED, type Usage } from "./question.ts";
 import { descend, type TreeView } from "./walk.ts";
 
 /** Each age with the days that it ends at, counted in whole days of UTC since the last modification. */
@@ -25,8 +26,9 @@ const AGES = [
 ] as const;
 
 export function usageOf(sums: Sums): Usage {
-  const [files, bytes, offlineFiles, offlineBytes, uncopiedFiles, uncopiedBytes] = sums.map(Number);
-  return { files, bytes, offlineFiles, offlineBytes, uncopiedFiles, uncopiedBytes };
+  const [files, bytes, offlineFiles, offlineBytes, uncopiedFiles, uncopiedBytes, allocatedBytes] =
+    sums.map(Number);
+  return { files, bytes, offlineFiles, offlineBytes, uncopiedFiles, uncopiedBytes, allocatedBytes };
 }
 
 class Counter {
@@ -74,6 +76,16 @@ class Counter {
   }
 }
 
+/** Files without a name count in the volume's root. A user sees her own. */
+function unlinkedBelow({ tree, viewer: { uid } }: TreeView, start: Entry): Totals {
+  const totals = new Totals();
+  if (start.ino !== ROOT_INO) return totals;
+  for (const entry of tree.entriesIn(NO_PARENT, false, ["? IN (0, uid)", uid])) {
+    totals.addEntry(entry);
+  }
+  return totals;
+}
+
 /** Returns the sums of all. */
 async function byDirectory(view: TreeView, counter: Counter, start: Entry, send: Send) {
   const stored = counter.storedOf(start), own = stored.all, all = noSums();
@@ -85,7 +97,9 @@ async function byDirectory(view: TreeView, counter: Counter, start: Entry, send:
     if (mayList(view.viewer, dir)) await send({ key: unescaped(dir.name), usage: usageOf(sums) });
   }
   if (own[0] > 0) await send({ key: ".", usage: usageOf(own) });
-  return addSums(all, own);
+  const unlinked = unlinkedBelow(view, start).all;
+  if (unlinked.some(Boolean)) await send({ key: UNLINKED, usage: usageOf(unlinked) });
+  return addSums(addSums(all, own), unlinked);
 }
 
 export function byAge(days: [string, Sums][], now: number): [string, Sums][] {
@@ -93,7 +107,7 @@ export function byAge(days: [string, Sums][], now: number): [string, Sums][] {
   for (const [day, one] of days) {
     addSums(sums[AGES.findIndex(([, end]) => today - +day < end)], one);
   }
-  return AGES.flatMap(([age], i) => sums[i][0] > 0 ? [[age, sums[i]]] : []);
+  return AGES.flatMap(([age], i) => sums[i].some(Boolean) ? [[age, sums[i]]] : []);
 }
 
 async function count(view: TreeView, path: string, by: Grouping, now: number, send: Send) {
@@ -105,6 +119,7 @@ async function count(view: TreeView, path: string, by: Grouping, now: number, se
   }
   const totals = start.isDir ? await counter.count(start) : new Totals();
   if (!start.isDir) totals.addEntry(start);
+  totals.addAll(unlinkedBelow(view, start));
   const groups = by === "age"
     ? byAge(totals.by("day"), now)
     : totals.by(dimension).sort(([, a], [, b]) => Number(b[1] - a[1]));

@@ -1,6 +1,6 @@
 /** `scoutfs archive du`: a table of files and bytes. */
 
-import type { Grouping, Usage } from "../../archive/query/question.ts";
+import { type Grouping, UNLINKED, type Usage } from "../../archive/query/question.ts";
 import { jsonText } from "../../format/text.ts";
 import { formatSize } from "../terminal/sizes.ts";
 import { accountName } from "./accounts.ts";
@@ -13,8 +13,11 @@ const WIDTH = 12;
 const row = (cells: readonly string[], name: string): string =>
   `${cells.map((cell) => cell.padStart(WIDTH)).join("")}  ${name}`;
 
-function line({ files, bytes, offlineBytes, uncopiedBytes }: Usage, name: string): string {
-  const sizes = [bytes, bytes - offlineBytes, offlineBytes, uncopiedBytes];
+const HEADINGS = ["FILES", "BYTES", "ONLINE", "OFFLINE", "NO COPY", "ALLOCATED"];
+
+function line(usage: Usage, name: string): string {
+  const { files, bytes, offlineBytes, uncopiedBytes, allocatedBytes } = usage;
+  const sizes = [bytes, bytes - offlineBytes, offlineBytes, uncopiedBytes, allocatedBytes];
   return row([`${files}`, ...sizes.map((size) => formatSize(size, " "))], name);
 }
 
@@ -27,12 +30,15 @@ function nameOf(by: Grouping, key: string, shown: string): [string, object] {
     return [name, { [by]: name, [by === "user" ? "uid" : "gid"]: Number(key) }];
   }
   if (by !== "dir") return [key, { [by]: key }];
+  if (key === UNLINKED) {
+    return ["(open files without a name)", { ...jsonText("path", shown), unlinked: true }];
+  }
   const path = `${shown.replace(/\/$/, "")}/${key}`;
   return [key === "." ? `(files in ${shown} itself)` : path, jsonText("path", path)];
 }
 
 export async function du(report: Report, path: string | undefined, by: Grouping): Promise<void> {
-  let heading = [row(["FILES", "BYTES", "ONLINE", "OFFLINE", "NO COPY"], by.toUpperCase())];
+  let heading = [row(HEADINGS, by.toUpperCase())];
   let summary = {};
   const print = (json: object | null, text: string) => {
     report.result(json, ...heading, text);

@@ -19,6 +19,13 @@ const row = (account: string, cells: readonly string[], state = ""): string =>
 const HEADING = row("ACCOUNT", ["BYTES", "LIMIT", "FILES", "LIMIT"]);
 const REFUSED = { bytes: "writing", files: "creating" };
 
+/** The space on the data device is named where it matters more than the sizes of the files. */
+function allocatedText({ limits, used, allocatedBytes = 0, reached }: ShownQuota): string {
+  if (used === null || limits.bytes === null || used.bytes >= limits.bytes) return "";
+  const matters = reached.includes("bytes") || allocatedBytes - used.bytes > limits.bytes / 10;
+  return matters ? `${formatSize(allocatedBytes, " ")} allocated` : "";
+}
+
 function print(report: Report, quota: ShownQuota): void {
   const { kind, id, limits, used, reached } = quota;
   const name = kind === "project" ? id : accountName(kind, Number(id));
@@ -30,10 +37,8 @@ function print(report: Report, quota: ShownQuota): void {
     `${limits.files ?? "-"}`,
   ];
   const refused = reached.map((measure) => REFUSED[measure]).join(" and ");
-  report.result(
-    { ...quota, name },
-    row(`${kind} ${name}`, cells, refused && `full: no ${refused}`),
-  );
+  const notes = [refused && `full: no ${refused}`, allocatedText(quota)].filter(Boolean);
+  report.result({ ...quota, name }, row(`${kind} ${name}`, cells, notes.join("; ")));
 }
 
 export function showQuotas(report: Report, path: string | undefined): Promise<void> {

@@ -17,6 +17,7 @@ import { agentRows } from "./agents.ts";
 import { envForLooking } from "./config_in_force.ts";
 import type { HostEnv } from "./env.ts";
 import { fileLines } from "./file_lines.ts";
+import { type ShownHolders, shownHolders } from "./holders.ts";
 import { namedInodes, shownPath } from "./paths.ts";
 import { pinJson, pinText } from "./pin.ts";
 import { amountText, counted, durationText, timeText } from "./progress.ts";
@@ -78,13 +79,14 @@ function needText({ neededFor, uncopied, problems }: ImportStatus): string {
   return `keep the source: ${why[neededFor]}`;
 }
 
-function rowsOf(env: HostEnv, status: ArchiveStatus): string[][] {
+function rowsOf(env: HostEnv, status: ArchiveStatus, holders: ShownHolders): string[][] {
   const { backlog, waiters, newestPoint, endangered, offline } = status;
   const oldest = backlog.oldest === null ? "" : `, the oldest changed ${ago(backlog.oldest)}`;
   return [
     ["archive", `${status.archive} of ${env.config.mount}`],
     ...agentRows(status.agents),
     ["data device", spaceText(status.space)],
+    ...holders.rows,
     ["metadata device", spaceText(status.metaSpace)],
     ...status.targets.flatMap(({ name, problem, host, state }) => [
       [
@@ -136,10 +138,15 @@ function rowsOf(env: HostEnv, status: ArchiveStatus): string[][] {
   ];
 }
 
-function printArchive(report: Report, env: HostEnv, status: ArchiveStatus): void {
+function printArchive(
+  report: Report,
+  env: HostEnv,
+  status: ArchiveStatus,
+  holders: ShownHolders,
+): void {
   const named = (path: string) => jsonText("path", shownPath(env, path));
   const failures = status.failures.map((failure) => ({ ...failure, ...named(failure.path) }));
-  const lines = rowsOf(env, status).map(([name, value]) => `${name.padEnd(15)} ${value}`);
+  const lines = rowsOf(env, status, holders).map(([name, value]) => `${name.padEnd(15)} ${value}`);
   const endangered = {
     ...status.endangered,
     named: status.endangered.named.map((file) => ({ ...file, ...named(file.path) })),
@@ -151,6 +158,7 @@ function printArchive(report: Report, env: HostEnv, status: ArchiveStatus): void
   report.result(
     {
       ...status,
+      holders: report.options.json ? holders.json() : null,
       failures,
       endangered,
       offline,
@@ -192,11 +200,16 @@ function printFile(report: Report, env: HostEnv, file: FileStatus): void {
   report.result(json, ...lines);
 }
 
-export async function status(report: Report, paths: readonly string[]): Promise<void> {
+export async function status(
+  report: Report,
+  paths: readonly string[],
+  { space = false } = {},
+): Promise<void> {
   await using env = await envForLooking(report);
   const archive = await openArchive(env);
   if (paths.length === 0) {
-    return printArchive(report, env, await archiveStatus(archive, Deno.hostname()));
+    const status = await archiveStatus(archive, Deno.hostname());
+    return printArchive(report, env, status, await shownHolders(archive, status, space));
   }
   for await (const file of fileStatuses(archive, await namedInodes(report, env, paths, true))) {
     printFile(report, env, { ...file, path: shownPath(env, file.path) });

@@ -25,6 +25,7 @@ import { type IoctlReply, type IoctlRequest, requireCapability, returns } from "
 
 export interface Batch<T> {
   readonly requests: readonly T[];
+  readonly flags: number;
   /** Its memory is not zeroed. */
   readonly out: BatchWriter;
   /** Sends what `out` has. */
@@ -35,6 +36,7 @@ export async function receiveBatch<T>(
   fs: Fs,
   rq: IoctlRequest,
   decode: (input: BatchReader) => T,
+  knownFlags = 0,
 ): Promise<Batch<T>> {
   requireCapability(fs, rq, CAP_SYS_ADMIN);
   requireCapability(fs, rq, CAP_DAC_READ_SEARCH);
@@ -42,7 +44,7 @@ export async function receiveBatch<T>(
     const arg = new BatchReader(rq.input), inputPtr = arg.big(), outputPtr = arg.big();
     const inputBytes = arg.u32(), outputBytes = arg.u32(), count = arg.u32(), flags = arg.u32();
     const fits = count <= MAX_BATCH_COUNT && Math.max(inputBytes, outputBytes) <= MAX_BATCH_BYTES;
-    if (!fits || flags !== 0 || rq.ino !== ROOT_INO) throw errnoError(EINVAL);
+    if (!fits || (flags & ~knownFlags) !== 0 || rq.ino !== ROOT_INO) throw errnoError(EINVAL);
     const memory = new BatchReader(rq.takeBuffer(Math.max(1, inputBytes + outputBytes)));
     const out = new BatchWriter(memory.bytes(outputBytes));
     const input = new BatchReader(memory.bytes(inputBytes));
@@ -53,7 +55,7 @@ export async function receiveBatch<T>(
       await fs.callerMemory.write(rq.caller.pid, outputPtr, out.buffer.subarray(0, out.at));
       return returns(result);
     };
-    return { requests, out, reply };
+    return { requests, flags, out, reply };
   } catch (e) {
     throw e instanceof FormatError ? errnoError(EINVAL) : e;
   }

@@ -1,12 +1,12 @@
 /**
- * CHANGE_INODES: releases or stages files, sets and removes their hidden attributes. Other attributes
- * have to pass the kernel, which checks and caches them.
+ * CHANGE_INODES: releases or stages files, frees the blocks behind their ends, sets and removes their
+ * hidden attributes. Other attributes have to pass the kernel, which checks and caches them.
  *
  * Invariant: steps are taken in the order of the input, so none is durable before an earlier one.
  */
 
 import { EINVAL } from "../../format/errno.ts";
-import { type BatchReader, RELEASES, STAGES } from "../../format/ioctl_batch.ts";
+import { type BatchReader, FREES_BEHIND_END, RELEASES, STAGES } from "../../format/ioctl_batch.ts";
 import { LOCK_WRITE } from "../../format/wire.ts";
 import { parseTags, TAG_HIDE } from "../../format/xattr_tags.ts";
 import { CAP_DAC_OVERRIDE, ROOT_CALLER } from "../engine/caller.ts";
@@ -15,7 +15,7 @@ import type { Op } from "../engine/op.ts";
 import { errnoError } from "../io/errors.ts";
 import { MAX_BLOCK } from "../ops/extents.ts";
 import { inLanes } from "../ops/lanes.ts";
-import { release } from "../ops/release.ts";
+import { freeBehindEnd, release } from "../ops/release.ts";
 import { stage } from "../ops/stage.ts";
 import { changeXattrQuietly } from "../ops/xattr.ts";
 import { attempt, errnoTable, numberedInode, receiveBatch } from "./batch.ts";
@@ -31,12 +31,15 @@ interface Contents {
   readonly data: Uint8Array;
 }
 
-/** A release of that data_version, a stage, or an attribute; the value null removes it. */
-type Step = bigint | Contents | { readonly name: Uint8Array; readonly value: Uint8Array | null };
+/** A release of that data_version, a stage, freeing, or an attribute; the value null removes it. */
+type Step = bigint | Contents | "free behind end" | {
+  readonly name: Uint8Array;
+  readonly value: Uint8Array | null;
+};
 
 function decode(input: BatchReader): { ino: number; steps: Step[] } {
   const ino = input.u64(), flags = input.u32(), dataVersion = input.big();
-  if (flags > (RELEASES | STAGES)) throw errnoError(EINVAL);
+  if (flags > (RELEASES | STAGES | FREES_BEHIND_END)) throw errnoError(EINVAL);
   const name = () => {
     const bytes = input.bytes();
     // A malformed name has all bits, and fails in its turn.
@@ -45,6 +48,7 @@ function decode(input: BatchReader): { ino: number; steps: Step[] } {
   };
   const steps: Step[] = (flags & RELEASES) !== 0 ? [dataVersion] : [];
   if ((flags & STAGES) !== 0) steps.push({ dataVersion: input.big(), data: input.bytes() });
+  if ((flags & FREES_BEHIND_END) !== 0) steps.push("free behind end");
   for (let n = input.u32(); n > 0; n--) steps.push({ name: name(), value: input.bytes() });
   for (let n = input.u32(); n > 0; n--) steps.push({ name: name(), value: null });
   return { ino, steps };
@@ -78,6 +82,9 @@ const withInode = (fs: Fs, rq: IoctlRequest, ino: number, act?: (op: Op) => void
 
 function take(fs: Fs, rq: IoctlRequest, ino: number, step: Step): void | Promise<void> {
   if (typeof step === "bigint") return releaseWhole(fs, rq, ino, step);
+  if (step === "free behind end") {
+    return whileOpen(fs, rq, ino, () => freeBehindEnd(fs, ino, ROOT_CALLER));
+  }
   if ("data" in step) return stageWhole(fs, rq, ino, step);
   return withInode(fs, rq, ino, (op) => changeXattrQuietly(op, fs, ino, step.name, step.value));
 }

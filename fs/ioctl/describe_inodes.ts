@@ -1,4 +1,4 @@
-/** DESCRIBE_INODES: fields, names and attributes of many inodes. One record is of one moment. */
+/** DESCRIBE_INODES: fields, names, attributes and space of many inodes. One record is of one moment. */
 
 import { EINVAL } from "../../format/errno.ts";
 import {
@@ -6,8 +6,10 @@ import {
   BatchWriter,
   type Cursor,
   END,
+  EXTENTS,
   LINKS,
   MAX_RECORD_BYTES,
+  MEASURES,
   XATTRS,
 } from "../../format/ioctl_batch.ts";
 import { Inode } from "../../format/items.ts";
@@ -15,7 +17,9 @@ import { LOCK_READ } from "../../format/wire.ts";
 import type { Fs } from "../engine/fs.ts";
 import type { Op } from "../engine/op.ts";
 import { errnoError } from "../io/errors.ts";
-import { type InodeHandle, isLnk } from "../ops/inode.ts";
+import { countAllocated } from "../ops/allocated.ts";
+import { MAX_BLOCK } from "../ops/extents.ts";
+import { type InodeHandle, isLnk, readInode } from "../ops/inode.ts";
 import { inLanes } from "../ops/lanes.ts";
 import { readlink } from "../ops/names.ts";
 import { nextBackref } from "../ops/paths.ts";
@@ -27,30 +31,38 @@ import type { IoctlReply, IoctlRequest } from "./request.ts";
 /** A record takes no further entry after so many bytes of them: it is made without a pause. */
 const ENTRY_BYTES = 16 << 10;
 const FIRST_XATTR: Cursor = { list: XATTRS, major: 0, minor: 0 };
+const FIRST_EXTENT: Cursor = { list: EXTENTS, major: 0, minor: 0 };
 const DONE: Cursor = { list: END, major: 0, minor: 0 };
 
 function decode(input: BatchReader): { ino: number; from: Cursor } {
   const ino = input.u64(), from = input.cursor();
   if (from.list === LINKS || (from.list === XATTRS && from.major < 2 ** 32)) return { ino, from };
+  if (from.list === EXTENTS && from.major <= MAX_BLOCK) return { ino, from };
   throw errnoError(EINVAL);
 }
 
 export async function describeInodes(fs: Fs, rq: IoctlRequest): Promise<IoctlReply> {
-  const { requests, out, reply } = await receiveBatch(fs, rq, decode);
+  const { requests, flags, out, reply } = await receiveBatch(fs, rq, decode, MEASURES);
+  const measures = flags === MEASURES;
+  if (!measures && requests.some(({ from }) => from.list === EXTENTS)) throw errnoError(EINVAL);
   if (requests.length > 0 && out.left < MAX_RECORD_BYTES) throw errnoError(EINVAL);
   // Writes behind the finished records, so that a run which suspends leaves nothing.
   const draft = new BatchWriter(out.buffer);
   let records = 0;
   const describe = (op: Op, i: number): void => {
     if (out.left < MAX_RECORD_BYTES) return;
-    const { ino, from } = requests[i], h = numberedInode(op, fs, ino, LOCK_READ);
+    const { ino, from } = requests[i];
+    if (measures) fs.deferred.settle(op, ino);
+    const h = measures ? readInode(op, fs, ino) : numberedInode(op, fs, ino, LOCK_READ);
     draft.at = out.at;
     const at = draft.u32(i).u32(0).skip(Inode.SIZE);
     out.buffer.fill(0, at + Inode.V1_SIZE, draft.at).set(h.inode.bytes, at);
     rq.inodes.addAccessTime(ino, new Inode(out.view, at, draft.at));
     if (isLnk(h.inode.mode)) draft.bytes(readlink(op, fs, ino));
     else draft.u32(0);
-    const next = putEntries(op, fs, h, from, draft);
+    let next = from.list === EXTENTS ? from : putEntries(op, fs, h, from, draft);
+    if (next === DONE && measures && h.isReg) next = FIRST_EXTENT;
+    if (next.list === EXTENTS) next = putAllocated(op, fs, h, next, draft);
     op.apply();
     out.at = draft.u32(END).cursor(next).at;
     records++;
@@ -91,4 +103,10 @@ function putEntries(op: Op, fs: Fs, h: InodeHandle, from: Cursor, out: BatchWrit
     return true;
   });
   return next;
+}
+
+function putAllocated(op: Op, fs: Fs, h: InodeHandle, from: Cursor, out: BatchWriter): Cursor {
+  const { written, unwritten, behindEnd, next } = countAllocated(op, fs, h, from.major);
+  out.u32(EXTENTS).u64(written).u64(unwritten).u64(behindEnd);
+  return next === null ? DONE : { list: EXTENTS, major: next, minor: 0 };
 }

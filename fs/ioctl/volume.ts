@@ -41,10 +41,15 @@ import {
 } from "./request.ts";
 import { inoPath, nextBackref } from "../ops/paths.ts";
 import { allocPools, commitDeletions, reservedMetaBlocks } from "../ops/statfs.ts";
-import { stableSeq, walkCommitted, walkInodes } from "../ops/walk.ts";
+import { stableSeq, WALK_DATA_SEQ, WALK_META_SEQ, walkCommitted, walkInodes } from "../ops/walk.ts";
 import { commitOwnChanges } from "./finding.ts";
-import { WALK_COMMITTED_DATA_SEQ } from "../../format/ioctl_batch.ts";
+import { WALK_COMMITTED_DATA_SEQ, WALK_COMMITTED_META_SEQ } from "../../format/ioctl_batch.ts";
 import { Walks } from "./walks.ts";
+
+const COMMITTED_INDEXES = new Map<number, typeof WALK_META_SEQ | typeof WALK_DATA_SEQ>([
+  [WALK_COMMITTED_META_SEQ, WALK_META_SEQ],
+  [WALK_COMMITTED_DATA_SEQ, WALK_DATA_SEQ],
+]);
 
 /** interfaces §9.1. */
 export async function walkInodesIoctl(fs: Fs, rq: IoctlRequest): Promise<IoctlReply> {
@@ -56,8 +61,9 @@ export async function walkInodesIoctl(fs: Fs, rq: IoctlRequest): Promise<IoctlRe
   if (call === "begins" && !rq.syncArrives) await commitOwnChanges(fs);
   const beginning = call === "continues" ? null : { cancel: rq.cancel };
   const max = Math.min(arg.nrEntries, MAX_ENTRIES);
-  const found = index === WALK_COMMITTED_DATA_SEQ && !fs.options.referenceIoctls
-    ? await walkCommitted(fs, first, last, max, beginning)
+  const committed = fs.options.referenceIoctls ? undefined : COMMITTED_INDEXES.get(index);
+  const found = committed !== undefined
+    ? await walkCommitted(fs, committed, first, last, max, beginning)
     : await walkInodes(fs, index, first, last, max, beginning);
   await fs.callerMemory.write(rq.caller.pid, arg.entriesPtr, found.bytes);
   if (found.count > 0) {

@@ -3,7 +3,8 @@
  * and attributes that are not hidden go by the single calls, in their turn.
  */
 
-import { ENOTTY, EROFS, errnoText } from "../../format/errno.ts";
+import { SM_SIZE } from "../../format/constants.ts";
+import { EINVAL, ENOTTY, EROFS, errnoText } from "../../format/errno.ts";
 import { IOC_CHANGE_INODES, IOC_DESCRIBE_INODES, IOC_READ_FILES } from "../../format/ioctl.ts";
 import {
   BATCH_ARGUMENT_BYTES,
@@ -11,13 +12,16 @@ import {
   BatchWriter,
   type Cursor,
   END,
+  FREES_BEHIND_END,
   LINKS,
   MAX_BATCH_BYTES,
   MAX_BATCH_COUNT,
   MAX_BATCH_FILE_BYTES,
   MAX_RECORD_BYTES,
+  MEASURES,
   RELEASES,
   STAGES,
+  XATTRS,
 } from "../../format/ioctl_batch.ts";
 import { Inode } from "../../format/items.ts";
 import { encodeRdev, S_IFLNK, S_IFMT } from "../../format/linux.ts";
@@ -25,7 +29,16 @@ import { FsError } from "../io/errors.ts";
 import { addressOf } from "../sys/libc.ts";
 import { type Descriptor, nullFor } from "./descriptor.ts";
 import type { InodeCalls } from "./single_calls.ts";
-import type { FileVersion, InodeChange, InodeInfo, Link, Time } from "./volume.ts";
+import {
+  type Allocation,
+  type FileVersion,
+  type InodeChange,
+  type InodeInfo,
+  type Link,
+  type MeasuredInode,
+  NO_ALLOCATION,
+  type Time,
+} from "./volume.ts";
 
 /** No request's fixed part is longer. */
 const REQUEST_BYTES = 28;
@@ -40,14 +53,20 @@ export async function batchCalls(
   root: Descriptor,
   singles: InodeCalls,
 ): Promise<InodeCalls | null> {
-  const probe = call(root, IOC_DESCRIBE_INODES, 0, writer(0), 0);
-  if (await probe.catch(nullFor(ENOTTY)) === null) return null;
+  const probe = (flags: number) => call(root, IOC_DESCRIBE_INODES, 0, writer(0), 0, flags);
+  if (await probe(0).catch(nullFor(ENOTTY)) === null) return null;
+  const canMeasure = await probe(MEASURES).catch(nullFor(EINVAL)) !== null;
   return {
     describe: (inos) => inBatches(inos, () => 0, (some) => describe(root, some), singles.describe),
+    measure: canMeasure
+      ? (inos) => inBatches(inos, () => 0, (some) => measure(root, some), singles.measure)
+      : singles.measure,
+    canFreeBehindEnd: canMeasure,
     readWhole: (files) =>
       inBatches(files, bytesToRead, (some) => read(root, some), singles.readWhole),
     async change(changes) {
-      if (await isReadOnly(root)) return singles.change(changes);
+      const isUnknown = !canMeasure && changes.some((one) => one.freeBehindEnd);
+      if (isUnknown || await isReadOnly(root)) return singles.change(changes);
       return inBatches(changes, bytesOfChange, (some) => change(root, some), singles.change);
     },
   };
@@ -85,9 +104,11 @@ export async function call(
   count: number,
   input: BatchWriter,
   room: number,
+  flags = 0,
 ): Promise<{ result: number; out: BatchReader }> {
   const output = new Uint8Array(room), arg = writer(BATCH_ARGUMENT_BYTES);
   arg.big(addressOf(input.buffer)).big(addressOf(output)).u32(input.at).u32(room).u32(count);
+  arg.u32(flags);
   const result = await root.ioctl(command, [arg.buffer, input.buffer, output], "ioctl", root.path);
   return { result, out: new BatchReader(output) };
 }
@@ -106,10 +127,20 @@ const CALL_XATTR_CHARS = 64 << 20, INODE_XATTR_CHARS = 64 << 10;
 const ENTRY_CHARS = 64;
 
 async function describe(root: Descriptor, inos: number[]): Promise<(InodeInfo | FsError)[]> {
+  return (await readRecords(root, inos, 0)).map(({ error, info }) => error ?? info!);
+}
+
+async function measure(root: Descriptor, inos: number[]): Promise<(MeasuredInode | FsError)[]> {
+  return (await readRecords(root, inos, MEASURES))
+    .map(({ error, info, allocation }) => error ?? Object.assign(info!, { allocation }));
+}
+
+async function readRecords(root: Descriptor, inos: number[], flags: number) {
   const all = inos.map((ino) => ({
     ino,
     from: START,
     chars: 0,
+    allocation: NO_ALLOCATION,
     info: null as Description | null,
     error: null as FsError | null,
   }));
@@ -125,7 +156,7 @@ async function describe(root: Descriptor, inos: number[]): Promise<(InodeInfo | 
     const input = writer(open.length * REQUEST_BYTES);
     for (const { ino, from } of open) input.u64(ino).cursor(from);
     const room = MAX_RECORD_BYTES + open.length * RECORD_BYTES;
-    const { result, out } = await call(root, IOC_DESCRIBE_INODES, open.length, input, room);
+    const { result, out } = await call(root, IOC_DESCRIBE_INODES, open.length, input, room, flags);
     for (let n = 0; n < result; n++) {
       const one = open[out.u32()];
       one.error = failure("describe", one.ino, out.u32());
@@ -134,14 +165,24 @@ async function describe(root: Descriptor, inos: number[]): Promise<(InodeInfo | 
       const fields = decodeFields(one.ino, out), { links } = one.info ??= fields;
       for (let list; (list = out.u32()) !== END;) {
         if (list === LINKS) links.push({ parent: out.u64(), name: out.text() });
-        else keep(one, out.text(), out.text());
+        else if (list === XATTRS) keep(one, out.text(), out.text());
+        else one.allocation = withBlocks(one.allocation, out);
       }
       one.from = out.cursor();
     }
     open = open.filter(({ error, from }) => error === null && from.list !== END);
   }
-  return all.map(({ error, info }) => error ?? info!);
+  return all;
 }
+
+const withBlocks = (
+  { written, unwritten, behindEnd }: Allocation,
+  out: BatchReader,
+): Allocation => ({
+  written: written + out.u64() * SM_SIZE,
+  unwritten: unwritten + out.u64() * SM_SIZE,
+  behindEnd: behindEnd + out.u64() * SM_SIZE,
+});
 
 const timeAt = (v: DataView, o: number): Time => ({
   sec: v.getInt32(o + 4, true) * 2 ** 32 + v.getUint32(o, true),
@@ -200,8 +241,9 @@ function bytesOfChange({ stage, set = [], remove = [] }: InodeChange): number {
 
 async function change(root: Descriptor, changes: InodeChange[]): Promise<(FsError | null)[]> {
   const input = writer(changes.reduce((sum, one) => sum + bytesOfChange(one), 0));
-  for (const { ino, release, stage, set = [], remove = [] } of changes) {
-    const flags = (release === undefined ? 0 : RELEASES) | (stage === undefined ? 0 : STAGES);
+  for (const { ino, release, stage, freeBehindEnd, set = [], remove = [] } of changes) {
+    const flags = (release === undefined ? 0 : RELEASES) | (stage === undefined ? 0 : STAGES) |
+      (freeBehindEnd ? FREES_BEHIND_END : 0);
     input.u64(ino).u32(flags).big(release ?? 0n);
     if (stage !== undefined) input.big(stage.dataVersion).bytes(stage.data);
     input.u32(set.length);

@@ -2,7 +2,7 @@
 
 import { getU64, type View, type ViewClass } from "../../format/bytes.ts";
 import { ENOENT } from "../../format/errno.ts";
-import { WALK_COMMITTED_DATA_SEQ } from "../../format/ioctl_batch.ts";
+import { WALK_COMMITTED_DATA_SEQ, WALK_COMMITTED_META_SEQ } from "../../format/ioctl_batch.ts";
 import * as ioc from "../../format/ioctl.ts";
 import { bytesOfText, textOfBytes } from "../../format/text.ts";
 import { addressOf } from "../sys/libc.ts";
@@ -25,8 +25,14 @@ export function entriesOf<T extends View>(
 
 export const INDEXES = ["meta_seq", "data_seq"] as const;
 export type InodeIndex = typeof INDEXES[number];
-/** The reference and our older mounts refuse the last with EINVAL. */
-export type WalkIndex = InodeIndex | "committed_data_seq";
+/** The reference and our older mounts refuse the committed ones with EINVAL. */
+export type WalkIndex = InodeIndex | `committed_${InodeIndex}`;
+const INDEX_NUMBERS: Record<WalkIndex, number> = {
+  meta_seq: 0,
+  data_seq: 1,
+  committed_meta_seq: WALK_COMMITTED_META_SEQ,
+  committed_data_seq: WALK_COMMITTED_DATA_SEQ,
+};
 
 /** A place in an inode index, as the ioctl has it. */
 export interface WalkPosition {
@@ -55,7 +61,7 @@ export async function* walkBuffers(
   Object.assign(arg.last, last);
   arg.entriesPtr = addressOf(entries);
   arg.nrEntries = room;
-  arg.index = index === "committed_data_seq" ? WALK_COMMITTED_DATA_SEQ : INDEXES.indexOf(index);
+  arg.index = INDEX_NUMBERS[index];
   for (let from: WalkPosition | null = first; from !== null;) {
     Object.assign(arg.first, from);
     const count = await mount.ioctl(ioc.IOC_WALK_INODES, [arg.bytes, entries], "walk_inodes ioctl");

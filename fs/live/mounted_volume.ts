@@ -73,6 +73,8 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
   /** Whether `describe`, `readWhole` and `change` go by the reference's calls, inode by inode. */
   readonly referenceCalls: boolean;
   readonly describe: Volume["describe"];
+  readonly measure: Volume["measure"];
+  readonly canFreeBehindEnd: boolean;
   readonly readWhole: Volume["readWhole"];
   readonly change: Volume["change"];
   readonly lookupAll: Volume["lookupAll"];
@@ -93,6 +95,8 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
     const calls = batches ?? singleCalls(inodes, formatVersion);
     this.referenceCalls = batches === null;
     this.describe = calls.describe;
+    this.measure = calls.measure;
+    this.canFreeBehindEnd = calls.canFreeBehindEnd;
     this.readWhole = calls.readWhole;
     this.change = calls.change;
     this.lookupAll = making?.lookupAll ?? ((links) => each(links, 1, (link) => this.lookup(link)));
@@ -141,8 +145,9 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
     try {
       yield* walk(this.mount, index, first, lastSeq);
     } catch (e) {
-      if (index !== "committed_data_seq" || errnoOf(e) !== EINVAL) throw e;
-      yield* walk(this.mount, "data_seq", first, lastSeq);
+      if (!index.startsWith("committed_") || errnoOf(e) !== EINVAL) throw e;
+      const next = index === "committed_meta_seq" ? "committed_data_seq" : "data_seq";
+      yield* this.walk(next, first, lastSeq);
     }
   }
 

@@ -5,7 +5,8 @@
  * as 0, their hidden attributes cannot be listed, and reading a link can move its access time.
  */
 
-import { EINVAL, ENODATA, ESTALE } from "../../format/errno.ts";
+import { SM_SIZE } from "../../format/constants.ts";
+import { EINVAL, ENODATA, EOPNOTSUPP, ESTALE } from "../../format/errno.ts";
 import {
   AT_EMPTY_PATH,
   AT_FDCWD,
@@ -22,11 +23,13 @@ import { canOpen, type InodeOpener } from "./by_number.ts";
 import type { LiveFile } from "./file.ts";
 import { collect, referringEntries } from "./finding.ts";
 import {
+  type Allocation,
   type FileVersion,
   type InodeChange,
   type InodeFields,
   type InodeInfo,
   isMountLost,
+  NO_ALLOCATION,
   type Time,
   type Volume,
 } from "./volume.ts";
@@ -48,7 +51,10 @@ const NO_ATTRIBUTES = {
 const signed = ({ sec, nsec }: ExactTime): Time => ({ sec: Number(BigInt.asIntN(64, sec)), nsec });
 const exact = ({ sec, nsec }: Time): ExactTime => ({ sec: BigInt.asUintN(64, BigInt(sec)), nsec });
 
-export type InodeCalls = Pick<Volume, "describe" | "readWhole" | "change">;
+export type InodeCalls = Pick<
+  Volume,
+  "describe" | "measure" | "readWhole" | "change" | "canFreeBehindEnd"
+>;
 
 export async function each<T, R>(
   items: readonly T[],
@@ -69,6 +75,12 @@ export async function each<T, R>(
 
 export const singleCalls = (inodes: InodeOpener, formatVersion: number): InodeCalls => ({
   describe: (inos) => each(inos, WIDTH, (ino) => describe(inodes, formatVersion, ino)),
+  measure: (inos) =>
+    each(inos, WIDTH, async (ino) => {
+      const info = await describe(inodes, formatVersion, ino);
+      return { ...info, allocation: await allocationOf(inodes, info) };
+    }),
+  canFreeBehindEnd: false,
   readWhole: (files) => each(files, WIDTH, (file) => readWhole(inodes, file)),
   // In order: no change becomes durable before an earlier one.
   change: (changes) => each(changes, 1, (one) => change(inodes, one)),
@@ -103,6 +115,21 @@ async function describe(
   };
 }
 
+/** FIEMAP does not tell whether offline blocks have space. */
+async function allocationOf(inodes: InodeOpener, info: InodeInfo): Promise<Allocation> {
+  const bytes = { ...NO_ALLOCATION }, end = Math.ceil(info.size / SM_SIZE) * SM_SIZE;
+  if ((info.mode & S_IFMT) !== S_IFREG) return bytes;
+  await using file = await inodes.open(info.ino, O_NOATIME);
+  for await (const extents of file.extents()) {
+    for (const { logical, length, unwritten } of extents.filter(({ offline }) => !offline)) {
+      const inside = Math.max(0, Math.min(Number(length), end - Number(logical)));
+      bytes[unwritten ? "unwritten" : "written"] += inside;
+      bytes.behindEnd += Number(length) - inside;
+    }
+  }
+  return bytes;
+}
+
 async function targetOf(link: LiveFile): Promise<string> {
   const bytes = new Uint8Array(4096);
   const length = await link.call("readlinkat", link.fd, "", bytes, bytes.length);
@@ -125,7 +152,7 @@ async function readWhole(
 
 async function change(
   inodes: InodeOpener,
-  { ino, release, stage, set = [], remove = [] }: InodeChange,
+  { ino, release, stage, freeBehindEnd, set = [], remove = [] }: InodeChange,
 ): Promise<null> {
   await using found = await inodes.locate(ino);
   if (release !== undefined) {
@@ -142,6 +169,9 @@ async function change(
   if (stage !== undefined) {
     await using file = await inodes.open(ino, O_WRONLY);
     await file.stage({ ...stage, offset: 0 });
+  }
+  if (freeBehindEnd) {
+    throw new FsError(EOPNOTSUPP, `this mount cannot free the blocks behind inode ${ino}'s end`);
   }
   for (const [name, value] of set) await found.file.setXattr(name, value);
   for (const name of remove) await found.file.removeXattr(name);

@@ -65,6 +65,21 @@ export interface InodeInfo {
   readonly target: string | null;
 }
 
+/** Bytes of the data device that a file holds. Only its extents tell of those that have no data. */
+export interface Allocation {
+  readonly written: number;
+  /** Preallocated before the file's end, in holes or for offline data. */
+  readonly unwritten: number;
+  /** Preallocated there, or left by a truncation that has not ended. */
+  readonly behindEnd: number;
+}
+
+export const NO_ALLOCATION: Allocation = { written: 0, unwritten: 0, behindEnd: 0 };
+
+export interface MeasuredInode extends InodeInfo {
+  readonly allocation: Allocation;
+}
+
 /** Certain contents of a file. */
 export type FileVersion = Pick<InodeInfo, "ino" | "dataVersion" | "size">;
 
@@ -75,6 +90,8 @@ export interface InodeChange {
   readonly release?: bigint;
   /** Stages all of a small file, as `VolumeFile.stage` does. */
   readonly stage?: { readonly dataVersion: bigint; readonly data: Uint8Array };
+  /** Frees the blocks behind the file's end. EOPNOTSUPP unless the volume `canFreeBehindEnd`. */
+  readonly freeBehindEnd?: boolean;
   readonly set?: readonly (readonly [name: string, value: string])[];
   /** An attribute that is not there is no error. */
   readonly remove?: readonly string[];
@@ -180,6 +197,8 @@ export interface Volume {
   /** 16 hexadecimal digits. */
   readonly fsid: string;
   readonly formatVersion: number;
+  /** The reference's calls cannot do that and leave the file as it is. */
+  readonly canFreeBehindEnd: boolean;
 
   /** No node has an open transaction at or below it. */
   committedSeq(): Promise<number>;
@@ -193,10 +212,11 @@ export interface Volume {
   /**
    * Batches of at most 1,024 entries, from `first` up to and with `lastSeq`. Inodes that an open
    * transaction has changed are left out. "committed_data_seq" has those too where the mount can do
-   * that, but entries may yet appear behind it: it is of no use for a cursor.
+   * that, but entries may yet appear behind it: it is of no use for a cursor. So has
+   * "committed_meta_seq", for which a mount that lacks it gives "committed_data_seq".
    */
   walk(
-    index: "meta_seq" | "data_seq" | "committed_data_seq",
+    index: "meta_seq" | "data_seq" | "committed_meta_seq" | "committed_data_seq",
     first: Position,
     lastSeq: number,
   ): AsyncIterable<Position[]>;
@@ -213,6 +233,11 @@ export interface Volume {
 
   // One result for each element. ENOENT there: the inode does not exist. A lost mount rejects.
   describe(inos: readonly number[]): Promise<(InodeInfo | FsError)[]>;
+  /**
+   * As `describe`, and it reads all extents. Where the mount can do that, it also finds the files that
+   * have no name, and the space that offline blocks have.
+   */
+  measure(inos: readonly number[]): Promise<(MeasuredInode | FsError)[]>;
   /** All bytes of small files. ESTALE for another version, ENODATA if any are offline. */
   readWhole(files: readonly FileVersion[]): Promise<(Uint8Array | FsError)[]>;
   /** Null: done. Hidden attributes leave ctime alone where the mount can do that. */

@@ -1,7 +1,7 @@
 /**
  * Making file data offline (items-and-operations §17.1) and turning offline data into holes (§17.6).
- * Both run in steps that each leave a consistent file: what an error or a crash interrupts is done
- * in front and untouched behind. Neither changes size, times, data_seq or data_version.
+ * Also freeing what was preallocated behind a file's end. All run in steps that each leave a consistent file: what an error or a crash interrupts is done
+ * in front and untouched behind. None changes size, times, data_seq or data_version.
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
@@ -48,8 +48,21 @@ type Step = number | "done" | "finish truncate";
 export async function release(fs: Fs, range: BlockRange): Promise<void> {
   await fs.claims.withExclusive(range.ino, async () => {
     await inSteps(fs, range, releaseStep);
-    await inSteps(fs, { ...range, first: 0, last: MAX_BLOCK }, freeBehindEnd);
+    await inSteps(fs, { ...range, first: 0, last: MAX_BLOCK }, releaseRestStep);
   });
+}
+
+/** Frees the blocks behind the end that the file has at each step. EINVAL for what is no file. */
+export async function freeBehindEnd(fs: Fs, ino: number, caller: Caller): Promise<void> {
+  await fs.claims.withExclusive(
+    ino,
+    () =>
+      inSteps(fs, { ino, first: 0, caller }, (op, fs, _, from) => {
+        const h = getInode(op, fs, ino, LOCK_WRITE);
+        if (!h.isReg) throw errnoError(EINVAL);
+        return h.inode.isTruncating ? "finish truncate" : behindEndStep(op, fs, h, from);
+      }),
+  );
 }
 
 /**
@@ -60,10 +73,10 @@ export async function punchOffline(fs: Fs, range: BlockRange): Promise<void> {
   await fs.claims.withExclusive(range.ino, () => inSteps(fs, range, punchStep));
 }
 
-async function inSteps(
+async function inSteps<Range extends Pick<BlockRange, "ino" | "first" | "caller">>(
   fs: Fs,
-  range: BlockRange,
-  step: (op: Op, fs: Fs, range: BlockRange, from: number) => Step,
+  range: Range,
+  step: (op: Op, fs: Fs, range: Range, from: number) => Step,
 ): Promise<void> {
   for (let from = range.first;;) {
     const next = await fs.runner.run((op) => step(op, fs, range, from), range.caller);
@@ -94,11 +107,15 @@ function releaseStep(op: Op, fs: Fs, range: BlockRange, from: number): Step {
 }
 
 /** The rest of a release: a file without online blocks keeps nothing behind its end. */
-function freeBehindEnd(op: Op, fs: Fs, range: BlockRange, from: number): Step {
+function releaseRestStep(op: Op, fs: Fs, range: BlockRange, from: number): Step {
   const h = getVersion(op, fs, range);
   const { size, onlineBlocks } = h.inode;
-  if (onlineBlocks > 0 || size === 0) return "done";
-  const first = Math.max(from, blocksOf(size));
+  return onlineBlocks > 0 || size === 0 ? "done" : behindEndStep(op, fs, h, from);
+}
+
+function behindEndStep(op: Op, fs: Fs, h: InodeHandle, from: number): Step {
+  const first = Math.max(from, blocksOf(h.inode.size));
+  if (first > MAX_BLOCK) return "done";
   const extents = new FileExtents(op, fs, h, first, first + 1);
   return extents.next(first) === null ? "done" : removeStep(op, fs, h, first, MAX_BLOCK, false);
 }

@@ -27,6 +27,9 @@ import { whenLoaded } from "../trees/block_miss.ts";
 export const WALK_META_SEQ = 0;
 export const WALK_DATA_SEQ = 1;
 
+const typeOf = (index: number): number =>
+  index === WALK_META_SEQ ? TYPE_INODE_INDEX_META_SEQ : TYPE_INODE_INDEX_DATA_SEQ;
+
 /** A position in an index; either number may be as large as 2^64−1 in a request. */
 export interface IndexPosition {
   seq: number | bigint;
@@ -118,7 +121,7 @@ export async function walkInodes(
   beginning: WalkBeginning | null = null,
 ): Promise<IndexEntries> {
   if (index !== WALK_META_SEQ && index !== WALK_DATA_SEQ) throw errnoError(EINVAL);
-  const type = index === WALK_META_SEQ ? TYPE_INODE_INDEX_META_SEQ : TYPE_INODE_INDEX_DATA_SEQ;
+  const type = typeOf(index);
   let cutoff = await stableSeq(fs);
   if (beginning !== null && last.seq > cutoff) {
     cutoff = await currentSeq(fs, type, beginning.cancel);
@@ -150,17 +153,18 @@ export async function walkInodes(
 }
 
 /**
- * The data_seq index as it was last committed, without the guarantee above. It also has the files that
- * are being written, which `walkInodes` misses for as long as each transaction changes them.
+ * An index as it was last committed, without the guarantee above. It also has the inodes that are
+ * being changed, which `walkInodes` misses for as long as each transaction changes them.
  */
 export async function walkCommitted(
   fs: Fs,
+  index: typeof WALK_META_SEQ | typeof WALK_DATA_SEQ,
   first: IndexPosition,
   last: IndexPosition,
   max: number,
   beginning: WalkBeginning | null,
 ): Promise<IndexEntries> {
-  const type = TYPE_INODE_INDEX_DATA_SEQ, found = new IndexEntries(max);
+  const type = typeOf(index), found = new IndexEntries(max);
   const [from, to] = [first, last].map(({ seq, ino }) =>
     Key.of(ZONE_INODE_INDEX, 0, type, seq, ino)
   );

@@ -289,6 +289,41 @@ print(flush=True); sys.stdin.read()`;
     assert.equal(await file.version(), 7n);
   },
 
+  async "allocated blocks are measured, and those behind the end freed"(m, v) {
+    const blocksOf = async (ino: number) => {
+      const [found] = await m.measure([ino]);
+      if (found instanceof FsError) return found.errno;
+      const { written, unwritten, behindEnd } = found.allocation;
+      return [written, unwritten, behindEnd].map((bytes) => bytes / 4096);
+    };
+    // More extents than one record counts, and one that lies across the end.
+    await v.sh(`touch spotted; fallocate -n -l ${1200 * 4096} spotted; python3 -c 'import os
+fd = os.open("spotted", os.O_WRONLY)
+for i in range(1, 1100, 2): os.pwrite(fd, b"x", i * 4096)'; truncate -s +8192 spotted`);
+    const before = await describe(m, await m.inodeOf(`${v.mnt}/spotted`)), { ino } = before;
+    assert.deepEqual([await blocksOf(ino), await blocksOf(1)], [[550, 552, 98], [0, 0, 0]]);
+    const freeing = errnos(await m.change([ino, 1].map((ino) => ({ ino, freeBehindEnd: true }))));
+    assert.equal(m.canFreeBehindEnd, !m.referenceCalls);
+    if (m.referenceCalls) return assert.deepEqual(freeing, [E.EOPNOTSUPP, E.EOPNOTSUPP]);
+    assert.deepEqual([freeing, await blocksOf(ino)], [[0, E.EINVAL], [550, 552, 0]]);
+    assert.deepEqual({ ...await describe(m, ino), metaSeq: 0 }, { ...before, metaSeq: 0 });
+
+    const offline = await released(m, "reserved", random(8192));
+    await v.sh("fallocate -n -l 12288 reserved");
+    assert.deepEqual(await blocksOf(offline.ino), [0, 2, 1]);
+    using _open = await Deno.open(`${v.mnt}/spotted`);
+    await Deno.remove(`${v.mnt}/spotted`);
+    assert.deepEqual([errnos(await m.describe([ino])), await blocksOf(ino)], [[E.ENOENT], [
+      550,
+      552,
+      0,
+    ]]);
+    assert.equal(await blocksOf(NONE), E.ENOENT);
+    await m.sync();
+    const changed = await collect(m.walk("committed_meta_seq", START, Number.MAX_SAFE_INTEGER));
+    assert.ok([1, ino].every((one) => changed.some(({ ino }) => ino === one)));
+  },
+
   async "names are looked up together"(m) {
     const ino = await m.create(top(`found${ODD}`), { mode: L.S_IFREG | 0o600 });
     assert.deepEqual(await m.lookupAll([top(`found${ODD}`), top("absent")]), [ino, null]);

@@ -2,6 +2,9 @@
  * Enforces quotas by the filesystem's own totals and rules, so that nodes of the reference do too. The
  * usage comes from the tree index, and stands in a `totl` attribute of the account's file.
  *
+ * A limit of bytes holds for the files' sizes, and also for the blocks that they hold on the data device.
+ * What a mount has allocated ahead of writers refuses nothing: at the limit it is freed instead.
+ *
  * Invariant: a limit has its rule only while it is reached. Of all rules that match a write the
  * filesystem asks only one, so a user's rule that allows it would hide her project's that does not.
  */
@@ -20,9 +23,10 @@ import { nullFor } from "../../../fs/live/descriptor.ts";
 import type { InodeChange } from "../../../fs/live/volume.ts";
 import type { Archive } from "../../state/home.ts";
 import { changeAll } from "../../state/inodes.ts";
+import { freeSpeculative } from "../preallocation.ts";
 import { bounded } from "../tree/entry.ts";
 import { withTree } from "../tree/open.ts";
-import { VOLUME } from "../tree/totals.ts";
+import { noSums, VOLUME } from "../tree/totals.ts";
 import {
   type Account,
   KINDS,
@@ -42,7 +46,16 @@ const OPERATIONS = { files: QUOTA_OP_INODE, bytes: QUOTA_OP_DATA };
 export interface QuotaState extends Account {
   readonly limits: Limits;
   readonly used: Readonly<Record<Measure, number>>;
+  /** Of the data device, with preallocated blocks and files that have no name. */
+  readonly allocatedBytes: number;
   readonly reached: readonly Measure[];
+}
+
+interface Count {
+  readonly state: QuotaState;
+  /** What the limits are compared with. */
+  readonly charged: QuotaState["used"];
+  readonly speculativeBytes: number;
 }
 
 /** The second number of a total. */
@@ -71,31 +84,35 @@ function textOf(rule: QuotaRuleVal): string {
 }
 
 /** Without quotas it needs no index. */
-async function statesOf(archive: Archive, quotas: readonly Quota[]) {
-  if (quotas.length === 0) return { states: [], asOf: archive.clock.now() };
+async function countsOf(archive: Archive, quotas: readonly Quota[]) {
+  if (quotas.length === 0) return { counts: [], asOf: archive.clock.now() };
   return await withTree(archive, (tree) => {
     const totals = tree.totals.of(VOLUME, KINDS);
     const byKind = new Map(KINDS.map((kind) => [kind, new Map(totals.by(kind))]));
-    const states = quotas.map(({ kind, id, limits }): QuotaState => {
-      const [files = 0n, bytes = 0n] = byKind.get(kind)!.get(id) ?? [];
-      const used = { files: Number(files), bytes: bounded(Number(bytes)) };
-      const reached = MEASURES.filter((one) => used[one] >= (limits[one] ?? Infinity));
-      return { kind, id, limits, used, reached };
+    const counts = quotas.map(({ kind, id, limits }): Count => {
+      const [files, bytes, , , , , allocatedBytes, speculativeBytes] =
+        (byKind.get(kind)!.get(id) ?? noSums()).map((sum) => bounded(Number(sum)));
+      const used = { files, bytes };
+      const charged = { files, bytes: Math.max(bytes, allocatedBytes - speculativeBytes) };
+      const reached = MEASURES.filter((one) => charged[one] >= (limits[one] ?? Infinity));
+      const state = { kind, id, limits, used, allocatedBytes, reached };
+      return { state, charged, speculativeBytes };
     });
-    return { states, asOf: tree.state.asOf! };
+    return { counts, asOf: tree.state.asOf! };
   });
 }
 
 export async function quotaStates(
   archive: Archive,
 ): Promise<{ states: QuotaState[]; asOf: number }> {
-  return await statesOf(archive, await readQuotas(archive) ?? []);
+  const { counts, asOf } = await countsOf(archive, await readQuotas(archive) ?? []);
+  return { states: counts.map(({ state }) => state), asOf };
 }
 
-function totalsChange({ ino, xattrs }: Quota, state: QuotaState): InodeChange[] {
+function totalsChange({ ino, xattrs }: Quota, { state, charged }: Count): InodeChange[] {
   const set = MEASURES.map((measure) => {
     const name = `scoutfs.hide.totl.archive.${TOTALS}.${numberOf(state, measure)}.${state.id}`;
-    return [name, `${state.used[measure]}`] as const;
+    return [name, `${charged[measure]}`] as const;
   }).filter(([name, value]) => xattrs.get(name) !== value);
   return set.length === 0 ? [] : [{ ino, set }];
 }
@@ -104,8 +121,8 @@ function totalsChange({ ino, xattrs }: Quota, state: QuotaState): InodeChange[] 
 export async function enforceQuotas(archive: Archive): Promise<QuotaState[]> {
   const { volume, monitor } = archive, quotas = await readQuotas(archive);
   if (quotas === null) return [];
-  const { states } = await statesOf(archive, quotas);
-  await changeAll(volume, quotas.flatMap((quota, i) => totalsChange(quota, states[i])));
+  const { counts } = await countsOf(archive, quotas), states = counts.map(({ state }) => state);
+  await changeAll(volume, quotas.flatMap((quota, i) => totalsChange(quota, counts[i])));
   const byText = (rules: QuotaRuleVal[]) => new Map(rules.map((rule) => [textOf(rule), rule]));
   const present = byText((await volume.quotaRules()).filter((rule) => rule.nameVal(0) === TOTALS));
   const wanted = byText(states.flatMap((state) => state.reached.map((one) => ruleOf(state, one))));
@@ -119,5 +136,9 @@ export async function enforceQuotas(archive: Archive): Promise<QuotaState[]> {
     await volume.changeQuotaRule("delete", rule).catch(nullFor(ENOENT));
     monitor.log(`${text} no longer refuses anything`);
   }
+  const over = counts.filter(({ state, speculativeBytes }) =>
+    speculativeBytes > 0 && state.allocatedBytes >= (state.limits.bytes ?? Infinity)
+  );
+  await freeSpeculative(archive, over.map(({ state }) => state));
   return states;
 }

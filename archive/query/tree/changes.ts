@@ -45,8 +45,8 @@ export class TreeChanges {
       }
     }
     for (const one of entries) this.tree.entries.put(one);
-    if (before.length > 0) this.#ofVolume.addEntry(before[0], -1);
-    if (entries.length > 0) this.#ofVolume.addEntry(entry);
+    if (before.length > 0) this.#countInVolume(before[0], -1);
+    if (entries.length > 0) this.#countInVolume(entry, 1);
     this.#entries.set(ino, [...entries]);
   }
 
@@ -60,6 +60,11 @@ export class TreeChanges {
     tree.totals.add(VOLUME, this.#ofVolume);
     for (const [dir, growth] of this.#growths) tree.grow(dir, growth);
     tree.schedule("check", this.#growths.keys());
+  }
+
+  #countInVolume(entry: Entry, sign: 1 | -1): void {
+    this.#ofVolume.addEntry(entry, sign);
+    this.#ofVolume.addHoldings(entry, sign);
   }
 
   #count(entry: Entry, sign: 1 | -1, isMoved: boolean): void {

@@ -3,10 +3,11 @@
 import { ROOT_INO, SM_SIZE } from "../../../format/constants.ts";
 import { bytesOfText, textOfBytes } from "../../../format/text.ts";
 import { XATTR_NAME_ACL_ACCESS } from "../../../format/xattr_tags.ts";
-import type { InodeInfo, Time } from "../../../fs/live/volume.ts";
+import type { InodeInfo, MeasuredInode, Time } from "../../../fs/live/volume.ts";
 import { escaped } from "../../base/tables.ts";
-import { isDirectory, isFile, millisecondsOf } from "../../state/inodes.ts";
+import { isDirectory, isFile, isUnlinked, millisecondsOf } from "../../state/inodes.ts";
 import { stampForStaging, trustedStamp } from "../../state/stamp.ts";
+import { holderOf, HOLDERS, type Space } from "./holders.ts";
 
 /** Who may use an inode. */
 export interface Rights {
@@ -35,7 +36,7 @@ export interface Facts extends Rights {
   readonly packs: string;
 }
 
-export interface Entry extends Facts {
+export interface Entry extends Facts, Space {
   readonly parent: number;
   /** 0 or 1. It is part of the key, so that finding subdirectories reads no files. */
   readonly isDir: number;
@@ -43,11 +44,13 @@ export interface Entry extends Facts {
   readonly name: string;
   /** How many names the inode has. */
   readonly links: number;
-  readonly dataSeq: number;
+  readonly metaSeq: number;
 }
 
-/** The parent in the entry of the root. */
+/** The parent in the entry of the root, and of files that have no name and still hold space. */
 export const NO_PARENT = 0;
+/** The name in the entries of those files. */
+const NO_NAME = "/";
 export const ACCESS_ACL = textOfBytes(XATTR_NAME_ACL_ACCESS);
 
 /** Users can give a file any size and time, and the runtime reads no larger number from SQLite. */
@@ -66,16 +69,23 @@ function offlineBytes({ size, onlineBlocks, offlineBlocks }: InodeInfo): number 
   return bounded(Math.max(Math.min(size, offlineBlocks * SM_SIZE), size - onlineBlocks * SM_SIZE));
 }
 
+export const isNameless = ({ parent, isDir }: Entry): boolean => parent === NO_PARENT && !isDir;
+
 /** One for each name. */
-export function entriesOf(info: InodeInfo): Entry[] {
-  const { ino, mode, uid, gid, dataSeq } = info, isDir = isDirectory(info);
-  const links = ino === ROOT_INO ? [{ parent: NO_PARENT, name: "" }] : info.links;
+export function entriesOf(info: MeasuredInode): Entry[] {
+  const { ino, mode, uid, gid, metaSeq } = info, isDir = isDirectory(info);
+  const { written, unwritten, behindEnd } = info.allocation;
+  const allocated = written + unwritten + behindEnd;
+  const links = ino === ROOT_INO || (isUnlinked(info) && allocated > 0)
+    ? [{ parent: NO_PARENT, name: isDir ? "" : NO_NAME }]
+    : info.links;
   const hasData = isFile(info) && info.size > 0;
   const stamp = !hasData
     ? null
     : info.offlineBlocks > 0
     ? stampForStaging(info)
     : trustedStamp(info);
+  const holder = allocated === 0 ? 0 : HOLDERS.indexOf(holderOf(info, stamp !== null));
   return (isDir ? links.slice(0, 1) : links).map(({ parent, name }) => ({
     parent,
     isDir: Number(isDir),
@@ -94,6 +104,10 @@ export function entriesOf(info: InodeInfo): Entry[] {
     uncopied: Number(hasData && stamp === null),
     packs: packsText(stamp?.pieces),
     links: isDir ? 1 : links.length,
-    dataSeq,
+    metaSeq,
+    allocated,
+    unwritten,
+    behindEnd,
+    holder,
   }));
 }

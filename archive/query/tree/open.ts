@@ -1,9 +1,12 @@
 /** Opens this host's tree index. One that is damaged, foreign or out of room is removed. */
 
+import { EAGAIN } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
 import { IndexError } from "../../index/database.ts";
 import { sharedDatabase } from "../../index/open.ts";
 import { recordSample } from "../../state/growth.ts";
 import type { Archive } from "../../state/home.ts";
+import { FOREVER } from "../../state/queues.ts";
 import { TreeIndex } from "./tree_index.ts";
 import { updateTree } from "./update.ts";
 
@@ -17,13 +20,26 @@ const recordTree = (archive: Archive, tree: TreeIndex): Promise<void> =>
     return Promise.resolve([day, files, bytes, offlineBytes]);
   });
 
+/** The inodes that are read for work which nobody has asked to wait for the index. */
+const MOST_UNASKED = 100_000;
+
+async function isFarBehind({ volume }: Archive, { state }: TreeIndex): Promise<boolean> {
+  let count = 0;
+  for await (const entries of volume.walk("meta_seq", state.next, FOREVER)) {
+    if ((count += entries.length) > MOST_UNASKED) return true;
+  }
+  return false;
+}
+
 /**
  * Brings the index up to date, and gives it to `use`. Damage that the update meets is told in one line,
  * and the index is built anew. If `use` meets some, it fails, and the next call builds the index.
+ * `ifCheap`: it fails with EAGAIN where the update would take long.
  */
 export async function withTree<T>(
   archive: Archive,
   use: (tree: TreeIndex) => T | Promise<T>,
+  { ifCheap = false } = {},
 ): Promise<T> {
   const source = `${archive.volume.fsid} ${await archive.home.get("era")}`;
   for (let mayRepeat = true;; mayRepeat = false) {
@@ -31,6 +47,12 @@ export async function withTree<T>(
     let close = () => file[Symbol.dispose]();
     try {
       const tree = new TreeIndex(sharedDatabase(file), source);
+      if (ifCheap && await isFarBehind(archive, tree)) {
+        // An agent would go on to build an index that it finds.
+        if (tree.state.serial === 0) close = () => file.discard();
+        const advice = "run `scoutfs archive status --space` here";
+        throw new FsError(EAGAIN, `this host's index of the tree is far behind: ${advice}`);
+      }
       await updateTree(archive, tree, file.place);
       await recordTree(archive, tree);
       mayRepeat = false;

@@ -8,16 +8,18 @@
 import { type Database, Table } from "../../index/database.ts";
 import { DAY_MS } from "../../policy/units.ts";
 import { isFile } from "../../state/inodes.ts";
-import type { Entry, Rights } from "./entry.ts";
+import { type Entry, isNameless, type Rights } from "./entry.ts";
+import { holdingsOf, speculativeOf } from "./holders.ts";
 
 /**
- * The last two tell where totals cannot be used as they are. `rights` counts the directories that are
- * not open to everybody, by `rightsKey`, and `linked` the names of files that have several.
+ * `rights` and `linked` tell where totals cannot be used as they are. The first counts the directories
+ * that are not open to everybody, by `rightsKey`, and the second the names of files that have several.
+ * Only `VOLUME` has `holder`: files and their bytes of the data device, by the key `HOLDER UID`.
  */
-const DIMENSIONS = ["user", "group", "project", "day", "rights", "linked"] as const;
+const DIMENSIONS = ["user", "group", "project", "day", "rights", "linked", "holder"] as const;
 export type Dimension = typeof DIMENSIONS[number];
 
-/** In place of a directory: all inodes, each once, with the archive's own. */
+/** In place of a directory: all inodes, each once, with the archive's own and the nameless. */
 export const VOLUME = 0;
 
 /** Big integers, since what is added must come off again exactly. */
@@ -28,10 +30,13 @@ export type Sums = [
   offlineBytes: bigint,
   uncopiedFiles: bigint,
   uncopiedBytes: bigint,
+  allocatedBytes: bigint,
+  speculativeBytes: bigint,
 ];
 
-export const noSums = (): Sums => [0n, 0n, 0n, 0n, 0n, 0n];
-const ONE: Sums = [1n, 0n, 0n, 0n, 0n, 0n];
+export const noSums = (): Sums => [0n, 0n, 0n, 0n, 0n, 0n, 0n, 0n];
+const oneFile = (bytes: number): Sums => [1n, BigInt(bytes), 0n, 0n, 0n, 0n, 0n, 0n];
+const ONE = oneFile(0);
 const OPEN_TO_ALL = 0o555;
 
 export function addSums(to: Sums, sums: Sums, sign: 1 | -1 = 1): Sums {
@@ -39,9 +44,13 @@ export function addSums(to: Sums, sums: Sums, sign: 1 | -1 = 1): Sums {
   return to;
 }
 
-function sumsOf({ size, offline, uncopied }: Entry): Sums {
+/** Of a file without a name only the space counts. */
+function sumsOf(entry: Entry): Sums {
+  const { size, offline, uncopied } = entry;
+  const space = [BigInt(entry.allocated), BigInt(speculativeOf(entry))] as const;
+  if (isNameless(entry)) return [0n, 0n, 0n, 0n, 0n, 0n, ...space];
   const bytes = BigInt(size), count = BigInt(uncopied);
-  return [1n, bytes, offline > 0 ? 1n : 0n, BigInt(offline), count, count * bytes];
+  return [1n, bytes, offline > 0 ? 1n : 0n, BigInt(offline), count, count * bytes, ...space];
 }
 
 const rightsKey = ({ mode, uid, gid, acl }: Rights): string => `${mode} ${uid} ${gid} ${acl}`;
@@ -90,6 +99,12 @@ export class Totals {
     this.add("project", entry.project, sums, sign);
     this.add("day", `${Math.floor(entry.mtime / DAY_MS)}`, sums, sign);
     if (entry.links > 1) this.add("linked", "", ONE, sign);
+  }
+
+  addHoldings(entry: Entry, sign: 1 | -1 = 1): void {
+    for (const [holder, bytes] of holdingsOf(entry)) {
+      this.add("holder", `${holder} ${entry.uid}`, oneFile(bytes), sign);
+    }
   }
 }
 

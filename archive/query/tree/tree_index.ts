@@ -11,11 +11,11 @@ import type { Position } from "../../../fs/live/volume.ts";
 import { escaped } from "../../base/tables.ts";
 import { type Database, Table, type Value } from "../../index/database.ts";
 import { START } from "../../state/queues.ts";
-import type { Entry } from "./entry.ts";
+import { type Entry, NO_PARENT } from "./entry.ts";
 import { TotalsTable } from "./totals.ts";
 
 /** Raise it when the tables or the meaning of their rows change. Other versions are built anew. */
-const VERSION = 2;
+const VERSION = 3;
 const PAGE_ROWS = 1024;
 
 export interface TreeState {
@@ -56,10 +56,11 @@ export class TreeIndex {
       key: ["parent", "isDir", "name", "ino"],
       values: [
         ...["mode", "uid", "gid", "acl", "project", "size", "atime", "mtime", "ctime"] as const,
-        ...["offline", "uncopied", "packs", "links", "dataSeq"] as const,
+        ...["offline", "uncopied", "packs", "links", "metaSeq"] as const,
+        ...["allocated", "unwritten", "behindEnd", "holder"] as const,
       ],
       texts: ["name", "acl", "project", "packs"],
-      indexes: ["(ino)"],
+      indexes: ["(ino)", "(uid, ino) WHERE behindEnd > 0", "(uid, ino) WHERE unwritten > 0"],
     });
     this.totals = new TotalsTable(db);
     this.#sizes = new Table(db, { name: "sizes", key: ["dir"], values: ["bytes"] });
@@ -104,6 +105,23 @@ export class TreeIndex {
       const page = this.entries.select(where, dir, Number(isDir), after.name, after.ino, ...values);
       yield* page;
       if (page.length < PAGE_ROWS) return;
+      after = page.at(-1)!;
+    }
+  }
+
+  /** Batches of the named files that have preallocated bytes in `column`, each file once. */
+  *preallocated(
+    column: "behindEnd" | "unwritten",
+    [sql, ...values]: Condition,
+    owner?: number,
+  ): Generator<Entry[]> {
+    // With `uid = ?` SQLite would begin each page at the owner's first file.
+    const where = `${column} > 0 AND (uid, ino) > (?, ?) AND uid <= ? AND parent <> ${NO_PARENT}
+      AND ${sql} ORDER BY uid, ino LIMIT ${PAGE_ROWS}`;
+    for (let after = { uid: owner ?? 0, ino: 0 };;) {
+      const page = this.entries.select(where, after.uid, after.ino, owner ?? 2 ** 32, ...values);
+      if (page.length === 0) return;
+      yield page.filter(({ ino }, i) => ino !== page[i - 1]?.ino);
       after = page.at(-1)!;
     }
   }

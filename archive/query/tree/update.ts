@@ -13,7 +13,7 @@ import { EDQUOT, ENOENT, ENOSPC } from "../../../format/errno.ts";
 import { bytesOfText } from "../../../format/text.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { nullFor } from "../../../fs/live/descriptor.ts";
-import type { InodeInfo, Position } from "../../../fs/live/volume.ts";
+import type { MeasuredInode, Position } from "../../../fs/live/volume.ts";
 import { loadedAhead } from "../../base/ahead.ts";
 import { survivable } from "../../base/errors.ts";
 import { batchesOf, InodeSet } from "../../catalog/inode_set.ts";
@@ -23,13 +23,13 @@ import type { Archive } from "../../state/home.ts";
 import { isDirectory } from "../../state/inodes.ts";
 import { FOREVER } from "../../state/queues.ts";
 import { TreeChanges } from "./changes.ts";
-import { entriesOf } from "./entry.ts";
+import { entriesOf, isNameless } from "./entry.ts";
 import type { TreeIndex } from "./tree_index.ts";
 
 const PROGRESS_MS = 10_000;
 const BATCH = 1024;
 
-type Described = readonly (readonly [ino: number, InodeInfo | FsError])[];
+type Described = readonly (readonly [ino: number, MeasuredInode | FsError])[];
 
 class Update {
   #hasWarned = false;
@@ -45,7 +45,7 @@ class Update {
     const { tree } = this;
     tree.db.change(() => tree.carryOver());
     await this.#walkChanged();
-    await this.#walkWritten();
+    await this.#walkChanging();
     while (await this.#lookAtDue() || await this.#checkDue());
   }
 
@@ -63,12 +63,12 @@ class Update {
     }
   }
 
-  /** A file that is written without a pause is in an open transaction, and in no walk of meta_seq. */
-  async #walkWritten(): Promise<void> {
+  /** An inode that is changed without a pause is in an open transaction, and in no walk of meta_seq. */
+  async #walkChanging(): Promise<void> {
     const { tree, archive: { volume } } = this, from = { seq: tree.state.seq + 1, ino: 0 };
     const sql = `SELECT value ->> 'ino' FROM json_each(?) WHERE NOT EXISTS
-      (SELECT 1 FROM entries WHERE ino = value ->> 'ino' AND dataSeq >= value ->> 'seq')`;
-    for await (const entries of volume.walk("committed_data_seq", from, FOREVER)) {
+      (SELECT 1 FROM entries WHERE ino = value ->> 'ino' AND metaSeq >= value ->> 'seq')`;
+    for await (const entries of volume.walk("committed_meta_seq", from, FOREVER)) {
       const inos = tree.db.all(sql, [JSON.stringify(entries)]).map(([ino]) => ino as number);
       if (inos.length > 0) this.#apply(await this.#describe(inos));
     }
@@ -120,7 +120,7 @@ class Update {
     const { volume, home, signal } = this.archive;
     signal.throwIfAborted();
     const inos = [...new Set(all)].filter((ino) => ino !== home.stateIno);
-    return (await volume.describe(inos)).map((info, i) => [inos[i], info]);
+    return (await volume.measure(inos)).map((info, i) => [inos[i], info]);
   }
 
   /** One transaction, which begins with `first`. */
@@ -139,7 +139,9 @@ class Update {
         const entries = info instanceof FsError ? [] : entriesOf(info);
         changes.set(ino, entries);
         if (entries.length === 0) gone.push(ino);
-        if (!(info instanceof FsError) && info.metaSeq > this.seq) later.push(ino);
+        // Deleting a file that has no name leaves no trace in any index or directory.
+        const mayChange = !(info instanceof FsError) && info.metaSeq > this.seq;
+        if (mayChange || entries.some(isNameless)) later.push(ino);
       }
       changes.save();
       tree.schedule("later", later);

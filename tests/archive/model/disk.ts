@@ -31,6 +31,9 @@ export interface Node extends Writable<Omit<InodeInfo, "onlineBlocks" | "offline
   /** Holes are absent. Blocks are replaced, never changed. */
   blocks: Map<number, Uint8Array | typeof OFFLINE>;
   entries: Map<string, number>;
+  /** Preallocated bytes before the end, and behind it. Only a release or `freeBehindEnd` frees them. */
+  unwritten?: number;
+  behindEnd?: number;
 }
 
 export interface Reader {
@@ -42,6 +45,8 @@ export interface Reader {
 
 export const onlineBlocks = (node: Node) => node.blocks.values().reduce((n, b) => b ? n + 1 : n, 0);
 export const offlineBlocks = (node: Node) => node.blocks.size - onlineBlocks(node);
+export const allocatedBytes = (node: Node) =>
+  onlineBlocks(node) * BLOCK + (node.unwritten ?? 0) + (node.behindEnd ?? 0);
 
 export class ModelDisk {
   nodes = new Map<number, Node>();
@@ -81,7 +86,7 @@ export class ModelDisk {
   }
 
   get usedBytes(): number {
-    return this.nodes.values().reduce((n, node) => n + onlineBlocks(node), 0) * BLOCK;
+    return this.nodes.values().reduce((n, node) => n + allocatedBytes(node), 0);
   }
 
   commit(): void {

@@ -39,7 +39,7 @@ type Call = <T>(what: string, act: () => T) => Promise<T>;
 const compare = (a: Position, b: Position) => a.seq - b.seq || a.ino - b.ino;
 
 export function infoOf(node: Node): InodeInfo {
-  const { blocks: _, entries: __, ...fields } = node;
+  const { blocks: _, entries: __, unwritten: _u, behindEnd: _b, ...fields } = node;
   const counts = { onlineBlocks: onlineBlocks(node), offlineBlocks: offlineBlocks(node) };
   return { ...fields, ...counts, xattrs: new Map(node.xattrs) };
 }
@@ -134,16 +134,19 @@ function fileOf(disk: ModelDisk, call: Call, ino: number): VolumeFile {
 async function change(
   disk: ModelDisk,
   call: Call,
-  { ino, release, stage, set, remove }: InodeChange,
+  { ino, release, stage, freeBehindEnd, set, remove }: InodeChange,
 ) {
   if (release !== undefined) {
     await call("release", () => {
       for (const nr of ofVersion(disk, ino, release).blocks.keys()) {
         disk.edit(ino).blocks.set(nr, OFFLINE);
       }
+      const { unwritten, behindEnd } = disk.get(ino);
+      if (unwritten || behindEnd) Object.assign(disk.edit(ino), { unwritten: 0, behindEnd: 0 });
     });
   }
   if (stage) await fileOf(disk, call, ino).stage(stage.dataVersion, 0, stage.data);
+  if (freeBehindEnd) await call("freeBehindEnd", () => disk.edit(ino).behindEnd = 0);
   const xattrs = (name: string) => {
     disk.requireMetaRoom();
     return (name.startsWith("user.") ? disk.editUnretained(ino) : disk.edit(ino)).xattrs;
@@ -238,6 +241,7 @@ export function modelVolume(
   return {
     fsid: disk.fsid,
     formatVersion: 2,
+    canFreeBehindEnd: true,
     committedSeq: () => call("committedSeq", () => disk.seq - 1),
     dataSpace: () =>
       call("dataSpace", () => ({ total: disk.capacity, free: disk.capacity - disk.usedBytes })),
@@ -246,6 +250,7 @@ export function modelVolume(
     sync: () => call("sync", () => disk.commit()),
     walk: (index, first, last) =>
       walk(first, last, (node) => {
+        if (index === "committed_meta_seq") return [disk.committed(node.ino)?.metaSeq ?? []].flat();
         if (index !== "meta_seq" && !isFile(node)) return [];
         if (index === "committed_data_seq") return [disk.committed(node.ino)?.dataSeq ?? []].flat();
         return [index === "meta_seq" ? node.metaSeq : node.dataSeq].filter((seq) => seq < disk.seq);
@@ -301,6 +306,13 @@ export function modelVolume(
       });
     },
     describe: (inos) => each(inos, (ino) => call("describe", () => infoOf(findable(disk, ino)))),
+    measure: (inos) =>
+      each(inos, (ino) =>
+        call("describe", () => {
+          const node = disk.get(ino), { unwritten = 0, behindEnd = 0 } = node;
+          const allocation = { written: onlineBlocks(node) * BLOCK, unwritten, behindEnd };
+          return { ...infoOf(node), allocation };
+        })),
     readWhole: (files) =>
       each(
         files,

@@ -13,7 +13,7 @@ import { isDirectory, isFile } from "../../../archive/state/inodes.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
 import { currentStamp } from "../../../archive/state/stamp.ts";
 import { Rig } from "../agent/rig.ts";
-import { type Node, offlineBlocks } from "../model/disk.ts";
+import { allocatedBytes, BLOCK, type Node, offlineBlocks } from "../model/disk.ts";
 import { KILLED } from "../model/site.ts";
 import { ask, walked } from "./asking.ts";
 
@@ -24,6 +24,8 @@ const VIEWERS = [ROOT, { uid: 1, gids: [1] }, { uid: 2, gids: [1, 2] }];
 
 class Life {
   readonly rig: Rig;
+  /** The files without a name that were compared. */
+  unlinked = 0;
 
   constructor(seed: number) {
     this.rig = new Rig(["a"], seed);
@@ -56,6 +58,9 @@ class Life {
       () => isFile(node) && disk.link(node.ino, place),
       () => isFile(node) && disk.write(node.ino, node.size, rig.bytes(100)),
       () => Object.assign(disk.edit(node.ino), { uid: random.below(3), gid: random.below(3) }),
+      () => isFile(node) && (disk.edit(node.ino).behindEnd = random.below(9) * BLOCK),
+      () => isFile(node) && disk.opened.add(node.ino),
+      () => disk.opened.size > 0 && disk.close(this.pick([...disk.opened])),
       () => disk.edit(node.ino).mode ^= this.pick([0o005, 0o050, 0o001, 0o400]),
     ];
     try {
@@ -96,18 +101,28 @@ class Life {
     assert.deepEqual((await find({ uncopied: [1, 1] })).paths, pathsOf(isUncopied));
     const files = [...new Set(all.values())].filter(isFile);
     const bytes = (nodes: Node[]) => nodes.reduce((sum, { size }) => sum + size, 0);
-    const usageOf = (nodes: Node[]): Usage => ({
+    const unlinked = [...this.rig.disk.nodes.values()].filter((node) =>
+      path === "" && node.links.length === 0 && allocatedBytes(node) > 0 &&
+      [0, node.uid].includes(viewer.uid)
+    );
+    this.unlinked += unlinked.length;
+    const usageOf = (
+      holding: Node[],
+      nodes = holding.filter((n) => n.links.length > 0),
+    ): Usage => ({
       ...{ files: nodes.length, bytes: bytes(nodes) },
+      allocatedBytes: holding.reduce((sum, node) => sum + allocatedBytes(node), 0),
       offlineFiles: nodes.filter(isOffline).length,
       offlineBytes: bytes(nodes.filter(isOffline)),
       uncopiedFiles: nodes.filter(isUncopied).length,
       uncopiedBytes: bytes(nodes.filter(isUncopied)),
     });
     const byUser = await ask(archive, { kind: "du", path, by: "user" }, viewer);
-    const owned = [...Map.groupBy(files, ({ uid }) => `${uid}`)];
+    const owned = [...Map.groupBy([...files, ...unlinked], ({ uid }) => `${uid}`)];
     assert.deepEqual(byUser.rows, new Map(owned.map(([uid, own]) => [uid, usageOf(own)])));
     const byDir = await ask(archive, { kind: "du", path, by: "dir" }, viewer);
-    assert.deepEqual([byDir.total, byUser.total], [usageOf(files), usageOf(files)]);
+    const total = usageOf([...files, ...unlinked]);
+    assert.deepEqual([byDir.total, byUser.total], [total, total]);
     return files.length;
   }
 
@@ -136,11 +151,14 @@ class Life {
 }
 
 Deno.test(`${LIVES} lives: find and du tell root and users what a walk would`, async () => {
-  let compared = 0;
+  let compared = 0, unlinked = 0;
   for (let seed = 1; seed <= LIVES; seed++) {
-    compared += await new Life(seed).run().catch((cause) => {
+    const life = new Life(seed);
+    compared += await life.run().catch((cause) => {
       throw new Error(`seed ${seed}`, { cause });
     });
+    unlinked += life.unlinked;
   }
   assert.ok(compared > 50 * LIVES, `only ${compared} files`);
+  assert.ok(unlinked > 0, "no file without a name");
 });

@@ -23,7 +23,7 @@ Deno.test("totals count each file once, and none of the archive's own", async ()
   await rig.release({ wait: true });
   for (let uid = 1; uid <= 14; uid++) disk.edit(rig.file(`d/${uid}`, uid).ino).uid = uid;
   const { total, owners, otherOwners, ages } = await figuresOf(await rig.archive());
-  assert.deepEqual(Object.values(total), [15, 8192 + 105, 1, 8192, 14, 105]);
+  assert.deepEqual(Object.values(total), [15, 8192 + 105, 1, 8192, 14, 105, 14 * 4096]);
   assert.deepEqual(owners.map(([uid]) => uid), [0, 14, 13, 12, 11, 10, 9, 8, 7, 6, 5, 4]);
   assert.deepEqual([otherOwners.count, otherOwners.usage.bytes], [3, 6]);
   assert.deepEqual(ages, [["under 7 days", total]]);

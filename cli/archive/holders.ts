@@ -1,0 +1,78 @@
+/** The part of `scoutfs archive status` that says what holds the data device. */
+
+import { type Holding, spaceStatus } from "../../archive/agent/space_status.ts";
+import type { ArchiveStatus } from "../../archive/agent/status.ts";
+import { survivable } from "../../archive/base/errors.ts";
+import type { Holder } from "../../archive/query/tree/holders.ts";
+import type { Archive } from "../../archive/state/home.ts";
+import { printable } from "../../format/text.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { formatSize } from "../terminal/sizes.ts";
+import { accountName } from "./accounts.ts";
+import { counted } from "./progress.ts";
+
+/** Of each kind, in the text. */
+const NAMED_OWNERS = 3;
+
+const WORDS: Record<Holder, string> = {
+  no_copies: "under a rule without copies",
+  uncopied: "not copied yet",
+  copied: "copied, to be released",
+  pinned: "pinned",
+  kept_by_rule: "kept online by a rule",
+  damaged: "damaged",
+  unlinked: "open without a name",
+  archive: "in the archive's directory",
+  unwritten: "preallocated within files",
+  behind_end: "preallocated behind ends",
+};
+
+export interface ShownHolders {
+  readonly rows: string[][];
+  /** It asks the name service for every owner. */
+  json(): object | null;
+}
+
+const sizeText = (bytes: number): string => formatSize(bytes, " ");
+const line = (bytes: number, what: string): string => `${sizeText(bytes).padStart(9)}  ${what}`;
+
+function kindLine({ kind, bytes, owners }: Holding): string {
+  const named = owners.slice(0, NAMED_OWNERS)
+    .map(({ uid, bytes }) => `${printable(accountName("user", uid))} ${sizeText(bytes)}`);
+  const more = owners.length - named.length;
+  if (more > 0) named.push(counted(more, "other"));
+  return line(bytes, `${WORDS[kind]}: ${named.join(", ")}`);
+}
+
+const kindJson = (holding: Holding) => ({
+  ...holding,
+  owners: holding.owners.map((owner) => ({ user: accountName("user", owner.uid), ...owner })),
+});
+
+/** Unless it `isAsked` for, only while the device is above its watermark, and only if that is cheap. */
+export async function shownHolders(
+  archive: Archive,
+  { space: { total, free }, settings }: ArchiveStatus,
+  isAsked: boolean,
+): Promise<ShownHolders> {
+  if (!isAsked && total - free < settings.releaseAbove * total) {
+    return {
+      rows: [],
+      json: () => null,
+    };
+  }
+  const status = isAsked
+    ? await spaceStatus(archive)
+    : await spaceStatus(archive, { ifCheap: true }).catch(survivable);
+  if (status instanceof FsError) {
+    const problem = status.message;
+    return { rows: [["  held by", `unknown: ${problem}`]], json: () => ({ problem }) };
+  }
+  const { kinds, otherBytes, isPartial } = status;
+  const lines = [...kinds.map(kindLine), line(otherBytes, "other")];
+  if (isPartial) lines.push("more may be pinned or not copied yet: too many files wait");
+  return {
+    rows: lines.map((text, i) => [i === 0 ? "  held by" : "", text]),
+    json: () => ({ ...status, kinds: kinds.map(kindJson), problem: null }),
+  };
+}

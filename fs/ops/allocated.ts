@@ -1,0 +1,40 @@
+/**
+ * Counts the blocks of the data device that a file holds. The inode cannot tell: it counts no
+ * preallocated block, and keeps its counts while it is being deleted (items-and-operations §6.4).
+ */
+
+import type { Fs } from "../engine/fs.ts";
+import type { Op } from "../engine/op.ts";
+import { nextExtent } from "./extent_items.ts";
+import { isOnline, MAX_BLOCK } from "./extents.ts";
+import { blocksOf } from "./file.ts";
+import type { InodeHandle } from "./inode.ts";
+
+/** Extents that are counted without a pause. */
+const STEP_EXTENTS = 1024;
+
+export interface AllocatedBlocks {
+  /** These two lie before the file's end. */
+  written: number;
+  unwritten: number;
+  behindEnd: number;
+  /** The block to go on at; null after the last extent. */
+  next: number | null;
+}
+
+/** Of some extents from block `first` on; while gathering. */
+export function countAllocated(op: Op, fs: Fs, h: InodeHandle, first: number): AllocatedBlocks {
+  const end = blocksOf(h.inode.size), counts = { written: 0, unwritten: 0, behindEnd: 0 };
+  for (let block = first, seen = 0; block <= MAX_BLOCK; seen++) {
+    const extent = nextExtent(op, fs, h, block);
+    if (extent === null) break;
+    if (seen === STEP_EXTENTS) return { ...counts, next: block };
+    const start = Math.max(block, extent.start);
+    block = extent.start + extent.len;
+    if (extent.blkno === 0) continue;
+    const inside = Math.max(0, Math.min(block, end) - start);
+    counts[isOnline(extent.blkno, extent.flags) ? "written" : "unwritten"] += inside;
+    counts.behindEnd += block - start - inside;
+  }
+  return { ...counts, next: null };
+}
