@@ -15,7 +15,7 @@ import type { Archive } from "../state/home.ts";
 import { RELEASABLE } from "../state/queues.ts";
 import type { Account } from "./quota/limits.ts";
 import type { Entry } from "./tree/entry.ts";
-import { IS_SPECULATIVE } from "./tree/holders.ts";
+import { HOLDERS, IS_SPECULATIVE } from "./tree/holders.ts";
 import { withTree } from "./tree/open.ts";
 import type { TreeIndex } from "./tree/tree_index.ts";
 
@@ -71,7 +71,9 @@ async function releaseUnwritten(agent: Agent, tree: TreeIndex, until: number, en
     if (outcome.result === "failed") agent.monitor.logFailure("release", outcome);
   };
   let freed = 0;
-  for (const batch of tree.preallocated("unwritten", ["ctime <= ?", until])) {
+  // Only these have a copy, are in no queue and are not known to be pinned.
+  const condition = ["ctime <= ? AND holder = ?", until, HOLDERS.indexOf("kept_by_rule")] as const;
+  for (const batch of tree.preallocated("unwritten", condition)) {
     if (freed >= enough) break;
     const unwritten = new Map(batch.map(({ ino, unwritten }) => [ino, unwritten / SM_SIZE]));
     // A release goes by the count of online blocks, which leaves these out.
