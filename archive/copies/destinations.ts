@@ -45,7 +45,7 @@ import { together } from "../base/together.ts";
 import { checkCopy } from "./copy_checks.ts";
 
 const FIRST_PAUSE_MS = 2000;
-/** A target that lies keeps a useless pack of each try; one that refuses keeps nothing. */
+/** A target that lies or lets nothing be read keeps a useless pack of each try; one that refuses, none. */
 const MAX_PAUSE_MS = { refusing: 30_000, lying: 3_600_000 };
 
 /** The archive, with what only one process knows of it. */
@@ -80,6 +80,14 @@ export interface Unverified {
   readonly id: string;
   readonly pack: string;
   readonly key: string;
+}
+
+/** The target has taken a pack, and then failed to show it. */
+class ReadBackError extends TargetError {
+  constructor({ target, kind, message }: TargetError) {
+    super(target, kind, "");
+    this.message = message;
+  }
 }
 
 interface Trouble {
@@ -198,7 +206,10 @@ export class Destinations {
     const line = `pack ${pack} does not read back as it was written: ${cause.message}`;
     const error = lies ? new TargetError(name, "unavailable", line) : cause;
     const doubled = 2 * (this.#troubles.get(name)?.pauseMs ?? FIRST_PAUSE_MS / 2);
-    const pauseMs = Math.min(doubled, MAX_PAUSE_MS[lies ? "lying" : "refusing"]);
+    const pauseMs = Math.min(
+      doubled,
+      MAX_PAUSE_MS[lies || cause instanceof ReadBackError ? "lying" : "refusing"],
+    );
     this.#troubles.set(name, { error, at: clock.now(), pauseMs });
     monitor.raise(`target ${name}`, error.message);
     return error;
@@ -239,8 +250,11 @@ async function storeVerified(
   const draft = pack.drafts?.get(target.name);
   await (draft === undefined ? target.store(key, pack) : draft.commit(key, pack.size));
   await written?.();
-  if (target.media === undefined) await checkCopy(target, key, pack, hashers);
-  else {
+  if (target.media === undefined) {
+    await checkCopy(target, key, pack, hashers).catch((e) => {
+      throw isTargetFailure(e, "unavailable") ? new ReadBackError(e) : e;
+    });
+  } else {
     // A restore reads every manifest, and must not load every tape for that.
     const manifest = await checkPack(target.read(key, { uncached: true }), pack, hashers);
     await storeManifest(target, pack, key, manifest);

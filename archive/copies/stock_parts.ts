@@ -4,9 +4,10 @@
  *
  * A part's records are read after the listing, so a new pack can have a record and no location. Such a
  * stock is good for reconcile.ts, which asks the target before it calls a copy missing, and not for
- * whatever removes.
+ * whatever removes. A target whose listing fails is an alert, and is left out of the stock.
  */
 
+import { TargetError } from "../base/errors.ts";
 import { Tables } from "../base/tables.ts";
 import { Copies } from "./copies.ts";
 import type { Agent } from "./destinations.ts";
@@ -21,6 +22,8 @@ export interface StockPart {
 }
 
 export class StockParts implements Disposable {
+  /** Whether every listing has come to its end. */
+  isWhole = true;
   readonly #tables: Tables;
 
   constructor(private readonly agent: Agent) {
@@ -39,16 +42,36 @@ export class StockParts implements Disposable {
   /** Only the packs in use and their editions, which are looked for one by one on the targets. */
   async *ofUsed(names: string[]): AsyncIterable<StockPart> {
     for (const folder of FOLDERS) {
-      const inUse = this.#usedIn(folder), { agent } = this;
-      if (inUse.size === 0) continue;
-      yield { stock: await Stock.takeSome(agent, await Copies.of(agent), names, inUse), inUse };
+      const inUse = this.#usedIn(folder);
+      if (inUse.size > 0) yield { stock: await this.#takeSome(names, inUse), inUse };
     }
+  }
+
+  async #takeSome(names: string[], inUse: ReadonlySet<string>): Promise<Stock> {
+    try {
+      return await Stock.takeSome(this.agent, await Copies.of(this.agent), names, inUse);
+    } catch (e) {
+      return await this.#takeSome(this.#without(names, e), inUse);
+    }
+  }
+
+  /** Leaves out the target whose listing has failed. Throws all other failures. */
+  #without(names: readonly string[], e: unknown): string[] {
+    if (!(e instanceof TargetError) || !names.includes(e.target)) throw e;
+    this.isWhole = false;
+    this.agent.monitor.raise(`listing ${e.target}`, `cannot look for missing packs: ${e.message}`);
+    return names.filter((name) => name !== e.target);
   }
 
   /** All packs that are in use, have a record, or are listed by the targets with these names. */
   async *ofAll(names: string[]): AsyncIterable<StockPart> {
     const { agent } = this;
-    for (const name of names) await this.#list(name);
+    for (const name of [...names]) {
+      await this.#list(name).catch((e) => {
+        names = this.#without(names, e);
+        this.#tables.run("DELETE FROM listed WHERE target = ?", name);
+      });
+    }
     const folders = await new RecordFolders(agent).list();
     for (const folder of FOLDERS) {
       const inUse = this.#usedIn(folder), ino = folders.get(folder);
@@ -74,6 +97,7 @@ export class StockParts implements Disposable {
       if (pack === null) continue;
       this.#tables.run("INSERT INTO listed VALUES (?, ?, ?)", folderOf(pack), name, key);
     }
+    this.agent.monitor.clear(`listing ${name}`);
   }
 
   #usedIn(folder: string): Set<string> {

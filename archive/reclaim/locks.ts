@@ -1,6 +1,6 @@
 /**
- * Extends the locks on the targets that have `lock_for`, in rounds. A round lists the target and makes one
- * request for each object that is needed. Between rounds the target gets no request.
+ * Extends the locks on the targets that have `lock_for`, in rounds. A round lists the target and extends
+ * the lock of each object that is needed. Between rounds the target gets no request.
  *
  * Invariants:
  * - Only what is known to be on its way out is left to lapse. All that is in doubt is extended.
@@ -88,8 +88,20 @@ class Renewal {
     if (round.after !== null) round = await this.#walk(state, round, until);
     const { tampered } = round;
     await home.set(this.stateKey, { ...state, tampered, round });
+    const failures = new Map<string, TargetError>();
     for (const key of round.failed) {
-      for await (const object of this.#locks.objects(key)) await object.extend(until);
+      for await (const object of this.#locks.objects(key)) {
+        // One that fails for good must not keep the others from their second try.
+        await object.extend(until).catch((e) => {
+          if (!(e instanceof TargetError)) throw e;
+          failures.set(key, e);
+        });
+      }
+    }
+    if (failures.size > 0) {
+      const failed = [...failures.keys()];
+      await home.set(this.stateKey, { ...state, tampered, round: { ...round, failed } });
+      throw failures.get(failed[0]);
     }
     await home.set(this.stateKey, { until, tampered, round: { ...round, failed: [] } });
   }

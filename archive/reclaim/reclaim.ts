@@ -46,7 +46,7 @@ import { isPassTooEarly, needsWholePass } from "./need_of_pass.ts";
 import { Needs } from "./needs.ts";
 import { type Keeping, keepingOf } from "../points/kept.ts";
 import { markMissing, NewestCopies } from "../verify/reconcile.ts";
-import { Remover } from "./remover.ts";
+import { type OnRefusal, Remover } from "./remover.ts";
 import { repack } from "./repack.ts";
 import { isAtHand } from "../base/target.ts";
 import { orderThaw } from "../read/thaw.ts";
@@ -80,6 +80,7 @@ export interface Reclaiming {
 }
 
 const SUBJECT = "reclaiming packs", NO_ROOM = "room for reclaiming";
+const OLD_POINTS = "removing old restore points";
 const nothing = (): Reclaiming => ({ merge: [], remove: [], repack: [], postpone: [], wait: [] });
 
 /** `announce` gets the plan before anything is removed. Null after a dry run. */
@@ -161,6 +162,9 @@ class Pass implements Disposable {
   #missing = 0;
   /** What a target did not store. */
   #refusal: string | null = null;
+  /** The first object of the catalog that a target did not let go. It has expired, and keeps no pack. */
+  #stuck: string | null = null;
+  readonly #onRefusal: OnRefusal = ({ message }) => void (this.#stuck ??= message);
 
   constructor(
     private readonly agent: Agent,
@@ -370,7 +374,7 @@ class Pass implements Disposable {
         continue;
       }
       this.#done.merge.push(...told.merge.filter(({ target }) => target === shelf.target.name));
-      leftovers.push(...await removeSuperseded(this.#remover, shelf.target.name));
+      leftovers.push(...await removeSuperseded(this.#remover, shelf.target.name, this.#onRefusal));
     }
     return leftovers;
   }
@@ -386,7 +390,7 @@ class Pass implements Disposable {
     // Without a fence: a head that comes later still has expired, and counts for nothing.
     const { reclaim: { graceMs }, catalog: { keepMs } } = this.agent.policy;
     if (!this.#isFenced(sentence) && this.#now < sentence.since + keepMs + graceMs) return;
-    if (await this.#remover.removeUnlocked(name, keys)) {
+    if (await this.#remover.removeUnlocked(name, keys, this.#onRefusal)) {
       await this.#condemned.drop("condemned", sentence);
     }
   }
@@ -438,7 +442,8 @@ class Pass implements Disposable {
 
   async #repack(stock: Stock, editions: readonly Stocked[]): Promise<void> {
     const [latest] = editions;
-    if (stock.namesOf(latest).some((name) => this.#refusing.has(name))) return;
+    const refusing = this.#refusing.difference(this.#remover.obeyed);
+    if (stock.namesOf(latest).some((name) => refusing.has(name))) return;
     await this.#remover.requireTerm();
     const made = await repack(stock, editions, this.needs.contentsIn(latest.id))
       .catch((e) => this.options.term === undefined ? orderThaw(this.agent, e) : Promise.reject(e));
@@ -481,6 +486,8 @@ class Pass implements Disposable {
       const what = `copies of packs that were missing: ${this.#missing}`;
       monitor.raise("missing copies", `${what}; see \`scoutfs archive status\``);
     }
+    if (this.#stuck === null) monitor.clear(OLD_POINTS);
+    else monitor.raise(OLD_POINTS, `an old restore point stays: ${this.#stuck}`);
     if (this.#refusal === null) monitor.clear(NO_ROOM);
     else monitor.raise(NO_ROOM, `${this.#refusal}: ${this.#adviceForRoom()}`);
     if (failures.length === 0) return monitor.clear(SUBJECT);

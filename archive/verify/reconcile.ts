@@ -5,6 +5,7 @@
  * It removes nothing from a target, and copies nothing: it queues that for mend.ts and the copier.
  */
 
+import { EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { DamageError, isColdFailure, survivable } from "../base/errors.ts";
 import { nullIfLost } from "../catalog/objects.ts";
@@ -18,6 +19,7 @@ import { LastStored, NO_PACK } from "../state/last_stored.ts";
 import { requireOwned } from "../state/ownership.ts";
 import { type Copy, type PackRecord, storedAt } from "../state/pack_records.ts";
 import { packsInUse } from "../state/stamp.ts";
+import { unreadable } from "../base/first_readable.ts";
 import { queueFilesOf } from "./mend.ts";
 import { Stock, type Stocked } from "../copies/stock.ts";
 import { StockParts } from "../copies/stock_parts.ts";
@@ -129,7 +131,11 @@ async function renewLastStored(stock: Stock, leaving: ReadonlySet<string>): Prom
   for (const name of stock.listed) {
     const last = new LastStored(agent, agent.targets.get(name)!, copies.ids.get(name)!);
     const key = await last.get();
-    if (key && !leaving.has(packOfKey(key)!) && await last.state() === "current") continue;
+    if (key && !leaving.has(packOfKey(key)!)) {
+      // A target that fails now keeps its mark, and holds up no other.
+      const state = await last.state().catch(unreadable);
+      if (state === "current" || state instanceof FsError) continue;
+    }
     const newest = stock.all()
       .filter(({ id, record }) => !leaving.has(id) && copies.isVerified(name, record))
       .map(({ record }) => copies.on(name, record)!)
@@ -183,7 +189,8 @@ export async function reconcileAll(agent: Agent): Promise<void> {
     }
     newest.add(stock);
   }
-  if (areRecordsCompared) await newest.renewLastStored();
+  if (!parts.isWhole) failure ??= new FsError(EIO, "a target could not be listed to its end");
+  else if (areRecordsCompared) await newest.renewLastStored();
   if (failure) throw failure;
 }
 

@@ -165,7 +165,7 @@ async function listPacks(agent: Agent, options: VerifyOptions, list: ReadingList
     newest.add(stock);
     for (const { record } of stock.all()) if (record !== null) list.add(stock.copies, record);
   }
-  if (!dryRun && !roots && areAllCompared) await newest.renewLastStored();
+  if (!dryRun && !roots && areAllCompared && parts.isWhole) await newest.renewLastStored();
 }
 
 /** Reads every copy of every pack; of a cold one only the size. */
