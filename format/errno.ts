@@ -69,6 +69,7 @@ const TABLE = [
   [114, "EALREADY", "Operation already in progress"],
   [115, "EINPROGRESS", "Operation now in progress"],
   [116, "ESTALE", "Stale file handle"],
+  [117, "EUCLEAN", "Structure needs cleaning"],
   [122, "EDQUOT", "Disk quota exceeded"],
   [125, "ECANCELED", "Operation canceled"],
   [512, "ERESTARTSYS", "Interrupted system call should be restarted"],
@@ -138,6 +139,7 @@ export const EHOSTUNREACH = 113;
 export const EALREADY = 114;
 export const EINPROGRESS = 115;
 export const ESTALE = 116;
+export const EUCLEAN = 117;
 export const EDQUOT = 122;
 export const ECANCELED = 125;
 /** Kernel-internal: FUSE turns it into EINTR or a restarted system call. */

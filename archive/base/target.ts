@@ -1,6 +1,7 @@
 /**
  * A place that keeps objects by key: a directory, a bucket. Keys are relative paths of letters,
- * digits and `._-`. Failures are `TargetError`s; those of a `Source` pass through.
+ * digits and `._-`. Failures are `TargetError`s; those of a `Source` pass through. An object that cannot
+ * be read while others can is a `DamageError`.
  *
  * Invariant: an object is there whole and durably or not at all, and is never overwritten.
  */

@@ -18,7 +18,8 @@ import type {
   SourceLocation,
 } from "../base/import_source.ts";
 import { bucketAddress, EXPECTED_BUCKET, S3 as SETTINGS } from "../policy/schema.ts";
-import { Connection, isReply, type S3Env } from "../targets/s3/connection.ts";
+import { Connection, isReply, mayBeOfObject, type S3Env } from "../targets/s3/connection.ts";
+import { scoped } from "../targets/scope.ts";
 import { readingAhead } from "./read_ahead.ts";
 
 const NAME = "source";
@@ -30,10 +31,13 @@ function connect(address: BucketSourceAddress, env: S3Env): Connection {
   throw new FsError(EINVAL, `the source: ${EXPECTED_BUCKET}`);
 }
 
-/** For `catch`: a connection speaks of targets. */
+/** A connection speaks of targets. */
+const ofSource = ({ message }: Error): string => message.replace(`target ${NAME}`, NAME);
+
+/** For `catch`. */
 function away(e: unknown): never {
   if (!(e instanceof TargetError)) throw e;
-  throw new SourceAwayError(e.message.replace(`target ${NAME}`, NAME));
+  throw new SourceAwayError(ofSource(e));
 }
 
 const bare = (etag = ""): string => etag.replace(/^W\/|"/g, "");
@@ -60,16 +64,42 @@ export class BucketReader implements Disposable {
     const connection = this.#connection, { path } = location;
     const failure = (what: string) =>
       new DamageError(`its source ${connection.address.url}${path} ${what}`);
+    const get = () =>
+      connection.request("read", path, (s3) => this.#get(s3, location, into, offset));
     try {
-      if (await connection.request("read", path, (s3) => this.#get(s3, location, into, offset))) {
-        return;
-      }
+      if (await get()) return;
     } catch (e) {
       if (isReply(e, "NoSuchKey")) throw failure("is gone");
       if (isReply(e, "InvalidObjectState")) throw failure("is in cold storage: thaw it");
-      if (!isReply(e, 412, 416)) away(e);
+      if (!isReply(e, 412, 416)) {
+        const cause = await this.#scoped(path, e, get);
+        throw cause instanceof DamageError ? new DamageError(ofSource(cause)) : away(cause);
+      }
     }
     throw failure("has changed since the import: repeat the import to get what it has now");
+  }
+
+  /** One object that the keys may not read must not make the whole source count as away. */
+  #scoped(path: string, e: unknown, again: () => Promise<unknown>): Promise<unknown> {
+    const connection = this.#connection, { bucket: Bucket, prefix } = connection.address;
+    const firstKeys = async (wanted: string, count: number) => {
+      const { Contents = [] } = await connection
+        .request("list", wanted, (s3) => s3.listObjectsV2({ Bucket, Prefix: prefix + wanted }));
+      return Contents.filter(({ Size }) => Size).slice(0, count).map(({ Key = "" }) =>
+        Key.slice(prefix.length)
+      );
+    };
+    const firstByte = (key: string) =>
+      connection.request("read", key, async (s3) => {
+        const { Body } = await s3.getObject({ Bucket, Key: prefix + key, Range: "bytes=0-0" });
+        await Body!.transformToWebStream().cancel();
+      });
+    return scoped(
+      { firstKeys, mayBeOfObject },
+      path,
+      e,
+      (key) => key === path ? again() : firstByte(key),
+    );
   }
 
   /** Returns whether the object is still the same. */
@@ -180,7 +210,8 @@ export class BucketListing implements SourceListing {
         ContinuationToken,
       };
       const page = await connection.request("list", wanted, async (s3) => {
-        const page = await s3.listObjectsV2(input), next = page.NextContinuationToken;
+        const page = await s3.listObjectsV2(input, connection.longWait(s3, "list"));
+        const next = page.NextContinuationToken;
         if (page.IsTruncated === false || (next && next !== input.ContinuationToken)) return page;
         throw new Error("the reply is not a whole list");
       }).catch(away);

@@ -12,9 +12,15 @@ import { statfs } from "node:fs/promises";
 import { dirname } from "node:path";
 import {
   EACCES,
+  EBADMSG,
   EDQUOT,
   EEXIST,
+  EFBIG,
   EINVAL,
+  EIO,
+  EISDIR,
+  ELOOP,
+  ENODATA,
   ENOENT,
   ENOSPC,
   ENOSYS,
@@ -22,6 +28,9 @@ import {
   EOPNOTSUPP,
   EPERM,
   EROFS,
+  ESTALE,
+  EUCLEAN,
+  EXDEV,
 } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { alignedBuffer } from "../../fs/live/buffers.ts";
@@ -34,6 +43,8 @@ import { CREATE_NEW, DiskFile, errnoOfCall, reasonOfCall } from "./disk_file.ts"
 import { checkedKey, isKey } from "../base/keys.ts";
 import { abandonIncomingName, isAbandoned, takeIncomingName } from "./incoming_names.ts";
 import { probeKey, proveTarget } from "./probe.ts";
+import { ScopedReader } from "./scope.ts";
+import { slowestMs } from "./slowest.ts";
 import type { Draft, ReadOptions, Source, Target } from "../base/target.ts";
 
 const CHUNK = 4 << 20;
@@ -57,7 +68,21 @@ const ADVICE: Readonly<Record<number, string>> = {
   [EROFS]: "mount it for writing, or change directory",
   [ENOSPC]: FULL,
   [EDQUOT]: FULL,
+  [EFBIG]: "set pack_size to less than the largest file of that filesystem",
+  [ESTALE]: "if all files fail so, mount the filesystem again",
+  [EUCLEAN]: "check that filesystem",
 };
+/** One file can have these while its filesystem works: bad blocks, a bad inode, another owner. */
+const OF_A_FILE = [EIO, EBADMSG, EUCLEAN, ENODATA, ESTALE, EACCES, EPERM, EISDIR, ELOOP];
+/** What filesystems without hard links answer. rclone's and other FUSE mounts say EIO. */
+const NO_LINKS = [EPERM, EOPNOTSUPP, ENOSYS, EINVAL, EXDEV, EIO];
+
+/** `callErrno` is 0 if the call had no reply. */
+class CallError extends TargetError {
+  constructor(target: string, message: string, readonly callErrno: number) {
+    super(target, "unavailable", message);
+  }
+}
 
 /** A refusal whose message says more than its errno. */
 class Unsuitable extends Error {}
@@ -88,11 +113,12 @@ async function giveName(from: string, to: string): Promise<void> {
   );
   if (result === 0) return;
   await Deno.link(from, to).catch(async (e) => {
-    if (![EPERM, EOPNOTSUPP, ENOSYS].includes(errnoOfCall(e))) throw e;
+    if (!NO_LINKS.includes(errnoOfCall(e))) throw e;
     // Where the rename failed only because the name is taken, that is the answer.
     if (await Deno.lstat(to).catch(except(ENOENT)) !== null) throw new FsError(EEXIST);
     const why = "the filesystem allows neither a hard link nor a rename that does not replace";
-    throw new Unsuitable(`${reasonOfCall(e)}: ${why}; ${OTHER_FILESYSTEM}`);
+    const unless = errnoOfCall(e) === EIO ? "unless it is failing, " : "";
+    throw new Unsuitable(`${why} (${reasonOfCall(e)}); ${unless}${OTHER_FILESYSTEM}`);
   });
 }
 
@@ -128,6 +154,13 @@ export class DirectoryTarget implements Target {
   readonly readCost = "request";
   /** One buffer is transferred while the caller has the other. */
   readonly #sparePairs: Uint8Array[][] = [];
+  readonly #reader = new ScopedReader({
+    hasCache: true,
+    read: (key, options) => this.#read(key, options),
+    sizeOf: (key) => this.#sizeOf(key),
+    firstKeys: (prefix, count) => this.#firstKeys(prefix, count),
+    mayBeOfObject: (e) => e instanceof CallError && OF_A_FILE.includes(e.callErrno),
+  });
   #overdue = 0;
   #sweptAt = 0;
 
@@ -171,7 +204,7 @@ export class DirectoryTarget implements Target {
   /** Failures name `path`. */
   async #beginIncoming(path: string): Promise<IncomingFile> {
     await this.#makeDirectories(`${INCOMING}/`);
-    if (Date.now() - this.#sweptAt >= SWEEP_MS) await this.#sweep();
+    if (Math.abs(Date.now() - this.#sweptAt) >= SWEEP_MS) await this.#sweep();
     const name = takeIncomingName(), temporary = `${this.root}/${INCOMING}/${name}`;
     const open = () => DiskFile.open(temporary, CREATE_NEW);
     const file = await this.#call("write", path, open).catch((e) => {
@@ -180,7 +213,7 @@ export class DirectoryTarget implements Target {
     });
     return {
       file,
-      call: (work) => this.#call("write", path, work),
+      call: (work, unsyncedBytes) => this.#call("write", path, work, unsyncedBytes),
       publish: (key) => this.#publish(temporary, key),
       discard: async () => {
         file[Symbol.dispose]();
@@ -215,7 +248,7 @@ export class DirectoryTarget implements Target {
     }
     await writing;
     this.#keepPair(pair);
-    await this.#call("write", path, () => file.sync().then(() => file.close()));
+    await this.#call("write", path, () => file.sync().then(() => file.close()), source.size);
   }
 
   /** Returns the directories that lead to `key`, the root last. */
@@ -237,19 +270,32 @@ export class DirectoryTarget implements Target {
     // A file server dates files by its own clock. If that is behind, ours would take live ones for old.
     const before = Math.min(Date.now(), Number(folder.mtime)) - DAY_MS;
     for (const { name } of await this.#find(incoming, entriesOf, "list") ?? []) {
-      const path = `${incoming}/${name}`, info = await this.#find(path, Deno.lstat);
-      if (info?.isFile && (isAbandoned(name) || Number(info.mtime) < before)) {
-        await this.#remove(path);
-      }
+      // A leftover that cannot be removed must not keep packs from being stored.
+      await this.#removeIfLeft(name, before).catch(survivable);
     }
   }
 
-  async sizeOf(key: string): Promise<number> {
+  async #removeIfLeft(name: string, before: number): Promise<void> {
+    const path = `${this.root}/${INCOMING}/${name}`, info = await this.#find(path, Deno.lstat);
+    if (info?.isFile && (isAbandoned(name) || Number(info.mtime) < before)) {
+      await this.#remove(path);
+    }
+  }
+
+  sizeOf(key: string): Promise<number> {
+    return this.#reader.sizeOf(key);
+  }
+
+  async #sizeOf(key: string): Promise<number> {
     const path = this.#pathOf(key);
     return (await this.#find(path, Deno.stat) ?? this.#missing(path)).size;
   }
 
-  async *read(key: string, { range, uncached }: ReadOptions = {}): AsyncIterable<Uint8Array> {
+  read(key: string, options?: ReadOptions): AsyncIterable<Uint8Array> {
+    return this.#reader.read(key, options);
+  }
+
+  async *#read(key: string, { range, uncached }: ReadOptions): AsyncIterable<Uint8Array> {
     const path = this.#pathOf(key), open = () => DiskFile.open(path, O_RDONLY | O_NONBLOCK);
     using file = await this.#find(path, open) ?? this.#missing(path);
     if (!uncached && range !== undefined && range.length <= SMALL_READ) {
@@ -288,6 +334,12 @@ export class DirectoryTarget implements Target {
 
   list(prefix: string, after = ""): AsyncIterable<string> {
     return this.#listFolder("", prefix, after);
+  }
+
+  async #firstKeys(prefix: string, count: number): Promise<string[]> {
+    const keys: string[] = [];
+    for await (const key of this.list(prefix)) if (keys.push(key) === count) break;
+    return keys;
   }
 
   async *#listFolder(folder: string, prefix: string, after: string): AsyncIterable<string> {
@@ -335,23 +387,46 @@ export class DirectoryTarget implements Target {
     return this.#call("remove", path, () => Deno.remove(path).catch(except(ENOENT)));
   }
 
-  #call<T>(verb: string, path: string, call: (path: string) => Promise<T>): Promise<T> {
+  /**
+   * `unsyncedBytes`: what the call may have to send first. A filesystem can keep a whole file in a cache
+   * until it is synced or closed. So that call gets the time of those bytes, while others are answered.
+   */
+  #call<T>(
+    verb: string,
+    path: string,
+    call: (path: string) => Promise<T>,
+    unsyncedBytes = 0,
+  ): Promise<T> {
     return new Promise((resolve, reject) => {
-      const fail = (why: string) =>
-        reject(new TargetError(this.name, "unavailable", `cannot ${verb} ${path}: ${why}`));
-      const silence = `no reply for ${this.deadlineMs / 1000} s`;
-      if (this.#overdue > 0) return fail(silence);
-      let isLate = false;
-      const timer = setTimeout(() => {
+      const fail = (why: string, errno = 0) =>
+        reject(new CallError(this.name, `cannot ${verb} ${path}: ${why}`, errno));
+      const silence = (ms: number) => `no reply for ${ms / 1000} s`;
+      if (this.#overdue > 0) return fail(silence(this.deadlineMs));
+      let isLate = false, isOver = false, waitedMs = 0;
+      const expire = async () => {
+        const mayGoOn = waitedMs + this.deadlineMs <= slowestMs(unsyncedBytes);
+        waitedMs += this.deadlineMs;
+        const goesOn = mayGoOn && await this.#answers();
+        if (isOver) return;
+        if (goesOn) return void (timer = setTimeout(expire, this.deadlineMs));
         isLate = true;
         this.#overdue++;
-        fail(silence);
-      }, this.deadlineMs);
+        fail(silence(waitedMs));
+      };
+      let timer = setTimeout(expire, this.deadlineMs);
       const done = (result: T) =>
         isLate && result instanceof DiskFile ? result.close() : resolve(result);
-      call(path).finally(() => isLate ? this.#overdue-- : clearTimeout(timer))
-        .then(done, (e) => fail(explained(e)));
+      call(path).finally(() => {
+        isOver = true;
+        if (isLate) this.#overdue--;
+        else clearTimeout(timer);
+      }).then(done, (e) => fail(explained(e), errnoOfCall(e)));
     });
+  }
+
+  /** No cache answers this call in a file server's place. */
+  #answers(): Promise<boolean> {
+    return this.#call("read", this.root, (path) => statfs(path)).then(() => true, () => false);
   }
 
   #takePair(): Uint8Array[] {

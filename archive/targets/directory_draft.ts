@@ -16,8 +16,8 @@ const LEAST_WINDOW_BYTES = 4 << 20, MOST_WINDOW_BYTES = 128 << 20, QUICK_SYNC_MS
 /** A new file below `.incoming`. */
 export interface IncomingFile {
   readonly file: DiskFile;
-  /** Gives the work a deadline, and turns its failure into a TargetError. */
-  call(work: () => Promise<void>): Promise<void>;
+  /** Gives the work a deadline that allows for those bytes, and turns its failure into a TargetError. */
+  call(work: () => Promise<void>, unsyncedBytes: number): Promise<void>;
   /** Gives the closed file its key, durably. */
   publish(key: string): Promise<void>;
   /** Closes it and removes its temporary name. It never fails. */
@@ -29,6 +29,7 @@ export class DirectoryDraft implements Draft {
   #syncing = Promise.resolve();
   #windowBytes = LEAST_WINDOW_BYTES;
   #unsyncedBytes = 0;
+  #syncingBytes = 0;
   #discarded: Promise<void> | undefined;
 
   constructor(private readonly incoming: IncomingFile) {}
@@ -43,12 +44,14 @@ export class DirectoryDraft implements Draft {
   }
 
   async write(data: Uint8Array, offset: number): Promise<void> {
-    await this.#attempt((file) => file.write(data, offset));
+    // A write can wait behind the sync of the last window.
+    await this.#attempt((file) => file.write(data, offset), this.#syncingBytes);
     this.#unsyncedBytes += data.length;
     if (this.#unsyncedBytes < this.#windowBytes) return;
     await this.#syncing;
-    this.#unsyncedBytes = 0;
-    this.#syncing = this.#attempt((file) => this.#syncWindow(file));
+    [this.#syncingBytes, this.#unsyncedBytes] = [this.#unsyncedBytes, 0];
+    this.#syncing = this.#attempt((file) => this.#syncWindow(file), this.#syncingBytes)
+      .then(() => void (this.#syncingBytes = 0));
   }
 
   async #syncWindow(file: DiskFile): Promise<void> {
@@ -64,8 +67,8 @@ export class DirectoryDraft implements Draft {
   async commit(key: string, size: number): Promise<void> {
     try {
       await this.#syncing;
-      await this.#attempt((file) => file.truncate(size));
-      await this.#attempt((file) => file.sync().then(() => file.close()));
+      await this.#attempt((file) => file.truncate(size), size);
+      await this.#attempt((file) => file.sync().then(() => file.close()), size);
       if (this.#failure !== null) throw this.#failure;
       await this.incoming.publish(key);
     } finally {
@@ -77,8 +80,10 @@ export class DirectoryDraft implements Draft {
     return this.#discarded ??= this.#syncing.then(() => this.incoming.discard());
   }
 
-  async #attempt(work: (file: DiskFile) => Promise<void>): Promise<void> {
+  async #attempt(work: (file: DiskFile) => Promise<void>, unsyncedBytes = 0): Promise<void> {
     if (this.#failure !== null) return;
-    await this.incoming.call(() => work(this.incoming.file)).catch((e) => this.#failure ??= e);
+    await this.incoming.call(() => work(this.incoming.file), unsyncedBytes).catch((e) =>
+      this.#failure ??= e
+    );
   }
 }

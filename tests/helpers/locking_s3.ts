@@ -8,9 +8,10 @@ interface Version {
   /** Null: a delete marker. */
   readonly object: ReturnType<FaultyS3["objects"]["get"]> | null;
   until: number;
+  mode?: string;
 }
 
-const UNTIL = "x-amz-object-lock-retain-until-date";
+const UNTIL = "x-amz-object-lock-retain-until-date", MODE = "x-amz-object-lock-mode";
 const tag = (name: string, inner: unknown) => `<${name}>${inner}</${name}>`;
 const result = (inner: string) => new Response(tag("Result", inner));
 
@@ -51,7 +52,7 @@ export class LockingS3 implements AsyncDisposable {
     const version = id === null ? all.at(0) : all.find((v) => v.id === id);
     const add = (object: Version["object"], until: number) =>
       this.versions.set(key, [
-        { id: `v${++this.#lastId}`, time: this.now(), object, until },
+        { id: `v${++this.#lastId}`, time: this.now(), object, until, mode: headers[MODE] },
         ...all,
       ]);
     if (op === "DELETE") {
@@ -64,9 +65,11 @@ export class LockingS3 implements AsyncDisposable {
     }
     if (id !== null && version === undefined) return refusal(404, "NoSuchVersion");
     if (query.has("retention")) {
+      const [, mode] = /<Mode>(.*?)</.exec(new TextDecoder().decode(body))!;
       const until = Date.parse(/<RetainUntilDate>(.*?)</.exec(new TextDecoder().decode(body))![1]);
-      if (until < version!.until) return refusal(403, "AccessDenied");
-      version!.until = until;
+      const changesMode = version!.until > this.now() && mode !== version!.mode;
+      if (until < version!.until || changesMode) return refusal(403, "AccessDenied");
+      Object.assign(version!, { until, mode });
       this.extended.push(key);
       return new Response();
     }
@@ -77,6 +80,7 @@ export class LockingS3 implements AsyncDisposable {
     const reply = serve(), stored = objects.get(key);
     if (stored && stored !== version?.object) add(stored, Date.parse(headers[UNTIL]) || 0);
     else if (version?.until) reply.headers.set(UNTIL, new Date(version.until).toJSON());
+    if (version?.mode) reply.headers.set(MODE, version.mode);
     if (version) reply.headers.set("x-amz-version-id", version.id);
     return reply;
   }

@@ -2,7 +2,7 @@
 # the server answers, and ends it when standard input is closed. With NAME alone, the exit status
 # says whether the server can be had.
 set -eu
-name=$1 program=${1%-sftp}
+name=$1 program=${1%-*}
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/scoutfs-tests
 PATH=$cache/$program/bin:$PATH
 
@@ -35,10 +35,12 @@ case $name in
   rclone)
     rclone serve s3 --addr "127.0.0.1:$2" --auth-key "$id,$secret" data &
     ;;
-  rclone-sftp)
+  rclone-sftp | rclone-slow)
+    # The slow one sends 24 MiB on to its remote in over two minutes.
+    [ "$name" = rclone-sftp ] || limit=(--bwlimit 180k:off)
     rclone serve sftp --addr "127.0.0.1:$3" --user t --pass "$secret" data &
     await_port "$3"
-    rclone serve s3 --addr "127.0.0.1:$2" --auth-key "$id,$secret" \
+    rclone serve s3 --addr "127.0.0.1:$2" --auth-key "$id,$secret" "${limit[@]}" \
       ":sftp,host=127.0.0.1,port=$3,user=t,pass=$(rclone obscure "$secret"):" &
     ;;
   minio)

@@ -8,7 +8,7 @@ import { type S3Server, startServer } from "./radosgw.ts";
 
 const SCRIPT = new URL("./s3_servers.sh", import.meta.url).pathname;
 
-export type ServerName = "rclone" | "rclone-sftp" | "minio" | "garage";
+export type ServerName = "rclone" | "rclone-sftp" | "rclone-slow" | "minio" | "garage";
 
 export function whyNoServer(name: ServerName): string | null {
   const { success } = new Deno.Command("bash", { args: [SCRIPT, name] }).outputSync();

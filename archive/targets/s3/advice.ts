@@ -50,8 +50,12 @@ const BY_REASON: readonly (readonly [RegExp, string])[] = [
     /InvalidAccessKeyId|No such key:|ExpiredToken|InvalidToken/,
     "check the keys that credentials or credentials_command gives",
   ],
-  [/SignatureDoesNotMatch/, "check the secret key in credentials, and region"],
+  [
+    /SignatureDoesNotMatch/,
+    "check the secret key in credentials, and region; a proxy must pass Host and the path on unchanged",
+  ],
   [/RequestTimeTooSkewed/, "correct this host's clock"],
+  [/InvalidPart|EntityTooSmall/, "the server has lost or changed a part; the pack is sent again"],
   [/AuthorizationHeaderMalformed|LocationConstraint|InvalidRegion/, "set region to the bucket's"],
   [
     /DomainForbidden|virtual.host/i,
@@ -76,13 +80,55 @@ const WITH_LOCKS: Partial<Record<Verb, string>> = {
   "write": "s3:PutObjectRetention",
 };
 
-/** `status` is 0 if there was no reply. */
-export function adviceFor(
-  verb: Verb,
-  status: number,
-  reason: string,
-  hasLocks: boolean,
-): string | null {
+export interface Refusal {
+  readonly verb: Verb;
+  /** 0 if there was no reply. */
+  readonly status: number;
+  readonly reason: string;
+  readonly hasLocks: boolean;
+  /** Of the environment: it names a proxy that the request went to, and no reply of S3 came back. */
+  readonly proxyVariable: string | null;
+  /** The reply is of a kind that S3 does not give. */
+  readonly isFromProxy: boolean;
+  /** How far the reply's date is ahead of this host's clock, if that is enough to matter. */
+  readonly skewMs: number | null;
+  readonly keysExpiredAt: number | null;
+}
+
+export function clockText(skewMs: number): string {
+  const minutes = Math.round(Math.abs(skewMs) / 60_000);
+  return `this host's clock is ${minutes} minutes ${
+    skewMs > 0 ? "behind" : "ahead of"
+  } the server's`;
+}
+
+/** What lies between this host and the server comes first: the usual advice would mislead then. */
+export function adviceFor(refusal: Refusal): string | null {
+  const { status, reason, proxyVariable, skewMs, keysExpiredAt } = refusal;
+  const usual = usualAdvice(refusal);
+  if (proxyVariable !== null) {
+    const proxy = `the request went to the proxy in ${proxyVariable}: check that, or add the ` +
+      "server's host to NO_PROXY";
+    // A certificate may be the proxy's or the server's, and so may a bare status.
+    const mayBeServers = /certificate/i.test(reason) || status !== 0 && !refusal.isFromProxy;
+    return mayBeServers && usual !== null ? `${proxy}; otherwise ${usual}` : proxy;
+  }
+  if (refusal.isFromProxy) {
+    return status === 413
+      ? "a proxy before the server must take requests of 8 MiB (nginx: client_max_body_size)"
+      : "this is no reply of S3: check the proxy or firewall before the server, and the port in s3";
+  }
+  if (![400, 401, 403].includes(status)) return usual;
+  if (keysExpiredAt !== null) {
+    return `the keys expired at ${new Date(keysExpiredAt).toJSON()}: credentials or ` +
+      "credentials_command must give newer ones";
+  }
+  if (skewMs === null) return usual;
+  const clock = `${clockText(skewMs)}: correct the one that is wrong`;
+  return usual === null || /TimeTooSkewed/.test(reason) ? clock : `${clock}; otherwise ${usual}`;
+}
+
+function usualAdvice({ verb, status, reason, hasLocks }: Refusal): string | null {
   const advice = BY_REASON.find(([pattern]) => pattern.test(reason))?.[1];
   if (advice !== undefined) return advice;
   if (status >= 300 && status < 400) {

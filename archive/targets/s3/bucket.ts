@@ -2,11 +2,20 @@
 
 import { isCold, type S3Settings } from "../../policy/schema.ts";
 import { DAY_MS } from "../../policy/units.ts";
+import { survivable } from "../../base/errors.ts";
 import { isKey } from "../../base/keys.ts";
 import { probeKey, proveTarget } from "../probe.ts";
+import { ScopedReader } from "../scope.ts";
 import { type ReadCost, type ReadOptions, type Source, type Target } from "../../base/target.ts";
 import { UNCONDITIONAL } from "./advice.ts";
-import { Connection, except, isReply, type Patience, type S3Env } from "./connection.ts";
+import {
+  Connection,
+  except,
+  isReply,
+  mayBeOfObject,
+  type Patience,
+  type S3Env,
+} from "./connection.ts";
 import { download } from "./download.ts";
 import { PART_BYTES } from "./part_buffers.ts";
 import { Thaws } from "./thaws.ts";
@@ -19,6 +28,14 @@ export class S3Target implements Target {
   protected readonly connection: Connection;
   readonly #thaws: Thaws;
   readonly #storing = new Map<string, Promise<void>>();
+  readonly #reader = new ScopedReader({
+    hasCache: false,
+    read: (key, options) => this.#read(key, options),
+    sizeOf: (key) => this.#sizeOf(key),
+    firstKeys: async (prefix, count) =>
+      [...await this.#latestKeys(prefix, undefined, count)].filter(isKey),
+    mayBeOfObject,
+  });
   #sweptAt = 0;
 
   constructor(
@@ -44,7 +61,9 @@ export class S3Target implements Target {
     const { connection } = this,
       input = { Bucket: connection.address.bucket, ObjectLockEnabledForBucket };
     if (await this.#latestKeys(probeKey()).catch(except("NoSuchBucket")) !== null) return;
-    await connection.request("create", "", (s3) => s3.createBucket(input));
+    await connection.request("create", "", (s3) => s3.createBucket(input))
+      // The reply to an earlier try was lost.
+      .catch(except("BucketAlreadyOwnedByYou"));
   }
 
   async remove(key: string): Promise<void> {
@@ -74,18 +93,32 @@ export class S3Target implements Target {
 
   /** Aborts the uploads that crashes left: their parts are paid for. */
   async #sweep(): Promise<void> {
-    const before = Date.now() - DAY_MS, { bucket: Bucket, prefix } = this.connection.address;
-    if (this.#sweptAt > before) return;
+    const { connection } = this, { bucket: Bucket, prefix } = connection.address;
+    if (this.#sweptAt > Date.now() - DAY_MS) return;
     this.#sweptAt = Date.now();
-    await this.connection.request("abort uploads in", PACKS, async (s3) => {
-      const { Uploads = [] } = await s3.listMultipartUploads({ Bucket, Prefix: prefix + PACKS });
-      for (const { Key, UploadId, Initiated } of Uploads) {
-        if (Number(Initiated) < before) await s3.abortMultipartUpload({ Bucket, Key, UploadId });
-      }
-    });
+    const { Uploads = [] } = await connection.request(
+      "abort uploads in",
+      PACKS,
+      (s3) => s3.listMultipartUploads({ Bucket, Prefix: prefix + PACKS }),
+    );
+    // By the server's clock. Ours may be ahead, and would take the uploads of other hosts for old.
+    const before = Date.now() + connection.skewMs - DAY_MS;
+    for (const { Key, UploadId } of Uploads.filter(({ Initiated }) => Number(Initiated) < before)) {
+      await connection
+        .request(
+          "abort uploads in",
+          PACKS,
+          (s3) => s3.abortMultipartUpload({ Bucket, Key, UploadId }),
+        )
+        .catch(survivable);
+    }
   }
 
-  async sizeOf(key: string): Promise<number> {
+  sizeOf(key: string): Promise<number> {
+    return this.#reader.sizeOf(key);
+  }
+
+  async #sizeOf(key: string): Promise<number> {
     const size = (await this.connection.head(key))?.ContentLength;
     if (size !== undefined) return size;
     // A bare 404 may be a proxy's, or mean the bucket.
@@ -98,7 +131,11 @@ export class S3Target implements Target {
     throw this.connection.failure(`${key} is listed, but the server gives no size for it`);
   }
 
-  async *read(key: string, { range, uncached }: ReadOptions = {}): AsyncIterable<Uint8Array> {
+  read(key: string, options?: ReadOptions): AsyncIterable<Uint8Array> {
+    return this.#reader.read(key, options);
+  }
+
+  async *#read(key: string, { range, uncached }: ReadOptions): AsyncIterable<Uint8Array> {
     await this.#thaws.requireReadable(key);
     // A pack that cannot be read back is stored again. Other readers have further copies to try.
     const outlastsThrottling = uncached === true && key.startsWith(PACKS);
@@ -133,20 +170,22 @@ export class S3Target implements Target {
     return this.#latestKeys(wanted, after);
   }
 
-  async #latestKeys(wanted: string, after?: string): Promise<Set<string>> {
+  /** With `MaxKeys`, it stops when it has so many. */
+  async #latestKeys(wanted: string, after?: string, MaxKeys?: number): Promise<Set<string>> {
     const { bucket: Bucket, prefix } = this.connection.address;
     const keys = new Set<string>();
     let ContinuationToken: string | undefined;
     for (;;) {
       const StartAfter = after === undefined || ContinuationToken ? undefined : prefix + after;
-      const input = { Bucket, Prefix: prefix + wanted, StartAfter, ContinuationToken };
+      const input = { Bucket, Prefix: prefix + wanted, StartAfter, ContinuationToken, MaxKeys };
       const page = await this.connection.request("list", wanted, async (s3) => {
-        const page = await s3.listObjectsV2(input), next = page.NextContinuationToken;
+        const page = await s3.listObjectsV2(input, this.connection.longWait(s3, "list"));
+        const next = page.NextContinuationToken;
         if (page.IsTruncated === false || (next && next !== ContinuationToken)) return page;
         throw new Error("the reply is not a whole list");
       });
       for (const { Key = "" } of page.Contents ?? []) keys.add(Key.slice(prefix.length));
-      if (page.IsTruncated === false) return keys;
+      if (page.IsTruncated === false || keys.size >= (MaxKeys ?? Infinity)) return keys;
       ContinuationToken = page.NextContinuationToken;
     }
   }

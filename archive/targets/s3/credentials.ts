@@ -1,10 +1,13 @@
 /**
  * The keys of an S3 target, from the file or command that the configuration names and nowhere else.
  *
- * Invariant: no message holds the file's text, the command or its output.
+ * Invariants:
+ * - No message holds the file's text, the command or its output.
+ * - A field that says who signs is used or refused. Dropping it would sign as somebody else.
  */
 
-import { TargetError } from "../../base/errors.ts";
+import { Buffer } from "node:buffer";
+import { parseJson } from "../../base/json.ts";
 import { decodeText } from "../../policy/document.ts";
 import type { S3Settings } from "../../policy/schema.ts";
 import { reasonOfCall } from "../disk_file.ts";
@@ -13,44 +16,151 @@ export interface Keys {
   readonly accessKeyId: string;
   readonly secretAccessKey: string;
   readonly sessionToken?: string;
+  /** Milliseconds since 1970. */
+  readonly expiresAt?: number;
 }
 
-const COMMAND_SECONDS = 30;
+/** Why there are no keys. Its message does not say where they were looked for. */
+export class KeysError extends Error {}
 
-/** As AWS's files, shell variables, `credential_process`, rclone, s3cmd and s3fs have them. */
-export function parseKeys(whole: string): Keys | null {
+const DEADLINE_SECONDS = 30;
+/** For the rest of the output of a command that has ended. */
+const OUTPUT_MS = 1000;
+
+/** The names that AWS's files and programs, rclone and s3cmd have for each field. */
+const NAMES = {
+  accessKeyId: "access_?key(?:_?id)?",
+  secretAccessKey: "secret_?(?:access_?)?key",
+  sessionToken: "(?:session_?|security_?|access_)?token",
+  expiration: "(?:credential_)?expiration",
+};
+/** They ask for other keys than the ones beside them. */
+const REFUSED = [
+  "role_arn",
+  "source_profile",
+  "credential_source",
+  "credential_process",
+  "web_identity_token_file",
+  "mfa_serial",
+  "sso_session",
+  "sso_start_url",
+];
+/** Fields that say where or how to store, with the key of the configuration that does so. */
+const SETTINGS = {
+  region: ["(?:default_)?region", "region"],
+  endpoint: ["endpoint(?:_url)?|host_base", "s3"],
+  ca_bundle: ["ca_bundle", "ca"],
+  sse_customer_key: ["sse_customer_key(?:_base64)?", "encrypt"],
+};
+
+/** All that a text says of a field, without empty values. `names` is a regular expression. */
+type Fields = (names: string) => string[];
+
+function jsonFields(json: object): Fields {
+  const entriesOf = (object: object): [string, unknown][] =>
+    Object.entries(object).flatMap((entry) =>
+      entry[1] instanceof Object ? entriesOf(entry[1]) : [entry]
+    );
+  return (names) =>
+    entriesOf(json).filter(([name]) => new RegExp(`^(?:aws_)?(?:${names})$`, "i").test(name))
+      .map(([, value]) => `${value ?? ""}`).filter((value) => value !== "");
+}
+
+const VALUE = `"([^"\n]*)"|'([^'\n]*)'|(\\S*)`;
+
+const textFields = (text: string): Fields => (names) =>
+  [...text.matchAll(new RegExp(`\\b(?:aws_)?(?:${names})"?[ \t]*[=:][ \t]*(?:${VALUE})`, "gi"))]
+    .map(([, a, b, c]) => a ?? b ?? c).filter((value) => !/^(null[,}]*)?$/.test(value));
+
+/** Of several sections, `[default]` counts. */
+function sectionOf(whole: string): string {
   const sections = whole.replace(/^\s*[#;].*$/gm, "").trim().split(/^(?=\[)/m);
-  const text = sections.length === 1 ? sections[0] : sections.find((s) => /^\[default\]/.test(s));
-  if (text === undefined) return null;
-  const field = (name: string) =>
-    new RegExp(`\\b(?:aws_)?${name}"?[ \t]*[=:][ \t]*["']?([!#-&(-~]+)`, "i").exec(text)?.[1];
-  const named = [field("access_?key(?:_?id)?"), field("secret_?(?:access_?)?key")];
-  const [accessKeyId, secretAccessKey] = named.some((key) => key !== undefined)
-    ? named
-    : /^([\w.@+-]+)[:\s]+([!-~]+)$/.exec(text)?.slice(1) ?? [];
-  if (accessKeyId === undefined || secretAccessKey === undefined) return null;
-  const sessionToken = field("session_?token") ?? "null";
-  return { accessKeyId, secretAccessKey, ...!/^null\b/.test(sessionToken) && { sessionToken } };
+  return sections.length === 1 ? sections[0] : sections.find((s) => /^\[default\]/.test(s)) ?? "";
 }
 
-export async function loadKeys(target: string, settings: S3Settings): Promise<Keys> {
+function fieldsOf(whole: string): Fields {
+  const json = parseJson<object>(whole, (value) => value instanceof Object);
+  return json === null ? textFields(sectionOf(whole)) : jsonFields(json);
+}
+
+/**
+ * As AWS's files, shell variables, `credential_process`, rclone, s3cmd and s3fs have them. Null if the
+ * text has no pair of keys.
+ */
+export function parseKeys(whole: string): Keys | null {
+  const fields = fieldsOf(whole), refused = REFUSED.find((name) => fields(name).length > 0);
+  if (refused !== undefined) {
+    const advice = "give a credentials_command that prints the final keys, such as " +
+      "`aws configure export-credentials --profile NAME`";
+    throw new KeysError(`${refused} is not supported: ${advice}`);
+  }
+  const [id, secret, sessionToken, expiration] = Object.entries(NAMES).map(([field, names]) => {
+    const values = new Set(fields(names));
+    if (values.size > 1) throw new KeysError(`it has several values for ${field}`);
+    return [...values].at(0);
+  });
+  const [accessKeyId, secretAccessKey] = (id ?? secret) !== undefined
+    ? [id, secret]
+    : /^([\w.@+-]+)[:\s]+([!-~]+)$/.exec(sectionOf(whole))?.slice(1) ?? [];
+  if (accessKeyId === undefined || secretAccessKey === undefined) return null;
+  if (expiration !== undefined && Number.isNaN(Date.parse(expiration))) {
+    throw new KeysError("expected an expiration such as 2030-03-01T14:00:00Z");
+  }
+  if (/[^ -~]/.test(accessKeyId + (sessionToken ?? ""))) {
+    throw new KeysError("the access key or the token has a character that HTTP cannot send");
+  }
+  return {
+    accessKeyId,
+    secretAccessKey,
+    ...sessionToken !== undefined && { sessionToken },
+    ...expiration !== undefined && { expiresAt: Date.parse(expiration) },
+  };
+}
+
+async function outputOf(command: string): Promise<Uint8Array> {
+  // Every user can read a command line; only we can read the environment.
+  const child = new Deno.Command("timeout", {
+    args: ["-k", "1", `${DEADLINE_SECONDS}`, "sh", "-c", 'eval "$KEYS_COMMAND"'],
+    env: { KEYS_COMMAND: command },
+    stdin: "null",
+    stdout: "piped",
+    stderr: "null",
+  }).spawn();
+  const chunks: Uint8Array[] = [], reader = child.stdout.getReader();
+  const reading = (async () => {
+    for (let chunk; (chunk = (await reader.read()).value) !== undefined;) chunks.push(chunk);
+  })();
+  const { code } = await child.status;
+  // A daemon that the command has started, such as gpg-agent, may keep the pipe open for good.
+  const timer = setTimeout(() => reader.cancel(), OUTPUT_MS);
+  await reading.finally(() => clearTimeout(timer));
+  if (code === 0) return Buffer.concat(chunks);
+  throw new KeysError(code === 124 ? `no answer for ${DEADLINE_SECONDS} s` : `exit status ${code}`);
+}
+
+async function contentsOf(file: string): Promise<Uint8Array> {
+  const late = Promise.withResolvers<never>();
+  const silence = new KeysError(`no answer for ${DEADLINE_SECONDS} s`);
+  const timer = setTimeout(() => late.reject(silence), DEADLINE_SECONDS * 1000);
+  const read = Deno.readFile(file).catch((e) => Promise.reject(new KeysError(reasonOfCall(e))));
+  return await Promise.race([read, late.promise]).finally(() => clearTimeout(timer));
+}
+
+export const originOfKeys = ({ credentials: file }: S3Settings): string =>
+  file === undefined ? "credentials_command" : `credentials ${file}`;
+
+/** `unused` has a line for each field that is a setting, and that the configuration may lack. */
+export async function loadKeys(settings: S3Settings): Promise<{ keys: Keys; unused: string[] }> {
   const { credentials: file, credentials_command: command } = settings;
-  const fail = (why: string): never => {
-    const origin = file === undefined ? "credentials_command" : `credentials ${file}`;
-    throw new TargetError(target, "unavailable", `${origin}: ${why}`);
-  };
-  const run = async (): Promise<Uint8Array> => {
-    // Every user can read a command line; only we can read the environment.
-    const args = ["-k", "1", `${COMMAND_SECONDS}`, "sh", "-c", 'eval "$KEYS_COMMAND"'];
-    const { code, stdout } = await new Deno.Command("timeout", {
-      args,
-      env: { KEYS_COMMAND: command! },
-    }).output();
-    return code === 0 ? stdout : fail(`exit status ${code}`);
-  };
-  const bytes = file === undefined
-    ? await run()
-    : await Deno.readFile(file).catch((e) => fail(reasonOfCall(e)));
-  return parseKeys(decodeText(bytes)) ??
-    fail("expected the lines aws_access_key_id = … and aws_secret_access_key = …");
+  const text = decodeText(await (file === undefined ? outputOf(command!) : contentsOf(file)));
+  const keys = parseKeys(text), fields = fieldsOf(text);
+  if (keys === null) {
+    throw new KeysError("expected the lines aws_access_key_id = … and aws_secret_access_key = …");
+  }
+  const agrees = (value: string) =>
+    [settings.region, settings.ca, settings.s3.endpoint, new URL(settings.s3.endpoint).host]
+      .includes(value.replace(/\/$/, ""));
+  const unused = Object.entries(SETTINGS).filter(([, [names]]) => !fields(names).every(agrees))
+    .map(([field, [, key]]) => `its ${field} is not used: only ${key} in the configuration counts`);
+  return { keys, unused };
 }

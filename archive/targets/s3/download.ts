@@ -5,7 +5,7 @@
 
 import type { S3 } from "@aws-sdk/client-s3";
 import type { Range } from "../../../fs/live/volume.ts";
-import { type Connection, except, type RequestOptions } from "./connection.ts";
+import { BrokenBodyError, type Connection, except, type RequestOptions } from "./connection.ts";
 import { PART_BYTES, PARTS_AT_ONCE } from "./part_buffers.ts";
 import { PACKS } from "./upload.ts";
 
@@ -13,6 +13,9 @@ const CHUNK = 1 << 20;
 const NOTHING: Uint8Array = new Uint8Array(0);
 /** It doubles with each part, so that on a slow line the first bytes do not share it with many. */
 const FIRST_PARTS_AHEAD = 3;
+
+/** A transfer that broke off after so many bytes goes on, and that is not counted as a retry. */
+const LEAST_PROGRESS = 64 << 10;
 
 interface DownloadOptions extends RequestOptions {
   readonly version: string | undefined;
@@ -76,6 +79,10 @@ export async function* download(
   }
 }
 
+function brokenBody(cause: Error): never {
+  throw new BrokenBodyError(cause.message, { cause });
+}
+
 /** One range of an object, by one request if nothing breaks. */
 class Transfer implements Disposable {
   /** Infinity until a reply has told it. */
@@ -103,13 +110,13 @@ class Transfer implements Disposable {
   async fill(buffer: Uint8Array): Promise<Uint8Array> {
     const start = this.at;
     const attempt = async (s3: S3) => {
-      try {
-        if (this.bytesLeft > 0) {
-          await this.#receive(this.#reader ?? await this.#open(s3), buffer, start);
+      for (let from = this.at; this.bytesLeft > 0; from = this.at) {
+        try {
+          return await this.#receive(this.#reader ?? await this.#open(s3), buffer, start);
+        } catch (e) {
+          this.#hangUp();
+          if (this.at - from < LEAST_PROGRESS) throw e;
         }
-      } catch (e) {
-        this.#hangUp();
-        throw e;
       }
     };
     const reply = await this.connection.request("read", this.key, attempt, this.options)
@@ -146,10 +153,12 @@ class Transfer implements Disposable {
     start: number,
   ): Promise<void> {
     for (let room; (room = Math.min(this.bytesLeft, start + buffer.length - this.at)) > 0;) {
-      const bytes = this.#unused.length > 0 ? this.#unused : (await reader.read()).value;
+      const bytes = this.#unused.length > 0
+        ? this.#unused
+        : (await reader.read().catch(brokenBody)).value;
       if (bytes === undefined) {
         if (this.#isDisposed) break;
-        if (this.bytesLeft !== Infinity) throw new Error("the reply was cut short");
+        if (this.bytesLeft !== Infinity) throw new BrokenBodyError("the reply was cut short");
         this.objectEnd = this.at;
         return;
       }

@@ -191,9 +191,20 @@ export class LockedS3Target extends S3Target implements ObjectLocks {
     }
   }
 
+  /** A running lock keeps its mode: a server refuses to change it, and then extends nothing. */
+  async #modeOf(key: string, id: string, { mode }: Lock): Promise<ObjectLockRetentionMode> {
+    const { connection } = this, head = await connection.head(key, PATIENT, id);
+    const isRunning = Number(head?.ObjectLockRetainUntilDate ?? 0) > connection.clock.now();
+    const own = isRunning ? head!.ObjectLockMode ?? mode : mode;
+    if (own === mode) return mode;
+    const what = `older objects stay locked in ${own.toLowerCase()} mode`;
+    connection.noteOnce("mode", `${what}, since lock_mode counts only for new locks`);
+    return own;
+  }
+
   async #extend(key: string, id: string, until: number): Promise<void> {
     const { connection } = this, lock = this.#lock(until);
-    const Retention = { Mode: lock.mode, RetainUntilDate: lock.until };
+    const Retention = { Mode: await this.#modeOf(key, id, lock), RetainUntilDate: lock.until };
     const input = { ...connection.object(key), VersionId: id, Retention };
     try {
       await connection.request("lock", key, (s3) => {

@@ -7,6 +7,7 @@
 
 import type { IncomingMessage } from "node:http";
 import { Agent, request } from "node:https";
+import { slowestMs } from "../slowest.ts";
 
 interface SignedRequest {
   readonly method: string;
@@ -27,8 +28,23 @@ interface Reply {
   readonly body: ReadableStream<Uint8Array> | null;
 }
 
-/** An upload gets more time, as over a line of this speed. */
-const SLOWEST_BYTES_PER_MS = 100;
+/** Of a request that a healthy server may work on in silence for longer than the deadline. */
+export interface LongWait {
+  /** Asked after each deadline that has passed: whether to wait for one more. */
+  goesOn(waitedMs: number): Promise<boolean>;
+  /** The server may send its headers at once, and the result much later. */
+  readonly coversBody: boolean;
+}
+
+/** The SDK hands a call's options on to `handle`. */
+export interface WaitOptions {
+  /** Never set. The SDK's type takes no options that have nothing in common with its own. */
+  readonly requestTimeout?: never;
+  readonly longWait?: LongWait;
+}
+
+/** The deadline of a request has passed. */
+export class SilenceError extends Error {}
 
 const mentions = (e: unknown, word: string): boolean =>
   e instanceof Error && (e.message.includes(word) || mentions(e.cause, word));
@@ -46,13 +62,23 @@ export class Transport {
     this.#client = Deno.createHttpClient({ caCerts, http2: false });
   }
 
-  async handle({ method, path, query, headers, body }: SignedRequest) {
-    const ending = new AbortController();
-    const inTime = <T>(wait: Promise<T>, ms: number): Promise<T> => {
-      const end = () => ending.abort(new Error(`no reply for ${Math.round(ms / 1000)} s`));
-      const timer = setTimeout(end, ms);
-      return wait.catch((e) => Promise.reject(ending.signal.reason ?? e))
-        .finally(() => clearTimeout(timer));
+  async handle({ method, path, query, headers, body }: SignedRequest, options: WaitOptions = {}) {
+    const ending = new AbortController(), began = performance.now(), { longWait } = options;
+    const inTime = <T>(wait: Promise<T>, ms: number, long?: LongWait): Promise<T> => {
+      const since = performance.now();
+      let isOver = false;
+      const expire = async () => {
+        const goesOn = await long?.goesOn(performance.now() - began);
+        if (isOver) return;
+        const seconds = Math.round((performance.now() - since) / 1000);
+        if (goesOn) timer = setTimeout(expire, this.deadlineMs);
+        else ending.abort(new SilenceError(`no reply for ${seconds} s`));
+      };
+      let timer = setTimeout(expire, ms);
+      return wait.catch((e) => Promise.reject(ending.signal.reason ?? e)).finally(() => {
+        isOver = true;
+        clearTimeout(timer);
+      });
     };
     const search = Object.entries(query).map((pair) => pair.map(encodeURIComponent).join("="));
     const sent = this.#send(
@@ -64,11 +90,11 @@ export class Transport {
         signal: ending.signal,
       },
     );
-    const reply = await inTime(sent, this.deadlineMs + (body?.length ?? 0) / SLOWEST_BYTES_PER_MS);
-    const reader = reply.body?.getReader();
+    const reply = await inTime(sent, this.deadlineMs + slowestMs(body?.length ?? 0), longWait);
+    const reader = reply.body?.getReader(), forBody = longWait?.coversBody ? longWait : undefined;
     const stream = new ReadableStream<Uint8Array>({
       pull: async (to) => {
-        const chunk = reader && (await inTime(reader.read(), this.deadlineMs)).value;
+        const chunk = reader && (await inTime(reader.read(), this.deadlineMs, forBody)).value;
         if (chunk === undefined) to.close();
         else to.enqueue(chunk);
       },

@@ -9,6 +9,7 @@
  */
 
 import {
+  type CompleteMultipartUploadRequest,
   type HeadObjectOutput,
   NotFound,
   type ObjectLockMode,
@@ -18,9 +19,10 @@ import {
   UploadPartCommand,
 } from "@aws-sdk/client-s3";
 import { Buffer } from "node:buffer";
+import { isTargetFailure } from "../../base/errors.ts";
 import type { Source } from "../../base/target.ts";
 import { digestOf } from "../hashing/hashers.ts";
-import { type Connection, isReply } from "./connection.ts";
+import { type Connection, isReply, isUnanswered } from "./connection.ts";
 import { PART_BYTES, PARTS_AT_ONCE } from "./part_buffers.ts";
 
 export const PACKS = "packs/";
@@ -29,6 +31,7 @@ const FIRST_PARTS_AT_ONCE = 2;
 const QUICK_PART_MS = 5000;
 /** One before each new beginning. */
 const CONFLICT_PAUSES_MS = [200, 1000, 5000];
+const COMPLETION_POLL_MS = 5000;
 const PATIENT = { outlastsThrottling: true };
 
 export interface Lock {
@@ -148,7 +151,7 @@ export class Upload {
     await this.#write(async (s3) => {
       const command = new PutObjectCommand({ ...input, ...await this.#condition(s3) });
       command.middlewareStack.add(sums, { step: "build" });
-      return s3.send(command);
+      return s3.send(command, this.connection.longWait(s3, "send", Body.length));
     });
   }
 
@@ -161,14 +164,7 @@ export class Upload {
     const upload = { ...connection.object(key), UploadId };
     try {
       const Parts = (await this.#eachPart(upload)).map((ETag, i) => ({ ETag, PartNumber: i + 1 }));
-      const input = { ...upload, MultipartUpload: { Parts } };
-      await this.#write(async (s3) => {
-        const { ETag, Key } = await s3.completeMultipartUpload({
-          ...input,
-          ...await this.#condition(s3),
-        });
-        if (!ETag && !Key) throw new Error("the reply holds no result");
-      });
+      await this.#complete({ ...upload, MultipartUpload: { Parts } });
     } catch (e) {
       // What cannot be aborted now is swept later.
       await connection.request("abort", key, (s3) => s3.abortMultipartUpload(upload)).catch(
@@ -176,6 +172,39 @@ export class Upload {
       );
       throw e;
     }
+  }
+
+  async #complete(input: CompleteMultipartUploadRequest): Promise<void> {
+    const { connection, source } = this;
+    let mayBeUnderWay = false;
+    try {
+      await this.#write(async (s3) => {
+        const request = { ...input, ...await this.#condition(s3) };
+        const { ETag, Key } = await s3
+          .completeMultipartUpload(request, connection.longWait(s3, "complete", source.size))
+          .catch((e: Error) => {
+            mayBeUnderWay ||= isUnanswered(e);
+            throw e;
+          });
+        if (!ETag && !Key) throw new Error("the reply holds no result");
+      });
+    } catch (e) {
+      // A proxy gives up long before the server does, which then refuses the repeated request.
+      const isRefused = isReply(e, 409, 412, "NoSuchUpload") || isTargetFailure(e, "exists");
+      if (!mayBeUnderWay || !isRefused || !await this.#appears()) throw e;
+    }
+  }
+
+  /** Waits for a completion whose reply is lost. Until it ends, a server may show a part of the object. */
+  async #appears(): Promise<boolean> {
+    const { connection, key, source } = this;
+    for (let ms = connection.leastCompletionMs; ms > 0; ms -= COMPLETION_POLL_MS) {
+      const head = await connection.head(key, PATIENT), token = head?.Metadata?.upload;
+      if (token !== undefined && token !== this.#token) return false;
+      if (token !== undefined && head!.ContentLength === source.size) return true;
+      await connection.clock.sleep(COMPLETION_POLL_MS);
+    }
+    return false;
   }
 
   /** Returns the parts' ETags. The source is read in order, and not after this has ended. */
@@ -219,7 +248,7 @@ export class Upload {
     return await this.#write(async (s3) => {
       const command = new UploadPartCommand({ ...upload, PartNumber, Body });
       command.middlewareStack.add(sums, { step: "build" });
-      return (await s3.send(command)).ETag;
+      return (await s3.send(command, this.connection.longWait(s3, "send", Body.length))).ETag;
     });
   }
 }

@@ -132,6 +132,31 @@ lockTest("status warns before locks lapse, also if only one cannot be extended",
   assert.deepEqual([s3.extended, await y.reasons()], [[stuck], []]);
 });
 
+lockTest("a lock that fails for good keeps no other from its second try", async (y, s3) => {
+  await initArchive(y.env());
+  const keys = [await y.pack("x"), await y.pack("y")].map((pack) => packKey(pack));
+  s3.refuses = ({ key, query }) => keys.includes(key) && query.has("retention");
+  y.now += 4 * DAY_MS;
+  await y.run();
+  const [stuck] = keys.filter((key) => y.log.at(-1)!.includes(key));
+  s3.refuses = ({ key, query }) => key === stuck && query.has("retention");
+  await y.run();
+  assert.deepEqual(keys.filter((key) => s3.lockOf(key) < y.now + 8 * DAY_MS), [stuck]);
+});
+
+lockTest("a lock is extended in the mode that it has", async (y, s3) => {
+  y.settings.lock_mode = "governance";
+  await initArchive(y.env());
+  const older = packKey(await y.pack("x"));
+  y.settings.lock_mode = "compliance";
+  y.now += 4 * DAY_MS;
+  const newer = packKey(await y.pack("y"));
+  const modes = [older, newer].map((key) => s3.versions.get(key)![0].mode);
+  assert.deepEqual(modes, ["GOVERNANCE", "COMPLIANCE"]);
+  assert.ok(s3.lockOf(older) > y.now + 8 * DAY_MS);
+  assert.match(y.log.join("\n"), /older objects stay locked in governance mode, since lock_mode/);
+});
+
 lockTest("a marked pack that a restore takes back is locked again at once", async (y, s3) => {
   await initArchive(y.env());
   y.set({ reclaim: { ...y.policy.reclaim, graceMs: 30 * DAY_MS } });

@@ -19,7 +19,7 @@ import { textsOf, Yard } from "../reclaim/yard.ts";
 import { type Call, FaultyS3, refusal } from "../../helpers/faulty_s3.ts";
 import { testUnless } from "../../helpers/needs.ts";
 import { type S3Server, startRadosgw, whyNoRadosgw } from "../../helpers/radosgw.ts";
-import { type ServerName, startS3, whyNoServer } from "../../helpers/s3_servers.ts";
+import { startS3, whyNoServer } from "../../helpers/s3_servers.ts";
 import { LockedYard, lockTrial } from "./lock_trial.ts";
 import { assertReads, keysOf, LARGE, SMALL, targetSuite } from "./suite.ts";
 
@@ -119,7 +119,7 @@ const chosen = Deno.env.get("SCOUTFS_S3_SERVERS") === "all"
   ? Object.keys(FURTHER_SERVERS)
   : ["rclone"];
 
-for (const name of chosen as ServerName[]) {
+for (const name of chosen as (keyof typeof FURTHER_SERVERS)[]) {
   testUnless(whyNoServer(name), `the server ${name}`, async (t) => {
     await using server = await startS3(name);
     const at = (prefix: string, conditional_writes = FURTHER_SERVERS[name]) => {
