@@ -253,6 +253,8 @@ const TAPE_COMMANDS = [
   ["save", null, "Write the catalog to tape now"],
   ["rebuild", "[barcode...]", "Rebuild the records of cartridges by reading them"],
   ["forget", "<barcode...>", "Drop the records of cartridges that are lost"],
+  ["disable", "<drive-or-barcode...>", "Take drives or cartridges out of service"],
+  ["enable", "[drive-or-barcode...]", "Put them back; without names, all that have failed"],
   ["test", "<barcode...>", "Try all drives with blank cartridges, and measure their speed"],
 ] as const;
 

@@ -1,5 +1,6 @@
 /** What the agent asks of a tape target beyond `Target`. */
 
+import type { DamageError } from "./errors.ts";
 import type { Media, Target } from "./target.ts";
 
 /** A drive, as this process has it. */
@@ -21,6 +22,10 @@ export interface Tapes extends Media {
   unread(): Promise<string[]>;
   /** Whether reading the cartridge needs no operator. */
   isAtHand(barcode: string): Promise<boolean>;
+  /** Fails for a pack whose cartridge was found wrong; with a DamageError if that has lost it. */
+  requireIntact(key: string): Promise<void>;
+  /** Tells of the packs on cartridges that were found blank, short or foreign, once for each finding. */
+  reportLosses(tell: (key: string, damage: DamageError) => Promise<void>): Promise<void>;
   /** Gets a cartridge ready for reads that follow each other closely. Those tell of any failure. */
   load(barcode: string): Promise<void>;
   /** What the drives do, and the cartridges that wait for one. It asks no device. */

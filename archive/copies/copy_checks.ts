@@ -8,10 +8,12 @@
 import type { FsError } from "../../fs/io/errors.ts";
 import { DamageError, isColdFailure, isTargetFailure, TargetError } from "../base/errors.ts";
 import type { Hashers } from "../base/hasher.ts";
+import { tapesOf } from "../base/media.ts";
 import type { Target } from "../base/target.ts";
 import { labelNumbers, readLabelling } from "../catalog/documents.ts";
 import { hasObject } from "../catalog/objects.ts";
 import { checkPack, type ExpectedPack } from "../pack/check.ts";
+import { packOfKey } from "../pack/manifest.ts";
 import type { Archive } from "../state/home.ts";
 import type { Copy, PackFacts, PackRecord } from "../state/pack_records.ts";
 import { Copies } from "./copies.ts";
@@ -51,6 +53,8 @@ export async function recheckCopy(
 export async function checkSize(target: Target, key: string, size: number): Promise<void> {
   const found = await target.sizeOf(key);
   if (found !== size) throw new DamageError(`it has ${found} bytes instead of ${size}`);
+  // The size of a pack on tape comes from the records.
+  await tapesOf(target)?.requireIntact(key);
 }
 
 /**
@@ -102,6 +106,18 @@ export async function markBad(
   monitor.log(line, { pack: record.id, target: name });
   const bad = { ...copy, state: "bad", at: clock.now() } as const;
   await copies.records.setCopy(record, copies.ids.get(name)!, bad);
+}
+
+/** Records the copies as bad that the cartridges of a target have lost. */
+export async function markLostOnTapes(archive: Archive, target: Target): Promise<void> {
+  let copies: Copies | undefined;
+  await tapesOf(target)?.reportLosses(async (key, damage) => {
+    copies ??= await Copies.of(archive);
+    const { name } = target, id = packOfKey(key);
+    const record = id === null ? null : await copies.records.reread(id);
+    if (record === null || copies.on(name, record)?.key !== key) return;
+    await markBad(archive, copies, { name, record }, damage);
+  });
 }
 
 /**

@@ -42,7 +42,7 @@ import {
 } from "../base/target.ts";
 import { SpaceClaims } from "../base/space_claims.ts";
 import { together } from "../base/together.ts";
-import { checkCopy } from "./copy_checks.ts";
+import { checkCopy, markLostOnTapes } from "./copy_checks.ts";
 
 const FIRST_PAUSE_MS = 2000;
 /** A target that lies or lets nothing be read keeps a useless pack of each try; one that refuses, none. */
@@ -67,9 +67,18 @@ export const agentOf = (archive: Archive): Agent => ({
 export const renewedAgent = (agent: Agent): Agent =>
   isOutdated(agent) ? { ...renewed(agent), destinations: agent.destinations.renewed() } : agent;
 
-/** Writes the catalog to the tapes when that is due, or `now`. What fails is an alert. */
-export async function tendTapes({ targets }: Archive, { now = false } = {}): Promise<void> {
-  for (const target of targets.values()) await tapesOf(target)?.tend(now);
+/**
+ * Writes the catalog to the tapes when that is due, or `now`, and records the copies that they have
+ * lost. What fails on a tape is an alert.
+ */
+export async function tendTapes(archive: Archive, { now = false } = {}): Promise<void> {
+  for (const target of archive.targets.values()) {
+    await tapesOf(target)?.tend(now);
+    await markLostOnTapes(archive, target).catch((e: unknown) => {
+      // `tend` has raised an alert for records that cannot be read.
+      if (!(e instanceof TargetError)) throw e;
+    });
+  }
 }
 
 /** A verified copy on the target with the label `id`, for the caller to record; or why there is none. */

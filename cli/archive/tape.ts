@@ -8,6 +8,7 @@ import { openTapes } from "../../archive/targets/open.ts";
 import { DirectorySpool } from "../../archive/targets/spool.ts";
 import { type Deed, type Listed, TapeAdmin } from "../../archive/targets/tape/admin.ts";
 import { testDrives } from "../../archive/targets/tape/self_test.ts";
+import { disable, enable, partsNotInUse } from "../../archive/targets/tape/service.ts";
 import type { Shelf } from "../../archive/targets/tape/shelf.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { runtimeDir } from "../mount/paths.ts";
@@ -31,6 +32,8 @@ export type TapeVerb =
   | "save"
   | "rebuild"
   | "forget"
+  | "disable"
+  | "enable"
   | "test";
 
 function chosen(path: string, all: Map<string, TapeSettings>, name?: string) {
@@ -60,7 +63,7 @@ function listRow({ barcode, state, place, packs, bytes, written, trouble }: List
 async function perform(
   report: Report,
   admin: TapeAdmin,
-  verb: Exclude<TapeVerb, "test">,
+  verb: Exclude<TapeVerb, "test" | "disable" | "enable">,
   barcodes: readonly string[],
   { reuse = false, dryRun = false }: TapeOptions,
 ): Promise<void> {
@@ -120,6 +123,17 @@ export async function tape(
   if (verb === "test") {
     return await target.attempt(() => test(report, target.shelf, barcodes, options.size!));
   }
+  if (verb === "disable" || verb === "enable") {
+    const changes = { disable, enable }[verb](target.shelf, barcodes, options.dryRun ?? false);
+    return await target.attempt(async () => {
+      let isAny = false;
+      for await (const change of changes) {
+        isAny = true;
+        report.result(change, change.message);
+      }
+      if (!isAny) report.result(null, "nothing is set aside");
+    });
+  }
   let deeds = 0;
   const tell = (deed: Deed) => {
     deeds++;
@@ -131,6 +145,11 @@ export async function tape(
   };
   const admin = new TapeAdmin(target.shelf, target.writer, options.dryRun ?? false, tell);
   await target.attempt(() => perform(report, admin, verb, barcodes, options));
+  if (verb === "list") {
+    for (const line of await target.attempt(() => partsNotInUse(target.shelf))) {
+      report.result(null, line);
+    }
+  }
   if (deeds === 0 && verb !== "list" && verb !== "save") {
     report.result(null, `no cartridge to ${verb === "rebuild" ? "read" : verb}`);
   }

@@ -14,15 +14,18 @@ import { TgtLibrary } from "./tgt.ts";
 /** Sizes in MB. The common suite fills S01, and the batch after it needs two cartridges with room. */
 const CARTRIDGES = {
   ...{ A01: 8, A02: 8, A03: 8, A04: 8, A05: 8 },
-  ...{ S01: 40, S02: 80, S03: 80, L01: 8, T01: 16, T02: 16 },
+  ...{ S01: 40, S02: 80, S03: 80, L01: 8, T01: 16, T02: 16, R01: 16 },
 };
-const SUITE = "tests/kernels/tape_suite.ts";
+const SUITE = "tests/kernels/tape_suite.ts", RESET = "tests/kernels/tape_reset.ts";
 
 /** Before each script. The kernel numbers the devices in the order in which they answer. */
 const PRELUDE = `cd /tmp
 device() { ls /sys/bus/scsi/devices/0:0:$1:0/$2 | grep -x "$3"; }
 FIRST=/dev/$(device 1 scsi_tape 'nst[0-9]'); SECOND=/dev/$(device 2 scsi_tape 'nst[0-9]')
 CHANGER=/dev/$(device 3 scsi_generic 'sg.*')
+# The emulator does not rewind at a reset, as many drives do.
+SG=/dev/$(device 1 scsi_generic 'sg.*')
+RESET="sg_raw $SG 01 00 00 00 00 00 2>/dev/null; sg_reset --device --no-esc $SG"
 archive() { scoutfs archive "$@"; }
 volume() {
   scoutfs mkfs -f -A -Q 0,127.0.0.1,47000 /dev/vda /dev/vdb >/dev/null
@@ -46,6 +49,7 @@ library="changer = '$ID-changer'\\ndrives = ['$ID-second-nst', '$ID-first-nst']"
 config lto "$library\\nbarcodes = 'A*'" >/etc/scoutfs/archive.toml
 config suite "$library\\nbarcodes = 'S*'" >suite.toml
 config second "changer = '$CHANGER'\\ndrives = '$SECOND'" >second.toml
+config reset "changer = '$CHANGER'\\ndrives = '$FIRST'\\nbarcodes = 'R*'" >reset.toml
 config lone "drives = '$FIRST'" >lone.toml
 config rewinding "drives = '/dev/st0'" >rewinding.toml`;
 
@@ -60,6 +64,22 @@ const stepsOf = (program: string): Step[] => [
     /first-nst identify: .* 10WT000001; the library's drive 0, by that number/,
     /ok .*first-nst seek/,
     /ok .*second-nst seek/,
+  ],
+  [
+    "a reset during a write erases the tape of a program that uses write(2), before Linux 6.6",
+    `load T02; mt-st -f $FIRST rewind; echo precious >foreign; tar -cf $FIRST foreign
+    exec 3>$FIRST; echo one >&3; eval "$RESET"; refused echo two >&3; exec 3>&-
+    load T02; echo "$(uname -r): $(tar -xOf $FIRST || echo erased)"`,
+    /^(6\.[0-5]\.\S+: erased|(6\.([6-9]|\d\d)|[7-9])\.\S+: precious)$/m,
+  ],
+  [
+    "it erases none of ours, even if the process is killed then",
+    `archive tape label -c reset.toml
+    store() { (cd ${program}; DENO_DIR=/var/cache/scoutfs bin/deno run -q -A --no-config --no-lock \\
+      --node-modules-dir=manual dist/${RESET} /tmp/reset.toml "$@"); }
+    store packs/a "$RESET"; refused store packs/b "$RESET" kill; store packs/c true
+    rm /var/lib/scoutfs/tape/reset.db*; archive tape rebuild -c reset.toml`,
+    /cannot write: .* tried again\nstored packs.a[^]*stored packs.c\n.*R01: read; packs on it: 2$/,
   ],
   [
     "the second drive serves alone, up to the end of a tape",
@@ -145,10 +165,10 @@ async function run(guest: Guest, [what, script, ...expected]: Step): Promise<voi
 
 async function trial(dir: string): Promise<void> {
   const system = new GuestSystem(dir, GUEST_INIT);
-  for (const name of ["mtx", "mt-st", "sg_reset", "tar"]) {
+  for (const name of ["mtx", "mt-st", "sg_raw", "sg_reset", "tar"]) {
     system.addProgram(sh(`command -v ${name}`).trim());
   }
-  for (const file of [SUITE, "tests/archive/targets/suite.ts"]) {
+  for (const file of [SUITE, RESET, "tests/archive/targets/suite.ts"]) {
     const text = Deno.readTextFileSync(new URL(`../../${file}`, import.meta.url));
     system.addScript(`${system.program}/dist/${file}`, text);
   }

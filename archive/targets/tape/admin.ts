@@ -8,14 +8,16 @@
 
 import { newId } from "../../base/env.ts";
 import { DamageError } from "../../base/errors.ts";
+import { isSameBarcode, matching } from "./barcodes.ts";
 import type { Lease } from "./drives.ts";
-import { type Element, TapeError } from "./hardware.ts";
+import { AbsentCartridge, command, type Element, TapeError, UnfitCartridge } from "./hardware.ts";
 import { type Head, isBarcode } from "./layout.ts";
 import { freeIn, Library } from "./loader.ts";
-import { readManifests } from "./manifests.ts";
 import type { Cartridge } from "./records.ts";
-import { command, describe, type Shelf } from "./shelf.ts";
-import { isScratch } from "./tape.ts";
+import { collectManifests, salvage, unreadableText } from "./salvage.ts";
+import { cartridgePart } from "./set_aside.ts";
+import { describe, type Shelf } from "./shelf.ts";
+import { isScratch, type Tape, TapeDamage } from "./tape.ts";
 import { NoCartridge, type Writer } from "./writer.ts";
 
 export interface Deed {
@@ -84,17 +86,42 @@ export class TapeAdmin {
     return this.shelf.records.exist() ? this.shelf.records.cartridge(barcode) : null;
   }
 
-  /** The places of the library that have a cartridge of this target, by barcode. */
+  /** The places of the library that have a cartridge of this target, by the barcode of its label. */
   async #inventory(): Promise<Map<string, Element>> {
-    const own = (await this.#library?.status() ?? [])
-      .filter(({ barcode }) => isBarcode(barcode) && this.shelf.env.owns(barcode!));
-    return new Map(own.map((element) => [element.barcode!, element]));
+    const { records, env: { owns } } = this.shelf, inventory = new Map<string, Element>();
+    const known = records.exist() ? records.cartridges().map(({ barcode }) => barcode) : [];
+    const byBeginning = Map.groupBy(known, (barcode) => barcode.slice(0, 6));
+    for (const element of await this.#library?.status() ?? []) {
+      const reported = element.barcode ?? "";
+      const names = matching(byBeginning.get(reported.slice(0, 6)) ?? [], (name) => name, reported);
+      const barcode = names.length === 1 ? names[0] : reported;
+      if (isBarcode(barcode) && owns(barcode)) inventory.set(barcode, element);
+    }
+    return inventory;
   }
 
   /** Sorted. */
   async #inside(): Promise<string[]> {
     const isPresent = await this.shelf.loader.presence();
-    return [...(await this.#inventory()).keys()].filter(isPresent).sort();
+    return [...await this.#inventory()].filter(([barcode, { kind }]) =>
+      kind !== "mail" && isPresent(barcode)
+    )
+      .map(([barcode]) => barcode).sort();
+  }
+
+  /** Fails for a cartridge that is away. Returns the drive that has it, if any. */
+  async #find(barcode: string): Promise<number | null> {
+    const { shelf } = this;
+    if (this.dryRun) {
+      const isUnknown = (await this.#library?.unexamined(barcode) ?? []).length > 0;
+      return isUnknown ? null : await shelf.loader.driveOf(barcode);
+    }
+    return await shelf.find(barcode).catch((e: unknown) => {
+      if (!(e instanceof AbsentCartridge)) throw e;
+      // It may have been put in the place of another that has no barcode either.
+      this.#library?.forgetExamined();
+      return shelf.find(barcode);
+    });
   }
 
   #requireNames(named: readonly string[]): void {
@@ -103,17 +130,25 @@ export class TapeAdmin {
   }
 
   async list(): Promise<Listed[]> {
-    const { records } = this.shelf, inventory = await this.#inventory();
+    const { aside, records } = this.shelf, inventory = await this.#inventory();
+    const faults = aside.faults(), disabled = aside.disabled();
     const known = new Map((records.exist() ? records.cartridges() : []).map((c) => [c.barcode, c]));
     return [...new Set([...known.keys(), ...inventory.keys()])].sort().map((barcode) => {
       const element = inventory.get(barcode), c = known.get(barcode);
       const { objects: packs = 0, bytes = 0 } = c ? records.amountOn(barcode) : {};
-      const isEmpty = c?.state === "open" && c.files === 1;
+      const isEmpty = c?.state === "open" && c.files === 1, part = cartridgePart(barcode);
+      const fault = faults.get(part), setAside = fault && `it is set aside: ${fault.reason}`;
+      const troubles = [disabled.includes(part) && "it is out of service", c?.trouble, setAside];
       return {
         barcode,
         state: c?.isUnread ? "unread" : isEmpty ? "empty" : c?.state ?? "unknown",
         place: element ? { kind: element.kind, nr: element.nr } : null,
-        ...{ packs, bytes, written: c?.bytes ?? 0, trouble: c?.trouble ?? null },
+        ...{
+          packs,
+          bytes,
+          written: c?.bytes ?? 0,
+          trouble: troubles.filter(Boolean).join("; ") || null,
+        },
       };
     });
   }
@@ -135,42 +170,60 @@ export class TapeAdmin {
 
   async #labelNew(barcode: string): Promise<Outcome> {
     const { shelf } = this, { records } = shelf;
-    await shelf.loader.driveOf(barcode);
+    await this.#find(barcode);
     if (this.dryRun) return ["done", "would be labelled if it is blank"];
-    using lease = await shelf.drives.lease({ barcode, purpose: "label" });
-    const { label } = lease.tape, set = records.exist() ? records.get("set") : null;
-    if (isScratch(label)) return await this.#writeLabel(lease, barcode);
-    if (typeof label === "object" && label.set === set) {
-      await shelf.requireOwn(lease, barcode);
-      await shelf.readToEnd(lease.tape);
-      await readManifests(shelf.env, records, lease.tape);
-      return ["already", "it was labelled already, and is in the records now"];
+    const set = () => records.exist() ? records.get("set") : null;
+    const isOwn = (label: Tape["label"]): label is Head =>
+      typeof label === "object" && label.set === set();
+    const label = await this.#writeLabel(barcode, async (lease) => {
+      const { tape } = lease, { label } = tape;
+      if (isScratch(label)) return true;
+      if (!isOwn(label)) return await lease.unload().then(() => false);
+      // Labelling was cut off before the file mark.
+      if (label.file === 0 && await isUnfinished(tape)) return true;
+      await lease.close();
+      return false;
+    });
+    if (label === null) return ["done", "labelled"];
+    if (isOwn(label)) {
+      const own = isSameBarcode(label.barcode, barcode) ? label.barcode : barcode;
+      const unreadable = unreadableText(await salvage(shelf, own));
+      await collectManifests(shelf, own);
+      return ["already", `it was labelled already, and is in the records now${unreadable}`];
     }
-    await lease.unload();
-    if (typeof label === "object" && set === null) {
+    if (typeof label === "object" && set() === null) {
       const advice = `to use it run ${command("rebuild")}; else name only blank cartridges`;
       throw new Refusal(`cartridge ${barcode} has an archive: ${advice}`);
     }
     throw new TapeError(
-      `it is ${describe(label, set)}, and is left alone; only blank ones are labelled`,
+      `it is ${describe(label, set())}, and is left alone; only blank ones are labelled`,
     );
   }
 
-  async #writeLabel(lease: Lease, barcode: string): Promise<Outcome> {
-    const { records, env: { random } } = this.shelf, { tape } = lease;
-    if (tape.drive.isProtected) {
-      await lease.unload();
-      throw new TapeError("it is write-protected: take the protection off");
-    }
-    records.create();
-    records.atomically(() => records.set("set", records.get("set") ?? newId(random)));
-    const set = records.get("set")!, id = newId(random), serial = records.nextSerial();
-    await tape.overwrite({ set, cartridge: id, barcode, file: 0, serial, kind: "label" });
-    if (typeof await tape.scan(0) === "string") throw new TapeError("its label does not read back");
-    records.change(() => {
-      records.put({ barcode, id, serial, state: "open", files: 1, last: 0, bytes: 0 });
+  /** Returns null, or what the tape is if `mayErase` has kept it. */
+  #writeLabel(barcode: string, mayErase: (lease: Lease) => Promise<boolean>) {
+    const { shelf } = this, { records, env: { random } } = shelf, ids: string[] = [];
+    return shelf.look({ barcode, purpose: "label" }, async (lease) => {
+      const { tape } = lease, isBegun = ids.includes((tape.label as Head).cartridge);
+      if (!isBegun && !await mayErase(lease)) return tape.label;
+      if (tape.drive.isProtected) {
+        await lease.unload();
+        throw new TapeError("it is write-protected: take the protection off");
+      }
+      records.create();
+      records.atomically(() => records.set("set", records.get("set") ?? newId(random)));
+      const set = records.get("set")!, id = newId(random), serial = records.nextSerial();
+      ids.push(id);
+      await tape.overwrite({ set, cartridge: id, barcode, file: 0, serial, kind: "label" });
+      if (typeof await tape.scan(0) === "string") {
+        throw new TapeError("its label does not read back");
+      }
+      records.change(() => {
+        records.put({ barcode, id, serial, state: "open", files: 1, last: 0, bytes: 0 });
+      });
+      shelf.showTroubles(barcode);
+      return null;
     });
-    return ["done", "labelled"];
   }
 
   #requireNoPacks(barcode: string): void {
@@ -196,11 +249,19 @@ export class TapeAdmin {
   }
 
   async #relabel(barcode: string): Promise<Outcome> {
-    using lease = await this.shelf.open({ barcode, purpose: "write" });
+    const { shelf } = this;
+    shelf.requireInService(barcode);
     // It may have packs of which the records have not heard.
-    await this.shelf.readToEnd(lease.tape);
-    this.#requireNoPacks(barcode);
-    return await this.#writeLabel(lease, barcode);
+    await salvage(shelf, barcode).catch((e: unknown) => {
+      if (!(e instanceof TapeDamage)) throw e;
+    });
+    shelf.records.update(barcode, { state: "closed" });
+    await this.#writeLabel(barcode, async (lease) => {
+      if (!isScratch(lease.tape.label)) await shelf.requireOwn(lease, barcode);
+      this.#requireNoPacks(barcode);
+      return true;
+    });
+    return ["done", "labelled"];
   }
 
   // ---- moving ----
@@ -224,45 +285,54 @@ export class TapeAdmin {
     await this.#each(barcodes, async (barcode) => {
       const element = (await this.#inventory()).get(barcode), known = this.#known(barcode);
       if (element?.kind === "mail") return ["already", `it is in mail slot ${element.nr}`];
-      const drive = await shelf.loader.driveOf(barcode);
+      const drive = await this.#find(barcode);
       if (this.dryRun) return ["done", "would be exported"];
-      if (drive !== null) {
-        using lease = await shelf.drives.lease({ barcode, purpose: "read" });
-        await lease.unload();
+      if (this.#library === null) await shelf.look({ barcode, purpose: "read" }, (l) => l.unload());
+      else if (drive !== null) await shelf.drives.empty(drive);
+      const to = await this.#library?.moveToFree("mail", (elements) => inSlot(elements, barcode));
+      // Outside, it keeps nothing from being written. A loss stands until the right one is seen.
+      if (known?.state === "open" && !Number.isInteger(known.lostFrom)) {
+        shelf.note(barcode, { trouble: null, mistakenAt: null });
       }
-      const moved = await this.#library?.move((elements) => toMailSlot(elements, barcode));
-      // Outside, it keeps nothing from being written.
-      if (known?.state === "open") shelf.note(barcode, { trouble: null, mistakenAt: null });
+      shelf.aside.remove((part) => part === cartridgePart(barcode));
       // The library is to keep a cartridge with the catalog.
       if (known !== null && known.id === records.get("saved")?.cartridge) records.change(() => {});
-      return ["done", moved ? `exported to mail slot ${moved[1].nr}` : "ejected"];
+      return ["done", to ? `exported to mail slot ${to.nr}` : "ejected"];
     });
   }
 
   /** Without names, all in the mail slots. Named ones are loaded and checked, which ends an alert. */
   async import(named: readonly string[]): Promise<void> {
     this.#requireNames(named);
-    const inMail = (await this.#inventory()).values().filter(({ kind }) => kind === "mail");
-    const waiting = [...inMail.map(({ barcode }) => barcode!)];
+    const waiting = [...await this.#inventory()].flatMap(([b, { kind }]) =>
+      kind === "mail" ? b : []
+    );
     await this.#each(named.length > 0 ? named : waiting, async (barcode) => {
-      if (!waiting.includes(barcode)) await this.shelf.loader.driveOf(barcode);
+      if (!waiting.includes(barcode)) await this.#find(barcode);
       if (this.dryRun) return ["done", "would be imported"];
-      await this.#library?.move((elements) => fromMailSlot(elements, barcode));
+      await this.#library?.moveToFree("slot", (elements) => inMailSlot(elements, barcode));
       const known = this.#known(barcode);
       if (known === null) {
         return ["done", `imported; run ${command("label")} if it is new, else \`rebuild\``];
       }
-      if (named.length > 0 || known.trouble || isInDoubt(known)) await this.#check(barcode);
-      return ["done", "imported"];
+      const isToBeChecked = named.length > 0 || known.trouble || isInDoubt(known);
+      return ["done", `imported${isToBeChecked ? await this.#check(barcode) : ""}`];
     });
   }
 
-  async #check(barcode: string): Promise<void> {
+  /** Returns what is to be said of it. */
+  async #check(barcode: string): Promise<string> {
     const { shelf } = this;
-    using lease = await shelf.drives.lease({ barcode, purpose: "read" });
-    if ((await shelf.requireOwn(lease, barcode)).isUnread) await shelf.readToEnd(lease.tape);
-    await readManifests(shelf.env, shelf.records, lease.tape);
-    shelf.note(barcode, { trouble: null, writeFailures: 0 });
+    shelf.requireInService(barcode);
+    await shelf.useAtOnce({ barcode, purpose: "read" }, async ({ tape }) => {
+      const { lostFrom, last } = this.#known(barcode)!;
+      if (Number.isInteger(lostFrom)) await tape.recognize(last);
+    });
+    shelf.note(barcode, { trouble: null, lostFrom: null, writeFailures: 0 });
+    shelf.aside.remove((part) => part === cartridgePart(barcode));
+    const unreadable = this.#known(barcode)!.isUnread ? await salvage(shelf, barcode) : [];
+    await collectManifests(shelf, barcode);
+    return unreadableText(unreadable);
   }
 
   // ---- records ----
@@ -274,6 +344,7 @@ export class TapeAdmin {
       const { objects } = records.amountOn(shelf.known(barcode).barcode);
       if (this.dryRun) return ["done", `would be forgotten with its packs (${objects})`];
       await this.writer.alone(() => records.change(() => records.forget(barcode)));
+      shelf.aside.setDisabled(cartridgePart(barcode), false);
       const advice = "`scoutfs archive verify` makes them anew from other copies";
       return ["done", `forgotten with its packs (${objects}); ${advice}`];
     });
@@ -288,71 +359,121 @@ export class TapeAdmin {
     const { shelf } = this, { records } = shelf;
     this.#requireNames(named);
     const isAnew = !records.exist() || records.get("isPartial") === true;
-    const rest = named.length === 0 || isAnew ? (await this.#inside()).reverse() : [];
+    const readsAll = named.length === 0 || isAnew;
+    if (readsAll && !this.dryRun) {
+      this.#library?.forgetExamined();
+      await shelf.search(null);
+    }
+    const rest = readsAll ? (await this.#inside()).reverse() : [];
     if (isAnew && !this.dryRun) {
       records.create();
       records.set("isPartial", true);
     }
     const read = new Set<string>();
-    const isDue = (b: string) => !read.has(b) && isInDoubt(this.#known(b));
+    const isDue = (b: string) => !read.has(b) && isInDoubt(this.#known(this.#nameOf(b)));
     function* due(): Generator<string> {
       for (let b; (b = named.find((b) => !read.has(b)) ?? rest.find(isDue)) !== undefined;) {
-        read.add(b);
+        for (const name of [b, ...rest.filter((other) => isSameBarcode(other, b!))]) read.add(name);
         yield b;
       }
     }
-    const lanes = shelf.env.host.drives.map(() =>
-      this.#each(due(), (b) => this.#read(b, named.includes(b)))
+    const lanes = Array.from(
+      { length: Math.max(1, shelf.aside.drivesToUse().length) },
+      () => this.#each(due(), (b) => this.#read(this.#nameOf(b), named.includes(b))),
     );
     await Promise.allSettled(lanes);
     await Promise.all(lanes);
     if (this.dryRun) return;
     records.set("isPartial", null);
-    if (!records.exist()) throw new TapeError("no cartridge has an archive");
+    if (!records.exist()) {
+      throw new TapeError(`no cartridge has an archive${await this.#othersText()}`);
+    }
     for (const barcode of shelf.unread()) {
-      if (read.has(barcode)) continue;
+      if (read.values().some((other) => isSameBarcode(other, barcode))) continue;
       const advice = `run ${command(`rebuild ${barcode}`)} when it is there, or \`forget\``;
       const message = `cartridge ${barcode} may have newer packs, and was not read: ${advice}`;
       this.tell({ barcode, result: "failed", message });
     }
   }
 
-  async #read(barcode: string, isNamed: boolean): Promise<Outcome> {
+  /** The barcode as the records have it, if they do. */
+  #nameOf(reported: string): string {
+    const { records } = this.shelf;
+    const known = records.exist()
+      ? records.cartridges("barcode GLOB ?", `${reported.slice(0, 6)}*`)
+      : [];
+    const [one, other] = matching(known, ({ barcode }) => barcode, reported);
+    return one === undefined || other !== undefined ? reported : one.barcode;
+  }
+
+  async #othersText(): Promise<string> {
+    const other = (await this.#library?.status())
+      ?.find(({ barcode }) => isBarcode(barcode) && !this.shelf.env.owns(barcode!));
+    return other === undefined
+      ? ""
+      : `, but \`barcodes\` leaves out some, such as ${other.barcode}: ` +
+        "mind that a library can be set to report six characters or eight";
+  }
+
+  async #read(reported: string, isNamed: boolean): Promise<Outcome> {
     const { shelf } = this, { records } = shelf;
     if (this.dryRun) return ["done", "would be read"];
-    await shelf.loader.driveOf(barcode);
+    await this.#find(reported);
     // Should reading fail, it stays in the records as one that may have packs.
-    if (records.cartridge(barcode) === null) records.put({ barcode, ...NO_LABEL_YET });
-    using lease = await shelf.drives.lease({ barcode, purpose: "read" });
-    if (records.cartridge(barcode)?.id === NO_LABEL_YET.id) records.forget(barcode);
-    const { label } = lease.tape;
+    if (records.cartridge(reported) === null) records.put({ barcode: reported, ...NO_LABEL_YET });
+    let barcode = reported;
+    const label = await shelf.look({ barcode, purpose: "read" }, async (lease) => {
+      const { label } = lease.tape;
+      if (typeof label === "object" && isSameBarcode(label.barcode, reported)) {
+        barcode = label.barcode;
+      }
+      if (barcode !== reported) await lease.close();
+      return label;
+    }).catch((e: unknown) => {
+      if (!(e instanceof UnfitCartridge) || !records.cartridge(reported)?.isUnread) throw e;
+      const advice = `if no drive ever reads it, run ${command(`forget ${reported}`)}`;
+      throw new TapeError(`${e.message}; ${advice}`);
+    });
+    if (records.cartridge(reported)?.id === NO_LABEL_YET.id) records.forget(reported);
     const isOfASet = typeof label === "object" && !isScratch(label);
     if (isOfASet && records.get("set") === null) records.set("set", label.set);
     const set = records.get("set");
     if (records.cartridge(barcode) === null && (label as Head).set !== set) {
       return ["already", `it is ${describe(label, set)}`];
     }
-    const { isUnread } = await shelf.requireOwn(lease, barcode);
-    if (isUnread || isNamed) await shelf.readToEnd(lease.tape);
-    await readManifests(shelf.env, records, lease.tape);
-    return ["done", `read; packs on it: ${records.amountOn(barcode).objects}`];
+    await shelf.useAtOnce({ barcode, purpose: "read" }, () => Promise.resolve());
+    const isToBeRead = isNamed || records.cartridge(barcode)!.isUnread;
+    const unreadable = unreadableText(isToBeRead ? await salvage(shelf, barcode) : []);
+    await collectManifests(shelf, barcode);
+    return ["done", `read; packs on it: ${records.amountOn(barcode).objects}${unreadable}`];
   }
 }
 
-function toMailSlot(elements: Element[], barcode: string): [Element, Element] {
-  const from = elements.find((e) => e.barcode === barcode && e.kind === "slot");
-  const [to] = freeIn(elements, "mail");
+const isUnfinished = (tape: Tape): Promise<boolean> =>
+  tape.scan(0).then((found) => found === "unmarked", (e: unknown) => {
+    if (!(e instanceof TapeDamage)) throw e;
+    return e.kind === "no end";
+  });
+
+function inSlot(elements: Element[], barcode: string): Element {
+  const [from] = matching(
+    elements.filter(({ kind }) => kind === "slot"),
+    (e) => e.barcode ?? "",
+    barcode,
+  );
   if (from === undefined) throw new TapeError("it was loaded again: try it once more");
-  if (to !== undefined) return [from, to];
-  throw new TapeError(`no mail slot is free: empty one, or take it out of slot ${from.nr}`);
+  return from;
 }
 
-function fromMailSlot(elements: Element[], barcode: string): [Element, Element] | null {
-  const from = elements.find((e) => e.barcode === barcode && e.kind === "mail");
+function inMailSlot(elements: Element[], barcode: string): Element | null {
+  const [from] = matching(
+    elements.filter(({ kind }) => kind === "mail"),
+    (e) => e.barcode ?? "",
+    barcode,
+  );
   if (from === undefined) return null;
   // The cartridges in the drives need a slot each.
-  const free = freeIn(elements, "slot");
   const loaded = elements.filter((e) => e.kind === "drive" && e.barcode !== null);
-  if (free.length > loaded.length) return [from, free[0]];
+  if (freeIn(elements, "slot").length > loaded.length) return from;
   throw new TapeError("no slot is free: export another cartridge");
 }

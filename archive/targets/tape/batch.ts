@@ -57,10 +57,10 @@ export class TapeBatch implements StoreBatch {
   }
 
   async add(key: string, source: Source, check: CheckObject): Promise<void> {
-    for (;;) {
+    for (const tried: string[] = [];;) {
       const lane = await this.#takeLane();
       try {
-        const barcode = lane.barcode ?? await this.#choose(lane);
+        const barcode = lane.barcode ?? await this.#choose(lane, tried);
         const isOptional = lane !== this.#lanes[0];
         if (await this.writer.appendPack(barcode, key, source, { isOptional })) {
           return this.#written(barcode, key, check);
@@ -68,6 +68,7 @@ export class TapeBatch implements StoreBatch {
         // The cartridge takes no more, and is checked while it is still in its drive.
         await this.#check(barcode);
         lane.barcode = null;
+        tried.push(barcode);
       } catch (e) {
         this.#lanes = this.#lanes.filter((other) => other !== lane);
         const isLeftToOthers = e instanceof NoCartridge && this.#lanes.length > 0;
@@ -98,11 +99,16 @@ export class TapeBatch implements StoreBatch {
     return lane;
   }
 
-  async #choose(lane: Lane): Promise<string> {
-    const barcodes = (await this.writer.writable()).map(({ barcode }) => barcode)
-      .filter((barcode) => !this.#lanes.some((other) => other.barcode === barcode));
-    if (barcodes.length === 0) throw new NoCartridge();
-    return lane.barcode = this.#loadedFirst(barcodes)[0];
+  async #choose(lane: Lane, tried: readonly string[]): Promise<string> {
+    for (;;) {
+      const taken = () => this.#lanes.flatMap(({ barcode }) => barcode ?? []);
+      const { barcode } = await this.writer.choose(
+        [...tried, ...taken()],
+        this.shelf.drives.writing(),
+      );
+      // Another lane may have chosen meanwhile.
+      if (!taken().includes(barcode)) return lane.barcode = barcode;
+    }
   }
 
   #loadedFirst(barcodes: readonly string[]): string[] {

@@ -80,12 +80,14 @@ function* linesOf(records: Records, { serial }: Head): Generator<Line> {
 /** False: the records have a later label of the cartridge. */
 function takeCartridge(records: Records, told: Cartridge): boolean {
   const { barcode } = told, own = records.cartridge(barcode), isSame = own?.id === told.id;
-  if (own !== null && own.serial > told.serial) return false;
+  if (!isSame && own !== null && own.serial > told.serial) return false;
   if (!isSame) records.forget(barcode);
   records.run("DELETE FROM packs WHERE barcode = ? AND file < ?", barcode, told.files);
   if (!isSame || own.files < told.files) {
     const isUnread = told.isUnread || told.state === "open";
-    records.put({ ...told, isUnread, isUnseen: !isSame || own.isUnseen === true });
+    const found = isSame ? own : { state: "open", isUnseen: true } as const;
+    const state = found.state === "open" ? told.state : found.state;
+    records.put({ ...found, ...told, state, isUnread });
   } else if (own.state === "open") records.update(barcode, { state: told.state });
   return true;
 }

@@ -7,9 +7,10 @@
 
 import type { SpoolFile } from "../../base/env.ts";
 import { DamageError } from "../../base/errors.ts";
-import { TapeError } from "./hardware.ts";
+import { command, TapeError } from "./hardware.ts";
 import type { Place } from "./records.ts";
-import { command, type Shelf } from "./shelf.ts";
+import type { Shelf } from "./shelf.ts";
+import { TapeDamage } from "./tape.ts";
 import type { Writer } from "./writer.ts";
 
 /** Each is an open file. */
@@ -24,18 +25,21 @@ function* batchesOf(places: readonly Place[], freeBytes: () => number): Iterable
   }
 }
 
-async function spoolPack(shelf: Shelf, place: Place, file: SpoolFile): Promise<void> {
-  using lease = await shelf.open({ barcode: place.barcode, purpose: "read" });
-  const found = await lease.tape.scan(place.file, () => {
-    let at = 0;
-    return async (chunk) => {
-      const part = chunk.subarray(0, place.size - at);
-      if (part.length > 0) await file.write(part, at);
-      at += part.length;
-    };
+function spoolPack(shelf: Shelf, place: Place, file: SpoolFile): Promise<void> {
+  return shelf.use({ barcode: place.barcode, purpose: "read" }, async ({ tape }) => {
+    const found = await tape.scan(place.file, () => {
+      let at = 0;
+      return async (chunk) => {
+        const part = chunk.subarray(0, place.size - at);
+        if (part.length > 0) await file.write(part, at);
+        at += part.length;
+      };
+    });
+    if (typeof found === "object" && found.serial === place.serial) return;
+    const where = `file ${place.file}`,
+      message = `cartridge ${place.barcode}, ${where}: it has a wrong checksum`;
+    throw new TapeDamage("spot", place.file, where, message);
   });
-  if (typeof found === "object" && found.serial === place.serial) return;
-  throw new DamageError(`cartridge ${place.barcode}, file ${place.file}: it has a wrong checksum`);
 }
 
 export async function drain(shelf: Shelf, writer: Writer, barcode: string): Promise<void> {
@@ -59,7 +63,13 @@ export async function drain(shelf: Shelf, writer: Writer, barcode: string): Prom
   }
   // The newest catalog may be on it too.
   await writer.alone(() => writer.save());
-  if (damaged.length === 0) return shelf.note(barcode, { trouble: null, mistakenAt: null });
-  const advice = `if they have other copies, run ${command(`forget ${barcode}`)}`;
-  throw new TapeError(`damaged packs stay: ${damaged.length}, such as ${damaged[0]}: ${advice}`);
+  if (damaged.length === 0) {
+    return shelf.note(barcode, { trouble: null, mistakenAt: null, lostFrom: null });
+  }
+  // What can be read of a damaged pack may be the only copy of its files.
+  const advice = "`scoutfs archive verify` makes them anew from other copies; " +
+    `if it finds no file without one, run ${command(`forget ${barcode}`)}`;
+  const trouble = `damaged packs stay: ${damaged.length}, such as ${damaged[0]}: ${advice}`;
+  shelf.records.note(barcode, { trouble });
+  throw new TapeError(trouble);
 }

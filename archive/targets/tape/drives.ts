@@ -5,11 +5,13 @@
  * Invariants:
  * - A drive is open only under its lock, and one lease at a time moves its tape.
  * - Those who wait for a drive get it in the order in which they came.
+ * - A cartridge is taken out of a drive that is not to be used, and goes to another.
  */
 
 import type { DriveState, Tapes } from "../../base/media.ts";
-import { ageOf, POLL_MS, type TapeEnv, TapeError, turnstileOf } from "./hardware.ts";
+import { ageOf, DeviceError, POLL_MS, type TapeEnv, TapeError, turnstileOf } from "./hardware.ts";
 import type { Loader } from "./loader.ts";
+import { outOfService, type SetAside } from "./set_aside.ts";
 import type { Tape } from "./tape.ts";
 import type { TapeAlerts } from "./tape_alert.ts";
 
@@ -20,31 +22,44 @@ const TURN_MS = 5 * MINUTE_MS, RECALL_TURN_MS = 60 * MINUTE_MS;
 const LINGER_MS = 3000;
 /** An idle drive is kept open so long: opening it anew means a rewind to the label. */
 const KEEP_MS = 5 * MINUTE_MS;
-/** For so long after a failure, a drive is used only for work that cannot do without it. */
-const SHUNNED_MS = 60 * MINUTE_MS;
 
 export interface Want {
   readonly barcode: string;
-  /** `recall` is reading, in a long turn. */
-  readonly purpose: "read" | "recall" | "write" | "label";
+  /** `recall` is reading, in a long turn. `unload` is for this file alone. */
+  readonly purpose: "read" | "recall" | "write" | "label" | "unload";
   /** It ends what the last lease began, so it gets into a turn that has had its time. */
   readonly continues?: boolean;
   /** Only this drive will do. The cartridge must not be in another. */
   readonly drive?: number;
+  /** These drives have failed at it. */
+  readonly avoided?: ReadonlySet<number>;
   /** It takes no drive from other work, and fails with `NoSpareDrive` instead of waiting. */
   readonly isOptional?: boolean;
 }
 
 export class NoSpareDrive extends TapeError {}
 
+/** `isStuck`: the drive has the cartridge, and does not give it up for another drive. */
+export class LoadFailure extends DeviceError {
+  constructor(
+    { scope, message, errno }: DeviceError,
+    readonly drive: number,
+    readonly isStuck = false,
+  ) {
+    super(scope, message, errno);
+  }
+}
+
 export interface Lease extends Disposable {
+  /** Its place in the configuration. */
+  readonly drive: number;
   readonly tape: Tape;
   /** For how long the drive had been without a lease before this one. */
   readonly idleMs: number;
   /** Acts on the drive's TapeAlert flags. */
   checkAlerts(): Promise<void>;
-  /** After a write has failed: other drives are tried first from now on. */
-  shunDrive(): void;
+  /** Ends the turn. The next lease opens the drive anew. */
+  close(): Promise<void>;
   /** Takes the cartridge out of the drive. */
   unload(): Promise<void>;
 }
@@ -70,9 +85,6 @@ class Bay {
   mounted: { readonly barcode: string; readonly tape: Tape } | null = null;
   isBusy = false;
   usedAt = 0;
-  /** When loading and writing failed last: other drives are tried first. */
-  failedAt = 0;
-  writeFailedAt = 0;
   /** Moved on the cartridges that it had before. */
   earlierBytes = 0;
 
@@ -99,6 +111,7 @@ export class Drives implements Disposable {
     private readonly env: TapeEnv,
     private readonly loader: Loader,
     private readonly alerts: TapeAlerts,
+    private readonly aside: SetAside,
   ) {
     this.#bays = env.host.drives.map((_, nr) => new Bay(nr));
   }
@@ -120,7 +133,10 @@ export class Drives implements Disposable {
       cartridge: (bay.turn ?? bay.mounted)?.barcode ?? null,
       bytes: bay.earlierBytes + (bay.mounted?.tape.movedBytes ?? 0),
     }));
-    return { drives, waiting: [...new Set(this.#waiting.map(({ want }) => want.barcode))] };
+    return {
+      drives,
+      waiting: [...new Set(this.#waiting.flatMap(({ want }) => want.barcode || []))],
+    };
   }
 
   #stateOf({ lock, turn, mounted, isBusy, usedAt }: Bay): DriveState["state"] {
@@ -132,26 +148,42 @@ export class Drives implements Disposable {
 
   async lease(want: Want): Promise<Lease> {
     for (;;) {
-      const bay = await this.#wait(want);
+      const bay = await this.#wait(want), isInTheWay = bay.turn!.purpose === "unload";
       using granted = new DisposableStack();
       granted.defer(() => this.#giveBack(bay));
-      const tape = await this.#mount(bay, want);
-      if (tape === null) continue;
+      const tape = await (isInTheWay ? this.#unload(bay) : this.#mount(bay, want))
+        .catch((e: unknown) => {
+          const isOfDrive = e instanceof DeviceError && e.scope !== "cartridge";
+          throw isOfDrive ? new LoadFailure(e, bay.nr, isInTheWay) : e;
+        });
+      if (!tape) continue;
       const held = granted.move();
-      const unload = async () => {
-        bay.turn = null;
-        await this.#close(bay);
-        await this.loader.unload(bay.nr);
-      };
       return {
         tape,
+        drive: bay.nr,
         idleMs: ageOf(this.env.clock, bay.usedAt),
-        unload,
+        close: () => this.#endTurn(bay),
+        unload: () => this.#unload(bay),
         checkAlerts: () => this.#checkAlerts(bay),
-        shunDrive: () => void (bay.writeFailedAt = this.env.clock.now()),
         [Symbol.dispose]: () => held.dispose(),
       };
     }
+  }
+
+  /** Empties a drive, without reading what it has. */
+  async empty(drive: number): Promise<void> {
+    const bay = await this.#enqueue({ barcode: "", purpose: "unload", drive }, null);
+    await this.#unload(bay).finally(() => this.#giveBack(bay));
+  }
+
+  async #endTurn(bay: Bay): Promise<void> {
+    bay.turn = null;
+    await this.#close(bay);
+  }
+
+  async #unload(bay: Bay): Promise<void> {
+    await this.#endTurn(bay);
+    await this.loader.unload(bay.nr);
   }
 
   /** The work goes on without the flags if they cannot be read. */
@@ -183,7 +215,10 @@ export class Drives implements Disposable {
 
   async #wait(want: Want): Promise<Bay> {
     const own = this.#bays.find(({ turn }) => turn?.barcode === want.barcode);
-    const at = own?.nr ?? await this.loader.driveOf(want.barcode);
+    return await this.#enqueue(want, own?.nr ?? await this.loader.driveOf(want.barcode));
+  }
+
+  async #enqueue(want: Want, at: number | null): Promise<Bay> {
     const tellAt = this.env.clock.now() + MINUTE_MS;
     const ticket = { want, at, granted: Promise.withResolvers<Bay>(), tellAt };
     if (want.continues) this.#waiting.unshift(ticket);
@@ -208,12 +243,8 @@ export class Drives implements Disposable {
       bay.mounted = tape && { barcode, tape };
       // Else a slow load would use up the turn.
       if (mounted?.barcode !== barcode) turn!.since = this.env.clock.now();
-      bay.failedAt = 0;
       await this.#checkAlerts(bay, isLoad);
       return tape;
-    } catch (e) {
-      bay.failedAt = this.env.clock.now();
-      throw e;
     } finally {
       if (bay.mounted === null) bay.turn = null;
     }
@@ -260,17 +291,20 @@ export class Drives implements Disposable {
   /** `awaited`: the drives that earlier tickets wait for. */
   #serve(ticket: Ticket, awaited: Set<Bay>): boolean {
     const { want, at, granted } = ticket;
-    const own = this.#bays.find(({ turn }) => turn?.barcode === want.barcode);
-    const purpose = want.purpose === "recall" ? "read" : want.purpose;
-    const joins = own?.turn?.purpose === purpose;
+    const own = this.#bays.find(({ turn }) =>
+      want.barcode !== "" && turn?.barcode === want.barcode
+    );
     const isThere = at !== null && (this.#bays[at].mounted ?? want).barcode === want.barcode;
-    const only = own?.nr ?? (isThere ? at : want.drive);
-    const bays = only === undefined ? this.#byPreference() : [this.#bays[only]];
+    const only = own?.nr ?? (isThere ? at : want.drive), usable = this.#usableFor(want);
+    const bays = only === undefined ? usable : [this.#bays[only]];
+    const isInTheWay = want.drive === undefined && !usable.includes(bays[0]);
+    const purpose = isInTheWay ? "unload" : want.purpose === "recall" ? "read" : want.purpose;
+    const joins = own?.turn?.purpose === purpose;
     const bay = bays.find((bay) => {
       if (bay.isBusy || (want.isOptional && !joins && !this.#isSpare(bay))) return false;
       if (joins && (want.continues || !this.#hasHadItsTime(bay))) return true;
       if (awaited.has(bay)) return false;
-      if (bay.lock === null) return this.#tryToLock(bay);
+      if (bay.lock === null) return this.#tryToLock(bay, isInTheWay);
       return (joins || this.#isFree(bay)) && !this.#isWantedElsewhere(bay);
     });
     if (bay === undefined) {
@@ -294,15 +328,16 @@ export class Drives implements Disposable {
     monitor.log(`target ${name}: ${ticket.want.barcode} waits for a drive that has other work`);
   }
 
-  #byPreference(): Bay[] {
-    const failedAt = (bay: Bay) => Math.max(bay.failedAt, bay.writeFailedAt);
-    return this.#bays.toSorted((a, b) => failedAt(a) - failedAt(b) || a.usedAt - b.usedAt);
+  /** The one that was idle longest comes first. */
+  #usableFor({ drive, avoided }: Want): Bay[] {
+    const usable = drive === undefined ? this.aside.drivesToUse(avoided) : [drive];
+    if (usable.length === 0) throw new TapeError(outOfService("every drive", "DRIVE"));
+    return usable.map((nr) => this.#bays[nr]).sort((a, b) => a.usedAt - b.usedAt);
   }
 
-  #isSpare({ turn, usedAt, failedAt, writeFailedAt }: Bay): boolean {
-    const { clock } = this.env;
-    return ageOf(clock, Math.max(failedAt, writeFailedAt)) >= SHUNNED_MS &&
-      (turn === null || ageOf(clock, usedAt) >= LINGER_MS);
+  #isSpare({ nr, turn, usedAt }: Bay): boolean {
+    return !this.aside.isDriveAside(nr) &&
+      (turn === null || ageOf(this.env.clock, usedAt) >= LINGER_MS);
   }
 
   #hasHadItsTime({ turn }: Bay): boolean {
@@ -320,15 +355,17 @@ export class Drives implements Disposable {
     return this.env.host.drives[nr].lockName();
   }
 
-  #tryToLock(bay: Bay): boolean {
+  #tryToLock(bay: Bay, isInTheWay: boolean): boolean {
     const { host } = this.env;
+    let name: string;
     try {
-      bay.turnstile ??= host.tryLock(turnstileOf(this.#lockName(bay)));
-      bay.lock = bay.turnstile && host.tryLock(this.#lockName(bay));
+      name = this.#lockName(bay);
     } catch (e) {
-      bay.failedAt = this.env.clock.now();
-      throw e;
+      if (!(e instanceof TapeError)) throw e;
+      throw new LoadFailure(new DeviceError("drive", e.message), bay.nr, isInTheWay);
     }
+    bay.turnstile ??= host.tryLock(turnstileOf(name));
+    bay.lock = bay.turnstile && host.tryLock(name);
     if (bay.lock === null) return false;
     bay.turnstile = unlock(bay.turnstile);
     return true;
@@ -351,8 +388,7 @@ export class Drives implements Disposable {
 
   async #release(bay: Bay): Promise<void> {
     bay.isBusy = true;
-    bay.turn = null;
-    await this.#close(bay);
+    await this.#endTurn(bay);
     bay.lock = unlock(bay.lock);
     bay.isBusy = false;
   }

@@ -17,8 +17,9 @@ export class TapeError extends FsError {
  *
  * - `moment`: nobody's, unless it keeps happening. A reset is of this kind.
  * - `medium`: the cartridge's or the drive's, which only another drive can tell.
+ * - `slot`: that of one of the two places of a move, which the changer cannot reach.
  */
-export type Scope = "moment" | "medium" | "drive";
+export type Scope = "moment" | "medium" | "slot" | "cartridge" | "drive";
 
 /** A failure of one part. Any other `TapeError` is the whole target's. */
 export class DeviceError extends TapeError {
@@ -33,6 +34,20 @@ export class EndOfData extends DeviceError {
     super("medium", message);
   }
 }
+
+/** Nothing on the tape says where its data ends. */
+export class MissingEnd extends DeviceError {
+  constructor(message: string) {
+    super("medium", message);
+  }
+}
+
+/** The records say by now what is wrong with the cartridge, so another may be tried. */
+export class UnfitCartridge extends TapeError {}
+
+export class AbsentCartridge extends UnfitCartridge {}
+
+export const command = (words: string): string => `\`scoutfs archive tape ${words}\``;
 
 /** A drive with a cartridge in it. At first and after a failure its position is unknown until `rewind`. */
 export interface OpenDrive {

@@ -1,15 +1,22 @@
 /** Who brings cartridges to the drives: a library's changer, or an operator who is asked. */
 
+import { EBUSY } from "../../../format/errno.ts";
+import { isSameBarcode, isUnexamined, matching, type Untagged } from "./barcodes.ts";
 import { type DriveNumber, numberDrives } from "./drive_numbers.ts";
 import {
+  AbsentCartridge,
   ageOf,
   type Changer,
+  command,
+  DeviceError,
   type Element,
   isCleaningCartridge,
+  type OpenDrive,
   type TapeEnv,
   TapeError,
   waitForLock,
 } from "./hardware.ts";
+import { type SetAside, slotPart } from "./set_aside.ts";
 import { isScratch, Tape } from "./tape.ts";
 
 /**
@@ -17,11 +24,11 @@ import { isScratch, Tape } from "./tape.ts";
  * the drive's lock, and has closed it.
  */
 export interface Loader {
-  /** Tells whether a cartridge can be loaded. */
+  /** Tells whether a cartridge can be loaded, or may be among those without a barcode. */
   presence(): Promise<(barcode: string) => boolean>;
   /** The drive that has the cartridge; null if any can get it. Fails for one that is away. */
   driveOf(barcode: string): Promise<number | null>;
-  /** The caller checks the label. Null: the cartridge has gone to another drive meanwhile. */
+  /** The caller checks the label. Null: the cartridge is elsewhere by now. */
   mount(nr: number, barcode: string, isToBeLabelled: boolean): Promise<Tape | null>;
   unload(nr: number): Promise<void>;
   /** Returns the barcode of a cleaning cartridge that is free. Fails if there is none. */
@@ -33,7 +40,7 @@ export interface Loader {
 const READY_POLL_MS = 1000;
 const READY_MS = 300_000;
 /** At its first load an LTO-9 cartridge is calibrated, for up to two hours. */
-const FIRST_READY_MS = 3 * 3600_000;
+const CALIBRATION_MS = 3 * 3600_000;
 const STATUS_MS = 10_000;
 /** A drive ejects a cleaning cartridge when it is done, which takes a few minutes. */
 const CLEANING = { leastMs: 180_000, pollMs: 30_000, mostMs: 900_000 };
@@ -44,10 +51,38 @@ export const freeIn = (elements: readonly Element[], kind: Element["kind"]): Ele
   return [...free.filter((e) => !homes.has(e.nr)), ...free.filter((e) => homes.has(e.nr))];
 };
 
-async function eject({ host }: TapeEnv, nr: number): Promise<void> {
-  const drive = await host.drives[nr].open();
+/** Waits for a cartridge that is getting ready. Null: the drive has none. */
+async function openWhenReady(
+  { host, clock, monitor }: TapeEnv,
+  nr: number,
+): Promise<OpenDrive | null> {
+  const drive = host.drives[nr];
+  for (let waited = 0; waited < CALIBRATION_MS; waited += READY_POLL_MS) {
+    const open = await drive.open();
+    if (open !== null || !await drive.isLoading()) return open;
+    if (waited === READY_MS) monitor.log(`waiting for ${drive.path}, which may be calibrating`);
+    await clock.sleep(READY_POLL_MS);
+  }
+  throw new DeviceError("medium", `${drive.path} does not get ready with its cartridge`);
+}
+
+async function eject(env: TapeEnv, nr: number): Promise<void> {
+  const drive = await openWhenReady(env, nr);
   await drive?.eject().finally(() => drive.close());
 }
+
+/** For what a drive does without the wanted cartridge, which so cannot be at fault. */
+function blameDrive(e: unknown): never {
+  const isOpen = e instanceof DeviceError && e.scope !== "moment";
+  throw isOpen ? new DeviceError("drive", e.message, e.errno) : e;
+}
+
+const noneFree = (kind: Element["kind"], from: Element): TapeError =>
+  new TapeError(
+    kind === "mail"
+      ? `no mail slot is free: empty one, or take it out of slot ${from.nr}`
+      : "no slot of the library is free: export a cartridge",
+  );
 
 export class Library implements Loader {
   #status: { at: number; elements: Promise<Element[]> } | null = null;
@@ -55,13 +90,20 @@ export class Library implements Loader {
   #numbers: (DriveNumber | TapeError)[] = [];
   #numberedSerials: string | null = null;
 
-  constructor(private readonly env: TapeEnv, private readonly changer: Changer) {}
+  constructor(
+    private readonly env: TapeEnv,
+    private readonly changer: Changer,
+    private readonly aside: SetAside,
+    private readonly untagged: Untagged,
+  ) {}
 
   /** It may be some seconds old: a large library takes that long to answer. */
   status(): Promise<Element[]> {
     const { clock } = this.env;
     if (this.#status === null || ageOf(clock, this.#status.at) > STATUS_MS) {
-      this.#status = { at: clock.now(), elements: this.#current() };
+      const status = this.#status = { at: clock.now(), elements: this.#current() };
+      // Its callers get the failure, and later ones ask again.
+      status.elements.catch(() => this.#status === status && (this.#status = null));
     }
     return this.#status.elements;
   }
@@ -73,7 +115,8 @@ export class Library implements Loader {
 
   /** A path can come to mean another drive, so the serial numbers are looked at each time. */
   async #read(): Promise<Element[]> {
-    const { host: { drives }, monitor, name } = this.env, elements = await this.changer.status();
+    const { host: { drives }, monitor, name } = this.env;
+    const elements = this.untagged.named(await this.changer.status());
     const serials = drives.map((drive) => drive.identity().serial);
     if (`${serials}` === this.#numberedSerials) return elements;
     this.#numbers = numberDrives(drives, serials, await this.changer.driveIdentifiers());
@@ -94,7 +137,7 @@ export class Library implements Loader {
   /** As of the last status. Fails for a drive that is not the library's. */
   numberOf(nr: number): DriveNumber {
     const number = this.#numbers[nr];
-    if (number instanceof TapeError) throw number;
+    if (number instanceof TapeError) throw new DeviceError("drive", number.message);
     return number;
   }
 
@@ -112,21 +155,85 @@ export class Library implements Loader {
   }
 
   /** Makes the move that `choose` finds in the present state, if any; returns that. */
-  async move(choose: (elements: Element[]) => [from: Element, to: Element] | null) {
+  async #move(choose: (elements: Element[]) => [from: Element, to: Element] | null) {
     using _lock = await waitForLock(this.env, this.changer.lockName());
     try {
       const move = choose(await this.#read());
-      if (move !== null) await this.changer.move(...move);
+      if (move === null) return null;
+      await this.changer.move(...move);
+      this.untagged.moved(...move);
       return move;
     } finally {
       this.#status = null;
     }
   }
 
+  /**
+   * Moves the cartridge that `find` finds in the present state, if any, to a free place, which it
+   * returns. A place that refuses it is set aside, once another has taken it.
+   */
+  async moveToFree(kind: "slot" | "mail", find: (elements: Element[]) => Element | null) {
+    const { aside } = this, refusals = new Map<number, DeviceError>();
+    for (;;) {
+      const tried: Element[] = [];
+      try {
+        await this.#move((elements) => {
+          const from = find(elements);
+          if (from === null) return null;
+          const rank = ({ nr }: Element) =>
+            aside.faultOf(slotPart(nr)) ? 2 : Number(nr !== from.source);
+          const [to] = freeIn(elements, kind).filter(({ nr }) => !refusals.has(nr))
+            .sort((a, b) => rank(a) - rank(b));
+          if (to === undefined) throw [...refusals.values()].at(-1) ?? noneFree(kind, from);
+          tried.push(to);
+          return [from, to];
+        });
+      } catch (e) {
+        // A whole magazine can be out of reach. Any other failure is the slot's only the first time.
+        const goesOn = e instanceof DeviceError && tried.length > 0 &&
+          (e.scope === "slot" || !refusals.values().some(({ scope }) => scope !== "slot"));
+        if (!goesOn) throw e;
+        refusals.set(tried[0].nr, e);
+        continue;
+      }
+      if (tried.length === 0) return null;
+      aside.worked([slotPart(tried[0].nr)], "load");
+      for (const [nr, { message: reason }] of refusals) {
+        aside.add(slotPart(nr), { work: "load", reason });
+      }
+      return tried[0];
+    }
+  }
+
+  async #withinReach(): Promise<string[]> {
+    return (await this.status()).flatMap((e) => this.#isWithinReach(e) && e.barcode || []);
+  }
+
   async presence(): Promise<(barcode: string) => boolean> {
-    const inside = (await this.status()).filter((e) => this.#isWithinReach(e));
-    const barcodes = new Set(inside.map((e) => e.barcode));
-    return (barcode) => barcodes.has(barcode);
+    const inside = await this.#withinReach();
+    if (inside.some(isUnexamined)) return () => true;
+    const byBeginning = Map.groupBy(inside, (barcode) => barcode.slice(0, 6));
+    return (barcode) =>
+      byBeginning.get(barcode.slice(0, 6))?.some((other) => isSameBarcode(other, barcode)) ?? false;
+  }
+
+  /** The names of the cartridges whose labels have to be read to find `wanted`, or else all. */
+  async unexamined(wanted: string | null): Promise<string[]> {
+    const inside = await this.#withinReach();
+    const isFound = wanted !== null && inside.some((barcode) => isSameBarcode(barcode, wanted));
+    return isFound ? [] : inside.filter(isUnexamined);
+  }
+
+  /** It cannot be read, and is left alone from now on. */
+  async giveUpExamining(name: string): Promise<void> {
+    const element = (await this.#current()).find(({ barcode }) => barcode === name);
+    if (element !== undefined) this.untagged.rename(element, "");
+    this.#status = null;
+  }
+
+  forgetExamined(): void {
+    this.untagged.forget();
+    this.#status = null;
   }
 
   #isWithinReach(element: Element): boolean {
@@ -134,15 +241,21 @@ export class Library implements Loader {
   }
 
   #find(elements: readonly Element[], barcode: string): Element {
-    const [found, twin] = elements.filter((e) => e.barcode === barcode && e.kind !== "mail");
-    const fail = (why: string) => new TapeError(`cartridge ${barcode} ${why}`);
+    const inside = elements.filter(({ kind }) => kind !== "mail"), subject = `cartridge ${barcode}`;
+    const [found, twin] = matching(inside, (e) => e.barcode ?? "", barcode);
     if (found === undefined) {
-      const advice = "put it into a mail slot, and run `scoutfs archive tape import`";
-      throw fail(`is not in the library: ${advice}`);
+      const advice = `put it into a mail slot, and run ${command("import")}`;
+      throw new AbsentCartridge(`${subject} is not in the library: ${advice}`);
     }
-    if (twin !== undefined) throw fail("is in the library twice: take the wrong one out");
+    if (twin !== undefined) {
+      throw new DeviceError(
+        "cartridge",
+        `${subject} is in the library twice: take the wrong one out`,
+      );
+    }
     if (this.#isWithinReach(found)) return found;
-    throw fail(`is in drive ${found.nr}, which is not among \`drives\`: unload it`);
+    const where = `drive ${found.nr}, which is not among \`drives\` or is gone`;
+    throw new AbsentCartridge(`${subject} is in ${where}: unload it`);
   }
 
   async driveOf(barcode: string): Promise<number | null> {
@@ -150,60 +263,69 @@ export class Library implements Loader {
   }
 
   async mount(nr: number, barcode: string, isToBeLabelled: boolean): Promise<Tape | null> {
-    const drive = this.env.host.drives[nr], place = this.#find(await this.#current(), barcode);
+    const elements = await this.#current(), place = this.#find(elements, barcode);
     this.#status = null;
     if (place.kind === "drive" && this.#driveAt(place) !== nr) return null;
+    const element = this.#elementOf(elements, nr);
     // A blank tape cannot say which it is: only seeing it arrive proves that.
-    const open = place.kind === "drive" && !isToBeLabelled ? await drive.open() : null;
-    if (open !== null) return await Tape.open(open, this.env.hashers);
-    await this.unload(nr);
-    const stray = await drive.open();
+    const isThere = place.kind === "drive" && !isToBeLabelled;
+    const open = isThere && await openWhenReady(this.env, nr) || await this.#fetch(nr, barcode);
+    const tape = open && await Tape.open(open, this.env.hashers);
+    if (tape === null) return null;
+    const { label } = tape, found = typeof label === "object" ? label.barcode : "";
+    if (!this.untagged.rename(element, found)) return tape;
+    this.#status = null;
+    if (isUnexamined(barcode) || isSameBarcode(found, barcode)) return tape;
+    await tape.drive.close();
+    return null;
+  }
+
+  /** Null: another drive has got the cartridge. */
+  async #fetch(nr: number, barcode: string): Promise<OpenDrive | null> {
+    await this.unload(nr).catch(blameDrive);
+    const stray = await this.env.host.drives[nr].open().catch(blameDrive);
     await stray?.close();
     if (stray !== null) throw this.#misordered(nr, "has a cartridge, while it is empty");
     if (!await this.#load(nr, barcode)) return null;
-    return await this.#whenReady(nr, isToBeLabelled ? FIRST_READY_MS : READY_MS);
+    // A drive takes a moment to notice its cartridge.
+    for (let waited = 0; waited < READY_MS; waited += READY_POLL_MS) {
+      const open = await openWhenReady(this.env, nr);
+      if (open !== null) return open;
+      await this.env.clock.sleep(READY_POLL_MS);
+    }
+    const { message } = this.#misordered(nr, "does not get ready with the cartridge that it got");
+    // In a wrong order of `drives` the cartridge is in another drive, and so would each next one be.
+    throw this.numberOf(nr).isGuess && this.env.host.drives.length > 1
+      ? new TapeError(message)
+      : new DeviceError("medium", message);
   }
 
   /** False: another drive has got the cartridge. */
   async #load(nr: number, barcode: string): Promise<boolean> {
-    const moved = await this.move((elements) => {
+    const moved = await this.#move((elements) => {
       const from = this.#find(elements, barcode);
       return from.kind === "drive" ? null : [from, this.#elementOf(elements, nr)];
     });
     return moved !== null;
   }
 
-  #misordered(nr: number, what: string): TapeError {
+  #misordered(nr: number, what: string): DeviceError {
     const { path } = this.env.host.drives[nr], { nr: number, isGuess } = this.numberOf(nr);
     const advice = isGuess ? "list `drives` in the library's order" : "check the drive";
-    return new TapeError(`${path} ${what} as the library's drive ${number}: ${advice}`);
-  }
-
-  async #whenReady(nr: number, patienceMs: number): Promise<Tape> {
-    const { host, clock, monitor } = this.env, drive = host.drives[nr];
-    for (let waited = 0; waited < patienceMs; waited += READY_POLL_MS) {
-      const open = await drive.open();
-      if (open !== null) return await Tape.open(open, this.env.hashers);
-      if (waited === READY_MS) {
-        if (!await drive.isLoading()) break;
-        monitor.log(`waiting for ${drive.path}, which may be calibrating`);
-      }
-      await clock.sleep(READY_POLL_MS);
-    }
-    throw this.#misordered(nr, "does not get ready with the cartridge that it got");
+    return new DeviceError("drive", `${path} ${what} as the library's drive ${number}: ${advice}`);
   }
 
   async unload(nr: number): Promise<void> {
-    const drive = this.#elementOf(await this.#current(), nr);
-    if (drive.barcode === null) return;
-    await eject(this.env, nr);
-    await this.move((elements) => {
-      const free = freeIn(elements, "slot"),
-        to = free.find((e) => e.nr === drive.source) ?? free[0];
-      if (to === undefined) {
-        throw new TapeError("no slot of the library is free: export a cartridge");
-      }
-      return [drive, to];
+    const { barcode } = this.#elementOf(await this.#current(), nr);
+    if (barcode === null) return;
+    await eject(this.env, nr).catch((e: unknown) => {
+      // A library can make a drive eject that no longer answers its host.
+      const isOursToTake = e instanceof DeviceError && e.errno !== EBUSY && this.env.owns(barcode);
+      if (!isOursToTake || e.scope === "moment") throw e;
+    });
+    await this.moveToFree("slot", (elements) => {
+      const drive = this.#elementOf(elements, nr);
+      return drive.barcode === null ? null : drive;
     });
   }
 
@@ -257,9 +379,15 @@ export class Operator implements Loader {
     const subject = `operator of ${name}`, gaveUp = this.#unanswered.get(barcode);
     const isStanding = gaveUp !== undefined && ageOf(clock, gaveUp) < STANDING_MS;
     for (let waited = 0; waited < OPERATOR_MS; waited += OPERATOR_POLL_MS) {
-      const open = await drive.open(), tape = open && await Tape.open(open, this.env.hashers);
+      const open = await openWhenReady(this.env, nr);
+      const tape = open && await Tape.open(open, this.env.hashers).catch(async (e: unknown) => {
+        // It may be another cartridge, which would keep out all others.
+        if (e instanceof DeviceError && e.scope === "medium") await eject(this.env, nr);
+        throw e;
+      });
       const found = typeof tape?.label === "object" ? tape.label.barcode : tape?.label;
-      if (found === barcode || (isToBeLabelled && tape !== null && isScratch(tape.label))) {
+      const isRight = typeof tape?.label === "object" && isSameBarcode(tape.label.barcode, barcode);
+      if (isRight || (isToBeLabelled && tape !== null && isScratch(tape.label))) {
         this.#unanswered.delete(barcode);
         monitor.clear(subject);
         return tape!;

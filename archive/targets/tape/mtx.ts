@@ -4,7 +4,7 @@ import { strerror } from "../../../format/errno.ts";
 import { callInThread } from "../../../fs/sys/call_threads.ts";
 import { O_RDWR } from "../../../fs/sys/libc.ts";
 import { deviceNumbers, identityOf, openDevice } from "./device.ts";
-import { type Changer, type Element, type Identity, TapeError } from "./hardware.ts";
+import { type Changer, DeviceError, type Element, type Identity, TapeError } from "./hardware.ts";
 import { readDriveIdentifiers } from "./scsi.ts";
 
 const SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin";
@@ -22,6 +22,26 @@ export function parseStatus(text: string): Element[] {
     };
   });
 }
+
+/** Additional sense codes of SMC-3, which mtx prints in hexadecimal. */
+const OF_PLACE = /^(21|3B(?!0E|90))/, OF_CARTRIDGE_OR_DRIVE = /^(15|30|3A|3B|53|83)/;
+
+/** Of what mtx has printed when it failed. A page of sense data comes before the reason. */
+export function failureOfMtx(args: readonly string[], printed: string): TapeError {
+  const field = (name: string) => new RegExp(`Sense: ${name} ?= ?(.*)`).exec(printed)?.[1] ?? "";
+  const key = field("Sense Key");
+  const code = field("Additional Sense Code") + field("Additional Sense Qualifier");
+  const sense = key === "" ? "" : ` (${key}, ${code.slice(0, 2)}/${code.slice(2)})`;
+  const message = `mtx ${args.join(" ")}: ${printed.trim().split("\n").at(-1)}${sense}`;
+  if (args.at(-1) === "status") return new TapeError(message);
+  if (OF_PLACE.test(code)) return new DeviceError("slot", message);
+  return OF_CARTRIDGE_OR_DRIVE.test(code)
+    ? new DeviceError("medium", message)
+    : new TapeError(message);
+}
+
+/** A changer reports a reset or an opened door by failing one command for each. */
+const MOST_ATTENTIONS = 3;
 
 export class MtxChanger implements Changer {
   constructor(private readonly path: string) {}
@@ -59,16 +79,19 @@ export class MtxChanger implements Changer {
       PATH: [Deno.env.get("PATH"), SYSTEM_PATH].filter(Boolean).join(":"),
       LC_ALL: "C",
     };
-    let output: Deno.CommandOutput;
-    try {
-      output = await new Deno.Command("mtx", { args, env, stdin: "null", cwd: "/" }).output();
-    } catch (e) {
-      const isMissing = e instanceof Deno.errors.NotFound;
-      throw new TapeError(`cannot run mtx: ${isMissing ? "install it" : (e as Error).message}`);
+    for (let tries = 1;; tries++) {
+      let output: Deno.CommandOutput;
+      try {
+        output = await new Deno.Command("mtx", { args, env, stdin: "null", cwd: "/" }).output();
+      } catch (e) {
+        const isMissing = e instanceof Deno.errors.NotFound;
+        throw new TapeError(`cannot run mtx: ${isMissing ? "install it" : (e as Error).message}`);
+      }
+      if (output.success) return text.decode(output.stdout);
+      const printed = text.decode(output.stderr);
+      if (tries === MOST_ATTENTIONS || !printed.includes("Sense Key=Unit Attention")) {
+        throw failureOfMtx(args, printed);
+      }
     }
-    if (output.success) return text.decode(output.stdout);
-    // A page of sense data comes before the reason.
-    const reason = text.decode(output.stderr).trim().split("\n").at(-1);
-    throw new TapeError(`mtx ${args.join(" ")}: ${reason}`);
   }
 }

@@ -2,7 +2,9 @@
  * What the host of the drives knows of a set of cartridges, in one SQLite file: where each pack is,
  * and the bytes of all other objects, which are *held*. So only reading a pack loads a tape.
  *
- * Invariant: the tapes can give it all back, as of their newest checkpoint and with all packs.
+ * Invariants:
+ * - The tapes can give it all back, as of their newest checkpoint and with all packs.
+ * - Reading works on a full disk. What it learns meanwhile is kept in memory.
  */
 
 import type { DatabaseSync, SQLInputValue, StatementSync } from "node:sqlite";
@@ -31,7 +33,30 @@ export interface Cartridge {
   readonly trouble?: string | null;
   /** When another tape was found under its barcode. */
   readonly mistakenAt?: number | null;
+  /** It was found blank, short or foreign: its packs from this file on are no copies. */
+  readonly lostFrom?: number | null;
+  /** Packs that a rebuild could read only in part. */
+  readonly damagedFiles?: readonly number[];
   readonly writeFailures?: number;
+}
+
+export type Work = "load" | "read" | "write";
+
+/** Why a part is set aside. */
+export interface Fault {
+  readonly work: Work;
+  readonly reason: string;
+  readonly at: number;
+  /** Of a drive: the cartridge, whose fault it may have been. */
+  readonly cartridge?: string;
+}
+
+/** The facts that are learned while reading, or before there are records. */
+interface Notes {
+  /** By part: see set_aside.ts. */
+  setAside: Record<string, Fault>;
+  /** By place in the library: see barcodes.ts. */
+  untagged: Record<string, string>;
 }
 
 export interface Place {
@@ -42,7 +67,7 @@ export interface Place {
   readonly serial: number;
 }
 
-interface Facts {
+interface Facts extends Notes {
   set: string;
   /** The highest of any file. */
   serial: number;
@@ -60,6 +85,8 @@ interface Facts {
   isPartial: boolean;
   /** A cartridge was closed for failing writes, and no write has worked since. */
   suspectsDrive: boolean;
+  /** The parts that an operator has taken out of service. */
+  disabled: string[];
 }
 
 const SCHEMA = `
@@ -81,7 +108,14 @@ export class Records implements Disposable {
   #database: DatabaseSync | null = null;
   readonly #statements = new Map<string, StatementSync>();
 
-  constructor(private readonly env: Pick<TapeEnv, "host" | "clock">) {}
+  /** Notes, and changes of cartridges, that could not be stored. */
+  #unstored: Partial<Notes> = {};
+  readonly #unstoredOf = new Map<string, Partial<Cartridge>>();
+  #hasWarned = false;
+  /** They were open, and have been left to the other processes. */
+  #isLent = false;
+
+  constructor(private readonly env: Pick<TapeEnv, "host" | "clock" | "monitor" | "name">) {}
 
   /** Whether they belong to a set. Nothing else may be called before that, or `create`. */
   exist(): boolean {
@@ -94,14 +128,38 @@ export class Records implements Disposable {
 
   #open(creates: boolean): boolean {
     this.#database ??= this.#guarded(() => {
-      using opening = new DisposableStack();
-      const database = this.env.host.openRecords(creates);
-      if (database === null) return null;
-      opening.adopt(database, this.env.host.closeRecords).exec(SCHEMA);
-      opening.move();
-      return database;
+      try {
+        return this.#connect(creates, "");
+      } catch (e) {
+        if (!/disk I.O error|disk is full/.test((e as Error).message)) throw e;
+        // Processes share the records through a further file, for which there is no room. One that
+        // has them to itself needs none, and gives them up before it waits for anything.
+        const database = this.#connect(creates, "PRAGMA locking_mode = EXCLUSIVE;");
+        queueMicrotask(() => {
+          if (this.#database !== database) return;
+          this[Symbol.dispose]();
+          this.#isLent = true;
+        });
+        return database;
+      }
     });
+    this.#isLent = false;
     return this.#database !== null;
+  }
+
+  #connect(creates: boolean, mode: string): DatabaseSync | null {
+    using opening = new DisposableStack();
+    const database = this.env.host.openRecords(creates);
+    if (database === null) return null;
+    opening.adopt(database, this.env.host.closeRecords).exec(mode + SCHEMA);
+    opening.move();
+    return database;
+  }
+
+  get #connection(): DatabaseSync {
+    if (this.#isLent) this.#open(false);
+    if (this.#database === null) throw new TapeError("it is closed", EINVAL);
+    return this.#database;
   }
 
   #guarded<T>(call: () => T): T {
@@ -119,8 +177,8 @@ export class Records implements Disposable {
 
   all<T>(sql: string, ...values: SQLInputValue[]): T[] {
     return this.#guarded(() => {
-      if (this.#database === null) throw new TapeError("it is closed", EINVAL);
-      if (!this.#statements.has(sql)) this.#statements.set(sql, this.#database.prepare(sql));
+      const database = this.#connection;
+      if (!this.#statements.has(sql)) this.#statements.set(sql, database.prepare(sql));
       return this.#statements.get(sql)!.all(...values) as T[];
     });
   }
@@ -133,7 +191,7 @@ export class Records implements Disposable {
   runLazily(sql: string, ...values: SQLInputValue[]): void {
     // It takes effect when it is prepared.
     const setMode = (mode: string) =>
-      this.#guarded(() => this.#database?.exec(`PRAGMA synchronous = ${mode}`));
+      this.#guarded(() => this.#connection.exec(`PRAGMA synchronous = ${mode}`));
     setMode("NORMAL");
     try {
       this.run(sql, ...values);
@@ -144,7 +202,7 @@ export class Records implements Disposable {
 
   /** All of `change` or nothing, durably. */
   atomically<T>(change: () => T): T {
-    return inTransaction(this.#database!, (sql) => this.run(sql), change);
+    return inTransaction(this.#connection, (sql) => this.run(sql), change);
   }
 
   get<K extends keyof Facts>(name: K): Facts[K] | null {
@@ -174,12 +232,64 @@ export class Records implements Disposable {
     });
   }
 
+  // ---- notes ----
+
+  /** Returns false if the records cannot be written, which must not stop whoever reads. */
+  tryTo(change: () => void): boolean {
+    const { monitor, name } = this.env;
+    try {
+      change();
+      return true;
+    } catch (e) {
+      if (!(e instanceof TapeError)) throw e;
+      if (!this.#hasWarned) monitor.log(`warning: target ${name}: cannot write ${e.message}`);
+      this.#hasWarned = true;
+      return false;
+    }
+  }
+
+  noted<K extends keyof Notes>(name: K): Notes[K] {
+    return this.#unstored[name] ?? (this.exist() ? this.get(name) : null) ?? {};
+  }
+
+  /** `revised` makes the new value from `noted`, while no other process can change that. */
+  revise<K extends keyof Notes>(name: K, revised: () => Facts[K]): void {
+    const store = () => this.atomically(() => this.set(name, revised()));
+    if (this.exist() && this.tryTo(store)) delete this.#unstored[name];
+    else this.#unstored[name] = revised();
+  }
+
+  /** As `update`, but it does not fail. */
+  note(barcode: string, fields: Partial<Cartridge>): void {
+    const all = { ...this.#unstoredOf.get(barcode), ...fields };
+    if (this.tryTo(() => this.update(barcode, all))) this.#unstoredOf.delete(barcode);
+    else this.#unstoredOf.set(barcode, all);
+  }
+
+  /** Tries again to store what is only in memory. */
+  storeNotes(): void {
+    for (const barcode of [...this.#unstoredOf.keys()]) this.note(barcode, {});
+    for (const name of Object.keys(this.#unstored) as (keyof Notes)[]) {
+      this.revise(name, () => this.noted(name));
+    }
+  }
+
   // ---- cartridges ----
 
   /** By barcode. `where`: a condition on `value`, their JSON. */
   cartridges(where = "TRUE", ...values: SQLInputValue[]): Cartridge[] {
     const sql = `SELECT value FROM cartridges WHERE ${where} ORDER BY barcode`;
-    return this.all<{ value: string }>(sql, ...values).map(({ value }) => JSON.parse(value));
+    return this.all<{ value: string }>(sql, ...values).map(({ value }) => {
+      const cartridge: Cartridge = JSON.parse(value);
+      return { ...cartridge, ...this.#unstoredOf.get(cartridge.barcode) };
+    });
+  }
+
+  /** Those that have trouble. */
+  troubled(): Cartridge[] {
+    const where = "value ->> 'trouble' NOT NULL OR barcode IN (SELECT value FROM json_each(?))";
+    return this.cartridges(where, JSON.stringify([...this.#unstoredOf.keys()]))
+      .filter(({ trouble }) => trouble);
   }
 
   cartridge(barcode: string): Cartridge | null {
@@ -188,6 +298,7 @@ export class Records implements Disposable {
 
   put(cartridge: Cartridge): void {
     this.run("REPLACE INTO cartridges VALUES (?, ?)", cartridge.barcode, JSON.stringify(cartridge));
+    this.#unstoredOf.delete(cartridge.barcode);
   }
 
   update(barcode: string, fields: Partial<Cartridge>): void {
@@ -206,13 +317,23 @@ export class Records implements Disposable {
     return this.all<Place>("SELECT * FROM packs WHERE key = ?", key).at(0) ?? null;
   }
 
-  /** Of two places of one pack, the later counts. */
+  /** Of two places of one pack, the later counts, unless it is damaged. */
   addPlace({ key, size, barcode, file, serial }: Place): void {
     this.run(
       `INSERT INTO packs VALUES (?, ?, ?, ?, ?) ON CONFLICT DO UPDATE
-        SET (size, barcode, file, serial) = (?2, ?3, ?4, ?5) WHERE serial < ?5`,
+        SET (size, barcode, file, serial) = (?2, ?3, ?4, ?5) WHERE serial < ?5 OR file IN (
+          SELECT d.value FROM cartridges AS c, json_each(c.value, '$.damagedFiles') AS d
+          WHERE c.barcode = packs.barcode)`,
       ...[key, size, barcode, file, serial],
     );
+  }
+
+  /** It counts while the pack has no other. */
+  addDamagedPlace(place: Place): void {
+    const { key, barcode, file } = place;
+    if (this.placeOf(key) !== null) return;
+    this.addPlace(place);
+    this.update(barcode, { damagedFiles: [...this.cartridge(barcode)!.damagedFiles ?? [], file] });
   }
 
   packsOn(barcode: string): Place[] {
@@ -256,6 +377,7 @@ export class Records implements Disposable {
   [Symbol.dispose](): void {
     if (this.#database !== null) this.env.host.closeRecords(this.#database);
     this.#database = null;
+    this.#isLent = false;
     this.#statements.clear();
   }
 }

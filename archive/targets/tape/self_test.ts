@@ -14,7 +14,7 @@ import { type Identity, isCleaningCartridge, TapeError } from "./hardware.ts";
 import { type Head, isBarcode } from "./layout.ts";
 import { Library } from "./loader.ts";
 import { describe, type Shelf } from "./shelf.ts";
-import { isFull, isScratch, type Tape } from "./tape.ts";
+import { isFull, isScratch, type Tape, TapeDamage } from "./tape.ts";
 import { alertText, isSerious } from "./tape_alert.ts";
 
 export interface TestStep {
@@ -73,11 +73,14 @@ class DriveTest implements Disposable {
     const steps: Record<string, () => Promise<string>> = {
       identify: () => this.#identify(),
       load: () => this.#load(),
+      reserve: () => Promise.resolve(this.#reserve()),
       write: () => this.#write(),
+      position: () => this.#position(),
       flush: () => this.#flush(),
       reload: () => this.#reload(),
       read: () => this.#read(),
       append: () => this.#appendAtEnd(),
+      end: () => this.#passEnd(),
       seek: () => this.#seek(),
     };
     for (const [step, work] of Object.entries(steps)) {
@@ -123,10 +126,8 @@ class DriveTest implements Disposable {
 
   async #load(): Promise<string> {
     const { shelf: { drives, loader, records }, barcode } = this;
-    if (![null, this.nr].includes(await loader.driveOf(barcode))) {
-      using lease = await drives.lease({ barcode, purpose: "read" });
-      await lease.unload();
-    }
+    const other = await loader.driveOf(barcode);
+    if (other !== null && other !== this.nr) await drives.empty(other);
     const ms = await this.#timed(() => this.#mount()), { label, drive } = this.#tape;
     if (!isScratch(label)) {
       const set = records.exist() ? records.get("set") : null;
@@ -136,6 +137,25 @@ class DriveTest implements Disposable {
     }
     if (drive.isProtected) throw new TapeError(`${barcode} is write-protected`);
     return `${barcode} in ${secondsText(ms)}`;
+  }
+
+  #reserve(): string {
+    return this.#tape.drive.isReserved
+      ? "other hosts cannot move its tape"
+      : "the drive cannot be reserved, so let no other host see it";
+  }
+
+  /** The marks that are still in the drive's buffer must count, and asking must not stop the drive. */
+  async #position(): Promise<string> {
+    await this.#append(SEEK_BYTES);
+    if (this.#isFull) return "left out, since the tape is full";
+    const expected = this.#files.length + 1, { drive } = this.#tape;
+    let found = null as number | null;
+    const ms = await this.#timed(async () => found = await drive.fileNumber());
+    await this.#tape.flush();
+    if (found === null) return "the drive does not tell it, and so is stopped before each pack";
+    if (found === expected) return `told in ${secondsText(ms)}, while it writes`;
+    throw new TapeError(`the drive says that it is at file ${found}, instead of ${expected}`);
   }
 
   *#body(size: number): Iterable<Uint8Array> {
@@ -213,6 +233,19 @@ class DriveTest implements Disposable {
     return "the end of data was found, and a file behind it reads back";
   }
 
+  /** How a tape that has lost files is told from one with a bad spot. */
+  async #passEnd(): Promise<string> {
+    const damage = await this.#tape.recognize(this.#files.length + 4).then(
+      () => null,
+      (e: unknown) => {
+        if (!(e instanceof TapeDamage)) throw e;
+        return e;
+      },
+    );
+    if (damage?.kind === "short") return "a seek beyond the data stops there, and says so";
+    throw new TapeError(`a seek beyond the data gives: ${damage?.message ?? "no error"}`);
+  }
+
   /** Backwards and forwards, each time into the middle of a file. */
   async #seek(): Promise<string> {
     const files = this.#files, chosen = [files.length >> 2, 0, files.length - 1, files.length >> 1];
@@ -275,7 +308,15 @@ export async function testDrives(
   if (loader instanceof Library) {
     await attempt(tell, "library", "identify", () => describeLibrary(shelf, loader));
   }
-  const untested = [...host.drives.keys()];
+  const untested = shelf.aside.drivesInService();
+  for (const { path } of host.drives.filter((_, nr) => !untested.includes(nr))) {
+    tell({
+      device: path,
+      step: "identify",
+      result: "ok",
+      message: "left out, since it is out of service",
+    });
+  }
   const lanes = [...new Set(barcodes)].map(async (barcode) => {
     for (let nr; (nr = untested.shift()) !== undefined;) {
       using test = new DriveTest(shelf, nr, barcode, bytes);

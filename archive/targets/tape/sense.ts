@@ -1,6 +1,6 @@
 /** How drives and changers report a failure (SPC-4, "Sense data"), and whose fault it is. */
 
-import { DeviceError, type Scope } from "./hardware.ts";
+import { DeviceError, MissingEnd, type Scope } from "./hardware.ts";
 
 export const KEY = {
   ...{ NO_SENSE: 0, RECOVERED_ERROR: 1, NOT_READY: 2, MEDIUM_ERROR: 3, HARDWARE_ERROR: 4 },
@@ -54,9 +54,11 @@ const BY_KEY: Record<number, readonly [Scope, string] | undefined> = {
   [KEY.ABORTED_COMMAND]: ["moment", "the command was aborted"],
 };
 
+const END_NOT_FOUND = 0x1403;
+
 /** By the code with its qualifier, or without. These go before the key. */
 const BY_CODE: Record<number, string | undefined> = {
-  0x1403: "the end of the data is not recorded, as after a loss of power",
+  [END_NOT_FOUND]: "the end of the data is not recorded, as after a loss of power",
   0x300c: "a WORM cartridge cannot be overwritten",
   0x30: "it does not support this kind of cartridge",
   0x53: "the cartridge does not load or eject",
@@ -67,5 +69,6 @@ export function failureOf(path: string, verb: string, { key, code }: Sense): Dev
   const named = BY_CODE[code] ?? BY_CODE[code >> 8];
   const [scope, text] = named ? ["medium", named] as const : BY_KEY[key] ?? ["drive", "it failed"];
   const numbers = [key, code >> 8, code & 0xff].map((n) => n.toString(16).padStart(2, "0"));
-  return new DeviceError(scope, `${path} cannot ${verb}: ${text} (sense ${numbers.join("/")})`);
+  const message = `${path} cannot ${verb}: ${text} (sense ${numbers.join("/")})`;
+  return code === END_NOT_FOUND ? new MissingEnd(message) : new DeviceError(scope, message);
 }

@@ -1,27 +1,39 @@
 /**
  * The cartridges of one target: getting one into a drive, and learning what is on it.
  *
- * Invariant: a cartridge is handed out only with the label that the records have for its barcode.
+ * Invariant: only `look` hands out a cartridge without the label that the records have for its barcode.
  */
 
-import { DamageError } from "../../base/errors.ts";
+import { isUnexamined, Untagged } from "./barcodes.ts";
 import { arrivalOf, isNews, takeOver } from "./checkpoint.ts";
 import { Drives, type Lease, type Want } from "./drives.ts";
-import { ageOf, type TapeEnv, TapeError } from "./hardware.ts";
+import {
+  AbsentCartridge,
+  ageOf,
+  command,
+  type TapeEnv,
+  TapeError,
+  UnfitCartridge,
+} from "./hardware.ts";
 import type { Head } from "./layout.ts";
 import { Library, type Loader, Operator } from "./loader.ts";
 import { renewManifest } from "./manifests.ts";
 import { type Cartridge, Records } from "./records.ts";
-import type { Found, Tape } from "./tape.ts";
+import { cartridgePart, outOfService, SetAside } from "./set_aside.ts";
+import { type Tape, TapeDamage } from "./tape.ts";
 import { TapeAlerts } from "./tape_alert.ts";
-
-/** The records say by now what is wrong with the cartridge, so another may be tried. */
-export class UnfitCartridge extends TapeError {}
+import { reasonAbout, Tries, type TriesEnv } from "./tries.ts";
 
 /** For so long a slot with a wrong tape is not tried again. */
 const MISTAKEN_MS = 600_000;
 
-export const command = (words: string): string => `\`scoutfs archive tape ${words}\``;
+type Use<T> = (lease: Lease) => Promise<T>;
+
+function replaced(message: string): TapeDamage {
+  const damage = new TapeDamage("replaced", 0, "its label", message);
+  damage.lostFrom = 0;
+  return damage;
+}
 
 /** What a tape is that is not the wanted one. */
 export function describe(label: Tape["label"], set: string | null): string {
@@ -32,22 +44,28 @@ export function describe(label: Tape["label"], set: string | null): string {
   return `a tape that was labelled ${label.barcode}`;
 }
 
-export class Shelf implements Disposable {
+export class Shelf implements TriesEnv, Disposable {
   readonly records: Records;
+  readonly aside: SetAside;
   readonly loader: Loader;
   readonly alerts: TapeAlerts;
   readonly drives: Drives;
   /** Subjects of the alerts that `showTroubles` has raised. */
   #alerts = new Set<string>();
+  /** The damage that this process has proved. */
+  readonly #proved = new Set<string>();
 
   constructor(readonly env: TapeEnv) {
     const { changer } = env.host;
     this.records = new Records(env);
-    this.loader = changer === null ? new Operator(env) : new Library(env, changer);
+    this.aside = new SetAside(env, this.records);
+    this.loader = changer === null
+      ? new Operator(env)
+      : new Library(env, changer, this.aside, new Untagged(this.records));
     this.alerts = new TapeAlerts(env, this.loader, (barcode, reason) => {
       if (this.records.exist()) this.noteDamage(barcode, new Error(reason));
     });
-    this.drives = new Drives(env, this.loader, this.alerts);
+    this.drives = new Drives(env, this.loader, this.alerts, this.aside);
   }
 
   /** Fails unless the records can be relied on. */
@@ -71,29 +89,108 @@ export class Shelf implements Disposable {
     return this.requireRecords().cartridges("value ->> 'isUnread'").map(({ barcode }) => barcode);
   }
 
-  async open(want: Want): Promise<Lease> {
-    const { barcode } = want, { mistakenAt, trouble } = this.known(barcode);
-    if (mistakenAt && ageOf(this.env.clock, mistakenAt) < MISTAKEN_MS) {
-      throw new UnfitCartridge(`cartridge ${barcode}: ${trouble}`);
+  // ---- loading ----
+
+  /** Runs `work` with whatever tape has the barcode, and again after a failure that allows that. */
+  async look<T>(want: Want, work: Use<T>): Promise<T> {
+    for (const tries = new Tries(this, want);;) {
+      using lease = await tries.lease();
+      try {
+        const result = await work(lease);
+        tries.worked(lease);
+        return result;
+      } catch (e) {
+        await tries.failed(lease, e);
+      }
     }
-    using held = new DisposableStack();
-    const lease = held.use(await this.drives.lease(want));
-    await this.requireOwn(lease, barcode);
-    held.move();
-    return lease;
+  }
+
+  /** As `use`, for a command that names the cartridge: it is tried although it has failed lately. */
+  useAtOnce<T>(want: Want, work: Use<T>): Promise<T> {
+    return this.look(want, async (lease) => {
+      await this.requireOwn(lease, want.barcode);
+      return await work(lease);
+    });
+  }
+
+  /** As `look`, with the cartridge that the records know. */
+  async use<T>(want: Want, work: Use<T>): Promise<T> {
+    this.#requireWorthTrying(want.barcode);
+    return await this.useAtOnce(want, work);
+  }
+
+  /** As `use`. After a failure `read` must go on behind what it has given. */
+  async *stream(want: Want, read: (tape: Tape) => AsyncIterable<Uint8Array>) {
+    this.#requireWorthTrying(want.barcode);
+    for (const tries = new Tries(this, want);;) {
+      using lease = await tries.lease();
+      try {
+        await this.requireOwn(lease, want.barcode);
+        yield* read(lease.tape);
+        return tries.worked(lease);
+      } catch (e) {
+        await tries.failed(lease, e);
+      }
+    }
+  }
+
+  #requireWorthTrying(barcode: string): void {
+    const { mistakenAt, trouble, lostFrom } = this.known(barcode), part = cartridgePart(barcode);
+    if (mistakenAt && ageOf(this.env.clock, mistakenAt) < MISTAKEN_MS) {
+      const message = `${part}: ${trouble}`;
+      throw lostFrom === 0 ? replaced(message) : new UnfitCartridge(message);
+    }
+    this.requireInService(barcode);
+    const fault = this.aside.faultOf(part);
+    if (fault?.work === "load") {
+      throw new UnfitCartridge(`${part} is set aside for now: ${fault.reason}`);
+    }
+  }
+
+  requireInService(barcode: string): void {
+    const part = cartridgePart(barcode);
+    if (this.aside.disabled().includes(part)) throw new UnfitCartridge(outOfService(part, barcode));
+  }
+
+  /** As `Loader.driveOf`, and it searches if need be. */
+  async find(barcode: string): Promise<number | null> {
+    await this.search(barcode);
+    return await this.loader.driveOf(barcode);
+  }
+
+  /** Reads the labels of cartridges without a barcode, until it has found `wanted`, or of all. */
+  async search(wanted: string | null): Promise<boolean> {
+    const { loader, env: { monitor, name } } = this;
+    if (!(loader instanceof Library) || isUnexamined(wanted)) return false;
+    for (let hasLooked = false;; hasLooked = true) {
+      const [barcode] = await loader.unexamined(wanted);
+      if (barcode === undefined) return hasLooked;
+      await this.look({ barcode, purpose: "read" }, (lease) => lease.close()).catch(
+        (e: unknown) => {
+          if (!(e instanceof UnfitCartridge)) throw e;
+          // Other work has examined one that is absent.
+          if (!(e instanceof AbsentCartridge)) monitor.log(`warning: target ${name}: ${e.message}`);
+          return loader.giveUpExamining(barcode);
+        },
+      );
+    }
   }
 
   async requireOwn(lease: Lease, barcode: string): Promise<Cartridge> {
-    const { records } = this, { label } = lease.tape;
+    const { records } = this, { label } = lease.tape, set = records.get("set");
     if (typeof label === "object") this.#learn(label, barcode);
     const known = records.cartridge(barcode);
     if (known !== null && known.id === (label as Head).cartridge) {
-      if (known.isUnseen) records.update(barcode, { isUnseen: false });
-      if (known.mistakenAt) this.note(barcode, { mistakenAt: null, trouble: null });
+      if (known.isUnseen) records.note(barcode, { isUnseen: false });
+      if (known.mistakenAt) this.note(barcode, { mistakenAt: null, trouble: null, lostFrom: null });
       return known;
     }
+    const found = `${describe(label, set)} has this barcode`;
+    // With another cartridge of the set in its place, it is likely to be in that one's.
+    if (known !== null && (label as Head).set !== set) {
+      throw replaced(`cartridge ${barcode}: ${found}`);
+    }
     const advice = `put the right one in, and run ${command(`import ${barcode}`)}`;
-    const found = `${describe(label, records.get("set"))} has this barcode`;
     const trouble = known === null ? found : `${found}: ${advice}`;
     this.note(barcode, { trouble, mistakenAt: this.env.clock.now() });
     await lease.unload();
@@ -105,7 +202,7 @@ export class Shelf implements Disposable {
     const { records } = this, known = records.cartridge(wanted);
     if (known?.id === id || set !== records.get("set") || barcode !== wanted) return;
     if (known !== null && known.serial > serial) return;
-    // Without its label, the head of file 1 stands in.
+    // Without its label, the head of a later file stands in.
     const place = { files: 1, last: file, bytes: 0 };
     records.atomically(() => {
       records.forget(barcode);
@@ -113,63 +210,102 @@ export class Shelf implements Disposable {
     });
   }
 
+  // ---- troubles ----
+
   /** Records a change of a cartridge that may begin or end its alert. */
   note(barcode: string, fields: Partial<Cartridge>): void {
-    this.records.update(barcode, fields);
+    this.records.note(barcode, fields);
     this.showTroubles(barcode);
+  }
+
+  /** Makes a checkpoint due. A rebuild would take that for changes which outweigh the tapes' own. */
+  #noteChange(isUrgent = false): void {
+    const { records } = this;
+    if (records.get("isPartial")) return;
+    records.tryTo(() => records.change(() => void (isUrgent && records.set("unsavedSince", 0))));
   }
 
   /** It is closed, and the catalog, which may have been in the bad spot, is due on another. */
-  noteDamage(barcode: string, { message }: Error): void {
+  noteDamage(barcode: string, cause: Error): void {
     if (this.records.cartridge(barcode)?.trouble) return;
     const advice = `run \`scoutfs archive drain ${this.env.name} --cartridge ${barcode}\``;
-    const trouble = `${message.replace(`cartridge ${barcode}, `, "")}: ${advice}`;
-    this.records.change(() => this.records.update(barcode, { state: "closed", trouble }));
-    this.showTroubles(barcode);
+    this.note(barcode, { state: "closed", trouble: `${reasonAbout(barcode, cause)}: ${advice}` });
+    this.#noteChange();
   }
 
-  /** Of one cartridge, or of all. */
+  #keyOf(barcode: string, { kind, place }: TapeDamage): string {
+    return `${this.records.cartridge(barcode)?.id} ${kind} ${place}`;
+  }
+
+  isProved(barcode: string, damage: TapeDamage): boolean {
+    return damage.lostFrom === null && this.#proved.has(this.#keyOf(barcode, damage));
+  }
+
+  noteProved(barcode: string, damage: TapeDamage): void {
+    const known = this.records.cartridge(barcode), { monitor, name } = this.env;
+    if (known === null) return;
+    this.#proved.add(this.#keyOf(barcode, damage));
+    if (damage.lostFrom !== null) return this.#noteLoss(known, damage, damage.lostFrom);
+    if (damage.kind !== "no end" || damage.file < known.files) {
+      return this.noteDamage(barcode, damage);
+    }
+    // No file that counts has come to harm, and only appending is over.
+    monitor.log(`warning: target ${name}: ${damage.message}; the cartridge is closed`);
+    this.note(barcode, { state: "closed" });
+    this.#noteChange();
+  }
+
+  #noteLoss({ barcode, id }: Cartridge, damage: TapeDamage, lostFrom: number): void {
+    const { records, env: { clock, name } } = this, isReplaced = damage.kind === "replaced";
+    const drain = `\`scoutfs archive drain ${name} --cartridge ${barcode}\``;
+    const advice = isReplaced
+      ? `put the right one in, and run ${command(`import ${barcode}`)}; if there is none, ${
+        command(`forget ${barcode}`)
+      }`
+      : `its packs from file ${lostFrom} on are lost: run ${drain} to save the others`;
+    const trouble = `${reasonAbout(barcode, damage)}: ${advice}`;
+    const rest = isReplaced ? { mistakenAt: clock.now() } : { state: "closed" } as const;
+    this.note(barcode, { trouble, lostFrom, ...rest });
+    this.#noteChange(records.get("saved")?.cartridge === id);
+  }
+
+  /** Of one cartridge, or of all parts. */
   showTroubles(only?: string): void {
-    const { monitor, name } = this.env, subjectOf = (barcode: string) => `cartridge ${barcode}`;
-    const over = new Set(only === undefined ? this.#alerts : [subjectOf(only)]);
-    const where = "value ->> 'trouble' NOT NULL AND barcode = ifnull(?, barcode)";
-    for (const { barcode, trouble } of this.records.cartridges(where, only ?? null)) {
-      const subject = subjectOf(barcode);
+    const { monitor, name } = this.env;
+    const over = new Set(only === undefined ? this.#alerts : [cartridgePart(only)]);
+    for (const { barcode, trouble } of this.records.troubled()) {
+      if (barcode !== (only ?? barcode)) continue;
+      const subject = cartridgePart(barcode);
       over.delete(subject);
       this.#alerts.add(subject);
       monitor.raise(subject, `target ${name}: ${subject}: ${trouble}`);
     }
     for (const subject of over) if (this.#alerts.delete(subject)) monitor.clear(subject);
+    if (only === undefined) this.aside.showAll();
   }
+
+  // ---- learning ----
 
   /**
    * Reads what follows the recorded files, and adds it to the records. Ends where nothing is
-   * recorded. DamageError: that place cannot be found.
+   * recorded. `recognizes`: the last recorded file must be found first, as before any write.
    */
-  async readToEnd(tape: Tape): Promise<"end" | "unmarked"> {
+  async readToEnd(tape: Tape, { recognizes = true } = {}): Promise<"end" | "unmarked"> {
     const { records } = this, { barcode, cartridge: id } = tape.label as Head;
     for (;;) {
       // Anew each time: a checkpoint on another drive may account for more.
       const known = records.cartridge(barcode);
       if (known?.id !== id) throw new TapeError(`cartridge ${barcode} was labelled again since`);
-      await tape.recognize(known.last);
-      const found = await this.#scan(tape, known.files);
+      if (recognizes) await tape.recognize(known.last);
+      const found = await tape.scan(
+        known.files,
+        (h) => isNews(records, h) ? arrivalOf(records, h) : null,
+      );
       if (found === "end" || found === "unmarked") {
         if (known.isUnread) records.update(barcode, { isUnread: false });
         return found;
       }
       records.atomically(() => this.account(barcode, known.files, found === "cut" ? null : found));
-    }
-  }
-
-  async #scan(tape: Tape, file: number): Promise<Found> {
-    const { records, env: { monitor, name } } = this;
-    try {
-      return await tape.scan(file, (h) => isNews(records, h) ? arrivalOf(records, h) : null);
-    } catch (e) {
-      if (!(e instanceof DamageError) || !await tape.canPass(file)) throw e;
-      monitor.log(`warning: target ${name}: ${e.message}; the file is left out`);
-      return "cut";
     }
   }
 

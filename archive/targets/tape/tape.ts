@@ -6,14 +6,14 @@
  * - It writes only where the drive has said that nothing is recorded, or directly behind a file that it
  *   has just written, but for `overwrite`. Before each file and each mark the drive confirms that.
  * - No byte of a file is returned before its head was read and is the expected one.
- * - Only a read that fails twice, on a drive that reads the label before and after, proves damage.
+ * - Only a read that fails twice, on a drive that reads the label before and after, is a `TapeDamage`.
  */
 
-import { EIO, ENOSPC } from "../../../format/errno.ts";
+import { ENOSPC } from "../../../format/errno.ts";
 import { assert } from "../../../fs/io/errors.ts";
 import { DamageError } from "../../base/errors.ts";
 import type { Hashers } from "../../base/hasher.ts";
-import { DeviceError, type OpenDrive, TapeError } from "./hardware.ts";
+import { DeviceError, EndOfData, MissingEnd, type OpenDrive, TapeError } from "./hardware.ts";
 import { decodeHead, FileSum, type Head, HEAD_BYTES, RECORD_BYTES, recordsOf } from "./layout.ts";
 
 export type Body = AsyncIterable<Uint8Array> | Iterable<Uint8Array>;
@@ -27,10 +27,36 @@ export type Sink = (chunk: Uint8Array) => void | Promise<void>;
  */
 export type Found = Head | "cut" | "unmarked" | "end";
 
-/** The cartridge's fault, or the drive's. */
-export class UnreadableLabel extends TapeError {}
+/**
+ * What one drive has found wrong with a cartridge. Whether that is so is decided in tries.ts.
+ *
+ * - `spot`: a place cannot be read. `no end`: nor can what follows the data.
+ * - `short`: the data ends too early. `replaced`: the tape is blank, or not of the set.
+ */
+export class TapeDamage extends DamageError {
+  /** Of a short or replaced tape: the first file that it lacks. */
+  lostFrom: number | null = null;
 
-const isDriveFailure = (e: unknown): e is TapeError => e instanceof TapeError && e.errno === EIO;
+  constructor(
+    readonly kind: "spot" | "no end" | "short" | "replaced",
+    readonly file: number,
+    readonly place: string,
+    message: string,
+  ) {
+    super(message);
+  }
+}
+
+/** So many files are tried for a head, if the label cannot be read. */
+const MOST_HEADS = 16;
+
+const isMediumFailure = (e: unknown): e is DeviceError =>
+  e instanceof DeviceError && e.scope === "medium";
+const unreadable = (why: string): DeviceError => new DeviceError("medium", why);
+const ifUnreadable = <T>(value: T) => (e: unknown): T => {
+  if (!isMediumFailure(e)) throw e;
+  return value;
+};
 export const isFull = (e: unknown): boolean => e instanceof TapeError && e.errno === ENOSPC;
 
 /** Whether the tape holds nothing of value. */
@@ -55,7 +81,7 @@ export class Tape {
   /** The highest file whose head was found where it belongs. */
   #recognized = -1;
   /** By place: trying costs two passes over the tape. */
-  readonly #damages = new Map<string, DamageError>();
+  readonly #damages = new Map<string, TapeDamage>();
 
   private constructor(readonly drive: OpenDrive, private readonly hashers: Hashers) {}
 
@@ -67,7 +93,7 @@ export class Tape {
       return tape;
     } catch (e) {
       await drive.close();
-      throw isDriveFailure(e) ? new UnreadableLabel(`no label can be read: ${e.message}`) : e;
+      throw isMediumFailure(e) ? unreadable(`no label can be read: ${e.message}`) : e;
     }
   }
 
@@ -98,10 +124,14 @@ export class Tape {
       const first = await this.#begin(0);
       return first === "end" ? "blank" : this.#head?.file === 0 ? this.#head : "foreign";
     } catch (e) {
-      // Every head names its cartridge, so a bad spot in the label does not lose the others.
-      await this.#begin(1).catch(() => Promise.reject(e));
-      if (this.#head?.file !== 1) throw e;
-      return this.#head;
+      if (!isMediumFailure(e)) throw e;
+      // Every head names its cartridge, so a bad stretch at the beginning does not lose the rest.
+      for (let file = 1; file <= MOST_HEADS; file++) {
+        if (!await this.#toFile(file).then(() => true, ifUnreadable(false))) break;
+        await this.#begin(file).catch(ifUnreadable(null));
+        if (this.#head?.file === file) return this.#head;
+      }
+      throw e;
     }
   }
 
@@ -156,39 +186,56 @@ export class Tape {
     return head?.file === file && head.cartridge === (this.label as Head).cartridge;
   }
 
-  async #twice<T>(place: string, read: () => Promise<T>): Promise<T> {
-    const label = this.label as Head;
+  async #twice<T>(file: number, part: string, read: () => Promise<T>): Promise<T> {
+    const label = this.label as Head, place = `file ${file}${part}`;
     if (this.#damages.has(place)) throw this.#damages.get(place);
     for (let tries = 1;; tries++) {
       try {
         return await read();
       } catch (e) {
-        if (!isDriveFailure(e)) throw e;
+        if (!isMediumFailure(e)) throw e;
+        const damage = await this.#damageOf(e, file, place);
         if ((await this.#identify() as Head).cartridge !== label.cartridge) {
           this.#at = null;
-          throw new TapeError(`cartridge ${label.barcode} was changed while it was read`);
+          throw new DeviceError(
+            "moment",
+            `cartridge ${label.barcode} was changed while it was read`,
+          );
         }
         if (tries === 1) continue;
-        const damage = new DamageError(`cartridge ${label.barcode}, ${place}: ${e.message}`);
         this.#damages.set(place, damage);
         throw damage;
       }
     }
   }
 
+  /** Call it before the tape moves again. */
+  async #damageOf(e: DeviceError, file: number, place: string): Promise<TapeDamage> {
+    const subject = `cartridge ${(this.label as Head).barcode}, ${place}`;
+    if (!(e instanceof EndOfData)) {
+      const kind = e instanceof MissingEnd ? "no end" : "spot";
+      return new TapeDamage(kind, file, place, `${subject}: ${e.message}`);
+    }
+    const damage = new TapeDamage("short", file, "its end", `${subject}: the data ends before it`);
+    this.losePosition();
+    damage.lostFrom = Math.min(file, await this.drive.fileNumber() ?? 0);
+    return damage;
+  }
+
   async #enter(file: number): Promise<void> {
     if (this.#at?.file === file && this.#isOwn(this.#head, file)) return;
-    await this.#begin(file);
-    if (!this.#isOwn(this.#head, file)) throw new TapeError("it is not the file that was written");
+    if (await this.#begin(file) === "end") throw new EndOfData("the file is missing");
+    if (!this.#isOwn(this.#head, file)) throw unreadable("it is not the file that was written");
   }
 
   async #fetch({ file, serial }: Where, record: number): Promise<void> {
     await this.#enter(file);
-    if (this.#head!.serial !== serial) throw new TapeError("it is another file");
+    if (this.#head!.serial !== serial) throw unreadable("it is another file");
     const distance = record - this.#at!.record;
     if (distance === -1 && this.#isBuffered) return;
     if (distance !== 0) await this.#move(() => this.drive.spaceRecords(distance), file, record);
-    if (await this.#next() !== "record") throw new TapeError("the file is cut off");
+    const next = await this.#next(), why = "the file is cut off";
+    if (next !== "record") throw next === "end" ? new EndOfData(why) : unreadable(why);
   }
 
   /** A part of a file's body. Each chunk is good until the next is asked for. */
@@ -196,21 +243,21 @@ export class Tape {
     if (uncached) this.#isBuffered = false;
     for (let at = HEAD_BYTES + offset, end = at + length; at < end;) {
       const record = Math.floor(at / RECORD_BYTES), start = record * RECORD_BYTES;
-      await this.#twice(`file ${where.file}, record ${record}`, () => this.#fetch(where, record));
+      await this.#twice(where.file, `, record ${record}`, () => this.#fetch(where, record));
       yield this.#buffer.subarray(at - start, end - start);
       at = start + RECORD_BYTES;
     }
   }
 
-  /** DamageError unless the file, or a later one, begins as it was written. */
+  /** TapeDamage unless the file, or a later one, begins as it was written. */
   async recognize(file: number): Promise<void> {
     if (file <= this.#recognized) return;
-    await this.#twice(`file ${file}, record 0`, () => this.#enter(file));
+    await this.#twice(file, ", record 0", () => this.#enter(file));
   }
 
   /** Reads a whole file and checks its sum. After a failure `sinkOf` is asked for a new sink. */
   scan(file: number, sinkOf: (head: Head) => Sink | null = () => null): Promise<Found> {
-    return this.#twice(`file ${file}`, async () => {
+    return this.#twice(file, "", async () => {
       let next = await this.#begin(file);
       if (next === "end") return await this.#confirmed("end");
       const head = this.#isOwn(this.#head, file) ? this.#head : null;
@@ -225,15 +272,18 @@ export class Tape {
     });
   }
 
-  /** Whether a file mark follows a file that cannot be read. */
-  async canPass(file: number): Promise<boolean> {
-    try {
-      await this.#toFile(file + 1);
-      return true;
-    } catch (e) {
-      if (!isDriveFailure(e)) throw e;
-      return false;
-    }
+  /** Goes behind a file that cannot be read, and returns its head if that can. Null: no mark follows. */
+  pass(file: number): Promise<{ head: Head | null } | null> {
+    return this.#twice(file, ", its mark", async () => {
+      const head = await this.#enter(file).then(() => this.#head, ifUnreadable(null));
+      try {
+        await this.#toFile(file + 1);
+        return { head };
+      } catch (e) {
+        if (!(e instanceof EndOfData)) throw e;
+        return null;
+      }
+    });
   }
 
   /** Returns whether the drive tells its position. It can rewind without failing any of our calls. */
@@ -262,12 +312,12 @@ export class Tape {
     if (await this.drive.read(this.#buffer) !== "end") throw this.#moved();
   }
 
-  /** Ends an `unmarked` file. */
+  /** Ends an `unmarked` file. It flushes, or a failure would pass for one of the next read. */
   async mark(): Promise<void> {
     assert(this.#isAtEnd, "a file mark is written before the end of a tape");
     const { file } = this.#at!;
     await this.#move(() => this.#requireEnd(file), file, 0);
-    await this.#move(() => this.drive.writeMark(), file + 1, 0);
+    await this.#move(() => this.drive.writeMark().then(() => this.drive.flush()), file + 1, 0);
     this.#isAtEnd = true;
   }
 

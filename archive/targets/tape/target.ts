@@ -14,11 +14,12 @@ import type { ReadOptions, Source, StoreBatch, Target } from "../../base/target.
 import { TapeBatch } from "./batch.ts";
 import { drain } from "./drain.ts";
 import type { Want } from "./drives.ts";
-import { ageOf, type TapeEnv, TapeError } from "./hardware.ts";
+import { ageOf, command, type TapeEnv, TapeError } from "./hardware.ts";
 import type { Tapes } from "../../base/media.ts";
 import { isPackKey, PAGE_ROWS, type Place } from "./records.ts";
-import { command, Shelf } from "./shelf.ts";
-import { UnreadableLabel } from "./tape.ts";
+import { cartridgePart } from "./set_aside.ts";
+import { Shelf } from "./shelf.ts";
+import type { Tape } from "./tape.ts";
 import { Writer } from "./writer.ts";
 
 const CHUNK_BYTES = 4 << 20;
@@ -31,18 +32,28 @@ export class TapeTarget implements Target, Tapes {
   readonly isCold = false;
   readonly readCost = "cartridge";
   readonly media: Tapes = this;
-  readonly drives: number;
   readonly shelf: Shelf;
   readonly writer: Writer;
   /** Packs that were stored and not yet read back. */
   readonly #unchecked = new Set<string>();
+  /** The losses that `reportLosses` has told of. */
+  readonly #reported = new Set<string>();
   #saveFailedAt: number | null = null;
 
   constructor(private readonly env: TapeEnv) {
     this.name = env.name;
-    this.drives = env.host.drives.length;
     this.shelf = new Shelf(env);
     this.writer = new Writer(this.shelf);
+  }
+
+  get drives(): number {
+    try {
+      return Math.max(1, this.shelf.aside.drivesToUse().length);
+    } catch (e) {
+      // Reading says what is wrong with the records.
+      if (!(e instanceof TapeError)) throw e;
+      return 1;
+    }
   }
 
   #translated(e: unknown): unknown {
@@ -61,8 +72,17 @@ export class TapeTarget implements Target, Tapes {
   /** Labelling a cartridge has proved that it is written and read. */
   prepare(): Promise<void> {
     return this.attempt(async () => {
+      const { aside } = this.shelf, { drives } = this.env.host;
       this.shelf.requireRecords();
-      for (const drive of this.env.host.drives) drive.lockName();
+      let left = aside.drivesInService().length;
+      for (const drive of aside.drivesInService().map((nr) => drives[nr])) {
+        try {
+          drive.lockName();
+        } catch (e) {
+          if (!(e instanceof TapeError) || --left === 0) throw e;
+          aside.add(drive.path, { work: "load", reason: e.message });
+        }
+      }
       await this.writer.choose();
     });
   }
@@ -94,7 +114,7 @@ export class TapeTarget implements Target, Tapes {
       records.run("INSERT INTO held VALUES (NULL, ?, ?)", key, bytes);
     });
     // Records that are rebuilt without the newest label would belong to a former volume.
-    if (isLabel) await this.tend(true);
+    if (isLabel) await this.#saving(() => this.#isSaveDue(true));
   }
 
   sizeOf(key: string): Promise<number> {
@@ -144,20 +164,19 @@ export class TapeTarget implements Target, Tapes {
     uncached: boolean,
     want: Omit<Want, "barcode">,
   ) {
-    for (;;) {
-      const place = this.#place(key), { barcode } = place;
-      const length = Math.min(most, place.size - offset);
-      if (length <= 0) return;
-      try {
-        using lease = await this.shelf.open({ barcode, ...want });
-        // A drain may have moved it while we waited.
-        if (this.#place(key).serial !== place.serial) continue;
-        return yield* lease.tape.read(place, offset, length, uncached);
-      } catch (e) {
-        if (e instanceof DamageError) this.shelf.noteDamage(barcode, e);
-        if (!(e instanceof UnreadableLabel)) throw e;
-        throw new TapeError(`cartridge ${barcode}: ${e.message}: check it and the drive`);
-      }
+    for (let place = this.#place(key), at = offset;; place = this.#place(key)) {
+      const end = Math.min(offset + most, place.size);
+      if (at >= end) return;
+      // A drain may move it while we wait.
+      const hasMoved = () => this.#place(key).serial !== place.serial;
+      yield* this.shelf.stream({ barcode: place.barcode, ...want }, async function* (tape: Tape) {
+        if (hasMoved()) return;
+        for await (const chunk of tape.read(place, at, end - at, uncached)) {
+          at += chunk.length;
+          yield chunk;
+        }
+      });
+      if (at >= end) return;
     }
   }
 
@@ -225,17 +244,45 @@ export class TapeTarget implements Target, Tapes {
   }
 
   isAtHand(barcode: string): Promise<boolean> {
-    const { shelf: { drives, loader }, env: { host } } = this;
-    return this.attempt(async () =>
-      host.changer === null ? drives.has(barcode) : (await loader.presence())(barcode)
-    );
+    const { shelf: { aside, drives, loader }, env: { host } } = this;
+    return this.attempt(async () => {
+      if (aside.disabled().includes(cartridgePart(barcode))) return false;
+      return host.changer === null ? drives.has(barcode) : (await loader.presence())(barcode);
+    });
+  }
+
+  requireIntact(key: string): Promise<void> {
+    return this.attempt(() => {
+      const { barcode, file } = this.#place(key);
+      const { lostFrom, mistakenAt, trouble } = this.shelf.known(barcode);
+      if (file >= (lostFrom ?? Infinity)) throw new DamageError(`cartridge ${barcode}: ${trouble}`);
+      if (mistakenAt) throw new TapeError(`cartridge ${barcode}: ${trouble}`);
+    });
+  }
+
+  reportLosses(tell: (key: string, damage: DamageError) => Promise<void>): Promise<void> {
+    const { records } = this.shelf, reported = this.#reported;
+    return this.attempt(async () => {
+      if (!records.exist() || records.get("isPartial")) return;
+      const before = new Set(reported);
+      for (const { barcode, id, lostFrom = null } of records.troubled()) {
+        const loss = `${id} ${lostFrom}`;
+        if (lostFrom === null || before.delete(loss)) continue;
+        const damage = new DamageError(`cartridge ${barcode} has lost it`);
+        for (const { key, file } of records.packsOn(barcode)) {
+          if (file >= lostFrom) await tell(key, damage);
+        }
+        reported.add(loss);
+      }
+      for (const over of before) reported.delete(over);
+    });
   }
 
   async load(barcode: string): Promise<void> {
     try {
-      using _lease = await this.shelf.open({ barcode, purpose: "recall" });
+      await this.shelf.use({ barcode, purpose: "recall" }, () => Promise.resolve());
     } catch (e) {
-      if (!(e instanceof TapeError)) throw e;
+      if (!(e instanceof TapeError || e instanceof DamageError)) throw e;
     }
   }
 
@@ -243,16 +290,25 @@ export class TapeTarget implements Target, Tapes {
     return this.shelf.drives.state();
   }
 
-  async tend(now: boolean): Promise<void> {
-    const { shelf, writer, env: { clock, monitor }, name } = this, subject = `saving on ${name}`;
-    if (!now && this.#saveFailedAt !== null && ageOf(clock, this.#saveFailedAt) < SAVE_PAUSE_MS) {
-      return;
+  tend(now: boolean): Promise<void> {
+    const { shelf, env: { clock } } = this, failedAt = this.#saveFailedAt;
+    if (!now && failedAt !== null && ageOf(clock, failedAt) < SAVE_PAUSE_MS) {
+      return Promise.resolve();
     }
+    return this.#saving(() => {
+      shelf.records.storeNotes();
+      shelf.showTroubles();
+      return this.#isSaveDue(now);
+    });
+  }
+
+  /** Writes a checkpoint if `isDue`. What fails is an alert. */
+  async #saving(isDue: () => boolean): Promise<void> {
+    const { shelf, writer, env: { clock, monitor }, name } = this, subject = `saving on ${name}`;
     try {
       // Without records every use of the target says so.
       if (!shelf.records.exist() || shelf.records.get("isPartial")) return;
-      shelf.showTroubles();
-      if (this.#isSaveDue(now)) await writer.alone(() => writer.save());
+      if (isDue()) await writer.alone(() => writer.save());
       this.#saveFailedAt = null;
       monitor.clear(subject);
     } catch (e) {

@@ -8,17 +8,19 @@
  * - A drive that cannot write closes one cartridge, not all.
  */
 
-import { DamageError, TargetError } from "../../base/errors.ts";
+import { TargetError } from "../../base/errors.ts";
 import { DAY_MS } from "../../policy/units.ts";
 import type { Source } from "../../base/target.ts";
 import { checkpointBody } from "./checkpoint.ts";
-import type { Lease } from "./drives.ts";
-import { ageOf, TapeError, waitForLock } from "./hardware.ts";
+import type { Lease, Want } from "./drives.ts";
+import { ageOf, command, DeviceError, TapeError, UnfitCartridge, waitForLock } from "./hardware.ts";
 import type { Contents, Head } from "./layout.ts";
 import { manifestsDue } from "./manifests.ts";
-import type { Cartridge, Place } from "./records.ts";
-import { command, type Shelf, UnfitCartridge } from "./shelf.ts";
-import { type Body, isFull, UnreadableLabel } from "./tape.ts";
+import type { Cartridge, Fault, Place } from "./records.ts";
+import { cartridgePart } from "./set_aside.ts";
+import type { Shelf } from "./shelf.ts";
+import { type Body, isFull, TapeDamage } from "./tape.ts";
+import { reasonAbout } from "./tries.ts";
 
 const CHUNK_BYTES = 4 << 20;
 /** No checkpoint is read again, so none is relied on for longer. */
@@ -28,11 +30,7 @@ const FLUSH_MS = 120_000;
 /** After so long without data a drive has stopped, and a flush costs nothing. */
 const STOPPED_MS = 10_000;
 
-export class NoCartridge extends TapeError {
-  constructor() {
-    super(`no cartridge has room: add blank ones, and run ${command("label")}`);
-  }
-}
+export class NoCartridge extends TapeError {}
 
 interface Job {
   readonly contents: Contents;
@@ -42,6 +40,8 @@ interface Job {
   readonly until: "buffered" | "flushed" | "read back";
   /** See `Want`. */
   readonly isOptional?: boolean;
+  /** Asked there first: a try that seemed to fail has left the whole file. */
+  isDone?(): boolean;
   /** Asked when the file is written: nobody wants it any more. */
   isObsolete?(): boolean;
   /** Within the transaction that records the file. */
@@ -95,10 +95,13 @@ export class Writer {
       if (records.placeOf(key) !== null) throw new TargetError(name, "exists", `${key} exists`);
     };
     requireNew();
+    const serials: number[] = [];
     return {
       contents: { kind: "pack", key, size: source.size },
-      bodyOf() {
+      isDone: () => serials.includes(records.placeOf(key)?.serial ?? -1),
+      bodyOf({ serial }) {
         requireNew();
+        serials.push(serial);
         return chunksOf(source);
       },
     };
@@ -121,19 +124,11 @@ export class Writer {
   async settle(barcode: string, keys: readonly string[]): Promise<void> {
     const { shelf } = this, isSettled = () => keys.every((key) => shelf.records.placeOf(key));
     if (isSettled()) return;
-    {
-      using lease = await shelf.open({ barcode, purpose: "write" });
-      await this.#flush(lease).catch(async (e: unknown) => {
-        if (!(e instanceof TapeError && lease.tape.isLost)) throw e;
-        await this.#avoidDrive(lease);
-        // The packs that are lost will fail, and those that are found whole need not.
-        const failure = this.#countFailure(barcode, e) ?? e;
-        shelf.env.monitor.log(`warning: target ${shelf.env.name}: ${failure.message}`);
-      });
-    }
-    if (isSettled()) return;
-    using lease = await shelf.open({ barcode, purpose: "write" });
-    await shelf.readToEnd(lease.tape);
+    await this.#use({ barcode, purpose: "write" }, async (lease) => {
+      await this.#flush(lease);
+      // The packs that are lost will fail, and those that are found whole need not.
+      if (!isSettled()) await shelf.readToEnd(lease.tape);
+    });
   }
 
   /** The new place counts once it was read back. */
@@ -180,24 +175,47 @@ export class Writer {
     });
   }
 
-  /** The cartridges that can be written now, the begun ones first. */
-  async writable(): Promise<Cartridge[]> {
-    const { loader, env: { owns } } = this.shelf, isPresent = await loader.presence();
-    return this.shelf.requireRecords().cartridges(
-      "value ->> 'state' = 'open' AND value ->> 'trouble' ISNULL",
-    )
+  /** The cartridges that can be written now: the begun ones first, and last those that are set aside. */
+  async writable(): Promise<(Cartridge & { fault: Fault | null })[]> {
+    const { aside, loader, env: { owns } } = this.shelf, isPresent = await loader.presence();
+    const disabled = aside.disabled(), rank = (c: Cartridge) => Number(c.files <= 1);
+    return this.shelf.requireRecords().cartridges("value ->> 'state' = 'open'")
+      .filter(({ barcode, trouble }) => !trouble && !disabled.includes(cartridgePart(barcode)))
       .filter(({ barcode }) => owns(barcode) && isPresent(barcode))
-      .sort((a, b) => Number(b.files > 1) - Number(a.files > 1));
+      .map((cartridge) => ({
+        ...cartridge,
+        fault: aside.faultOf(cartridgePart(cartridge.barcode)),
+      }))
+      .sort((a, b) => Number(a.fault !== null) - Number(b.fault !== null) || rank(a) - rank(b));
   }
 
-  async choose(): Promise<Cartridge> {
-    const [chosen] = await this.writable();
-    if (chosen === undefined) throw new NoCartridge();
-    return chosen;
+  /** The first that is not among `others`. One of `preferred` goes before it, unless it is set aside. */
+  async choose(
+    others: readonly string[] = [],
+    preferred: readonly string[] = [],
+  ): Promise<Cartridge> {
+    const all = await this.writable(),
+      left = all.filter(({ barcode }) => !others.includes(barcode));
+    const chosen = left.find((c) => c.fault === null && preferred.includes(c.barcode)) ??
+      left.at(0);
+    if (chosen !== undefined) return chosen;
+    const failed = all.find(({ fault }) => fault !== null);
+    throw new NoCartridge(
+      failed === undefined
+        ? `no cartridge has room: add blank ones, and run ${command("label")}`
+        : `all cartridges with room have failed, such as ${failed.barcode}: ${
+          failed.fault!.reason
+        }`,
+    );
   }
 
   async #write(job: Job): Promise<void> {
-    do this.#requireFitting(job); while (!await this.#tryOn((await this.choose()).barcode, job));
+    for (const tried: string[] = [];;) {
+      this.#requireFitting(job);
+      const { barcode } = await this.choose(tried);
+      if (await this.#tryOn(barcode, job)) return;
+      tried.push(barcode);
+    }
   }
 
   #requireFitting({ contents }: Job): void {
@@ -214,40 +232,40 @@ export class Writer {
       await this.#writeOn(barcode, job);
       return true;
     } catch (e) {
-      if (e instanceof UnreadableLabel) this.#failed(barcode, e);
-      else if (isFull(e)) {
+      if (isFull(e)) {
         const isEmpty = records.cartridge(barcode)?.files === 1;
         if (isEmpty) this.#tooLarge.set(contents.kind, sizeOf(contents));
         records.change(() => records.update(barcode, { state: "full" }));
-      } else if (!(e instanceof UnfitCartridge)) throw e;
+      } else if (!(e instanceof UnfitCartridge || e instanceof TapeDamage)) throw e;
       return false;
     }
   }
 
-  async #writeOn(barcode: string, job: Job): Promise<void> {
-    const { shelf } = this, { isOptional = false } = job;
-    using lease = await shelf.open({ barcode, purpose: "write", isOptional });
-    if (lease.tape.drive.isProtected) {
+  #writeOn(barcode: string, job: Job): Promise<void> {
+    const { isOptional = false } = job;
+    return this.#use({ barcode, purpose: "write", isOptional }, async (lease) => {
+      if (!lease.tape.drive.isProtected) return await this.#append(lease, job);
       const advice = `take the protection off, and run ${command(`import ${barcode}`)}`;
-      shelf.note(barcode, { trouble: `it is write-protected: ${advice}` });
+      this.shelf.note(barcode, { trouble: `it is write-protected: ${advice}` });
       await lease.unload();
-      throw new UnfitCartridge(barcode);
-    }
-    try {
-      await this.#append(lease, job);
-    } catch (e) {
-      if (isFull(e) || e instanceof UnfitCartridge) throw e;
-      if (!(e instanceof TapeError && lease.tape.isLost) && !(e instanceof DamageError)) throw e;
-      await this.#avoidDrive(lease);
-      this.#failed(barcode, e);
-      throw new UnfitCartridge(barcode);
-    }
+      throw new UnfitCartridge(`cartridge ${barcode} is write-protected`);
+    });
+  }
+
+  #use(want: Want, work: (lease: Lease) => Promise<void>): Promise<void> {
+    return this.shelf.use(want, (lease) =>
+      work(lease).catch((e: unknown) => {
+        const isSpot = e instanceof TapeDamage && e.kind === "spot";
+        const mayBeOfCartridge = isSpot || (e instanceof DeviceError && e.scope === "medium");
+        throw mayBeOfCartridge ? this.#counted(want.barcode, e) : e;
+      }));
   }
 
   async #append(lease: Lease, job: Job): Promise<void> {
     const { shelf } = this, { records } = shelf, { tape } = lease;
     if (job.until !== "buffered" || lease.idleMs >= STOPPED_MS) await this.#flush(lease);
     await this.#reachEnd(lease);
+    if (job.isDone?.()) return;
     const head = await this.#appendFile(lease, job.contents, job.bodyOf);
     if (job.until === "buffered") {
       // A serial is the time at which its file was begun.
@@ -256,7 +274,7 @@ export class Writer {
     }
     const earlier = (await tape.flush()).slice(0, -1);
     if (job.until === "read back" && typeof await tape.scan(head.file) === "string") {
-      throw new DamageError(`file ${head.file} does not read back as it was written`);
+      throw new DeviceError("medium", `file ${head.file} does not read back as it was written`);
     }
     const record = () => {
       this.#account(head.barcode, earlier);
@@ -276,7 +294,7 @@ export class Writer {
       while (await shelf.readToEnd(tape) === "unmarked") await tape.mark();
     }
     const known = shelf.known(barcode);
-    if (known.state !== "open") throw new UnfitCartridge(barcode);
+    if (known.state !== "open") throw new UnfitCartridge(`cartridge ${barcode} is ${known.state}`);
     const manifests = isThere ? null : manifestsDue(shelf.records, known);
     if (manifests !== null) await this.#appendFile(lease, { kind: "manifests" }, manifests);
   }
@@ -288,7 +306,7 @@ export class Writer {
     await tape.append(head, bodyOf(head)).catch(async (e: unknown) => {
       if (!isFull(e) || !hasUnflushed) throw e;
       // The cartridge stays open, and the next try finds the files before it finds the end again.
-      if (tape.isLost) throw new UnfitCartridge(barcode);
+      if (tape.isLost) throw new DeviceError("moment", (e as TapeError).message);
       await this.#flush(lease);
       throw e;
     });
@@ -298,7 +316,7 @@ export class Writer {
   async #flush(lease: Lease): Promise<void> {
     const heads = await lease.tape.flush().catch((e: unknown) => {
       // The files may be lost, which the end of a tape alone never causes.
-      throw isFull(e) ? new TapeError((e as TapeError).message) : e;
+      throw isFull(e) ? new DeviceError("medium", (e as TapeError).message) : e;
     });
     if (heads.length === 0) return;
     this.shelf.records.change(() => this.#account(heads[0].barcode, heads));
@@ -313,35 +331,23 @@ export class Writer {
     shelf.records.set("suspectsDrive", false);
   }
 
-  /** Where there are other drives, the next try tells the drive's fault from the cartridge's. */
-  async #avoidDrive(lease: Lease): Promise<void> {
-    const { host, monitor, name } = this.shelf.env;
-    if (host.drives.length === 1) return;
-    lease.shunDrive();
-    await lease.unload().catch((e: unknown) => {
-      if (!(e instanceof TapeError)) throw e;
-      monitor.log(`warning: target ${name}: ${e.message}`);
-    });
-  }
-
-  /** Throws, unless the cartridge is closed now. */
-  #failed(barcode: string, cause: Error): void {
-    const failure = this.#countFailure(barcode, cause);
-    if (failure !== null) throw failure;
-  }
-
-  /** Returns null if the cartridge is closed now. One failure may be a reset, which harms no tape. */
-  #countFailure(barcode: string, cause: Error): TapeError | null {
-    const { shelf } = this, { records } = shelf;
+  /**
+   * Returns what to throw for a failure that may be the cartridge's. It is counted in the records: a
+   * drive tells of a failed write only later, so the try in a second drive can seem to work at first.
+   */
+  #counted(barcode: string, cause: Error): TapeError {
+    const { shelf } = this, { aside, records } = shelf, reason = reasonAbout(barcode, cause);
     const writeFailures = (shelf.known(barcode).writeFailures ?? 0) + 1;
-    const reason = cause.message.replace(`cartridge ${barcode}, `, "");
+    const message = `cartridge ${barcode}: ${reason}`;
     records.update(barcode, { writeFailures });
-    if (writeFailures === 1 || records.get("suspectsDrive")) {
-      const advice = writeFailures === 1 ? "it is tried again" : "clean or check the drive";
-      return new TapeError(`cartridge ${barcode}: ${reason}: ${advice}`);
+    if (writeFailures === 1) return new DeviceError("medium", message);
+    aside.acquitDrives(barcode);
+    if (records.get("suspectsDrive")) {
+      aside.add(cartridgePart(barcode), { work: "write", reason });
+      return new TapeError(`${message}: clean or check the drive`);
     }
     records.set("suspectsDrive", true);
     shelf.noteDamage(barcode, cause);
-    return null;
+    return new UnfitCartridge(message);
   }
 }

@@ -88,7 +88,11 @@ mountTest("drain --cartridge empties a cartridge, which can then be erased", {},
     ["drain lto --cartridge A01", /^will move 1 object .*\nmoved 1 object/],
     ["tape label --reuse A01", /A01: labelled/],
     ["tape list", /A01 +empty .* 0 packs.*\nA02 +open .* 1 pack/],
+    [`tape disable ${v.dir}/1 A01`, /\/1: out of service\ncartridge A01: out of service\n$/],
+    ["tape list", /A01 .*; it is out of service\n.*\n\S+\/1 is out of service\n$/],
     ["stage -r mnt", /staged 2 files/],
+    ["tape enable A01 /dev/none", /^error: .* is not among its drives: [^\n]*\n$/, 1],
+    ["tape enable A01", /^cartridge A01: in service\n$/],
   );
   await v.sh("cmp kept ../kept");
   assert.ok(existsSync(`${v.env.SCOUTFS_RUNTIME_DIR}/tape/drive0.lock`));

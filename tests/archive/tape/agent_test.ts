@@ -244,9 +244,9 @@ Deno.test("tape: after a reset in the middle of a pack, it is written anew behin
   const { site, files } = scene, fresh = site.file("fresh", 900_000);
   site.before(/tape: write$/, () => site.library.drives[0].reset(), 3);
   await site.withAgent(async (monitor) => {
-    await site.until(() => monitor.alerts.size > 0);
-    assert.match(alertsOf(monitor), /cartridge A01: .* cannot write: .* it is tried again/);
-    assert.equal(fresh.stamp(), null);
+    await site.until(() =>
+      /warning: .* cannot write: it was reset.* tried again/.test(site.log.join())
+    );
     await site.until(() => fresh.stamp() !== null && monitor.alerts.size === 0);
   });
   await site.release();

@@ -112,6 +112,8 @@ Deno.test("tape: what a failed flush or a reset has lost is reported, and the re
     if (fault.startsWith("last")) site.library.get("A01").capacity = 3 * MIB;
     if (fault === "reset") site.before(/tape: write$/, () => drive.reset(), 6);
     else drive.failsFlushes = true;
+    // A second failure would close the cartridge.
+    if (fault.startsWith("last")) site.before(/tape: release/, () => drive.failsFlushes = false);
     const stored = await storeAll(target, keys(6));
     assert.ok(stored.length > 0 && !stored.includes("packs/1004"), `${fault}: ${stored}`);
     assert.deepEqual(await keysOf(target), stored);
@@ -140,7 +142,8 @@ Deno.test("tape: a broken drive among good ones closes no cartridge", async () =
   await using site = await labelled({ drives: 2 });
   const target = site.target();
   site.library.drives[1].isBroken = true;
-  assert.ok((await storeAll(target, keys(12))).length < 12);
+  assert.deepEqual(await storeAll(target, keys(12)), keys(12));
+  assert.match(site.log.join(), /nst1 is set aside for now: .* cannot write/);
   assert.deepEqual(await storeAll(target, keys(12, 12)), keys(12, 12));
   assert.doesNotMatch(await site.states(), /closed/);
 });

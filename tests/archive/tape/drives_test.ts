@@ -122,8 +122,8 @@ Deno.test("tape: a drive that has rewound unnoticed overwrites nothing", async (
   const target = site.target(), store = (key: string) => target.store(key, sourceOf(SMALL));
   await store("packs/a");
   site.library.drives[0].at = 0;
-  await assert.rejects(store("packs/b"), /moved the tape by itself/);
   await store("packs/b");
+  assert.match(site.log.join("\n"), /^warning: .* moved the tape by itself: it is tried again$/);
   assert.equal(site.library.sum("overwrites"), 0);
 });
 
@@ -187,7 +187,7 @@ Deno.test("tape: `test` tries each drive, and its cartridge can be labelled afte
   const { library } = site;
   library.configured = [1, 0];
   const report = await tested(site, ["A02"]);
-  assert.deepEqual([report.match(/^ok/gm)!.length, library.records.size], [21, 0]);
+  assert.deepEqual([report.match(/^ok/gm)!.length, library.records.size], [27, 0]);
   assert.match(report, /nst1 identify: .* 10WT000001; the library's drive 1, by that number/);
   assert.match(report, /nst0 write: 4 files, 1 MB in 1\.\d s, 1 MB\/s/);
 

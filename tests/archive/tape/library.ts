@@ -8,6 +8,7 @@ import {
   TapeError,
   type TapeHost,
 } from "../../../archive/targets/tape/hardware.ts";
+import { failureOfMtx } from "../../../archive/targets/tape/mtx.ts";
 import { StDrive } from "../../../archive/targets/tape/st.ts";
 import type { Step } from "../model/volume.ts";
 import { Cartridge, LTO9, ModelDrive, type Surroundings } from "./drive.ts";
@@ -15,6 +16,15 @@ import { type Kernel, ModelSt } from "./st.ts";
 
 /** Taken now, since preloaded scripts put the model in their place. */
 const { open, isLoading } = StDrive.prototype;
+
+/** From what mtx prints. */
+function refusedMove(from: Element, to: Element, sense: string): TapeError {
+  const printed = `mtx: Request Sense: Sense Key=${sense.slice(0, -6)}
+mtx: Request Sense: Additional Sense Code = ${sense.slice(-5, -3)}
+mtx: Request Sense: Additional Sense Qualifier = ${sense.slice(-2)}
+MOVE MEDIUM from Element Address ${from.nr} to ${to.nr} Failed`;
+  return failureOfMtx([from.kind, to.kind], printed);
+}
 
 export const MAIL_SLOTS = 2;
 
@@ -35,6 +45,13 @@ export class ModelLibrary {
   scale = 1;
   /** The drives that the configuration lists, by their numbers in the library. */
   configured: number[];
+  /** What it reports for a cartridge's barcode. */
+  scan = (barcode: string, _kind: Element["kind"]): string => barcode;
+  /** The numbers of slots whose magazine is out. They are reported as empty. */
+  readonly unreachable = new Set<number>();
+  onMove = (_from: Element, _to: Element, _cartridge: Cartridge | null): void => {};
+  /** Asked before each move: it returns the sense of a refusal, such as `Not Ready 04 83`. */
+  refusal: (from: Element, to: Element) => string | null = () => null;
 
   /** Without `hasChanger` it is a lone drive, and the slots are the operator's shelf. */
   constructor(
@@ -80,11 +97,16 @@ export class ModelLibrary {
   #elements(): Element[] {
     return [
       ...this.drives.map(({ cartridge, source }, nr) => (
-        { kind: "drive", nr, barcode: cartridge?.barcode ?? null, source } as const
+        {
+          kind: "drive",
+          nr,
+          barcode: cartridge && this.scan(cartridge.barcode, "drive"),
+          source,
+        } as const
       )),
       ...this.slots.map((cartridge, i): Element => ({
         kind: i < this.slots.length - MAIL_SLOTS ? "slot" : "mail",
-        ...{ nr: i + 1, barcode: cartridge?.barcode ?? null },
+        ...{ nr: i + 1, barcode: cartridge && this.scan(cartridge.barcode, "slot") },
       })),
     ];
   }
@@ -93,13 +115,20 @@ export class ModelLibrary {
     const holder = ({ kind, nr }: Element) => kind === "drive" ? this.drives[nr] : null;
     const contents = (e: Element) => holder(e) ? holder(e)!.cartridge : this.slots[e.nr - 1];
     const cartridge = contents(from);
-    const isHeld = holder(from)?.isEjected === false || holder(from)?.isCleaning;
-    if (cartridge === null || contents(to) !== null || isHeld) {
-      throw new TapeError(`mtx: cannot move from ${from.kind} ${from.nr} to ${to.kind} ${to.nr}`);
-    }
+    this.onMove(from, to, cartridge);
+    // The library has a drive eject that does not answer its host.
+    const drive = holder(from), isDead = drive !== null && drive.fault("eject") !== null;
+    const isHeld = drive !== null &&
+      (drive.isJammed || drive.isCleaning || !(drive.isEjected || isDead));
+    const isOutOfReach = [from, to].some((e) => e.kind !== "drive" && this.unreachable.has(e.nr));
+    const sense = this.refusal(from, to) ??
+      (isOutOfReach && "Illegal Request 3B 12" || cartridge === null && "Illegal Request 3B 0E" ||
+        contents(to) !== null && "Illegal Request 3B 0D" || isHeld && "Illegal Request 3B 90" ||
+        to.kind === "drive" && cartridge!.failsLoads && "Not Ready 53 00");
+    if (sense) throw refusedMove(from, to, sense);
     if (from.kind === "drive") Object.assign(holder(from)!, { cartridge: null, source: undefined });
     else this.slots[from.nr - 1] = null;
-    if (to.kind === "drive") holder(to)!.insert(cartridge, from.nr);
+    if (to.kind === "drive") holder(to)!.insert(cartridge!, from.nr);
     else this.slots[to.nr - 1] = cartridge;
     await this.time.sleep(LTO9.robot + (to.kind === "drive" ? LTO9.load : 0));
   }

@@ -164,9 +164,13 @@ export class TapeSite extends Rig implements AsyncDisposable {
     return new Map(files.map(([path, { ino }]) => [path, this.disk.read(ino)]));
   }
 
+  killAll(): void {
+    for (const kill of this.#kills.splice(0)) kill();
+  }
+
   /** Kills all processes, and puts the cartridges back. */
   async endAll(): Promise<void> {
-    for (const kill of this.#kills.splice(0)) kill();
+    this.killAll();
     await this.sleep(2 * MINUTE);
     this.library.rest();
   }

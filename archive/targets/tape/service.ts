@@ -1,0 +1,61 @@
+/** `scoutfs archive tape disable` and `enable`: an operator takes parts out of service, and back. */
+
+import { DeviceError, TapeError } from "./hardware.ts";
+import { cartridgePart } from "./set_aside.ts";
+import type { Shelf } from "./shelf.ts";
+
+export interface ServiceChange {
+  /** The path of a drive, or a cartridge or slot. */
+  readonly part: string;
+  readonly result: "done" | "already";
+  /** A whole line. */
+  readonly message: string;
+}
+
+/** `name` is a barcode, or a path as `drives` has it. */
+function partOf(shelf: Shelf, name: string): string {
+  const paths = shelf.env.host.drives.map(({ path }) => path);
+  if (paths.includes(name)) return name;
+  if (!name.includes("/")) return cartridgePart(shelf.known(name).barcode);
+  throw new TapeError(`${name} is not among its drives: ${paths.join(", ")}`);
+}
+
+/** A drive is emptied, so that it can be switched off. */
+export async function* disable(shelf: Shelf, names: readonly string[], dryRun: boolean) {
+  const { aside, drives, env: { host } } = shelf;
+  shelf.requireRecords();
+  for (const part of names.map((name) => partOf(shelf, name))) {
+    const result = aside.disabled().includes(part) ? "already" : "done";
+    const drive = host.drives.findIndex(({ path }) => path === part);
+    let what = dryRun ? "would be taken out of service" : "out of service";
+    if (!dryRun) aside.setDisabled(part, true);
+    if (!dryRun && drive >= 0) {
+      await drives.empty(drive).catch((e: unknown) => {
+        if (!(e instanceof DeviceError)) throw e;
+        what += `, but it could not be emptied: ${e.message}`;
+      });
+    }
+    yield { part, result, message: `${part}: ${what}` } satisfies ServiceChange;
+  }
+}
+
+/** Without names, the parts that were set aside for a failure. */
+export function* enable(shelf: Shelf, names: readonly string[], dryRun: boolean) {
+  const { aside } = shelf;
+  shelf.requireRecords();
+  const failed = [...aside.faults().keys()];
+  for (const part of names.length > 0 ? names.map((name) => partOf(shelf, name)) : failed) {
+    const result = failed.includes(part) || aside.disabled().includes(part) ? "done" : "already";
+    if (!dryRun) aside.setDisabled(part, false);
+    const message = `${part}: ${dryRun && result === "done" ? "would be put back" : "in service"}`;
+    yield { part, result, message } satisfies ServiceChange;
+  }
+}
+
+/** A line for each drive and slot that is not in use. `TapeAdmin.list` has the cartridges. */
+export function partsNotInUse({ aside }: Shelf): string[] {
+  return [
+    ...aside.disabled().map((part) => `${part} is out of service`),
+    ...aside.faults().entries().map(([part, { reason }]) => `${part} is set aside: ${reason}`),
+  ].filter((line) => !line.startsWith(cartridgePart("")));
+}

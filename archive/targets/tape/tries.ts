@@ -1,0 +1,172 @@
+/**
+ * One piece of work on one cartridge, tried in one drive after another. It decides whose fault a
+ * failure is, sets that part aside, and says whether to try again.
+ *
+ * Invariants:
+ * - A cartridge counts as damaged only where two drives have failed at the same place, or the only
+ *   drive that is in service.
+ * - The tries end: no drive gets more than two at one place.
+ */
+
+import { type Drives, type Lease, LoadFailure, NoSpareDrive, type Want } from "./drives.ts";
+import {
+  AbsentCartridge,
+  DeviceError,
+  type TapeEnv,
+  TapeError,
+  UnfitCartridge,
+} from "./hardware.ts";
+import type { Records, Work } from "./records.ts";
+import { cartridgePart, type SetAside } from "./set_aside.ts";
+import { TapeDamage } from "./tape.ts";
+
+/** A drive that is reset more often during one piece of work is at fault. */
+const MOST_RESETS = 2;
+
+export interface TriesEnv {
+  readonly env: TapeEnv;
+  readonly records: Records;
+  readonly drives: Drives;
+  readonly aside: SetAside;
+  /** Looks among the cartridges without barcodes. Returns whether it is there. */
+  search(barcode: string): Promise<boolean>;
+  /** Whether the damage was proved before. */
+  isProved(barcode: string, damage: TapeDamage): boolean;
+  noteProved(barcode: string, damage: TapeDamage): void;
+}
+
+/** A failure that may be the drive's or the cartridge's. */
+interface Doubt {
+  readonly drive: number;
+  readonly place: string;
+  readonly work: Work;
+  readonly error: Error;
+}
+
+export class Tries {
+  readonly #doubts: Doubt[] = [];
+  /** Drives that get no further try. */
+  readonly #excluded = new Set<number>();
+  readonly #resets = new Map<number, number>();
+
+  constructor(private readonly shelf: TriesEnv, private readonly want: Want) {}
+
+  /** The doubts about the place of the last one. */
+  get #latest(): Doubt[] {
+    return this.#doubts.filter(({ place }) => place === this.#doubts.at(-1)!.place);
+  }
+
+  get #isAlone(): boolean {
+    return this.shelf.aside.drivesInService().length === 1;
+  }
+
+  get #avoided(): Set<number> {
+    const suspects = this.#isAlone ? [] : this.#latest.map(({ drive }) => drive);
+    return new Set([...this.#excluded, ...suspects]);
+  }
+
+  /** Call `worked` or `failed` with it. */
+  async lease(): Promise<Lease> {
+    const { shelf, want } = this;
+    for (;;) {
+      try {
+        return await shelf.drives.lease({ ...want, avoided: this.#avoided });
+      } catch (e) {
+        if (e instanceof AbsentCartridge && await shelf.search(want.barcode)) continue;
+        // The work goes elsewhere, and would meet the same drive again and again.
+        if (e instanceof NoSpareDrive) this.#blameDrives(null);
+        if (e instanceof DeviceError && e.scope === "cartridge") throw this.#setAside("load", e);
+        if (!(e instanceof LoadFailure)) throw e;
+        this.#judge(e.drive, "load", e, e.isStuck);
+      }
+    }
+  }
+
+  get #work(): Work {
+    return this.want.purpose === "write" || this.want.purpose === "label" ? "write" : "read";
+  }
+
+  worked({ drive }: Lease): void {
+    const parts = [this.#pathOf(drive), cartridgePart(this.want.barcode)];
+    this.shelf.aside.worked(parts, this.want.purpose === "recall" ? "load" : this.#work);
+    this.#blameDrives(drive);
+  }
+
+  /** Returns if the work is to be tried again. Throws the failure that ends it. */
+  async failed(lease: Lease, e: unknown): Promise<void> {
+    if (!(e instanceof DeviceError || e instanceof TapeDamage)) throw e;
+    this.#judge(lease.drive, this.#work, e, false);
+    await lease.close();
+  }
+
+  #judge(drive: number, work: Work, e: DeviceError | TapeDamage, isStuck: boolean): void {
+    const { aside, env: { monitor, name } } = this.shelf;
+    const scope = e instanceof TapeDamage ? "medium" : e.scope,
+      resets = this.#resets.get(drive) ?? 0;
+    if (scope === "moment" && resets < MOST_RESETS) {
+      this.#resets.set(drive, resets + 1);
+      return monitor.log(`warning: target ${name}: ${e.message}: it is tried again`);
+    }
+    if (scope === "moment" || scope === "drive" || isStuck) {
+      aside.add(this.#pathOf(drive), { work, reason: e.message });
+      this.#excluded.add(drive);
+    } else this.#doubt({ drive, work, error: e, place: e instanceof TapeDamage ? e.place : work });
+    if (isStuck) throw this.#setAside("load", new Error(`it is stuck in ${this.#pathOf(drive)}`));
+    if (aside.drivesToUse(this.#avoided).length > 0) return;
+    const last = this.#doubts.at(-1);
+    if (last === undefined) throw new TapeError(e.message);
+    const reason = `${last.error.message}; no second drive works, to try it there`;
+    throw this.#setAside(last.work, new Error(reason));
+  }
+
+  /** Throws once the fault is the cartridge's. */
+  #doubt(doubt: Doubt): void {
+    const { shelf, want: { barcode } } = this, { drive, work, error } = doubt;
+    this.#doubts.push(doubt);
+    const drives = this.#latest.map(({ drive }) => drive),
+      others = drives.filter((d) => d !== drive);
+    const isRepeated = drives.length - others.length > 1;
+    if (isRepeated) this.#excluded.add(drive);
+    // The tape has been read twice for a `TapeDamage`.
+    const isProved = error instanceof TapeDamage
+      ? this.#isAlone || shelf.isProved(barcode, error)
+      : this.#isAlone && isRepeated;
+    if (!isProved && others.length === 0) return;
+    shelf.aside.acquitDrives(barcode);
+    if (!(error instanceof TapeDamage)) throw this.#setAside(work, error);
+    shelf.noteProved(barcode, error);
+    throw error;
+  }
+
+  /** Those that have failed where `sound` has not. */
+  #blameDrives(sound: number | null): void {
+    const { barcode } = this.want;
+    for (const { drive, work, error } of this.#doubts.splice(0)) {
+      if (drive === sound) continue;
+      const reason = `it has failed with cartridge ${barcode}: ${reasonAbout(barcode, error)}`;
+      this.shelf.aside.add(this.#pathOf(drive), { work, reason, cartridge: barcode });
+    }
+  }
+
+  #setAside(work: Work, cause: Error): UnfitCartridge {
+    const { aside, records } = this.shelf, { barcode } = this.want;
+    const reason = reasonAbout(barcode, cause);
+    // Others are tried only when a command names them.
+    if (records.exist() && records.cartridge(barcode) !== null) {
+      aside.add(cartridgePart(barcode), { work, reason });
+    }
+    return new UnfitCartridge(`cartridge ${barcode}: ${reason}`);
+  }
+
+  #pathOf(drive: number): string {
+    return this.shelf.env.host.drives[drive].path;
+  }
+}
+
+/** The message without the cartridge's name before it. */
+export function reasonAbout(barcode: string, { message }: Error): string {
+  const name = `cartridge ${barcode}`;
+  return message.startsWith(name)
+    ? message.slice(name.length).replace(/^[,:]/, "").trim()
+    : message;
+}
