@@ -3,10 +3,10 @@
  * write without asking, which GET_LOG_TREES refills.
  *
  * When the server has little left, what lies in pools counts too: a mount takes no more than its
- * fair share of all that is free, and one that has much more gives the rest back while another has
+ * fair share of all that is free, and one that has more gives the rest back while another has
  * much less. It is asked to begin a transaction for that (SYNC_LOG_TREES), since only between two may
- * its pool be changed. So a mount that writes gets everything in the end, each time half of what is
- * left.
+ * its pool be changed. So a mount that writes gets everything in the end, each time its share of what
+ * is left.
  */
 
 import type { LogTrees } from "../../format/log_trees.ts";
@@ -38,7 +38,7 @@ export function shareData(core: StoreCore, lt: LogTrees): boolean {
     core.moveExtents(lt.dataAvail, dataAlloc, want, dataZonesFor(core, lt.rid));
 }
 
-const isRich = (blocks: number, share: number): boolean => blocks > share * 1.25;
+const isRich = (blocks: number, share: number): boolean => blocks > share;
 const isPoor = (blocks: number, share: number): boolean => blocks < share / 2;
 
 /** What the other mounts had when their transactions began. */

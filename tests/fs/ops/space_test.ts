@@ -152,6 +152,14 @@ Deno.test("space: what df offers can be had by every mount, to the last block", 
   for (const m of mounts) await m.unmount();
 });
 
+Deno.test("space: one mount can have what lies in the pools of many idle ones", async () => {
+  const cluster = await LocalCluster.make({ dataBytes: 512 << 20 }), mounts: LocalFs[] = [];
+  for (let i = 0; i < 8; i++) mounts.push(await LocalFs.mount(cluster));
+  const [writer] = mounts, { bavail } = await inTime(cluster, statfs(writer.fs));
+  await inTime(cluster, preallocate(writer, await newFile(writer, "all"), bavail - 1024));
+  for (const m of mounts) await m.unmount();
+});
+
 Deno.test("space: a write that does not fit wholly fills what is left", async () => {
   const cluster = await LocalCluster.make({ dataBytes: 64 << 20 });
   const m = await LocalFs.mount(cluster);
