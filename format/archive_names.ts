@@ -2,6 +2,10 @@
 
 /** The directory in the volume's root where the archive keeps its state. */
 export const HOME_NAME = ".archive";
+/** The file there whose attributes hold most of that state. */
+export const STATE_NAME = "state";
+/** How the name of the agent's scratch file begins, on kernels where it must have one for a moment. */
+export const SCRATCH_PREFIX = ".scratch-";
 
 /** How the attributes begin that serve only the volume which has them. No restore point records them. */
 export const LOCAL_PREFIX = "scoutfs.hide.archive.local.";

@@ -13,12 +13,15 @@ import { WorkBench } from "./background/server_work.ts";
 import { Fs, type FsParts } from "./engine/fs.ts";
 import { CorruptError, errnoError } from "./io/errors.ts";
 import { findInode } from "./ops/inode.ts";
+import { WriteThrottle } from "./engine/write_throttle.ts";
+import { spaceSource } from "./ops/space_source.ts";
 
 /** A merge that has just begun can wait for those who are at work. */
 const MERGE_DELAY_MS = 200;
 
 export class MountedFs extends Fs {
   readonly orphans: Orphans;
+  readonly throttle: WriteThrottle;
   readonly #bench: WorkBench;
   readonly merging: Merging;
   readonly compaction: Compaction;
@@ -29,6 +32,7 @@ export class MountedFs extends Fs {
     this.merging = new Merging(this.#bench);
     this.compaction = new Compaction(this.#bench);
     this.orphans = new Orphans(this);
+    this.throttle = new WriteThrottle(spaceSource(this, parts.host ?? "localhost"), this.waiters);
     this.trans.onNewLogTree = () => this.merging.start(MERGE_DELAY_MS);
     this.trans.onNoSpace(() => this.orphans.makeSpace());
   }
@@ -41,6 +45,7 @@ export class MountedFs extends Fs {
       if (!root.isDir) throw new CorruptError("the root inode is no directory");
     });
     await this.trans.open();
+    this.throttle.start();
     this.orphans.start();
     this.compaction.start();
   }
@@ -56,6 +61,7 @@ export class MountedFs extends Fs {
     this.fileLocks.freeAll();
     await this.deferred.applied;
     await this.beforeStop();
+    await this.throttle.stop();
     await Promise.all([this.orphans.stop(), this.merging.stop(), this.compaction.stop()]);
     this.locks.fail(errnoError(ENOLINK));
     await this.trans.close();

@@ -89,6 +89,7 @@ function assemble(context: WorkerContext, device: () => string): Parts {
     dataQueue: openQueue(context, data, "data"),
     superBlock: volume.superBlock,
     rid: init.rid,
+    host: Deno.hostname(),
     link,
     clock: reactor,
     random,

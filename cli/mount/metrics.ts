@@ -9,7 +9,7 @@ import { listenForScrapes } from "../daemon/metrics.ts";
 import { type Scrape, STATE_HELP, type StateName } from "./state.ts";
 
 /** What only grows while mounted, of the state. */
-const GROWING = new Set<StateName>(["requests", "corruptions"]);
+const GROWING = new Set<StateName>(["requests", "writer_wait_milliseconds", "corruptions"]);
 
 export interface MetricsParts {
   readonly labels: Readonly<Record<string, string>>;

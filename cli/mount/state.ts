@@ -14,6 +14,8 @@ import { reservedMetaBlocks } from "../../fs/ops/statfs.ts";
 export const STATE_HELP = {
   requests: "Requests of the kernel so far",
   requests_waiting: "Requests that wait for a lock, a commit, a device or offline data",
+  writers_waiting: "Writes that wait for the archive to make room on the data device",
+  writer_wait_milliseconds: "Time that writes have waited for room so far",
   transaction: "Number of the open transaction",
   dirty_bytes: "Changed metadata that the next commit writes",
   cluster_locks: "Cluster locks that this mount knows",
@@ -41,6 +43,8 @@ export function mountState(fs: MountedFs, session: SessionState | null): MountSt
   return {
     requests: session?.served ?? 0,
     requests_waiting: session?.parkedCount ?? 0,
+    writers_waiting: fs.throttle.waiting,
+    writer_wait_milliseconds: Math.round(fs.throttle.waitedMs),
     transaction: fs.trans.seq,
     dirty_bytes: fs.items.dirtyBytes,
     cluster_locks: fs.locks.count,

@@ -21,6 +21,8 @@ export {
   IOC_WAIT_OP_WRITE as WAIT_WRITE,
 } from "../../format/ioctl.ts";
 export { WAIT_READ };
+/** A write that waits for free space (write_throttle.ts). No agent is shown it, or can fail it. */
+export const WAIT_SPACE = 8;
 
 /** Names a request so that a signal finds its wait: the FUSE request's unique number. */
 export type RequestId = number | bigint;
@@ -190,6 +192,7 @@ export class DataWaiters {
   list(afterIno: number, afterBlock: number, max: number): WaitingEntry[] {
     const found: WaitingEntry[] = [];
     for (const w of this.#byId.values()) {
+      if (w.op === WAIT_SPACE) continue;
       if (w.ino > afterIno || (w.ino === afterIno && w.iblock > afterBlock)) {
         found.push({ ino: w.ino, iblock: w.iblock, op: w.op });
       }
@@ -208,7 +211,8 @@ export class DataWaiters {
   /** By block, as `list` merges them: the uid is that of the waiter who came first. */
   detailsOf(ino: number): Map<number, WaiterDetails> {
     const found = new Map<number, WaiterDetails>();
-    for (const { iblock, details } of this.#of(ino)) {
+    for (const { iblock, details, op } of this.#of(ino)) {
+      if (op === WAIT_SPACE) continue;
       const first = found.get(iblock) ?? details;
       found.set(iblock, { uid: first.uid, needsAll: first.needsAll || details.needsAll });
     }

@@ -40,6 +40,7 @@ import { Trans } from "./trans.ts";
 import { type DeviceQueue, DirectQueue } from "../io/device_queue.ts";
 import { DeferredWrites } from "./deferred_writes.ts";
 import { ReadStreams } from "./read_streams.ts";
+import type { WriteThrottle } from "./write_throttle.ts";
 
 export type { ServerLink } from "../io/link.ts";
 export type { MountOptions } from "./options.ts";
@@ -60,6 +61,8 @@ export interface FsParts {
   readonly superBlock: SuperBlock;
   /** Random identity of this mount. */
   readonly rid: bigint;
+  /** By which the archive shows this mount's waiting writers. */
+  readonly host?: string;
   readonly link: ServerLink;
   readonly clock: Timers;
   readonly random: Random;
@@ -87,10 +90,13 @@ export interface DeletionQueue {
   enqueue(ino: number): void;
   /** Resolves when nothing is pending, or after `ms`. */
   drainFor(ms: number): Promise<void>;
+  /** The same, for as long as one who has found no space should wait. */
+  makeSpace(): Promise<void>;
 }
 
 export abstract class Fs {
   abstract readonly orphans: DeletionQueue;
+  abstract readonly throttle: WriteThrottle;
   readonly meta: Device;
   readonly data: Device;
   readonly superBlock: SuperBlock;

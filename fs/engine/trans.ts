@@ -125,6 +125,9 @@ export class Trans implements Transactions {
   onNewLogTree: () => void = () => {};
   /** Holds that were asked for: while it stays the same no operation changed an item. */
   holds = 0;
+  /** Data blocks that were allocated since the mount began, and those of them that are committed. */
+  dataTaken = 0;
+  dataCommitted = 0;
   readonly lock: TransLock;
   readonly discards: PoolDiscards;
   #state: State = "none";
@@ -253,7 +256,9 @@ export class Trans implements Transactions {
    */
   allocData(op: Op, count: number, after = 0): DataPiece {
     op.assertHolding();
-    return this.#opened().data.alloc(count, after);
+    const piece = this.#opened().data.alloc(count, after);
+    this.dataTaken += piece.len;
+    return piece;
   }
 
   /** Gives data blocks back; reusable after the next commit. */
@@ -429,6 +434,7 @@ export class Trans implements Transactions {
     const { opened } = await this.#steps.run("COMMIT_LOG_TREES", () => this.#commitLogTrees(lt));
     // Whatever was read before may lack what is evicted from now on.
     env.roots.forget();
+    this.dataCommitted = this.dataTaken;
     cycle.durable.pass();
     this.#commits++;
     while (!items.markClean(CLEAN_CHUNK_PAGES)) await this.#steps.slice();

@@ -10,7 +10,7 @@
 import type { LogTrees } from "../../format/log_trees.ts";
 import { CMD_STATFS, NetStatfs } from "../../format/wire.ts";
 import { sleep, type Timers } from "../io/env.ts";
-import { noSpace } from "../io/errors.ts";
+import { NoDataSpaceError, noSpace } from "../io/errors.ts";
 import type { ServerLink } from "../io/link.ts";
 import type { DataAllocator } from "../trees/data_alloc.ts";
 import type { AllocTree } from "../trees/meta_alloc.ts";
@@ -105,7 +105,7 @@ export class TransSpace {
    */
   #noSpace(op: Op, allocating: boolean, ofData = false): never {
     const tried = op.once("space", () => ({ waited: false }));
-    if (tried.waited) throw noSpace();
+    if (tried.waited) throw ofData ? new NoDataSpaceError() : noSpace();
     tried.waited = true;
     if (allocating) op.wait(this.#reclaimSpace(ofData));
     op.waitPinned(this.trans.commit());

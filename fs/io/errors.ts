@@ -14,6 +14,13 @@ export class FsError extends Error {
   }
 }
 
+/** The data device has no block to give. The metadata device's ENOSPC is a plain `FsError`. */
+export class NoDataSpaceError extends FsError {
+  constructor() {
+    super(ENOSPC);
+  }
+}
+
 /** A device could not be read or written: names device, offset and length. */
 export class DeviceError extends FsError {
   override readonly name = "DeviceError";

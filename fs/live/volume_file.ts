@@ -17,6 +17,7 @@ import type { InodeOpener } from "./by_number.ts";
 import { nullFor } from "./descriptor.ts";
 import { LiveFile } from "./file.ts";
 import type { Range, ScratchFile, VolumeFile } from "./volume.ts";
+import { SCRATCH_PREFIX } from "../../format/archive_names.ts";
 
 /** SYNC_FILE_RANGE_WAIT_BEFORE, _WRITE and _WAIT_AFTER. */
 const WRITE_AND_WAIT = 7;
@@ -138,7 +139,7 @@ export async function openScratchFile(dir: LiveFile): Promise<ScratchFile> {
   const unnamed = await dir.openAt(".", O_TMPFILE | O_WRONLY, path).catch(nullFor(EOPNOTSUPP));
   if (unnamed !== null) return new LiveFile(unnamed);
   // FUSE has O_TMPFILE from Linux 6.1 on.
-  const name = `.scratch-${crypto.randomUUID()}`;
+  const name = SCRATCH_PREFIX + crypto.randomUUID();
   const file = new LiveFile(await dir.openAt(name, O_CREAT | O_EXCL | O_WRONLY, path));
   try {
     await dir.call("unlinkat", dir.fd, name, 0);

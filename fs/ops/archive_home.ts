@@ -3,10 +3,10 @@
  * the agent (docs/filesystem/access.md). The reference treats it as any other directory.
  */
 
-import { HOME_NAME } from "../../format/archive_names.ts";
+import { HOME_NAME, SCRATCH_PREFIX } from "../../format/archive_names.ts";
 import { ROOT_INO } from "../../format/constants.ts";
 import { EPERM } from "../../format/errno.ts";
-import { textOfBytes } from "../../format/text.ts";
+import { bytesOfText, textOfBytes } from "../../format/text.ts";
 import { ROOT_CALLER } from "../engine/caller.ts";
 import type { Fs } from "../engine/fs.ts";
 import type { Op } from "../engine/op.ts";
@@ -30,6 +30,14 @@ export function isForArchive(op: Op, fs: Fs, dir: number): boolean {
     dir = link.dir;
   }
   return false;
+}
+
+const SCRATCH = bytesOfText(SCRATCH_PREFIX);
+
+/** Gather: whether the agent is making a file to stage into, which may use the reserve of staging. */
+export function isScratch(op: Op, fs: Fs, dir: number, name: Uint8Array | null): boolean {
+  const isNamedSo = name === null || SCRATCH.every((byte, i) => name[i] === byte);
+  return isNamedSo && isForArchive(op, fs, dir);
 }
 
 /** Only root renames the archive's directory, as if the volume's root were sticky for it. */

@@ -39,6 +39,7 @@ import { lossByChange } from "./privileges.ts";
 import { foresee, isTimeToDefer } from "./deferring.ts";
 import { readAhead } from "./read_ahead.ts";
 import type { DeferredWrite } from "../engine/deferred_writes.ts";
+import { SpaceWait, withSpace } from "./space_waits.ts";
 
 /** At most this much is read or written at once; the kernel's requests are smaller. */
 export const MAX_IO_BYTES = 1 << 22;
@@ -255,14 +256,16 @@ function readData(fs: Fs, blkno: number, len: number, grant: number, parts: Read
 
 /**
  * Writes `data`, returns the number of bytes, all of them unless an error came after a part. Waits
- * while any of the file is offline. EPERM (retention), EFBIG, ENOSPC, EDQUOT, EISDIR, EINVAL,
+ * while any of the file is offline, and for space that an archive is making. EPERM (retention), EFBIG, ENOSPC, EDQUOT, EISDIR, EINVAL,
  * EINTR.
  */
 export function write(fs: Fs, rq: WriteRequest): number | Promise<number> {
   assert(rq.data.length <= MAX_IO_BYTES, "a write request is larger than one may be");
   if (rq.data.length === 0) return 0;
-  const attempt = () =>
-    rq.pageWrite ? writePieces(fs, rq) : fs.claims.withExclusive(rq.ino, () => writePieces(fs, rq));
+  const claimed = (hasTurn: boolean) =>
+    fs.claims.withExclusive(rq.ino, () => writePieces(fs, rq, hasTurn));
+  // Write-out must not wait for space: a release or a revocation may wait for it.
+  const attempt = () => rq.pageWrite ? writeAnswered(fs, rq) : withSpace(fs, rq, claimed);
   const settle = (r: number | OfflineWait) =>
     r instanceof OfflineWait ? retryAfterWait(fs, rq, WAIT_WRITE, r, attempt) : r;
   const result = attempt();
@@ -286,19 +289,23 @@ interface Progress {
   /** Where the first byte went: the true size when appending. */
   start: number;
   done: number;
+  /** The throttle has let it pass. */
+  readonly hasTurn: boolean;
 }
 
-type PieceResult = number | OfflineWait | typeof TRUNCATE_FIRST;
+type Written = number | OfflineWait | SpaceWait;
+type PieceResult = Written | typeof TRUNCATE_FIRST;
+
+/** For a write that its program takes for done. */
+const writeAnswered = (fs: Fs, rq: WriteRequest) =>
+  writePieces(fs, rq, true) as number | OfflineWait | Promise<number | OfflineWait>;
 
 /** Under the claim: one operation, and whatever more it takes. */
-function writePieces(
-  fs: Fs,
-  rq: WriteRequest,
-): number | OfflineWait | Promise<number | OfflineWait> {
-  const progress: Progress = { start: rq.offset, done: 0 };
+function writePieces(fs: Fs, rq: WriteRequest, hasTurn: boolean): Written | Promise<Written> {
+  const progress: Progress = { start: rq.offset, done: 0, hasTurn };
   const piece = () => fs.runner.run((op) => writePiece(op, fs, rq, progress), rq.caller, rq.cancel);
   const first = piece();
-  if (first === rq.data.length) return first;
+  if (first === rq.data.length || first instanceof SpaceWait) return first;
   return writeRest(fs, rq, progress, piece, first);
 }
 
@@ -308,11 +315,11 @@ async function writeRest(
   progress: Progress,
   piece: () => PieceResult | Promise<PieceResult>,
   first: PieceResult | Promise<PieceResult>,
-): Promise<number | OfflineWait> {
+): Promise<Written> {
   try {
     let result = await first;
     for (;;) {
-      if (result instanceof OfflineWait) {
+      if (result instanceof OfflineWait || result instanceof SpaceWait) {
         if (progress.done === 0) return result;
         break; // Released under us between two pieces: what was written counts.
       }
@@ -355,6 +362,10 @@ function writePiece(op: Op, fs: Fs, rq: WriteRequest, progress: Progress): Piece
   if (placement.meetsOffline) {
     throw new CorruptError(`inode ${rq.ino}: offline extents that its size or offline_blocks hide`);
   }
+  const hold = placement.hold(!isAnswered, loss?.items ?? 0), needed = hold.dataBlocks! * SM_SIZE;
+  if (isNew && needed > 0 && !progress.hasTurn && !fs.throttle.allows(rq.ino, needed)) {
+    return new SpaceWait(needed);
+  }
   const oldSize = inode.size;
   // Where the write begins behind the block in which the file ended, that block's rest shows.
   const endBlkno = pos - pos % SM_SIZE > oldSize ? readEnd(op, fs, h, oldSize) : 0;
@@ -362,7 +373,6 @@ function writePiece(op: Op, fs: Fs, rq: WriteRequest, progress: Progress): Piece
     const deferred = foresee(fs, h, placement, pos, pos + wanted);
     if (deferred !== null) return progress.done = defer(op, fs, rq, h, pos, deferred);
   }
-  const hold = placement.hold(!isAnswered, loss?.items ?? 0);
   const seq = gatherUpdate(op, fs, [{ h, dataSeq: true }], hold);
 
   op.apply();
@@ -395,7 +405,10 @@ function defer(
   if (deferred.size !== oldSize) fs.onResize(rq.ino, oldSize, rq.caller);
   const later = { ...rq, offset, deferred, append: false, caller: ROOT_CALLER, cancel: undefined };
   fs.deferred.add(deferred, rq.data, async (data) => {
-    assert(await writePieces(fs, { ...later, data }) === data.length, "a deferred write is short");
+    assert(
+      await writeAnswered(fs, { ...later, data }) === data.length,
+      "a deferred write is short",
+    );
   });
   return rq.data.length;
 }

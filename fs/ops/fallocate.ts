@@ -9,7 +9,7 @@ import { QUOTA_OP_DATA, SM_SIZE } from "../../format/constants.ts";
 import { LOCK_WRITE } from "../../format/wire.ts";
 import { EFBIG, EINVAL, EOPNOTSUPP, EPERM } from "../../format/errno.ts";
 import type { Caller } from "../engine/caller.ts";
-import { errnoError } from "../io/errors.ts";
+import { errnoError, noSpace } from "../io/errors.ts";
 import type { Fs } from "../engine/fs.ts";
 import { gatherUpdate, writeInode } from "./inode.ts";
 import type { Op } from "../engine/op.ts";
@@ -30,6 +30,7 @@ import {
 import { finishTruncate, hasLeftovers } from "./truncate.ts";
 import { type RequestId, WAIT_CHANGE_SIZE } from "../engine/data_waiters.ts";
 import { lossByChange } from "./privileges.ts";
+import { SpaceWait, withSpace } from "./space_waits.ts";
 
 /** fallocate(2): the size of the file does not change. */
 export const FALLOC_FL_KEEP_SIZE = 1;
@@ -62,23 +63,33 @@ export function fallocate(fs: Fs, rq: FallocateRequest): void | Promise<void> {
   if (rq.offset < 0 || rq.length < 0) throw errnoError(EINVAL);
   if (rq.length === 0) return;
   if (rq.offset + rq.length > MAX_FILE_SIZE) throw errnoError(EFBIG);
-  const { ino, id = 0 } = rq;
-  const attempt = () => fs.claims.withExclusive(ino, () => fallocateClaimed(fs, rq));
+  if (rq.length > fs.throttle.mostBytes) throw noSpace();
+  const { ino, id = 0, caller } = rq, first = Math.floor(rq.offset / SM_SIZE);
+  const attempt = () => {
+    const progress: Progress = { block: first, hasTurn: false };
+    return withSpace(fs, { ino, id, caller }, (hasTurn) => {
+      progress.hasTurn = hasTurn;
+      return fs.claims.withExclusive(ino, () => fallocateClaimed(fs, rq, progress));
+    });
+  };
   return Promise.resolve(attempt()).then((wait) =>
-    wait && retryAfterWait(fs, { ino, id, caller: rq.caller }, WAIT_CHANGE_SIZE, wait, attempt)
+    wait && retryAfterWait(fs, { ino, id, caller }, WAIT_CHANGE_SIZE, wait, attempt)
   );
 }
 
-/** Block to continue at. */
-type Progress = { block: number };
-type Step = "done" | "more" | "finish truncate" | OfflineWait;
+/** The block to continue at, and whether the throttle has let the next step pass. */
+type Progress = { block: number; hasTurn: boolean };
+type Step = "done" | "more" | "finish truncate" | OfflineWait | SpaceWait;
 
-async function fallocateClaimed(fs: Fs, rq: FallocateRequest): Promise<OfflineWait | undefined> {
-  const progress: Progress = { block: Math.floor(rq.offset / SM_SIZE) };
+async function fallocateClaimed(
+  fs: Fs,
+  rq: FallocateRequest,
+  progress: Progress,
+): Promise<OfflineWait | SpaceWait | undefined> {
   for (;;) {
     const step = await fs.runner.run((op) => fallocateStep(op, fs, rq, progress), rq.caller);
     if (step === "done") return undefined;
-    if (step instanceof OfflineWait) return step;
+    if (step instanceof OfflineWait || step instanceof SpaceWait) return step;
     if (step === "finish truncate") await finishTruncate(fs, rq.ino);
   }
 }
@@ -99,7 +110,15 @@ function fallocateStep(op: Op, fs: Fs, rq: FallocateRequest, progress: Progress)
   const end = blocksOf(stop);
   const extents = new FileExtents(op, fs, h, progress.block, end, STEP_PIECES * 2 + 3);
   const reachable = Math.min(end, extents.horizon);
-  const want = firstPieces(extents, progress.block, reachable);
+  const want = firstPieces(
+    extents,
+    progress.block,
+    reachable,
+    progress.hasTurn ? TURN_BLOCKS : STEP_BLOCKS,
+  );
+  if (want.blocks > 0 && !progress.hasTurn && !fs.throttle.allows(rq.ino, want.blocks * SM_SIZE)) {
+    return new SpaceWait(Math.min(want.blocks, TURN_BLOCKS) * SM_SIZE);
+  }
   const after = continuation(extents, progress.block, want.end);
   const loss = lossByChange(op, fs, h);
   const endBlkno = growing ? readEnd(op, fs, h, oldSize) : 0;
@@ -133,21 +152,25 @@ function fallocateStep(op: Op, fs: Fs, rq: FallocateRequest, progress: Progress)
   }
   writeInode(op, fs, h, seq);
   progress.block = reached;
+  progress.hasTurn = false;
   return reached >= end ? "done" : "more";
 }
 
 /** The largest range of one hold: so much space is asked for at once. */
 const STEP_BLOCKS = 32768;
+/** The same where space is scarce: as much as a large write takes. */
+const TURN_BLOCKS = 256;
 
 /** How far one hold gets from `first`, and how many blocks that has to allocate. */
 function firstPieces(
   extents: FileExtents,
   first: number,
   end: number,
+  most: number,
 ): { end: number; blocks: number } {
   let blocks = 0;
   let b = first;
-  while (b < end && blocks < STEP_BLOCKS) {
+  while (b < end && blocks < most) {
     const e = extents.next(b);
     const covers = e !== null && e.start <= b;
     const stop = e === null ? end : Math.min(end, covers ? e.start + e.len : e.start);
@@ -155,7 +178,7 @@ function firstPieces(
       b = stop;
       continue;
     }
-    const take = Math.min(stop - b, STEP_BLOCKS - blocks);
+    const take = Math.min(stop - b, most - blocks);
     blocks += take;
     b += take;
   }

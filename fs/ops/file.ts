@@ -153,7 +153,8 @@ export function dataAllocator(op: Op, fs: Fs, after = 0): AllocateData {
   return (count, needed, own) => {
     const spare = fs.trans.dataReserved - needed;
     assert(spare >= 0, "a hold promised fewer data blocks than are needed");
-    const piece = fs.trans.allocData(op, Math.min(count, own + spare), next);
+    const ahead = fs.throttle.isScarce ? 0 : spare;
+    const piece = fs.trans.allocData(op, Math.min(count, own + ahead), next);
     next = piece.blkno + piece.len;
     return piece;
   };

@@ -37,7 +37,7 @@ import { Key } from "../../format/key.ts";
 import { LOCK_READ, LOCK_WRITE, LOCK_WRITE_ONLY } from "../../format/wire.ts";
 import { ROOT_CALLER } from "../engine/caller.ts";
 import { CorruptError, errnoError } from "../io/errors.ts";
-import { isForArchive } from "./archive_home.ts";
+import { isForArchive, isScratch } from "./archive_home.ts";
 import type { Fs } from "../engine/fs.ts";
 import {
   direntType,
@@ -316,12 +316,14 @@ function createEntry(
   const { h } = made;
   const link = newLink(parent, hash, h);
   gatherAddLink(op, fs, link, true);
+  const isExempt = isScratch(op, fs, dir, name);
   const t = gatherUpdate(op, fs, [{ h: parent, dataSeq: false }, { h, dataSeq: true }], {
     allocating: true,
     items: CREATE_ITEMS + made.acl.items,
   });
 
   op.apply();
+  if (isExempt) fs.throttle.exempt(h.ino);
   if (target !== null) h.inode.size = target.length + 1;
   growParent(parent, name, made, subdir);
   storeNewInode(op, fs, made, t);
@@ -349,7 +351,7 @@ export function tmpfile(op: Op, fs: Fs, dir: number, mode: number): number {
   const parent = lockDirectory(op, fs, dir);
   if (!isReg(mode)) throw errnoError(EINVAL);
   const made = prepareInode(op, fs, parent, mode, 0, 0);
-  const { h } = made;
+  const { h } = made, isExempt = isScratch(op, fs, dir, null);
   op.lock(fs.locks.orphan(), LOCK_WRITE_ONLY);
   const t = gatherUpdate(op, fs, [{ h: parent, dataSeq: false }, { h, dataSeq: true }], {
     allocating: true,
@@ -358,6 +360,7 @@ export function tmpfile(op: Op, fs: Fs, dir: number, mode: number): number {
 
   op.apply();
   storeNewInode(op, fs, made, t);
+  if (isExempt) fs.throttle.exempt(h.ino);
   fs.refs.setUnlinked(h.ino, true);
   createOrphan(op, fs, h.ino, h.lock);
   writeInode(op, fs, parent, t);

@@ -1,7 +1,8 @@
 /**
  * Making file data offline (items-and-operations §17.1) and turning offline data into holes (§17.6).
- * Also freeing what was preallocated behind a file's end. All run in steps that each leave a consistent file: what an error or a crash interrupts is done
- * in front and untouched behind. None changes size, times, data_seq or data_version.
+ * Also freeing what was preallocated behind a file's end. All run in steps that each leave a
+ * consistent file: what an error or a crash interrupts is done in front and untouched behind. None
+ * changes size, times, data_seq or data_version.
  */
 
 import { SM_SIZE } from "../../format/constants.ts";

@@ -1,0 +1,51 @@
+/** What each user and thread has written lately while space was scarce: who had least goes first. */
+
+/** A thread's first bytes are those of a small save. */
+const SMALL_BYTES = 1 << 20;
+const HALF_LIFE_MS = 10_000, FORGOTTEN_BYTES = 1024;
+
+export interface Writer {
+  readonly uid: number;
+  readonly pid: number;
+}
+
+export class WriteShares {
+  readonly #users = new Map<number, number>();
+  readonly #threads = new Map<number, number>();
+  /** Of all small saves together, or a script that starts a program for each file would be one. */
+  #small = 0;
+  #halvedAt = 0;
+
+  /** Whether this write belongs to a small save, of which all together may have `budget`. */
+  isSmall({ pid }: Writer, bytes: number, budget: number): boolean {
+    const most = Math.min(SMALL_BYTES, budget / 2);
+    return (this.#threads.get(pid) ?? 0) + bytes <= most && this.#small < budget;
+  }
+
+  /** Negative if `a` goes before `b`. */
+  compare(a: Writer, b: Writer): number {
+    const users = this.#users, threads = this.#threads;
+    return (users.get(a.uid) ?? 0) - (users.get(b.uid) ?? 0) ||
+      (threads.get(a.pid) ?? 0) - (threads.get(b.pid) ?? 0);
+  }
+
+  add({ uid, pid }: Writer, bytes: number, isSmall: boolean): void {
+    this.#users.set(uid, (this.#users.get(uid) ?? 0) + bytes);
+    this.#threads.set(pid, (this.#threads.get(pid) ?? 0) + bytes);
+    if (isSmall) this.#small += bytes;
+  }
+
+  /** Call it now and then. It bounds the memory too. */
+  age(now: number): void {
+    const halvings = Math.floor((now - this.#halvedAt) / HALF_LIFE_MS), left = 0.5 ** halvings;
+    if (halvings === 0) return;
+    this.#halvedAt = now;
+    this.#small *= left;
+    for (const shares of [this.#users, this.#threads]) {
+      for (const [id, bytes] of shares) {
+        if (bytes * left < FORGOTTEN_BYTES) shares.delete(id);
+        else shares.set(id, bytes * left);
+      }
+    }
+  }
+}

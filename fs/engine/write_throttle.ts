@@ -1,0 +1,374 @@
+/**
+ * Holds writers back on a volume whose archive makes room for them (docs/archive/space.md). They are
+ * slowed as their room shrinks, wait when it is gone, and never get the reserve of staging. Sizes are
+ * bytes.
+ *
+ * Invariants:
+ * - A writer that waits holds no claim, lock or hold.
+ * - Every wait ends: with room, by a signal, or with ENOSPC once the keeper is silent or says that no
+ *   space is coming.
+ * - Without a forecast no write waits for anything here.
+ */
+
+import { REPORT_EVERY_MS } from "../../format/archive_space.ts";
+import { sleep, type TimerId } from "../io/env.ts";
+import { FsError, noSpace } from "../io/errors.ts";
+import { type DataWaiters, type RequestId, WAIT_SPACE, type Waiter } from "./data_waiters.ts";
+import { type SpaceSource, SpaceWatch } from "./space_watch.ts";
+import { type Writer, WriteShares } from "./write_shares.ts";
+
+/** For so long the free space is believed while there is plenty, and while it is scarce. */
+const PLENTY_MS = 1000, SCARCE_MS = 20;
+/** Between two looks at the forecast while there is plenty, and while it is scarce. */
+const FORECAST_MS = 10_000, TICK_MS = 250;
+/** What may be written on an old measurement while a new one is under way. */
+const BRIDGE_BYTES = 1 << 20;
+/** A report costs a commit, so one that changes is written no more often than this. */
+const LEAST_REPORT_MS = 500;
+/** The report stays for so long after the last write that met scarce space. */
+const LINGER_MS = 2000;
+const MAX_REPORTED_FILES = 512;
+
+/** Bytes a millisecond. The pace at which writers have used up three tenths of `slowBelow`. */
+const MOST_PACE = 1 << 20;
+/** On a small device that pace is such that `slowBelow` lasts so long. */
+const PACE_MS = 250;
+/** Shorter pauses add up until they are worth a timer. */
+const LEAST_PAUSE_MS = 5, MOST_PAUSE_MS = 1000;
+/** Of `slowBelow`, the last share is for small saves. */
+const SMALL_SHARE = 1 / 8;
+/** Listing a wait takes system calls, which the many short ones are spared. */
+const UNLISTED_MS = 50;
+
+export interface SpaceRequest {
+  readonly ino: number;
+  readonly id: RequestId;
+  readonly caller: Writer;
+}
+
+interface Turn extends SpaceRequest {
+  readonly bytes: number;
+  readonly since: number;
+  readonly done: PromiseWithResolvers<void>;
+  timer: TimerId;
+  listed: Waiter | null;
+}
+
+export class WriteThrottle {
+  /** The time that writes have waited, in all. */
+  waitedMs = 0;
+  readonly #watch: SpaceWatch;
+  readonly #shares = new WriteShares();
+  /** Oldest first. */
+  readonly #queue = new Set<Turn>();
+  /** Those that have met scarce space, and whether they have got any. */
+  readonly #files = new Map<number, boolean>();
+  readonly #exempt = new Set<number>();
+  /** Writes need no turn up to this count of `taken`. At `#lookAt`, or that time, a look begins. */
+  #openUntil = Infinity;
+  #lookAt = 0;
+  #lookedAt = -Infinity;
+  #isLooking = false;
+  /** Granted, and not allocated yet. */
+  #granted = 0;
+  /** Granted, and not yet paid for by a pause. */
+  #debt = 0;
+  #grantedAt = -Infinity;
+  #paidAt = 0;
+  #scarceAt = -Infinity;
+  #isServing = false;
+  #reporting: Promise<void> | null = null;
+  #isStopped = false;
+
+  constructor(
+    private readonly source: SpaceSource,
+    private readonly waiters: DataWaiters,
+  ) {
+    this.#watch = new SpaceWatch(source);
+  }
+
+  /** The device may be full already, and the first write must find that known. */
+  start(): void {
+    this.#beginLook(false);
+  }
+
+  /** Writes that wait now. */
+  get waiting(): number {
+    return this.#queue.size;
+  }
+
+  /** Nothing should be allocated ahead of its data. */
+  get isScarce(): boolean {
+    return this.#watch.isAsking;
+  }
+
+  /** A larger request is to be refused before any file is released for it. */
+  get mostBytes(): number {
+    return this.#watch.forecast ? this.source.deviceBytes() : Infinity;
+  }
+
+  /** For as long as it is open, the file is the archive's own, which must not wait for the archive. */
+  exempt(ino: number): void {
+    for (const old of this.#exempt) if (!this.source.isOpen(old)) this.#exempt.delete(old);
+    this.#exempt.add(ino);
+  }
+
+  /** Whether so much may be allocated without a turn. This is all that most writes cost. */
+  allows(ino: number, bytes: number): boolean {
+    const taken = this.source.taken(), now = this.source.clock.now();
+    const isOld = now - this.#lookedAt > (this.#watch.forecast ? PLENTY_MS : FORECAST_MS);
+    if ((isOld || taken >= this.#lookAt) && !this.#isLooking) this.#beginLook(isOld);
+    return taken + bytes <= this.#openUntil || this.#exempt.has(ino);
+  }
+
+  #beginLook(isOld: boolean): void {
+    const { source } = this;
+    // Other mounts may have filled the device since.
+    if (isOld && this.#watch.forecast !== null) {
+      const bridge = Math.min(BRIDGE_BYTES, this.#watch.forecast.reserve / 4);
+      this.#openUntil = Math.min(this.#openUntil, source.taken() + bridge);
+    }
+    this.#isLooking = true;
+    // Not at once: the caller is an operation, and so is the look.
+    Promise.resolve().then(() => this.#look()).catch(endingMount).finally(() => {
+      this.#lookedAt = source.clock.now();
+      this.#isLooking = false;
+    });
+  }
+
+  async #look(): Promise<void> {
+    const watch = this.#watch;
+    if (this.#isStopped) return;
+    if (watch.forecast === null) await watch.read();
+    // Not awaited: it needs a lock that a dead node may have.
+    else if (this.source.clock.now() - watch.readAt > FORECAST_MS) watch.read().catch(endingMount);
+    await this.#measure();
+  }
+
+  async #measure(): Promise<void> {
+    const watch = this.#watch, { source } = this;
+    if (watch.forecast !== null) await watch.measure();
+    if (watch.forecast === null) {
+      this.#openUntil = Infinity;
+      this.#lookAt = source.taken() + source.deviceBytes() / 64;
+      return;
+    }
+    const plenty = Math.min(this.#room - watch.forecast.slowBelow, watch.step);
+    this.#openUntil = source.taken() + plenty;
+    this.#lookAt = plenty > 0 ? source.taken() + plenty / 2 : Infinity;
+    if (watch.isCommitDue) source.commit().catch(endingMount);
+  }
+
+  get #room(): number {
+    return this.#watch.room - this.#granted;
+  }
+
+  /** Runs `write`, which allocates about `bytes`, in its turn. ENOSPC, EINTR. */
+  async inTurn<T>(rq: SpaceRequest, bytes: number, write: () => T | Promise<T>): Promise<T> {
+    const { clock } = this.source, { ino, id, caller: { uid, pid } } = rq;
+    const done = Promise.withResolvers<void>(), since = clock.now();
+    const turn: Turn = {
+      ino,
+      id,
+      caller: { uid, pid },
+      bytes,
+      since,
+      done,
+      timer: 0,
+      listed: null,
+    };
+    this.#noteScarcity(ino);
+    if (!this.#passes(turn)) {
+      turn.timer = clock.setTimer(UNLISTED_MS, () => void this.#list(turn));
+      this.#queue.add(turn);
+      if (!this.#isServing) void this.#serve();
+      await done.promise;
+    }
+    try {
+      return await write();
+    } finally {
+      this.#granted -= bytes;
+    }
+  }
+
+  /** For a write that found no space where this expected some. Resolves with whether to try again. */
+  async mayRetry(ino: number): Promise<boolean> {
+    if (this.#exempt.has(ino)) return false;
+    await this.#watch.read();
+    await this.#measure();
+    return this.#watch.isComing;
+  }
+
+  #noteScarcity(ino: number): void {
+    if (this.#room >= (this.#watch.forecast?.slowBelow ?? 0)) return;
+    this.#scarceAt = this.source.clock.now();
+    if (!this.#files.has(ino)) this.#files.set(ino, false);
+    this.#reporting ??= this.#report().catch(endingMount).finally(() => this.#reporting = null);
+  }
+
+  /** The keeper can free a file that was closed, whatever it has said while that was being written. */
+  #dropClosed(): void {
+    for (const [ino, hasGrown] of this.#files) {
+      if (this.source.isOpen(ino)) continue;
+      this.#files.delete(ino);
+      if (hasGrown) this.#watch.forgetRefusals();
+    }
+  }
+
+  /** Grants a turn that need not queue. */
+  #passes(turn: Turn): boolean {
+    const watch = this.#watch, age = this.source.clock.now() - watch.measuredAt;
+    if (age > (this.#isSmall(turn) ? PLENTY_MS : SCARCE_MS)) return false;
+    if (this.#queue.size > 0 && !this.#isSmall(turn)) return false;
+    if (this.#pauseFor(turn) !== 0) return false;
+    this.#grant(turn);
+    return true;
+  }
+
+  get #smallRoom(): number {
+    return SMALL_SHARE * (this.#watch.forecast?.slowBelow ?? 0);
+  }
+
+  #isSmall({ caller, bytes }: Turn): boolean {
+    return this.#shares.isSmall(caller, bytes, this.#smallRoom);
+  }
+
+  /** Milliseconds until the turn can be granted; Infinity without room. */
+  #pauseFor(turn: Turn): number {
+    const watch = this.#watch;
+    if (watch.forecast === null) return 0;
+    if (!watch.isComing || this.#isSmall(turn)) return this.#room > 0 ? 0 : Infinity;
+    const room = this.#room - this.#smallRoom, whole = watch.forecast.slowBelow - this.#smallRoom;
+    if (room <= 0 || room < Math.min(turn.bytes, this.#smallRoom)) return Infinity;
+    // By the square, the room shrinks ever more slowly, and lasts through a long gap between releases.
+    const msPerByte = ((whole / room) ** 2 - 1) / Math.min(MOST_PACE, whole / PACE_MS);
+    const now = this.source.clock.now(), most = this.#grantedAt + MOST_PAUSE_MS - now;
+    const isPaid = msPerByte <= 0 || most <= 0;
+    this.#debt = isPaid ? 0 : Math.max(0, this.#debt - (now - this.#paidAt) / msPerByte);
+    this.#paidAt = now;
+    const pause = this.#debt * msPerByte;
+    return pause < LEAST_PAUSE_MS ? 0 : Math.min(pause, most);
+  }
+
+  #grant(turn: Turn): void {
+    const isSmall = this.#isSmall(turn);
+    this.#shares.add(turn.caller, turn.bytes, isSmall);
+    this.#granted += turn.bytes;
+    this.#watch.forgetRefusals();
+    if (this.#files.has(turn.ino)) this.#files.set(turn.ino, true);
+    if (isSmall) return;
+    this.#debt += turn.bytes;
+    this.#grantedAt = this.source.clock.now();
+  }
+
+  async #serve(): Promise<void> {
+    this.#isServing = true;
+    try {
+      while (this.#queue.size > 0) await this.#serveNext();
+    } catch (e) {
+      for (const turn of this.#queue) this.#end(turn, e);
+    }
+    this.#isServing = false;
+  }
+
+  async #serveNext(): Promise<void> {
+    const watch = this.#watch, { clock } = this.source;
+    if (clock.now() - watch.measuredAt >= SCARCE_MS) await this.#measure();
+    let next: Turn | undefined;
+    for (const turn of this.#queue) if (!next || this.#compare(turn, next) < 0) next = turn;
+    if (next === undefined) return;
+    this.#noteScarcity(next.ino);
+    const pause = this.#pauseFor(next);
+    if (pause === 0) {
+      this.#grant(next);
+      return this.#end(next, null);
+    }
+    if (pause === Infinity && watch.isHopeless) return await this.#refuse();
+    // A long wait needs fewer looks.
+    const lookMs = Math.min(Math.max(SCARCE_MS, (clock.now() - next.since) / 10), TICK_MS);
+    await sleep(clock, Math.ceil(Math.min(pause, lookMs)));
+  }
+
+  #compare(a: Turn, b: Turn): number {
+    return Number(this.#isSmall(b)) - Number(this.#isSmall(a)) ||
+      this.#shares.compare(a.caller, b.caller);
+  }
+
+  /** Who has removed files to make room expects to find it, and so does who has started an agent. */
+  async #refuse(): Promise<void> {
+    const watch = this.#watch, turns = [...this.#queue];
+    await this.source.finishDeletions();
+    await watch.read();
+    await this.#measure();
+    this.#dropClosed();
+    if (watch.forecast === null || this.#room > 0 || !watch.isHopeless) return;
+    for (const turn of turns) this.#end(turn, noSpace());
+  }
+
+  /** As a waiter for offline data, it is ended by signals, and keeps others off its locked inode. */
+  async #list(turn: Turn): Promise<void> {
+    const { waiters } = this;
+    try {
+      turn.listed = waiters.add(turn.ino, 0, WAIT_SPACE, turn.id, waiters.changes);
+      while (this.#queue.has(turn)) await turn.listed.next();
+    } catch (e) {
+      this.#end(turn, e);
+    }
+  }
+
+  #end(turn: Turn, failure: unknown): void {
+    if (!this.#queue.delete(turn)) return;
+    const { clock } = this.source;
+    clock.clearTimer(turn.timer);
+    this.waitedMs += clock.now() - turn.since;
+    if (turn.listed !== null) {
+      this.waiters.remove(turn.listed);
+      turn.listed.wake();
+    }
+    if (failure === null) turn.done.resolve();
+    else turn.done.reject(failure);
+  }
+
+  /** Keeps this mount's report in the volume, and reads the answers, while space is scarce. */
+  async #report(): Promise<void> {
+    const { source } = this, { clock } = source, watch = this.#watch;
+    let told = "", toldAt = -Infinity;
+    watch.isAsking = true;
+    try {
+      while (clock.now() - this.#scarceAt < LINGER_MS || this.#queue.size > 0) {
+        const now = clock.now(), [oldest] = this.#queue, waiting = this.#queue.size;
+        this.#dropClosed();
+        const files = [...this.#files.keys().take(MAX_REPORTED_FILES)], text = files.join();
+        if (now - toldAt >= (text === told ? REPORT_EVERY_MS : LEAST_REPORT_MS)) {
+          await source.report({
+            waiting,
+            waitedMs: Math.round(now - (oldest?.since ?? now)),
+            files,
+          });
+          [told, toldAt] = [text, now];
+        }
+        // Or a bulk copy that has waited for long would pass for a small save.
+        if (now - (oldest?.since ?? now) < MOST_PAUSE_MS) this.#shares.age(now);
+        await watch.read();
+        await sleep(clock, TICK_MS);
+        if (this.#isStopped) break;
+      }
+    } finally {
+      watch.isAsking = false;
+      watch.forgetRefusals();
+      this.#files.clear();
+    }
+    await source.report(null);
+  }
+
+  /** Unmount, after the last operation. */
+  async stop(): Promise<void> {
+    this.#isStopped = true;
+    await this.#reporting;
+  }
+}
+
+/** For work that nobody waits for. Writers learn by their own calls that the mount is ending. */
+function endingMount(e: unknown): void {
+  if (!(e instanceof FsError)) throw e;
+}

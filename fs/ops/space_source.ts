@@ -1,0 +1,84 @@
+/** Where the throttle of writers gets its figures: from the server, and from the archive's `state`. */
+
+import { HOME_NAME, STATE_NAME } from "../../format/archive_names.ts";
+import { FORECAST_XATTR, parseForecast, WRITERS_PREFIX } from "../../format/archive_space.ts";
+import { ROOT_INO, SM_SIZE } from "../../format/constants.ts";
+import { ENOLINK } from "../../format/errno.ts";
+import { bytesOfText, textOfBytes } from "../../format/text.ts";
+import { CMD_STATFS, LOCK_READ, NetStatfs } from "../../format/wire.ts";
+import { ROOT_CALLER } from "../engine/caller.ts";
+import type { Fs } from "../engine/fs.ts";
+import type { Op } from "../engine/op.ts";
+import type { SpaceSource } from "../engine/space_watch.ts";
+import { FsError } from "../io/errors.ts";
+import { commitDeletions } from "./statfs.ts";
+import { changeXattrQuietly } from "./xattr.ts";
+import { getRawXattr } from "./xattr_items.ts";
+import { direntHash } from "../../format/hash.ts";
+import { findEntry } from "./entries.ts";
+
+const [HOME, STATE, FORECAST] = [HOME_NAME, STATE_NAME, FORECAST_XATTR].map(bytesOfText);
+
+function find(op: Op, fs: Fs, dir: number, name: Uint8Array): number {
+  const lock = fs.locks.inode(dir);
+  op.lock(lock, LOCK_READ);
+  return findEntry(op, fs, lock, dir, name, direntHash(name))?.ino ?? 0;
+}
+
+/** 0 where the volume has no archive. A user could make these names, but no hidden attribute. */
+function findState(op: Op, fs: Fs): number {
+  const home = find(op, fs, ROOT_INO, HOME);
+  return home === 0 ? 0 : find(op, fs, home, STATE);
+}
+
+export function spaceSource(fs: Fs, host: string): SpaceSource {
+  const own = bytesOfText(WRITERS_PREFIX + fs.rid.toString(16).padStart(16, "0"));
+  let lastFailure = "", deviceBlocks = fs.superBlock.totalDataBlocks;
+  /** A volume whose archive is damaged must still take writes, as one without an archive does. */
+  async function withState<T>(act: (op: Op, state: number) => T): Promise<T | null> {
+    try {
+      return await fs.runner.run((op) => {
+        const state = findState(op, fs);
+        return state === 0 ? null : act(op, state);
+      }, ROOT_CALLER);
+    } catch (e) {
+      if (!(e instanceof FsError) || e.errno === ENOLINK) throw e;
+      const line = `warning: writers may not wait for space: ${HOME_NAME}: ${e.message}`;
+      if (line !== lastFailure) fs.log(lastFailure = line);
+      return null;
+    }
+  }
+  return {
+    clock: fs.clock,
+    deviceBytes: () => deviceBlocks * SM_SIZE,
+    taken: () => (fs.trans.dataTaken + fs.deferred.blocks) * SM_SIZE,
+    async measure() {
+      for (let tries = 0;; tries++) {
+        const taken = fs.trans.dataCommitted;
+        const answer = NetStatfs.at(await fs.link.request(CMD_STATFS, new Uint8Array(0)));
+        deviceBlocks = answer.totalDataBlocks;
+        // A commit in between would count twice.
+        if (taken !== fs.trans.dataCommitted && tries < 2) continue;
+        return { free: answer.freeDataBlocks * SM_SIZE, taken: taken * SM_SIZE };
+      }
+    },
+    commit: () => fs.trans.sync(),
+    hasFreed: () => fs.trans.dataFreed > 0,
+    async finishDeletions() {
+      await commitDeletions(fs);
+      await fs.orphans.makeSpace();
+      await fs.trans.sync();
+    },
+    readForecast: () =>
+      withState((op, state) => {
+        const value = getRawXattr(op, fs, state, FORECAST);
+        return value && parseForecast(textOfBytes(value));
+      }),
+    async report(report) {
+      const { sec, nsec } = fs.clock.realtime(), at = 1000 * sec + Math.floor(nsec / 1e6);
+      const value = report && bytesOfText(JSON.stringify({ host, at, ...report }));
+      await withState((op, state) => changeXattrQuietly(op, fs, state, own, value));
+    },
+    isOpen: (ino) => fs.refs.openCount(ino) > 0,
+  };
+}
