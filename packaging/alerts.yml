@@ -70,6 +70,11 @@ groups:
         labels: { severity: warning, reason: reader_waits }
         annotations:
           summary: "{{ $labels.mountpoint }}: a program has waited for offline data for {{ $value | humanizeDuration }}"
+      - alert: ScoutfsArchiveWriterWaits
+        expr: scoutfs_archive_problem{reason="writer_waits"} > 0
+        labels: { severity: warning, reason: writer_waits }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: a program has waited for over a minute for space on the data device"
       - alert: ScoutfsArchiveCatalogOld
         expr: scoutfs_archive_catalog_age_seconds > 2 * scoutfs_archive_catalog_every_seconds + 1800
         for: 10m

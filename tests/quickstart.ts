@@ -1,7 +1,7 @@
 /**
  * The quick start: makes a filesystem in two image files, mounts it, changes files and shows after
  * each `sync` what the metadata index says about it, takes a file through the archive's cycle,
- * unmounts, and checks that nothing is left.
+ * writes more than the device holds, unmounts, and checks that nothing is left.
  */
 
 import { ensurePackages, MOUNT_PACKAGES } from "./setup.ts";
@@ -10,6 +10,7 @@ const SCOUTFS = new URL("../scoutfs.ts", import.meta.url).pathname;
 /** Below those that the kernel gives to whoever asks for any. */
 const PORT = 26000 + (Deno.pid % 1000);
 const REPORT = "worth keeping";
+const DEVICE_MIB = 256, FILE_MIB = 8;
 
 function fail(message: string): never {
   console.error(`quick start: ${message}`);
@@ -66,19 +67,44 @@ const show = (text: string): void => console.log(text.trimEnd().replace(/^/gm, "
 const archive = (line: string): void =>
   show(scoutfs("archive", ...line.split(" "), "-c", "archive.toml"));
 
-/** Reads the released file while an agent runs. */
-async function readBack(): Promise<void> {
+/** Runs a script while an agent does, and shows what it printed. */
+async function withAgent(script: string, expected: string): Promise<void> {
   const words = ["archive", "run", "-c", "archive.toml"];
-  console.log(`$ scoutfs ${words.join(" ")} &\n$ cat mnt/report`);
+  console.log(`$ scoutfs ${words.join(" ")} &\n$ ${script}`);
   const args = ["run", "-A", SCOUTFS, ...words];
   await using agent = new Deno.Command(Deno.execPath(), { args, cwd: dir, stderr: "piped" })
     .spawn();
-  await using cat = new Deno.Command("cat", { args: [`${mnt}/report`], stdout: "piped" }).spawn();
-  const outputs = [cat.stdout, agent.stderr].map((stream) => new Response(stream).text());
-  const text = await Promise.race(outputs);
-  if (text !== `${REPORT}\n`) throw new Error(`the file was not read back: ${text}`);
+  const started = Promise.withResolvers<void>();
+  const log = (async () => {
+    let text = "";
+    for await (const more of agent.stderr.pipeThrough(new TextDecoderStream())) {
+      if ((text += more).includes("is the keeper")) started.resolve();
+    }
+    return text;
+  })();
+  await Promise.race([started.promise, log]);
+  await using shell = new Deno.Command("sh", {
+    args: ["-c", `exec 2>&1; ${script}`],
+    cwd: dir,
+    stdout: "piped",
+  }).spawn();
+  const text = await Promise.race([new Response(shell.stdout).text(), log]);
+  if (text !== expected) throw new Error(`${script}: ${text}`);
   show(text);
   console.log("$ kill %1");
+}
+
+const readBack = () => withAgent("cat mnt/report", `${REPORT}\n`);
+
+async function overfill(): Promise<void> {
+  console.log(`# Twice as much is written as the device of ${DEVICE_MIB} MiB holds, and read back`);
+  const make = `head -c ${FILE_MIB}M /dev/urandom > noise`;
+  run("sh", ["-c", make], make);
+  const each = `for i in $(seq ${2 * DEVICE_MIB / FILE_MIB}); do`;
+  const script = `${each} cp noise mnt/$i; done; ${each} cmp noise mnt/$i; done; echo all equal`;
+  await withAgent(script, "all equal\n");
+  archive("du mnt");
+  console.log();
 }
 
 async function archiveCycle(): Promise<void> {
@@ -119,7 +145,15 @@ async function untilClean(): Promise<void> {
 
 try {
   console.log(
-    scoutfs("mkfs", "-Q", `0,127.0.0.1,${PORT}`, "--size", "512M", "meta.img", "data.img"),
+    scoutfs(
+      "mkfs",
+      "-Q",
+      `0,127.0.0.1,${PORT}`,
+      "--size",
+      `${DEVICE_MIB}M`,
+      "meta.img",
+      "data.img",
+    ),
   );
   scoutfs("mount", "-o", "metadev_path=meta.img,quorum_slot_nr=0", "data.img", "mnt");
   const names = new Map([[1, "the root directory"]]);
@@ -135,6 +169,7 @@ try {
   touch("one");
   walk(names, seen);
   await archiveCycle();
+  await overfill();
   run("umount", ["mnt"]);
   if (mounted()) throw new Error(`${mnt} is still mounted`);
   await untilClean();

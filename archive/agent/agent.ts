@@ -1,5 +1,5 @@
 /**
- * The agent: staging, releasing, copying and the catalog, each in a loop of its own, so that a slow
+ * The agent: staging, releasing, copying and the catalog, each a job of its own, so that a slow
  * target holds up no reader. A step that fails raises an alert and is tried again.
  *
  * Every agent stages for its node and takes jobs. One at a time is also the keeper, and does the rest.
@@ -16,7 +16,7 @@ import { catchUp, copyPass, copyQueued } from "../copy/copy_pass.ts";
 import { type Agent, agentOf, tendTapes } from "../copies/destinations.ts";
 import { releasePass } from "../space/release.ts";
 import { Stager } from "../stage/stager.ts";
-import { keepJudging } from "./judging.ts";
+import { judging } from "./judging.ts";
 import type { ArchiveVerdict } from "./verdict.ts";
 import { FailureLog } from "../nodes/failure_log.ts";
 import { Reporter, SERVING_STEP } from "./reporter.ts";
@@ -30,11 +30,12 @@ import {
   mend,
   point,
   recordGrowth,
-  repeat,
+  step,
   tendPins,
   watchFiles,
   watchPoints,
 } from "./steps.ts";
+import { type Job, Jobs } from "./jobs.ts";
 
 /** A mover whose targets or spool fail leaves the jobs to the others for so long. */
 const MOVER_REST_MS = 60_000;
@@ -95,17 +96,17 @@ export async function runAgent(archive: Archive, options: AgentOptions = {}): Pr
   const relay = new Relay(agent, member), stager = new Stager(agent, relay);
   const failures = options.failures ??
     new FailureLog(agent.monitor, agent.clock.now, { host, pid });
-  const loops = [
-    repeat(agent, () => 0, () => attempt(agent, SERVING_STEP, () => stager.serveWaiters())),
-    repeat(agent, () => 0, () => attempt(agent, "asking the keeper", () => relay.step())),
-    repeat(agent, () => CHORES_MS, (agent) => recheckTargets(agent, member)),
-    keepWhenDue(agent, member, stager, options),
-    ...stageOnly ? [] : [takeJobs(agent, member)],
-    ...new Reporter({ host, pid, id: member.id }, stager, failures).loops(agent),
-  ];
   const { onVerdict, wantsVerdict = () => true } = options, isKeeper = () => member.term !== null;
-  if (onVerdict) loops.push(keepJudging(agent, host, isKeeper, wantsVerdict, onVerdict));
-  await Promise.all(loops.map((loop) => loop.catch((e: unknown) => stop.abort(e))));
+  const jobs = new Jobs([
+    { ...step(SERVING_STEP, () => stager.serveWaiters()), pauseMs: 0, retryMs: 0 },
+    { ...step("asking the keeper", () => relay.step()), pauseMs: 0 },
+    { name: "asking targets", run: (agent) => recheckTargets(agent, member), pauseMs: CHORES_MS },
+    { name: "keeping", run: () => keepWhenDue(agent, member, stager, options), pauseMs: 0 },
+    ...stageOnly ? [] : [takingJobs(member)],
+    ...new Reporter({ host, pid, id: member.id }, stager, failures).jobs,
+    ...onVerdict ? [judging(host, isKeeper, wantsVerdict, onVerdict)] : [],
+  ]);
+  await jobs.run(agent, stop);
   // The mount can be gone.
   await Promise.allSettled([failures.write(agent)]);
   throw agent.signal.reason;
@@ -118,13 +119,15 @@ function endedBy<T extends Archive>(archive: T, end: AbortSignal): T {
   return { ...archive, signal, clock: { now: () => archive.clock.now(), sleep } };
 }
 
-function takeJobs(first: Agent, member: Member): Promise<never> {
-  let isWell = true;
-  return repeat(first, () => isWell ? 0 : MOVER_REST_MS, async (agent) => {
+const takingJobs = (member: Member): Job => ({
+  name: "jobs",
+  async run(agent) {
     const work = () => new Mover(agent, member).work();
-    isWell = !member.hasMovers || await attempt(agent, "jobs", work) === true;
-  });
-}
+    return !member.hasMovers || await attempt(agent, "jobs", work) || null;
+  },
+  pauseMs: 0,
+  retryMs: MOVER_REST_MS,
+});
 
 /** The keeper looks at all targets anyway; other agents at those that failed them. */
 async function recheckTargets({ targets, monitor, destinations }: Agent, member: Member) {

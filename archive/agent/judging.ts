@@ -3,8 +3,9 @@
 import type { Agent } from "../copies/destinations.ts";
 import { runningAgents } from "../nodes/roster.ts";
 import { archiveStatus } from "./status.ts";
-import { attempt, repeat } from "./steps.ts";
+import { step } from "./steps.ts";
 import { type ArchiveVerdict, verdictOf } from "./verdict.ts";
+import type { Job } from "./jobs.ts";
 
 const START_MS = 2000;
 const PAUSE_MS = 60_000;
@@ -15,13 +16,12 @@ const REST = 19;
  * The keeper judges the archive, and every agent does while there is no keeper. The others tell null,
  * so that a large cluster does not ask its targets and read its queues many times over.
  */
-export function keepJudging(
-  first: Agent,
+export function judging(
   host: string,
   isKeeper: () => boolean,
   isWanted: () => boolean,
   tell: (verdict: ArchiveVerdict | null) => void,
-): Promise<never> {
+): Job {
   const judge = async (agent: Agent) => {
     // An agent that has just started is given the time to become the keeper.
     await agent.clock.sleep(START_MS);
@@ -31,9 +31,6 @@ export function keepJudging(
     agent.monitor.verifyRoundMs = status?.verifyRound.ms ?? null;
     tell(status && verdictOf(status));
   };
-  return repeat(
-    first,
-    (took) => Math.max(PAUSE_MS, REST * took),
-    (agent) => attempt(agent, "reading the status", () => judge(agent)),
-  );
+  const pauseMs = (_: Agent, took: number) => Math.max(PAUSE_MS, REST * took);
+  return { ...step("reading the status", judge), pauseMs, retryMs: pauseMs };
 }

@@ -6,14 +6,17 @@ import { auditCatalog } from "../points/audit.ts";
 import { followPoints } from "../points/indexing.ts";
 import { DAY_MS } from "../policy/units.ts";
 import { newestPointTime } from "../points/point.ts";
-import { Member } from "../nodes/member.ts";
+import type { Member } from "../nodes/member.ts";
 import { reclaimIfDue } from "../reclaim/reclaim.ts";
 import { verifyDue } from "../verify/scrub.ts";
 import { clockJump } from "../state/clock.ts";
-import { type Term } from "../state/term.ts";
+import type { Term } from "../state/term.ts";
 import { copyPass } from "../copy/copy_pass.ts";
 import { type Agent, tendTapes } from "../copies/destinations.ts";
+import { BEAT_MS, Forecaster } from "./forecaster.ts";
 import { Gateway } from "./gateway.ts";
+import { FAILURE_REST, type Job, Jobs } from "./jobs.ts";
+import { Pressure } from "../space/pressure.ts";
 import { releasePass } from "../space/release.ts";
 import { Stager } from "../stage/stager.ts";
 import {
@@ -21,11 +24,10 @@ import {
   CHORES_MS,
   countQuotas,
   extendLocks,
-  MAX_COPY_PAUSE_MS,
   mend,
   point,
   recordGrowth,
-  repeat,
+  step,
   tendPins,
   watchFiles,
   watchPoints,
@@ -33,20 +35,25 @@ import {
 
 /** Between two looks at what is due for verifying and reclaiming. */
 const UPKEEP_MS = 3_600_000;
+const MAX_COPY_PAUSE_MS = 300_000;
 /** Within a short `lock_for`, so many looks at whether its locks are due. */
 const LOOKS_PER_LOCK = 20;
 /** Longer than staged files are spared. */
 const STUCK_MS = 90_000;
+/** Between two looks at the free space, while there is plenty. */
+const SPACE_MS = 500;
 /** Between two looks for the gateway's flags. */
 const GATEWAY_MS = 2000;
 const GATEWAY_ALERT = "the gateway's flags";
+/** What only looks gets a tenth of the time at most. */
+const LOOKING_REST = 9;
 
 function lockPauseOf({ targets }: Agent): number {
   const lockMs = Math.min(...targets.values().map(({ locks }) => locks?.lockMs ?? Infinity));
   return Math.min(lockMs / LOOKS_PER_LOCK, UPKEEP_MS);
 }
 
-/** Returns when all of the keeper's loops have ended; `end` has the reason. */
+/** Returns when all of the keeper's jobs have ended; `end` has the reason. */
 export async function keep(
   agent: Agent,
   stager: Stager,
@@ -55,129 +62,175 @@ export async function keep(
   end: AbortController,
 ) {
   await using gateway = new Gateway(agent, stager);
-  const flags = async (agent: Agent) => {
-    if (agent.policy.samFlags) await attempt(agent, GATEWAY_ALERT, () => gateway.step());
-    else agent.monitor.clear(GATEWAY_ALERT);
-  };
-  const loops = [
-    ...new Keeper(stager, member, term).loops(agent),
-    repeat(agent, () => GATEWAY_MS, flags),
-    repeat(agent, (_, agent) => lockPauseOf(agent), extendLocks),
-  ];
-  await Promise.all(loops.map((loop) => loop.catch((e: unknown) => end.abort(e))));
+  const jobs = new Jobs(new Keeper(stager, gateway, member, term).table());
+  agent.monitor.keeperJobs = () => jobs.states;
+  await jobs.run(agent, end);
+  agent.monitor.keeperJobs = () => [];
 }
 
-/** The work of one agent in a cluster. Its loops end with a `DeposedError` when another takes over. */
+/** The work of one agent in a cluster. Its jobs end with a `DeposedError` when another takes over. */
 class Keeper {
-  /** Releasing did not get below the watermark: files are copied without waiting for them to settle. */
-  #isShort = false;
+  readonly #pressure = new Pressure();
+  readonly #forecaster: Forecaster;
   /** When there was room or a release last, and the count of released files then. */
   #hadRoomAt: number | null = null;
   #released = 0;
-  /** The last point was written. */
-  #hasPoint = false;
+  /** Whether the last pass of each kind has achieved anything. */
+  #hasReleased = false;
+  #hasCopied = false;
   /** A point was tried since the index was last brought up to date. */
   #hasNewPoint = false;
   /** When indexing failed last, and how long it then waits. */
   #indexRest = { at: 0, ms: 0 };
   #isAuditing = false;
-  /** An index of the tree that does not fit would be built again and again. */
-  #hasQuotaFailed = false;
 
   constructor(
     private readonly stager: Stager,
+    private readonly gateway: Gateway,
     private readonly member: Member,
     private readonly term: Term,
-  ) {}
+  ) {
+    this.#forecaster = new Forecaster(member, this.#pressure);
+  }
 
-  loops(first: Agent): Promise<never>[] {
-    // What cannot get on rereads the same backlog each time: it gets a fifth of the time.
-    const rest = (took: number) => first.monitor.alerts.size > 0 ? 4 * took : 0;
-    const chores = (step: (agent: Agent) => Promise<unknown>) =>
-      repeat(first, () => CHORES_MS, step);
+  /** By priority: space, then the safety of what is stored, then what yields to waiting writers. */
+  table(): Job[] {
+    const pressure = this.#pressure, forecaster = this.#forecaster;
+    const yields = () => pressure.hasWriters;
+    const looking = (_: Agent, took: number) => Math.max(SPACE_MS, LOOKING_REST * took);
     return [
-      repeat(first, (took) => this.#isShort ? rest(took) : 0, (agent) => this.#release(agent)),
-      repeat(first, (took, { policy }) => {
-        const usual = Math.min(Math.max(policy.settleMs / 2, 1000), MAX_COPY_PAUSE_MS);
-        return this.#isShort ? Math.min(rest(took), usual) : usual;
-      }, (agent) => this.#copy(agent)),
-      repeat(first, (took) => CHORES_MS + rest(took), mend),
-      chores((agent) => attempt(agent, "requests", () => this.stager.takeRequests())),
-      chores(tendPins),
-      chores(watchPoints),
-      chores(watchFiles),
-      chores((agent) => attempt(agent, "reading the clock", () => this.#watchClock(agent))),
-      chores((agent) => attempt(agent, "checking its directory", () => this.#watchHome(agent))),
-      chores(tendTapes),
-      repeat(first, () => UPKEEP_MS, recordGrowth),
-      repeat(
-        first,
-        (took) => CHORES_MS + (this.#hasQuotaFailed ? 9 * took : 0),
-        (agent) => this.#quotas(agent),
-      ),
-      repeat(
-        first,
-        (_, { policy }) => Math.min(policy.verify.everyMs, UPKEEP_MS),
-        (agent) => attempt(agent, "verifying", () => verifyDue(agent, this.term)),
-      ),
-      repeat(
-        first,
-        (_, { policy }) => Math.min(policy.reclaim.everyMs ?? Infinity, UPKEEP_MS),
-        (agent) => attempt(agent, "reclaiming", () => reclaimIfDue(agent, this.term)),
-      ),
-      repeat(
-        first,
-        (took, { policy }) =>
-          Math.min(policy.catalog.everyMs, this.#hasPoint ? Infinity : CHORES_MS + rest(took)),
-        (agent) => this.#point(agent),
-      ),
-      repeat(first, () => this.#isIndexDue(first) ? 0 : Infinity, (agent) => this.#index(agent)),
-      repeat(
-        first,
-        (took, { policy }) => this.#isAuditing ? took * (1 / policy.audit.share - 1) : UPKEEP_MS,
-        (agent) => this.#audit(agent),
-      ),
+      {
+        ...step("answering writers", (agent) => forecaster.beat(agent)),
+        pauseMs: () => pressure.isHigh ? BEAT_MS : 2 * BEAT_MS,
+      },
+      {
+        name: "releasing",
+        run: (agent) => this.#release(agent),
+        pauseMs: (_, took) => this.#releasePause(took),
+      },
+      {
+        name: "copying",
+        run: (agent) => this.#copy(agent),
+        pauseMs: (agent, took) => this.#copyPause(agent, took),
+      },
+      { ...step("watching the space", (agent) => pressure.look(agent)), pauseMs: looking },
+      {
+        ...step("looking for files to release", (agent) => forecaster.search(agent)),
+        pauseMs: BEAT_MS,
+      },
+      { ...step("requests", () => this.stager.takeRequests()), pauseMs: CHORES_MS },
+      { name: GATEWAY_ALERT, run: (agent) => this.#flags(agent), pauseMs: GATEWAY_MS },
+      { name: "following pins", run: tendPins, pauseMs: CHORES_MS },
+      {
+        name: "writing the catalog",
+        run: (agent) => this.#point(agent),
+        pauseMs: ({ policy }) => policy.catalog.everyMs,
+        retryMs: ({ policy }, took) =>
+          Math.min(policy.catalog.everyMs, CHORES_MS + FAILURE_REST * took),
+      },
+      {
+        name: "indexing",
+        run: (agent) => this.#index(agent),
+        pauseMs: (agent) => this.#isIndexDue(agent) ? 0 : Infinity,
+      },
+      // Packs that cannot be repaired now are no failure of the job, and are read again each time.
+      { name: "repairing", run: mend, pauseMs: (_, took) => CHORES_MS + FAILURE_REST * took },
+      { name: "repairing the catalog", run: watchPoints, pauseMs: CHORES_MS },
+      { name: "checking offline files", run: watchFiles, pauseMs: CHORES_MS },
+      { name: "extending locks", run: extendLocks, pauseMs: lockPauseOf },
+      { name: "tending tapes", run: tendTapes, pauseMs: CHORES_MS },
+      {
+        name: "counting quotas",
+        run: countQuotas,
+        pauseMs: CHORES_MS,
+        // An index of the tree that does not fit would be built again and again.
+        retryMs: (_, took) => CHORES_MS + LOOKING_REST * took,
+      },
+      { ...step("reading the clock", watchClock), pauseMs: CHORES_MS },
+      { ...step("checking its directory", watchHome), pauseMs: CHORES_MS },
+      { name: "recording the growth", run: recordGrowth, pauseMs: UPKEEP_MS },
+      {
+        ...step("verifying", (agent) => verifyDue(agent, this.term)),
+        pauseMs: ({ policy }) => Math.min(policy.verify.everyMs, UPKEEP_MS),
+        yields,
+      },
+      {
+        // It does not yield: a target that is full may be why writers wait.
+        ...step("reclaiming", (agent) => reclaimIfDue(agent, this.term)),
+        pauseMs: ({ policy }) => Math.min(policy.reclaim.everyMs ?? Infinity, UPKEEP_MS),
+      },
+      {
+        ...step("auditing the catalog", async (agent) => {
+          this.#isAuditing = false;
+          this.#isAuditing = await auditCatalog(agent);
+        }),
+        pauseMs: ({ policy }, took) =>
+          this.#isAuditing ? took * (1 / policy.audit.share - 1) : UPKEEP_MS,
+        yields,
+      },
     ];
   }
 
-  async #release(agent: Agent): Promise<void> {
-    this.#isShort = await attempt(agent, "releasing", () => releasePass(agent)) ?? false;
-    const { monitor, clock } = agent, now = clock.now();
-    if (!this.#isShort || monitor.done.released.files > this.#released) this.#hadRoomAt = now;
-    this.#released = monitor.done.released.files;
-    if (now - (this.#hadRoomAt ??= now) < STUCK_MS) return monitor.clear("space");
-    monitor.raise("space", "the data device stays above its watermark: nothing can be released");
+  async #release(agent: Agent): Promise<boolean | null> {
+    const { monitor, clock } = agent, pressure = this.#pressure;
+    const isShort = await attempt(
+      agent,
+      "releasing",
+      () => releasePass(agent, pressure.hasWriters),
+    );
+    const now = clock.now(), { files } = monitor.done.released;
+    pressure.isShort = isShort ?? false;
+    this.#hasReleased = files > this.#released;
+    this.#released = files;
+    if (!isShort || this.#hasReleased) this.#hadRoomAt = now;
+    if (now - (this.#hadRoomAt ??= now) < STUCK_MS) monitor.clear("space");
+    else {monitor.raise(
+        "space",
+        "the data device stays above its watermark: nothing can be released",
+      );}
+    return isShort;
   }
 
-  async #copy(agent: Agent): Promise<void> {
-    const settleMs = this.#isShort ? 0 : agent.policy.settleMs;
-    await attempt(agent, "copying", async () => {
-      await agent.volume.sync();
-      await copyPass(agent, { settleMs, retriesAll: false, member: this.member });
+  /** A pass in vain may have read the whole queue, and asked a target that is away. */
+  #releasePause(tookMs: number): number {
+    const { isHigh, isShort } = this.#pressure;
+    if (!isHigh) return SPACE_MS;
+    return isShort && !this.#hasReleased && !this.#hasCopied ? FAILURE_REST * tookMs : 0;
+  }
+
+  async #copy(agent: Agent): Promise<boolean | null> {
+    const { monitor, volume, policy: { settleMs } } = agent, before = monitor.done.copied.files;
+    const isPressed = () => this.#pressure.isHigh;
+    this.#hasCopied = true;
+    const result = await attempt(agent, "copying", async () => {
+      await volume.sync();
+      return await copyPass(agent, { settleMs, retriesAll: false, member: this.member, isPressed });
     });
+    this.#hasCopied = monitor.done.copied.files > before;
+    return result;
   }
 
-  async #quotas(agent: Agent): Promise<void> {
-    this.#hasQuotaFailed = await countQuotas(agent) === null;
+  #copyPause({ policy, clock }: Agent, tookMs: number): number {
+    const usual = Math.min(Math.max(policy.settleMs / 2, 1000), MAX_COPY_PAUSE_MS);
+    const { isHigh, busyAt } = this.#pressure;
+    if (!isHigh) return usual;
+    if (this.#hasCopied) return 0;
+    // A device can stay full for weeks while nobody writes.
+    const quietMs = Math.min(Math.abs(clock.now() - busyAt) / 4, CHORES_MS);
+    return Math.min(Math.max(Math.min(FAILURE_REST * tookMs, CHORES_MS), quietMs), usual);
   }
 
-  async #watchClock(agent: Agent): Promise<void> {
-    const jump = await clockJump(agent, agent.clock.now());
-    if (jump === null) agent.monitor.clear("clock");
-    else agent.monitor.raise("clock", jump);
+  async #flags(agent: Agent): Promise<unknown> {
+    if (!agent.policy.samFlags) return agent.monitor.clear(GATEWAY_ALERT);
+    return await attempt(agent, GATEWAY_ALERT, () => this.gateway.step());
   }
 
-  async #watchHome(agent: Agent): Promise<void> {
-    const { home, monitor } = agent, misplacement = await home.misplacement();
-    if (misplacement === null) monitor.clear("directory");
-    else monitor.raise("directory", misplacement);
-  }
-
-  async #point(agent: Agent): Promise<void> {
+  async #point(agent: Agent): Promise<unknown> {
     await this.term.require();
     agent.monitor.since.newestPoint = await newestPointTime(agent);
-    this.#hasPoint = await point(agent) !== null;
+    const written = await point(agent);
     this.#hasNewPoint = true;
+    return written;
   }
 
   #isIndexDue(agent: Agent): boolean {
@@ -195,9 +248,16 @@ class Keeper {
     const ms = isFull ? DAY_MS : isLost(failure) ? UPKEEP_MS : 0;
     this.#indexRest = { at: agent.clock.now(), ms };
   }
+}
 
-  async #audit(agent: Agent): Promise<void> {
-    this.#isAuditing = await attempt(agent, "auditing the catalog", () => auditCatalog(agent)) ??
-      false;
-  }
+async function watchClock(agent: Agent): Promise<void> {
+  const jump = await clockJump(agent, agent.clock.now());
+  if (jump === null) agent.monitor.clear("clock");
+  else agent.monitor.raise("clock", jump);
+}
+
+async function watchHome({ home, monitor }: Agent): Promise<void> {
+  const misplacement = await home.misplacement();
+  if (misplacement === null) monitor.clear("directory");
+  else monitor.raise("directory", misplacement);
 }

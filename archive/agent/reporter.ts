@@ -9,7 +9,7 @@ import type { Stager } from "../stage/stager.ts";
 import { type Activity, RATES, writeActivity } from "../nodes/activity.ts";
 import type { FailureLog } from "../nodes/failure_log.ts";
 import type { Identity } from "../nodes/member.ts";
-import { repeat } from "./steps.ts";
+import type { Job } from "./jobs.ts";
 
 const LOOK_MS = 1000;
 /** Writing the log gets a tenth of the time at most. */
@@ -37,17 +37,14 @@ export class Reporter {
     private readonly failures: FailureLog,
   ) {}
 
-  loops(first: Agent): Promise<never>[] {
-    const write = (agent: Agent) => this.failures.write(agent);
-    return [
-      repeat(first, () => LOOK_MS, (agent) => this.#look(agent)),
-      repeat(
-        first,
-        (took) => Math.max(LOOK_MS, REST * took),
-        (agent) => this.#try(agent, "keep its failures for `log`", write(agent)),
-      ),
-    ];
-  }
+  readonly jobs: readonly Job[] = [
+    { name: "answering `top`", run: (agent) => this.#look(agent), pauseMs: LOOK_MS },
+    {
+      name: "keeping failures",
+      run: (agent) => this.#try(agent, "keep its failures for `log`", this.failures.write(agent)),
+      pauseMs: (_, took) => Math.max(LOOK_MS, REST * took),
+    },
+  ];
 
   /** No alert: what keeps an agent from writing to the volume has one of its own. */
   async #try({ monitor }: Agent, what: string, work: Promise<void>): Promise<void> {
@@ -73,6 +70,7 @@ export class Reporter {
       ...measured,
       steps: [...monitor.steps].map(([name, since]) => ({ name, ms: now - since }))
         .filter(({ name, ms }) => name !== SERVING_STEP && ms >= LEAST_STEP_MS),
+      jobs: monitor.keeperJobs(),
       phases: [...monitor.phases].map(({ name, unit, count }) => ({ name, unit, count })),
       waits: waits.states(now).take(MAX_WAITS).toArray(),
       waitCount: waits.count,

@@ -29,6 +29,7 @@ import { nameOf, type Subject, survey, surveyTrees } from "../copies/survey.ts";
 import type { OfflineStatus } from "./offline.ts";
 import { longestPins, type ShownPin } from "./pins.ts";
 import { packStatus } from "./pack_status.ts";
+import { heldWriters, type WriterStatus } from "./writers.ts";
 
 /** Entries of an index that are looked at, and files that are named. */
 export const MAX_COUNTED = 100_000;
@@ -67,6 +68,8 @@ export interface ArchiveStatus extends Health {
   readonly waiters: string[];
   /** No agent has taken note of them. */
   readonly areWaitersIgnored: boolean;
+  /** On all nodes. */
+  readonly writers: WriterStatus[];
   readonly stageRequests: number;
   readonly incompletePacks: number;
   /** They are on all of their targets, and were not read back since a restore. */
@@ -204,6 +207,7 @@ export async function archiveStatus(archive: Archive, host?: string): Promise<Ar
     rehearsals: await lastRehearsals(archive),
     ...await uncopied(archive),
     waiters: (await survey(archive, await volume.waiters())).files.map(nameOf),
+    writers: await heldWriters(archive),
     stageRequests,
     incompletePacks,
     unreadPacks,

@@ -1,7 +1,6 @@
-/** The agent's steps and loops. A step that fails raises an alert, and ends no loop. */
+/** The steps of the agent's jobs. One that fails raises an alert, and ends no job. */
 
 import { writePoint } from "../points/point.ts";
-import { isOutdated } from "../base/env.ts";
 import { SpoolError, survivable } from "../base/errors.ts";
 import { freePreallocated } from "../query/preallocation.ts";
 import { enforceQuotas } from "../query/quota/enforce.ts";
@@ -13,12 +12,10 @@ import { mendIncomplete } from "../verify/mend.ts";
 import { watchCatalog } from "../verify/mend_catalog.ts";
 import { reconcileIfDue } from "../verify/reconcile.ts";
 import type { Archive } from "../state/home.ts";
-import { type Agent, renewedAgent } from "../copies/destinations.ts";
+import type { Agent } from "../copies/destinations.ts";
 import { followPins } from "../stage/pinned.ts";
 import { requeueChanged } from "../copy/requeue.ts";
 
-const TICK_MS = 250;
-export const MAX_COPY_PAUSE_MS = 300_000;
 /** Between two looks at the targets, the incomplete packs and the requests to stage. */
 export const CHORES_MS = 10_000;
 
@@ -44,6 +41,11 @@ export async function attempt<T>(
     monitor.steps.delete(subject);
   }
 }
+
+/** A job that is one step, whose alert has its name. */
+export const step = (name: string, work: (agent: Agent) => Promise<unknown>) => (
+  { name, run: (agent: Agent) => attempt(agent, name, () => work(agent)) }
+);
 
 export async function mend(agent: Agent): Promise<void> {
   const ids = new Map<string, string>();
@@ -90,11 +92,14 @@ export async function watchFiles(agent: Agent): Promise<void> {
 export const tendPins = (agent: Agent): Promise<unknown> =>
   attempt(agent, "following pins", () => followPins(agent));
 
+export const freeReserved = (agent: Agent, isDue = true): Promise<unknown> =>
+  attempt(agent, "freeing preallocated space", async () => {
+    if (isDue) await freePreallocated(agent);
+  });
+
 /** `isStuck`: nothing can be released, so preallocated space goes before the count. */
 export async function countQuotas(agent: Agent, isStuck = agent.monitor.alerts.has("space")) {
-  const freed = await attempt(agent, "freeing preallocated space", async () => {
-    if (isStuck) await freePreallocated(agent);
-  });
+  const freed = await freeReserved(agent, isStuck);
   const states = await attempt(agent, "counting quotas", () => enforceQuotas(agent));
   return freed === null ? null : states;
 }
@@ -104,25 +109,3 @@ export const recordGrowth = (agent: Agent): Promise<unknown> =>
 
 export const watchPoints = (agent: Agent): Promise<unknown> =>
   attempt(agent, "repairing the catalog", () => watchCatalog(agent));
-
-/**
- * Each step gets the agent with the configuration in force, and a change of that ends the pause.
- * `pauseMs` is asked anew at each tick, with what the step took.
- */
-export async function repeat(
-  first: Agent,
-  pauseMs: (tookMs: number, agent: Agent) => number,
-  step: (agent: Agent) => Promise<unknown>,
-): Promise<never> {
-  const { clock } = first;
-  for (;;) {
-    const began = clock.now(), agent = renewedAgent(first);
-    await step(agent);
-    // Bounded, since the clock can jump.
-    const took = Math.min(clock.now() - began, MAX_COPY_PAUSE_MS);
-    for (let slept = 0; slept === 0 || slept < pauseMs(took, agent); slept += TICK_MS) {
-      await clock.sleep(TICK_MS);
-      if (isOutdated(agent)) break;
-    }
-  }
-}

@@ -11,6 +11,7 @@ import { type AgentStatus, runningAgents } from "../nodes/roster.ts";
 import type { Archive } from "../state/home.ts";
 import { FOREVER, TO_STAGE } from "../state/queues.ts";
 import { uncopied, visit } from "./status.ts";
+import { heldWriters, type WriterStatus } from "./writers.ts";
 
 const POLL_MS = 100, ASK_AGAIN_MS = 2000, PATIENCE_MS = 6000;
 /** Counting the queues gets a fifth of the time at most. */
@@ -44,6 +45,7 @@ export interface Snapshot {
   readonly agents: AgentState[];
   readonly queues: Readonly<Record<"copy" | "stage", QueueState>>;
   readonly readers: ReaderState[];
+  readonly writers: WriterStatus[];
 }
 
 type Counted = Amount & Pick<QueueState, "isPartial">;
@@ -85,6 +87,7 @@ export class Top {
         stage: queueOf(stage, sum((a) => a.bytesPerSecond.staged)),
       },
       readers: await this.#readers(answers),
+      writers: await heldWriters(this.archive),
     };
   }
 

@@ -31,6 +31,8 @@ export interface ArchiveVerdict {
 /** The alert rules have the same limits. */
 const MINUTE_MS = 60_000;
 const LONG_WAIT_MS = 10 * MINUTE_MS;
+/** Clients of SMB give up after a minute. */
+const LONG_PAUSE_MS = MINUTE_MS;
 const BACKLOG_SLACK_MS = 60 * MINUTE_MS;
 const CATALOG_SLACK_MS = 30 * MINUTE_MS;
 const LOW_SHARE = 0.1;
@@ -138,6 +140,18 @@ export const REASONS: readonly Reason[] = [
         const waited = time - (waitingSince ?? time);
         return waited > LONG_WAIT_MS ? `a program on ${host} has waited ${minutes(waited)}` : [];
       })),
+  },
+  {
+    id: "writer_waits",
+    level: "warning",
+    text: ({ writers }) =>
+      joined(
+        writers.flatMap(({ host, waitedMs }) =>
+          waitedMs > LONG_PAUSE_MS
+            ? `a program on ${host} has waited ${minutes(waitedMs)} for space`
+            : []
+        ),
+      ),
   },
   {
     id: "target_failing",

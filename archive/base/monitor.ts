@@ -27,6 +27,17 @@ export interface LogListener {
   cleared(subject: string): void;
 }
 
+/** One of the keeper's jobs, as `top` shows it. */
+export interface JobState {
+  readonly name: string;
+  /** `yielding`: it is due, and leaves the devices to writers who wait for space. */
+  readonly state: "running" | "pausing" | "yielding";
+  /** For how long it has run or yielded, or will pause. Null: until another job has work for it. */
+  readonly ms: number | null;
+  /** Of its last run. */
+  readonly hasFailed: boolean;
+}
+
 const nothing = (): Amount => ({ files: 0, bytes: 0 });
 
 export class Monitor {
@@ -52,14 +63,18 @@ export class Monitor {
   };
   /** How long a round of verifying takes, by the last reading of the status; null: not known. */
   verifyRoundMs: number | null = null;
+  /** Of the keeper: the mounts that hold writers back, and the longest wait that they report. */
+  writers = { mounts: 0, waitedMs: 0 };
   /** What is wrong now, by subject, such as `target nas`. */
   readonly alerts = new Map<string, string>();
 
   /** Those that have begun and not ended, the latest last. */
   readonly phases = new Set<Phase>();
 
-  /** When each step of the agent's loops that is running began, by the subject of its alert. */
+  /** When each step of the agent's jobs that is running began, by the subject of its alert. */
   readonly steps = new Map<string, number>();
+  /** None unless this agent is the keeper. */
+  keeperJobs: () => JobState[] = () => [];
   listener: LogListener | null = null;
 
   /** `write` gets users' names as they are, and makes them printable. */

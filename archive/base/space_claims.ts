@@ -9,6 +9,9 @@ export interface SpaceClaim {
   readonly ended: Promise<void>;
 }
 
+/** Longer than the pause between two tries for a reader. */
+const LACK_MS = 45_000;
+
 export class SpaceClaims {
   readonly all = new Set<SpaceClaim>();
   /** One file at a time makes room. */
@@ -22,6 +25,13 @@ export class SpaceClaims {
   kept = 0;
   /** The most that fitted at the last refusal, and until when that is believed. */
   refusal = { most: Infinity, from: 0, until: 0 };
+
+  /** The largest staging that lately had to be put off for lack of room. */
+  lack = { bytes: 0, at: 0 };
+
+  lackAt(now: number): number {
+    return Math.abs(now - this.lack.at) < LACK_MS ? this.lack.bytes : 0;
+  }
 
   get pendingBytes(): number {
     return this.all.values().reduce((sum, { bytes }) => sum + bytes, 0);

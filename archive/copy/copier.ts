@@ -44,6 +44,7 @@ import { unchangedPieces } from "./unchanged.ts";
 import { retryNames, tryingAgain } from "../copies/retries.ts";
 import { stageFile } from "../stage/stage_file.ts";
 import { nameOf, outcome, type Subject, survey, type Tell } from "../copies/survey.ts";
+import { filesBeingWritten } from "../state/space.ts";
 
 /** Files up to this size are read many at a time, and so many bytes of them. From a source, up to a chunk. */
 const SMALL_BYTES = 256 << 10;
@@ -87,10 +88,12 @@ export class Copier implements AsyncDisposable {
     const { clock } = this.agent, due: Subject[] = [];
     let surveyedAt = this.#lastAddAt, copied = new Map<number, Subject>(), done = 0;
     this.#lastAddAt = clock.now();
+    const written = await filesBeingWritten(this.agent);
     for (const file of files) {
       if (!await copies.needsPacking(file)) this.#pass(file);
       else if (file.verdict === null) this.#postpone(file, "its directory is being moved");
       else if (file.info.dataSeq > committedSeq) this.#changed(file);
+      else if (written.has(file.info.ino)) this.#postpone(file, "it is still being written");
       else due.push(file);
     }
     const groups = loadedAhead(this.#groups(due.sort(byPath)), (group) => this.#readSmall(group));
@@ -352,7 +355,8 @@ export class Copier implements AsyncDisposable {
   }
 
   #postpone(file: Subject, reason: string): void {
-    this.#changes.push({ ino: file.info.ino, set: [TO_COPY.entry(0)] });
+    const { ino, xattrs } = file.info, entry = TO_COPY.entry(0);
+    if (!xattrs.has(entry[0])) this.#changes.push({ ino, set: [entry] });
     this.tell(outcome(file, "later", reason));
   }
 

@@ -11,9 +11,9 @@ import { isOutdated } from "../base/env.ts";
 import { isTargetFailure } from "../base/errors.ts";
 import { Dispatcher, type Due } from "../nodes/dispatcher.ts";
 import type { Member } from "../nodes/member.ts";
-import { awaitCommits } from "../state/barrier.ts";
+import { askForCommits, awaitCommits } from "../state/barrier.ts";
 import type { Archive } from "../state/home.ts";
-import { millisecondsOf } from "../state/inodes.ts";
+import { changeAll, millisecondsOf } from "../state/inodes.ts";
 import { awaitsItsImport } from "../state/origin.ts";
 import { FOREVER, isBefore, TO_COPY } from "../state/queues.ts";
 import { noteChanges, oldestNote } from "./ages.ts";
@@ -27,6 +27,7 @@ import { notePlaces } from "./moves.ts";
 import { requeueMoved } from "./requeue.ts";
 import { failureOf, MAX_PAUSE_MS, uncopiedSince } from "../copies/retries.ts";
 import { nameOf, type Outcome, type Subject, survey } from "../copies/survey.ts";
+import { InodeSet } from "../catalog/inode_set.ts";
 
 /** Waits until the indexes have what any node has changed up to now. */
 export async function catchUp(archive: Archive): Promise<void> {
@@ -40,6 +41,8 @@ export interface PassOptions {
   readonly retriesAll: boolean;
   /** Of a keeper, who shares the work with the other agents. */
   readonly member?: Member;
+  /** While this is true no file need settle, and the pass goes on with those that are written meanwhile. */
+  readonly isPressed?: () => boolean;
 }
 
 /** Returns whether files are left: they have not settled, or the configuration has changed. */
@@ -48,7 +51,7 @@ export async function copyPass(agent: Agent, options: PassOptions): Promise<bool
   for (;;) {
     const team = options.member && new Team(agent, options.member);
     await copyPassed(agent, options.retriesAll ? FOREVER : agent.clock.now(), team);
-    const hasUnsettled = await copyChanged(agent, options.settleMs, team);
+    const hasUnsettled = await copyChanged(agent, options, team);
     if (isOutdated(agent)) return true;
     if (team?.isCalledOff()) continue;
     const yieldsWhenFull = team !== undefined;
@@ -157,16 +160,55 @@ const behind = (entries: readonly Position[]): Position => (
   { seq: entries.at(-1)!.seq, ino: entries.at(-1)!.ino + 1 }
 );
 
-async function copyChanged(agent: Agent, settleMs: number, team?: Team): Promise<boolean> {
-  const { volume, monitor } = agent, committedSeq = await volume.committedSeq();
+/** Then the queue of retries and the imports get their turn. */
+const MOST_FOLLOWING_MS = 60_000;
+
+/**
+ * The batches of the data_seq index from `from` on. Under pressure it goes on with what was written
+ * meanwhile, so that the targets do not stand idle while one pass ends and the next begins.
+ */
+async function* changedFrom(
+  agent: Agent,
+  from: Position,
+  isPressed: () => boolean,
+  through: (walk: Walk) => Walk,
+) {
+  const { volume, clock } = agent, began = clock.now();
+  for (let hasMore = true; hasMore;) {
+    const isFollowing = isPressed();
+    if (isFollowing) await askForCommits(agent);
+    hasMore = false;
+    const committedSeq = await volume.committedSeq();
+    const walk = through(volume.walk("data_seq", from, committedSeq));
+    for await (const [entries, found] of loadedAhead(walk, (entries) => survey(agent, entries))) {
+      yield { entries, committedSeq, ...found };
+      from = behind(entries);
+      hasMore = isFollowing && Math.abs(clock.now() - began) < MOST_FOLLOWING_MS;
+    }
+  }
+}
+
+async function copyChanged(agent: Agent, options: PassOptions, team?: Team): Promise<boolean> {
+  const { volume, monitor } = agent, { isPressed = () => false } = options;
+  const settleMs = isPressed() ? 0 : options.settleMs;
   await using cursor = new Cursor(agent, await copyCursor(agent));
-  await using copier = new Copier(agent, logFailure(agent), team?.isCalledOff);
+  // A file that comes by again may still be in an open pack, so it is left to the next pass.
+  const taken = new InodeSet(), log = logFailure(agent);
+  await using copier = new Copier(agent, (outcome) => {
+    if (outcome.result === "later") taken.delete(outcome.ino);
+    log(outcome);
+  }, team?.isCalledOff);
   const { packs } = copier, noted = await oldestNote(agent);
+  if (team !== undefined) packs.deviceBytes = (await volume.dataSpace()).total;
   let unsettled: Subject[] = [], oldest: number | null = null, trouble: string | null = null;
-  const walk = shared(agent, volume.walk("data_seq", cursor.saved, committedSeq), settleMs, team);
-  const look = (entries: Position[]) =>
-    cursor.lookUpTo(behind(entries)).then(() => survey(agent, entries));
-  for await (const [entries, { files, above, unreadable: [broken] }] of loadedAhead(walk, look)) {
+  async function* announced(walk: Walk) {
+    for await (const entries of shared(agent, walk, settleMs, team)) {
+      await cursor.lookUpTo(behind(entries));
+      yield entries;
+    }
+  }
+  const batches = changedFrom(agent, cursor.saved, isPressed, announced);
+  for await (const { entries, committedSeq, files, above, unreadable: [broken] } of batches) {
     await notePlaces(agent, above);
     const { files: needy, copies } = await needyOf(agent, files, committedSeq);
     if (needy.length > 0 && (oldest === null || !cursor.isHeld)) {
@@ -177,7 +219,11 @@ async function copyChanged(agent: Agent, settleMs: number, team?: Team): Promise
     if (broken) trouble ??= `cannot copy inode ${broken.ino}: ${broken.error.message}`;
     const settled = await settledOf(agent, needy, settleMs, committedSeq);
     packs.position = entries[0];
-    await copier.add(settled, copies, committedSeq);
+    const again = settled.filter(({ info }) => taken.has(info.ino));
+    await changeAll(volume, again.map(({ info: { ino } }) => ({ ino, set: [TO_COPY.entry(0)] })));
+    const fresh = settled.filter(({ info }) => !taken.has(info.ino));
+    for (const { info } of fresh) taken.add(info.ino);
+    await copier.add(fresh, copies, committedSeq);
     // The position stays before this batch.
     if (team?.isCalledOff()) break;
     unsettled = needy.slice(settled.length);

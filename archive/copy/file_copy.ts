@@ -10,7 +10,7 @@
 import { EFBIG } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { Agent } from "../copies/destinations.ts";
-import { placeForReleasing } from "../space/release.ts";
+import { placeAfterCopy } from "../space/release.ts";
 import { outcome, type Subject } from "../copies/survey.ts";
 import { MAX_PIECES, type PackedFile, type Piece } from "../pack/manifest.ts";
 import type { Cut } from "../pack/writer.ts";
@@ -135,7 +135,7 @@ export class FileCopy {
       stamp: { dataVersion, dataSeq, size, pieces: this.#pieces },
       storedBytes: this.#storedBytes,
       had: [...new Set([...replaceableNames(file.info), ...this.#unfinished])],
-      lastUse: placeForReleasing(file, agent.clock.now()),
+      lastUse: placeAfterCopy(file, agent.clock.now()),
       begun: this.#begun!,
       changedAt: millisecondsOf(file.info.ctime),
     });

@@ -43,6 +43,7 @@ export class Mover {
     const { agent } = this;
     await using copier = new Copier(agent, logFailure(agent));
     const { packs } = copier;
+    packs.deviceBytes = (await agent.volume.dataSpace()).total;
     for (let job: Job | null = first; job !== null;) {
       packs.position = { seq: this.#claimed.at(-1)!.nr, ino: 0 };
       await this.#copy(copier, job);

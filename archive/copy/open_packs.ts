@@ -47,6 +47,9 @@ const STORES_AT_ONCE = 2;
 /** More would make disks seek, and an interrupted copy would lose more. */
 const MOST_ASIDE = 4;
 
+/** Shares of the data device. Four packs are under way at once, and writers need room meanwhile. */
+const PACK_SHARE = 1 / 8, BATCH_SHARE = 1 / 2;
+
 const MAX_OPEN_MS = 300_000;
 const LEAST_SPOOL_BYTES = 2 << 20;
 /** However short `keep` is, a pack may take so long to be stored. */
@@ -114,6 +117,8 @@ const keyOf = (names: readonly string[]): string =>
 export class OpenPacks implements AsyncDisposable {
   /** Where in an index the caller is. */
   position = START;
+  /** Of the data device, where files should be stamped in small enough steps to keep it from filling. */
+  deviceBytes = Infinity;
   /** Oldest first. */
   readonly #open = new Map<string, OpenPack>();
   /** Oldest first. They are closed in this order, and before any that is open. */
@@ -174,7 +179,8 @@ export class OpenPacks implements AsyncDisposable {
     const isOver = (bytes: number) => this.#sum("size") + length + bytes > this.#spoolRoom();
     if (isOver(0) || this.#sum("pieces") >= MAX_OPEN_PIECES) await this.#closeAll();
     const writer = this.#open.get(key)?.writer;
-    const hasNoRoom = writer && (writer.isFull || writer.size + length > this.pieceLimit(names));
+    const most = Math.min(this.pieceLimit(names), PACK_SHARE * this.deviceBytes);
+    const hasNoRoom = writer && (writer.isFull || writer.size + length > most);
     if (hasNoRoom || Math.min(writer?.size ?? 0, length) >= LARGE_BYTES) await this.#close(key);
     const spooled = () => this.#storing.at(-1)?.bytes ?? 0;
     const closedBytes = () => spooled() + (this.#batch?.spoolBytes ?? 0);
@@ -328,7 +334,11 @@ export class OpenPacks implements AsyncDisposable {
     const pack = { ...rest, key }, { since } = pack;
     const isToBeStored = writer.pieces > 0 && !this.#blocked.has(key);
     if (isToBeStored && PackBatch.isFor(this.agent, writer.head.targets)) {
-      const batch = this.#batch ??= new PackBatch(this.agent, since);
+      const batch = this.#batch ??= new PackBatch(
+        this.agent,
+        since,
+        BATCH_SHARE * this.deviceBytes,
+      );
       if (isBefore(since, batch.since)) batch.since = since;
       await batch.add(writer, pack);
     } else this.#storeAndSettle(pack, writer, isToBeStored);

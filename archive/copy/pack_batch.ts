@@ -29,17 +29,22 @@ export class PackBatch<Note> {
   /** The writes that are under way, with the sizes of their packs. They never reject. */
   readonly #writing = new Map<Promise<void>, number>();
   #pieces = 0;
+  #bytes = 0;
   #hasFailed = false;
 
   /** `since`: where in an index the caller was when it began the first pack. */
-  constructor(private readonly agent: Agent, public since: Position) {}
+  constructor(
+    private readonly agent: Agent,
+    public since: Position,
+    private readonly mostBytes: number,
+  ) {}
 
   static isFor({ targets }: Agent, names: readonly string[]): boolean {
     return names.some((name) => targets.get(name)!.beginBatch !== undefined);
   }
 
   get isDue(): boolean {
-    return this.#hasFailed || this.#pieces >= MAX_PIECES ||
+    return this.#hasFailed || this.#pieces >= MAX_PIECES || this.#bytes >= this.mostBytes ||
       this.#batches.values().some(({ isDue }) => isDue);
   }
 
@@ -58,6 +63,7 @@ export class PackBatch<Note> {
     const atOnce = Math.max(...writer.head.targets.map((name) => this.#on(name)?.atOnce ?? 1));
     while (this.#writing.size >= atOnce) await this.nextWritten();
     this.#pieces += writer.pieces;
+    this.#bytes += writer.size;
     const written = this.#write(writer);
     const ended: Promise<void> = written.then(
       ({ results }) => results.every((result) => result instanceof FsError),

@@ -9,7 +9,7 @@ import { LOCAL_PREFIX } from "../../format/archive_names.ts";
 import { S_IFREG } from "../../format/linux.ts";
 import { newId } from "../base/env.ts";
 import type { DriveState } from "../base/media.ts";
-import type { Phase } from "../base/monitor.ts";
+import type { JobState, Phase } from "../base/monitor.ts";
 import type { WaitState } from "../stage/waits.ts";
 import type { Archive } from "../state/home.ts";
 import { changeOne, describeOne, ensure } from "../state/inodes.ts";
@@ -27,8 +27,10 @@ export interface Activity {
   readonly bytesPerSecond: Readonly<Record<typeof RATES[number], number>>;
   /** Bytes that it has read of files whose copies are not finished. */
   readonly unfinishedBytes: number;
-  /** The steps of its loops that have lasted a while. */
+  /** The steps of its jobs that have lasted a while. */
   readonly steps: readonly { readonly name: string; readonly ms: number }[];
+  /** Of the keeper. Agents of older versions leave this out. */
+  readonly jobs?: readonly JobState[];
   readonly phases: readonly Pick<Phase, "name" | "unit" | "count">[];
   /** The longest, and how many there are. */
   readonly waits: readonly WaitState[];

@@ -23,6 +23,7 @@ import {
   removeEntry,
   writeEntry,
 } from "./roster.ts";
+import type { Agent } from "../copies/destinations.ts";
 
 /** Between two calls of `look`. */
 export const LOOK_MS = 500;
@@ -60,7 +61,7 @@ export class Member implements AsyncDisposable {
   /** By id, since the beat changed. */
   readonly #silentMs = new Map<string, number>();
 
-  constructor(private readonly first: Archive, private readonly identity: Identity) {
+  constructor(private readonly first: Agent, private readonly identity: Identity) {
     this.id = newId(first.random);
   }
 
@@ -173,21 +174,23 @@ export class Member implements AsyncDisposable {
     if (isDue || !isCurrent) await this.#write(term, locks);
   }
 
-  get #troubles(): Required<Pick<Entry, "alerts" | "waitingSince">> {
+  get #troubles(): Required<Pick<Entry, "alerts" | "waitingSince" | "lacksBytes">> {
     const { clock, monitor: { alerts, since: { oldestWaiter } } } = this.archive;
     const isLong = oldestWaiter !== null && clock.now() - oldestWaiter >= TOLD_WAIT_MS;
     return {
       alerts: [...alerts.values().take(MAX_ALERTS)].map((line) => line.slice(0, MAX_ALERT_CHARS)),
       waitingSince: isLong ? oldestWaiter : null,
+      lacksBytes: this.first.staging.lackAt(clock.now()),
     };
   }
 
   /** The words of a standing alert may change with each try; only a new count is told at once. */
   #tellsTroubles(own: Entry): boolean {
-    const { alerts, waitingSince } = this.#troubles;
+    const { alerts, waitingSince, lacksBytes } = this.#troubles;
     const areAlertsTold = own.alerts?.length === alerts.length &&
       (this.#sinceBeatMs < STEP_MS || own.alerts.every((line, i) => line === alerts[i]));
-    return areAlertsTold && Math.abs((own.waitingSince ?? 0) - (waitingSince ?? 0)) < STEP_MS;
+    return areAlertsTold && own.lacksBytes === lacksBytes &&
+      Math.abs((own.waitingSince ?? 0) - (waitingSince ?? 0)) < STEP_MS;
   }
 
   async #write(term: number, locks: string): Promise<void> {

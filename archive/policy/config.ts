@@ -216,6 +216,7 @@ export function parseConfig(name: string, bytes: Uint8Array, uidOf: UserLookup):
     keepers: given.keeper ?? null,
     takeoverMs: given.takeover,
     copyRate: given.copy_rate ?? Infinity,
+    writeWaitMs: given.write_wait,
     samFlags: given.sam_flags,
     rootOnly: given.root_only,
     release: { above, downTo },

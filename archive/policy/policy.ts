@@ -66,6 +66,8 @@ export interface Policy {
   readonly takeoverMs: number;
   /** Bytes a second that one process reads for copying. */
   readonly copyRate: number;
+  /** Writers get ENOSPC after so long without progress. 0: they never wait for space. */
+  readonly writeWaitMs: number;
   /** Whether the flags of Versity's S3 gateway are served. */
   readonly samFlags: boolean;
   /** Whether only root may release and stage by the raw calls. Absent: true for a new archive. */

@@ -50,6 +50,8 @@ function* chunksOf(cut: Cut): Iterable<Range> {
 
 export type Readable = Pick<VolumeFile, "read" | "version">;
 
+const CHUNKS_PER_CHECK = 16;
+
 const changed = (): FsError => new FsError(ESTALE, "it changed while it was read");
 
 /** Each cut has two buffers, so that a chunk is read while the one before it is used. */
@@ -66,8 +68,16 @@ export class CutReader {
       if (await file.read(chunk, offset) !== length) throw changed();
       return chunk;
     };
-    for await (const [, chunk] of loadedAhead(chunksOf(cut), read)) yield chunk;
+    const requireVersion = async () => {
+      if (dataVersion !== null && await file.version() !== dataVersion) throw changed();
+    };
+    let count = 0;
+    for await (const [, chunk] of loadedAhead(chunksOf(cut), read)) {
+      // Or gigabytes of a file that is still being written would be stored in vain.
+      if (++count % CHUNKS_PER_CHECK === 2) await requireVersion();
+      yield chunk;
+    }
     this.#sparePairs.push(pair);
-    if (dataVersion !== null && await file.version() !== dataVersion) throw changed();
+    await requireVersion();
   }
 }

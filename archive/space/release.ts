@@ -28,9 +28,18 @@ import { Copies } from "../copies/copies.ts";
 import { checkSize, markBad, proofOfDamage } from "../copies/copy_checks.ts";
 import { type Agent, renewedAgent } from "../copies/destinations.ts";
 import { type Outcome, outcome, type Subject, survey, type Tell } from "../copies/survey.ts";
+import { filesBeingWritten } from "../state/space.ts";
 
 /** Files whose beginning stays online are released one by one. */
 const FILES_AT_ONCE = 8;
+/** For so long watermarks spare a staged file, so that its reader gets to read it. */
+export const GRACE_MS = 60_000;
+/** The same while writers wait. */
+const SHORT_GRACE_MS = 3000;
+/** Enough for many readers at once. Whoever needs more gets it while writers wait. */
+const MOST_RESERVE = 64 * 2 ** 30;
+/** The first file that is looked at will mostly do. */
+const SEARCH_BATCH = 64;
 
 /** The beginning that the file's rule keeps online. */
 const headOf = ({ verdict }: Subject): Range =>
@@ -49,6 +58,12 @@ export function placeForReleasing(file: Subject, now: number): number | null {
   if (!isForReleasing(file) || RELEASABLE.has(file.info) || HELD.has(file.info)) return null;
   return Math.min(millisecondsOf(file.info.atime), now);
 }
+
+/** The same at its stamping. A release pass may take the entry that it has now, for lack of a stamp. */
+export const placeAfterCopy = (file: Subject, now: number): number | null =>
+  isForReleasing(file) && RELEASABLE.has(file.info)
+    ? RELEASABLE.timeOf(file.info)
+    : placeForReleasing(file, now);
 
 type Pins = readonly Pin[] | FsError;
 
@@ -272,7 +287,8 @@ export async function releaseOldest(
     if (entries.length === 0) break;
     const agent = renewedAgent(first);
     const { files, next } = await tidy(agent, entries, agent.clock.now());
-    const idle = files.filter(({ info }) => !agent.staging.has(info.ino));
+    const written = await filesBeingWritten(agent);
+    const idle = files.filter(({ info }) => !agent.staging.has(info.ino) && !written.has(info.ino));
     freed += await releaseBatch(agent, idle, log, { enough: bytes - freed });
     from = next;
   }
@@ -301,11 +317,45 @@ export async function releasableBytes(agent: Agent, enough: number): Promise<num
   return bytes;
 }
 
+/**
+ * Whether more than `bytes` of these files can be released, now or once they are copied and their
+ * targets answer. One that has changed after `seq` does not count: it is still being written.
+ */
+export async function hasFreeable(
+  agent: Agent,
+  walks: readonly AsyncIterable<Position[]>[],
+  { bytes, seq }: { bytes: number; seq: number },
+): Promise<boolean> {
+  const written = await filesBeingWritten(agent);
+  const mayGo = (file: Subject) =>
+    isForReleasing(file) && file.info.dataSeq <= seq && !written.has(file.info.ino) &&
+    !isDamaged(file.info);
+  for (const walk of walks) {
+    for await (const entries of walk) {
+      for (let at = 0; at < entries.length; at += SEARCH_BATCH) {
+        const files = (await survey(agent, entries.slice(at, at + SEARCH_BATCH))).files.filter(
+          mayGo,
+        );
+        const pinsOf = await pinsOfFiles(agent, files);
+        for (const file of files) {
+          const pins = pinsOf(file), mayBeUnpinned = pins instanceof FsError || pins.length === 0;
+          if (mayBeUnpinned && (bytes -= spaceOf(file)) < 0) return true;
+        }
+      }
+    }
+  }
+  return false;
+}
+
+/** The bytes that writers leave free: a third of what lies above the watermark. */
+export const stagingReserve = (above: number, total: number): number =>
+  Math.floor(Math.min((1 - above) / 3 * total, MOST_RESERVE));
+
 /** The bytes that staging leaves free: half of what lies above the watermark. */
 export const writersRoom = (above: number, total: number): number => (1 - above) / 2 * total;
 
 /** Keeps to the watermarks. Returns whether the data device is still above the upper one. */
-export async function releasePass(agent: Agent): Promise<boolean> {
+export async function releasePass(agent: Agent, writersWait = false): Promise<boolean> {
   const { above, downTo } = agent.policy.release, { total, free } = await agent.volume.dataSpace();
   let used = total - free;
   if (used <= above * total) return false;
@@ -315,7 +365,10 @@ export async function releasePass(agent: Agent): Promise<boolean> {
   // What was just staged stands in the future. It goes only once writers have less than staging left
   // them (room.ts), or it would be fetched again at once.
   const left = total - used;
-  if (left < writersRoom(above, total) && await releasableBytes(agent, left + 1) > left) {
+  if (writersWait) {
+    const until = agent.clock.now() + GRACE_MS - SHORT_GRACE_MS;
+    used -= await releaseOldest(agent, used - above * total, until, isOver);
+  } else if (left < writersRoom(above, total) && await releasableBytes(agent, left + 1) > left) {
     used -= await releaseOldest(agent, used - above * total, FOREVER, isOver);
   }
   return used > above * total;

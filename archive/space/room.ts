@@ -4,7 +4,7 @@
  * Invariants:
  * - Nothing is fetched or released for a file, or for a part of one, unless all of that can fit.
  * - Staging leaves writers their share of the device (`writersRoom`). Where so much cannot be made
- *   free, it leaves them half of what can.
+ *   free, it leaves them half of what can, apart from the reserve that the keeper has set.
  */
 
 import { ENOSPC } from "../../format/errno.ts";
@@ -13,6 +13,7 @@ import { FOREVER } from "../state/queues.ts";
 import type { Agent } from "../copies/destinations.ts";
 import { releasableBytes, releaseOldest, writersRoom } from "./release.ts";
 import type { SpaceClaim } from "../base/space_claims.ts";
+import { freshReports, readSpaceState } from "../state/space.ts";
 
 /** Released beyond a file's own bytes, so that not each small file has to make room. */
 const SPARE_BYTES = 8 << 20;
@@ -23,8 +24,10 @@ const REFUSAL_REST = 19;
 
 export class NoRoomError extends FsError {
   override readonly name = "NoRoomError";
+  /** Writers hold the room, and it will come as their files are copied. */
+  isPassing = false;
   /** `isForEver`: the device is too small, whatever else is on it. */
-  constructor(bytes: number, most: number, readonly isForEver = false) {
+  constructor(readonly bytes: number, most: number, readonly isForEver = false) {
     const [needed, free] = [Math.ceil(bytes / 2 ** 20), Math.floor(Math.max(0, most) / 2 ** 20)];
     super(ENOSPC, `it needs ${needed} MiB of the data device, and only ${free} MiB can be had`);
   }
@@ -50,6 +53,7 @@ function claim({ staging }: Agent, ino: number, bytes: number): Room {
   };
   staging.all.add(room);
   staging.budget -= bytes;
+  if (bytes >= staging.lack.bytes) staging.lack = { bytes: 0, at: 0 };
   return room;
 }
 
@@ -80,7 +84,8 @@ async function makeRoom(agent: Agent, bytes: number): Promise<NoRoomError | null
   const available = lack <= 0 ? free : free + await releasableBytes(agent, lack + spareOf(total));
   // A file that could never fit beside the writers' share must still be readable.
   const shared = bytes > total - wanted ? available - bytes : available;
-  const kept = Math.max(0, keptOf(shared, wanted)), most = available - kept;
+  const reserve = lack <= 0 ? 0 : (await readSpaceState(agent)).forecast?.reserve ?? 0;
+  const kept = Math.max(0, keptOf(shared - reserve, wanted)), most = available - kept;
   if (bytes > most) {
     const until = clock.now() + REFUSAL_REST * (clock.now() - from);
     if (staging.all.size === 0) staging.refusal = { most, from, until };
@@ -117,8 +122,11 @@ export async function roomFor(
     staging.making = ino;
     const refusal = await makeRoom(agent, bytes).finally(() => staging.making = null);
     if (refusal === null) return claim(agent, ino, bytes);
-    if (others.length === 0 || refusal.isForEver) throw refusal;
-    return others;
+    if (refusal.isForEver) throw refusal;
+    if (others.length > 0) return others;
+    const state = await readSpaceState(agent);
+    refusal.isPassing = freshReports(agent, state).length > 0 && state.forecast?.isComing === true;
+    throw refusal;
   };
   for (;; bytes = await bytesNow()) {
     await lookAgain(agent);

@@ -64,12 +64,18 @@ export async function outcomeOfStaging(
   if (failure.errno === ESTALE || failure.errno === ENOENT) return outcome(file, "already");
   if (failure instanceof DamageError) await queueIfUnstamped(agent, file);
   const passes = failure instanceof TargetError || failure instanceof SourceAwayError ||
-    (failure.errno === ENOSPC && !(failure instanceof NoRoomError));
+    (failure instanceof NoRoomError ? failure.isPassing : failure.errno === ENOSPC);
+  if (failure instanceof NoRoomError && failure.isPassing) noteLack(agent, failure.bytes);
   const isFinal = failure instanceof DamageError || (!isPatient && !passes);
   const result = outcome(file, isFinal ? "failed" : "later", failure.message);
   if (isTargetFailure(failure, "thawing")) return { ...result, isThawing: true };
   if (isFinal) agent.monitor.failures.stage++;
   return result;
+}
+
+/** The keeper has the mounts keep so much from the writers (agent/forecaster.ts). */
+function noteLack({ staging, clock }: Agent, bytes: number): void {
+  if (bytes >= staging.lackAt(clock.now())) staging.lack = { bytes, at: clock.now() };
 }
 
 /** For `status`, which misses a stamp that went without a change of its inode. */

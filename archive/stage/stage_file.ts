@@ -36,11 +36,10 @@ import { copyFirst, stageImported } from "./stage_imported.ts";
 import type { Subject } from "../copies/survey.ts";
 import { inTapeOrder, rotated } from "../read/tape_order.ts";
 import { thawFile } from "../read/thaw.ts";
+import { GRACE_MS } from "../space/release.ts";
 
 export const IN_MEMORY_BYTES = 4 << 20;
 const ONE_CALL_BYTES = 256 << 10;
-/** For so long watermarks spare a staged file, so that its reader gets to read it. */
-const GRACE_MS = 60_000;
 const TRIES = 4;
 const ZEROS = new Uint8Array(1 << 20);
 
@@ -246,6 +245,11 @@ async function stagePieces(
   await using open = await agent.volume.open(info.ino);
   const staging = new Staging(agent, open, info, fetcher, onData), end = roundUp(stamp.size);
   let entries = RELEASABLE.entriesOf(current), isInQueue = true;
+  const enqueue = async () => {
+    const change = enqueuing(agent, info.ino, entries);
+    await agent.change(change);
+    [entries, isInQueue] = [change.set.map(([name]) => name), true];
+  };
   const onStaged = (bytes: number) => {
     room.bytes = Math.max(0, room.bytes - roundUp(bytes));
     isInQueue = false;
@@ -253,16 +257,14 @@ async function stagePieces(
   for (const piece of pieces) {
     const offline = piece.bytes === 0 ? [] : await open.offlineRanges(blocksOf(piece));
     if (clipped(offline, range).length === 0) continue;
+    // Should this process die, what it has staged would be out of reach until the next restore point.
+    if (entries.length === 0) await enqueue();
     try {
       const bytes = () => Math.min(piece.length, room.bytes);
       await withRoom(agent, bytes, () => staging.stage(piece, { range, wanted, onStaged }));
     } finally {
       // After each piece: a file that gets stuck must give way, or two that fit only alone both wait.
-      if (!isInQueue) {
-        const change = enqueuing(agent, info.ino, entries);
-        await agent.change(change);
-        [entries, isInQueue] = [change.set.map(([name]) => name), true];
-      }
+      if (!isInQueue) await enqueue();
     }
   }
   if (info.size > end) await staging.clear({ offset: end, length: roundUp(info.size) - end });

@@ -5,7 +5,7 @@
  * Invariant: these files are under retention, so that `rm -r` and `rsync --delete` leave them.
  */
 
-import { HOME_NAME, ROOT_ONLY_XATTR } from "../../format/archive_names.ts";
+import { HOME_NAME, ROOT_ONLY_XATTR, STATE_NAME } from "../../format/archive_names.ts";
 import { ROOT_INO } from "../../format/constants.ts";
 import { EINVAL, EPERM } from "../../format/errno.ts";
 import { S_IFDIR, S_IFREG } from "../../format/linux.ts";
@@ -50,7 +50,7 @@ export class Home {
     const ino = await volume.lookup(HOME);
     if (ino === null) return null;
     await requirePrivate(volume, ino);
-    const state = await volume.lookup({ parent: ino, name: "state" });
+    const state = await volume.lookup({ parent: ino, name: STATE_NAME });
     return state === null ? null : new Home(volume, ino, state);
   }
 
@@ -60,7 +60,7 @@ export class Home {
     }
     const ino = await ensure(volume, HOME, PRIVATE_DIRECTORY);
     await requirePrivate(volume, ino);
-    return new Home(volume, ino, await ensureRecordFile(volume, { parent: ino, name: "state" }));
+    return new Home(volume, ino, await ensureRecordFile(volume, { parent: ino, name: STATE_NAME }));
   }
 
   /** Null unless the directory was renamed, which mounts of other versions allow to users too. */
@@ -118,7 +118,7 @@ async function requirePrivate(volume: Volume, ino: number): Promise<void> {
   const info = await describeOne(volume, ino);
   if (isDirectory(info) && info.uid === 0 && (info.mode & 0o022) === 0) return;
   // After `chmod -R` or `chown -R` it is known by the id, which no user can set.
-  const state = isDirectory(info) ? await volume.lookup({ parent: ino, name: "state" }) : null;
+  const state = isDirectory(info) ? await volume.lookup({ parent: ino, name: STATE_NAME }) : null;
   if (state !== null && (await describeOne(volume, state)).xattrs.has(`${PREFIX}id`)) {
     return await volume.setFields(ino, { owner: { uid: 0, gid: 0 }, mode: 0o700 });
   }

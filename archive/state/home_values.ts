@@ -212,4 +212,6 @@ export interface Entry {
   readonly alerts?: readonly string[];
   /** When the longest wait for offline data on its node began, once that has lasted a while. */
   readonly waitingSince?: number | null;
+  /** The most that one of its readers needs of the data device, and cannot get. */
+  readonly lacksBytes?: number;
 }

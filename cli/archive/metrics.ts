@@ -18,8 +18,9 @@ export interface AgentState {
 
 export function metricsText(
   { mount, policy }: Pick<Config, "mount" | "policy">,
-  { monitor: { finished, failures, since, alerts, verifyRoundMs }, isKeeper, verdict }: AgentState,
+  { monitor, isKeeper, verdict }: AgentState,
 ): Promise<string> {
+  const { finished, failures, since, alerts, verifyRoundMs, writers } = monitor;
   const registry = new Registry();
   registry.setDefaultLabels({ mountpoint: mount });
   const named = (name: string, help: string, ...labelNames: string[]) => (
@@ -64,6 +65,8 @@ export function metricsText(
     "Age of the newest restore point",
     age(since.newestPoint ?? performance.timeOrigin),
   );
+  gauge("throttled_mounts", "Mounts that slow their writers for lack of space", writers.mounts);
+  gauge("oldest_writer_seconds", "Longest wait for space on any node", writers.waitedMs / 1000);
   gauge("settle_seconds", "The configured settle", policy.settleMs / 1000);
   gauge("catalog_every_seconds", "The configured catalog.every", policy.catalog.everyMs / 1000);
   gauge("verify_every_seconds", "The configured verify.every", policy.verify.everyMs / 1000);

@@ -23,6 +23,7 @@ import { pinJson, pinText } from "./pin.ts";
 import { amountText, counted, durationText, timeText } from "./progress.ts";
 import { failureText, rehearsalJson, rehearsalText } from "./rehearsals.ts";
 import type { Report } from "./report.ts";
+import { writersJson, writersText } from "./writers.ts";
 
 const ago = (time: number): string => `${durationText(Date.now() - time)} ago`;
 
@@ -87,6 +88,10 @@ function rowsOf(env: HostEnv, status: ArchiveStatus, holders: ShownHolders): str
     ...agentRows(status.agents),
     ["data device", spaceText(status.space)],
     ...holders.rows,
+    ...status.writers.flatMap((one) => [
+      ["  writers", writersText(one)],
+      ...one.files.map((path) => ["", shownPath(env, path)]),
+    ]),
     ["metadata device", spaceText(status.metaSpace)],
     ...status.targets.flatMap(({ name, problem, host, state }) => [
       [
@@ -164,6 +169,7 @@ function printArchive(
       offline,
       damaged,
       waiters,
+      writers: writersJson(env, status.writers),
       rehearsals: status.rehearsals.map((one) => rehearsalJson(env, one)),
       imports: status.imports.map((one) => ({
         ...one,

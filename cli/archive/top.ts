@@ -20,6 +20,8 @@ import { shownPath } from "./paths.ts";
 import { counted, durationText } from "./progress.ts";
 import type { Report } from "./report.ts";
 import { localTime } from "./times.ts";
+import type { JobState } from "../../archive/base/monitor.ts";
+import { writersJson, writersText } from "./writers.ts";
 
 const CLEAR = "\x1b[H\x1b[J";
 /** Steps have the names of their alerts. These do not say enough by themselves. */
@@ -120,6 +122,28 @@ function readerLines(env: HostEnv, { readers, agents }: Snapshot): string[] {
   ];
 }
 
+function writerLines(env: HostEnv, { writers }: Snapshot): string[] {
+  const rows = writers.map((one) => [
+    writersText(one),
+    one.files.map((path) => shownPath(env, path)).join(", ") || "-",
+  ]);
+  return table(["WRITERS", "FILES"], rows);
+}
+
+function jobText({ state, ms, hasFailed }: JobState): string {
+  const texts: Record<JobState["state"], string> = {
+    running: `running for ${spanText(ms)}`,
+    yielding: `yielding to writers for ${spanText(ms)}`,
+    pausing: ms === null ? "nothing to do" : `next in ${spanText(ms)}`,
+  };
+  return texts[state] + (hasFailed ? ", failed last time" : "");
+}
+
+function jobLines(agents: readonly AgentState[]): string[] {
+  const jobs = agents.flatMap(({ activity }) => activity?.jobs ?? []);
+  return table(["JOB", "STATE"], jobs.map((job) => [STEPS[job.name] ?? job.name, jobText(job)]));
+}
+
 function linesOf(env: HostEnv, snapshot: Snapshot): string[] {
   const { agents, queues: { copy, stage }, time } = snapshot;
   const queues = [queueRow("to copy", copy), queueRow("to stage", stage)];
@@ -128,6 +152,8 @@ function linesOf(env: HostEnv, snapshot: Snapshot): string[] {
     table(["QUEUE", "FILES", "BYTES", "RATE", "LEFT"], queues),
     driveLines(agents),
     readerLines(env, snapshot),
+    writerLines(env, snapshot),
+    jobLines(agents),
   ];
   return [
     `${env.config.mount} at ${localTime(time)}`,
@@ -145,7 +171,7 @@ function jsonOf(env: HostEnv, snapshot: Snapshot): object {
     reason: reader.reason?.toWellFormed() ?? null,
     ...jsonText("path", fileOf(env, reader)),
   }));
-  return { ...snapshot, agents, readers };
+  return { ...snapshot, agents, readers, writers: writersJson(env, snapshot.writers) };
 }
 
 /** As many lines as fit on the screen, so that the first ones stay in sight. */

@@ -59,6 +59,7 @@ export class Site {
       keepers: null,
       takeoverMs: 60_000,
       copyRate: Infinity,
+      writeWaitMs: 1_800_000,
       samFlags: false,
       rules: [rule("", names)],
     };

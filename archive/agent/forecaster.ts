@@ -1,0 +1,172 @@
+/**
+ * Tells the mounts how much to keep for staging, and whether space is coming for the writers whom they
+ * hold back (format/archive_space.ts).
+ *
+ * Invariants:
+ * - It writes only when a setting has changed, or while some mount has a report.
+ * - `beat` waits for no search and no target, or writers would take a busy keeper for a dead one.
+ * - No search begins before the refusal of the last one is in the volume.
+ */
+
+import { REPORT_EVERY_MS, type SpaceForecast } from "../../format/archive_space.ts";
+import type { Agent } from "../copies/destinations.ts";
+import { copyCursor } from "../copy/cursor.ts";
+import type { Member } from "../nodes/member.ts";
+import type { Pressure } from "../space/pressure.ts";
+import { hasFreeable, stagingReserve } from "../space/release.ts";
+import { MAX_PAUSE_MS } from "../stage/waits.ts";
+import { awaitCommits } from "../state/barrier.ts";
+import { FOREVER, RELEASABLE, TO_COPY } from "../state/queues.ts";
+import { readSpaceState, removeReports, type SpaceState, writeForecast } from "../state/space.ts";
+import { freeReserved } from "./steps.ts";
+
+export const BEAT_MS = 500;
+/** It outlasts a restart of the agent. */
+const LEASE_MS = 10_000;
+/** One beat counts for no more: the clock can jump, and this process can stand still. */
+const MOST_BEAT_MS = 2000;
+const DEAD_REPORT_MS = 10 * REPORT_EVERY_MS;
+const RENEWAL_POLL_MS = 250;
+/** Room is held for a reader until its next try after copying has ended. */
+const HOLD_MS = MAX_PAUSE_MS + 5000;
+
+/**
+ * Waits until each report has been written again. The files that a dead mount names are not being
+ * written any more. One that changes during this wait is, although no report names it.
+ */
+async function areReportsRenewed(agent: Agent): Promise<boolean> {
+  const { reports: old } = await readSpaceState(agent);
+  for (let ms = 0; ms < 3 * REPORT_EVERY_MS; ms += RENEWAL_POLL_MS) {
+    await agent.clock.sleep(RENEWAL_POLL_MS);
+    const { reports } = await readSpaceState(agent);
+    if (reports.entries().every(([name, { at }]) => old.get(name)?.at !== at)) return true;
+  }
+  return false;
+}
+
+export class Forecaster {
+  /** The last one in the volume. */
+  #written: SpaceForecast | null = null;
+  #beatAt: number | null = null;
+  /** By report: its time, and for how long that has stood. */
+  #silences = new Map<string, { at: number; ms: number }>();
+  #copied = { read: 0, stamped: 0 };
+  #uncopiedMs = 0;
+  #stalledMs = 0;
+  #hasFoundNothing = false;
+  #isRefusalDue = false;
+  /** Holding room for a reader was in vain, and is not tried again for the same lack. */
+  #vainLack = 0;
+  /** The most that this agent has had released and not staged again, and whether that just grew. */
+  #freed = 0;
+  #hasFreed = false;
+
+  constructor(private readonly member: Member, private readonly pressure: Pressure) {}
+
+  async beat(agent: Agent): Promise<void> {
+    const { volume, clock, policy, monitor: { done } } = agent, now = clock.now();
+    const ms = Math.min(Math.abs(now - (this.#beatAt ?? now)), MOST_BEAT_MS);
+    const state = await readSpaceState(agent), old = state.forecast, isNew = this.#written === null;
+    const isAsked = this.pressure.hasWriters = await this.#hasLiveReports(agent, state, ms);
+    const { total, free } = await volume.dataSpace(), { above } = policy.release;
+    this.#beatAt = now;
+    // Or a keeper that keeps crashing would keep writers waiting for ever.
+    if (isNew) this.#stalledMs = old?.stalledMs ?? 0;
+    const isCopying = this.#isCopying(agent);
+    this.#uncopiedMs = isCopying ? 0 : this.#uncopiedMs + ms;
+    const hasNoWork = this.#hasFoundNothing || total - free <= above * total;
+    // What readers stage and give back again is no room for writers.
+    const freed = done.released.bytes - done.staged.bytes;
+    const hasFreed = this.#hasFreed = freed > this.#freed;
+    this.#freed = Math.max(freed, this.#freed);
+    if (isCopying || hasFreed || hasNoWork) this.#stalledMs = 0;
+    else if (isAsked) this.#stalledMs += ms;
+    if (!isAsked) this.#hasFoundNothing = false;
+    const isStalled = this.#stalledMs > policy.writeWaitMs;
+    const isRefusal = isAsked && (this.#isRefusalDue || isStalled);
+    const reserve = stagingReserve(above, total), waits = policy.writeWaitMs > 0 && above < 1;
+    const hasSuccessor = this.member.peers.values().some(({ takesJobs }) => takesJobs);
+    const forecast = {
+      reserve: reserve + this.#roomForReaders(agent),
+      slowBelow: Math.floor((1 - above) * total) - reserve,
+      leaseMs: waits ? LEASE_MS + (hasSuccessor ? policy.takeoverMs : 0) : 0,
+      beat: old?.beat ?? 0,
+      isComing: !this.#hasFoundNothing && !isStalled,
+      refusals: (old?.refusals ?? 0) + Number(isRefusal),
+      stalledMs: Math.round(this.#stalledMs),
+    };
+    const wasRefusalDue = this.#isRefusalDue;
+    if (isAsked || isNew || JSON.stringify(forecast) !== JSON.stringify(old)) {
+      forecast.beat++;
+      await writeForecast(agent, forecast);
+    }
+    this.#written = forecast;
+    if (wasRefusalDue) this.#isRefusalDue = false;
+  }
+
+  /** Removes those of mounts that have crashed. */
+  async #hasLiveReports(agent: Agent, { reports }: SpaceState, ms: number): Promise<boolean> {
+    const before = this.#silences;
+    this.#silences = new Map(
+      reports.entries().map(([name, { at }]) => {
+        const known = before.get(name);
+        return [name, { at, ms: known?.at === at ? known.ms + ms : 0 }];
+      }),
+    );
+    const dead = [...reports.keys()].filter((name) =>
+      this.#silences.get(name)!.ms > DEAD_REPORT_MS
+    );
+    if (dead.length > 0) await removeReports(agent, dead);
+    const waits = [...reports].flatMap(([name, { waitedMs }]) =>
+      dead.includes(name) ? [] : waitedMs
+    );
+    agent.monitor.writers = { mounts: waits.length, waitedMs: Math.max(0, ...waits) };
+    return waits.length > 0;
+  }
+
+  /** Reading counts, since a file of terabytes takes hours. Not for a target that refuses each pack. */
+  #isCopying({ monitor, targets }: Agent): boolean {
+    const before = this.#copied, peers = this.member.peers.values();
+    const read = peers.reduce((sum, { copied }) => sum + copied, monitor.done.copied.bytes);
+    const stamped = monitor.stampedBytes;
+    this.#copied = { read, stamped };
+    const isFailing = targets.keys().some((name) => monitor.alerts.has(`target ${name}`));
+    return this.#written !== null &&
+      (stamped > before.stamped || (read > before.read && !isFailing));
+  }
+
+  /** A reader who needs more than the reserve would never find it beside writers who take all. */
+  #roomForReaders({ staging, clock }: Agent): number {
+    const lacks = [...this.member.peers.values()].map(({ lacksBytes }) => lacksBytes ?? 0);
+    const lack = Math.max(staging.lackAt(clock.now()), ...lacks);
+    if (lack === 0 || this.#uncopiedMs > HOLD_MS || this.#hasFoundNothing) this.#vainLack = lack;
+    return lack === this.#vainLack ? 0 : lack;
+  }
+
+  /** Where writers are held back and nothing is being freed, looks whether they could get any room. */
+  async search(agent: Agent): Promise<void> {
+    const { volume, clock, policy } = agent;
+    if (!this.pressure.hasWriters || this.#isRefusalDue) return;
+    if (this.#hasFreed && !this.#hasFoundNothing) return;
+    if (!await awaitCommits(agent)) return;
+    const seq = await volume.committedSeq();
+    if (!await areReportsRenewed(agent)) return;
+    const { total, free } = await volume.dataSpace();
+    const reserve = stagingReserve(policy.release.above, total), now = clock.now();
+    // In the order in which files pass through them, so that none slips by.
+    const walks = [
+      volume.walk("committed_data_seq", await copyCursor(agent), seq),
+      TO_COPY.walk(volume, FOREVER),
+      RELEASABLE.walk(volume, now),
+    ];
+    const lack = Math.max(0, reserve - free);
+    // While somebody reads, a little that was just staged is always there, and never comes to writers.
+    const staged = [RELEASABLE.walk(volume, FOREVER, { seq: now + 1, ino: 0 })];
+    const isFound = await hasFreeable(agent, walks, { bytes: lack, seq }) ||
+      await hasFreeable(agent, staged, { bytes: lack + reserve / 2, seq });
+    if (!isFound) await freeReserved(agent);
+    await volume.sync();
+    const hasCome = (await volume.dataSpace()).free > Math.max(free, reserve);
+    this.#isRefusalDue = this.#hasFoundNothing = !isFound && !hasCome;
+  }
+}

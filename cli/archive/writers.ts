@@ -1,0 +1,21 @@
+/** How `status` and `top` print the writers that are held back. */
+
+import type { WriterStatus } from "../../archive/agent/writers.ts";
+import { jsonText } from "../../format/text.ts";
+import type { HostEnv } from "./env.ts";
+import { shownPath } from "./paths.ts";
+import { counted, durationText } from "./progress.ts";
+
+/** A shorter wait is a pause that slows its writer down. */
+const PAUSE_MS = 1000;
+
+export const writersText = ({ host, waiting, waitedMs }: WriterStatus): string =>
+  waitedMs <= PAUSE_MS
+    ? `slowed on ${host}`
+    : `${counted(waiting, "write")} waiting on ${host}, the longest for ${durationText(waitedMs)}`;
+
+export const writersJson = (env: HostEnv, all: readonly WriterStatus[]): object[] =>
+  all.map((one) => ({
+    ...one,
+    files: one.files.map((path) => jsonText("path", shownPath(env, path))),
+  }));
