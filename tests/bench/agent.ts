@@ -3,6 +3,7 @@
  * program starts with the kernel's caches dropped, and times include its start. Nothing is pinned.
  *
  * `deno task bench agent [--files N] [--mib N] [--peers A,B] [small|large|encrypted|questions|s3|middle|growth|movers|import|tape]…`.
+ * `deno task bench agent busy` has a table of its own (busy.ts).
  * `growth` goes on from `small` with nine times as many empty files, and takes turns with a volume
  * that has not grown. `questions` has ten times `--files`.
  */
@@ -11,6 +12,7 @@ import assert from "node:assert/strict";
 import { parseArgs } from "node:util";
 import { ensurePackages } from "../setup.ts";
 import { freePort, keepMemoryTouched, loopDevice, must, ROOT, serve, tmpfs } from "./beds.ts";
+import { benchBusy } from "./busy.ts";
 import { benchMovers } from "./movers.ts";
 import { benchFirstByte, benchS3 } from "./recall.ts";
 import { benchTape } from "./tape.ts";
@@ -368,6 +370,7 @@ export async function benchAgent(args: string[]): Promise<void> {
   assert.ok(files % 1000 === 0 && peers.every((name) => name in PEERS), "wrong --files or --peers");
   const wants = (part: string) => positionals.length === 0 || positionals.includes(part);
   ensurePackages(["restic", "rclone", "time", "age", "zstd"]);
+  if (positionals.includes("busy")) return await benchBusy(printRow, positionals.slice(1));
   printRow("work", "program", "seconds", "÷ ours", "MiB resident");
   printRow(...Array(5).fill("---"));
   if (wants("tape")) await benchTape(printRow);

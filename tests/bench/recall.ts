@@ -12,12 +12,12 @@ import { longLine } from "./long_line.ts";
 type PrintRow = (...cells: (string | number)[]) => void;
 
 const MIB = 2 ** 20, ROUND_TRIP_MS = 50, SMALL_FILES = 1000, FIRST_READS = 11;
-const PROGRAM = ["run", "-A", `${ROOT}/scoutfs.ts`];
+export const PROGRAM = ["run", "-A", `${ROOT}/scoutfs.ts`];
 const SCOUTFS = [Deno.execPath(), ...PROGRAM].join(" ");
-const ours = (words: string) => `${SCOUTFS} archive ${words} -c archive.toml`;
+export const ours = (words: string) => `${SCOUTFS} archive ${words} -c archive.toml`;
 
 /** A mounted volume with an archive, in a directory that it removes when it is disposed of. */
-class Bed implements AsyncDisposable {
+export class Bed implements AsyncDisposable {
   readonly #stack = new AsyncDisposableStack();
   readonly dir: string;
 
@@ -25,7 +25,8 @@ class Bed implements AsyncDisposable {
     this.dir = this.#stack.adopt(store, () => store.close()).path;
   }
 
-  async begin(dataMib: number, target: string): Promise<void> {
+  /** `settings` are lines of the configuration. */
+  async begin(dataMib: number, target: string, settings = 'settle = "0s"'): Promise<void> {
     const { dir } = this, meta = loopDevice(dir, "meta", 2 ** 31);
     const data = loopDevice(dir, "data", dataMib * MIB);
     this.#stack.defer(() => void must("losetup", ["-d", meta, data]));
@@ -35,7 +36,7 @@ class Bed implements AsyncDisposable {
     this.#stack.defer(await serve(Deno.execPath(), [...PROGRAM, ...mount], `${dir}/mnt`, false));
     Deno.writeTextFileSync(
       `${dir}/archive.toml`,
-      `mount = "${dir}/mnt"\nspool = "${dir}/spool"\nsettle = "0s"\n[target.t]\n${target}\n`,
+      `mount = "${dir}/mnt"\nspool = "${dir}/spool"\n${settings}\n[target.t]\n${target}\n`,
     );
     this.sh(ours("init"));
   }

@@ -82,7 +82,7 @@ export class ModelDisk {
   }
 
   get time(): Time {
-    return { sec: Math.floor(this.now() / 1000), nsec: this.now() % 1000 * 1e6 };
+    return { sec: Math.floor(this.now() / 1000), nsec: Math.floor(this.now() % 1000) * 1e6 };
   }
 
   get usedBytes(): number {

@@ -1,0 +1,86 @@
+/** Writers on real mounts whose data device is smaller than what they write. */
+
+import assert from "node:assert/strict";
+import { adminTest } from "../../helpers/admin.ts";
+import { HostAgent } from "../../helpers/host_agents.ts";
+import { hostsTest, leaveClean } from "../../helpers/hosts.ts";
+import { until } from "../../helpers/volume.ts";
+
+const WORDS = new URL("../../cli/archive.sh", import.meta.url).pathname;
+const BEGINNING = String.raw`. '${WORDS}'
+  configure nas; sed -i /^settle/d $TOML
+  pour() { mkdir -p $MNT/$1; for i in $(seq $2); do cp original $MNT/$1/$i || return; done; }
+  waiting() { [ "$(<$MNT/.scoutfs/state/writers_waiting)" = $1 ]; }
+  start_keeper() { start_agent; eventually "grep -q keeper agent.log"; }
+  free_mib() { echo $(($(stat -f -c '%a * %S' $MNT) >> 20)); }
+`;
+const SMALL = { dataBytes: 96 << 20 };
+
+adminTest(
+  "writers wait for a target that takes nothing, can be killed, and leave readers their room",
+  BEGINNING + String.raw`
+  archive init; cp original $MNT/old; archive release --wait $MNT/old; start_keeper
+  pour first 60
+  mount --bind nas nas; mount -o remount,bind,ro nas
+  pour second 60 & writer=$!
+  eventually 'archive status 2>&1 | grep -q "writers .*1 write waiting on .*longest for"'
+  has "$(archive top)" 'WRITERS.*waiting on.*second/.*JOB.*releasing'
+  is "$(waiters)" 0
+  cmp original $MNT/old
+  echo small >$MNT/note
+  # Neither the lock of the waiting file nor a signal is stuck behind the wait.
+  dd if=/dev/zero of=$MNT/other bs=1M count=50 & other=$!
+  eventually 'waiting 2'; chmod 600 $MNT/other; kill $other; wait $other || is $? 143
+  eventually 'waiting 1'; rm $MNT/other
+  umount nas
+  wait $writer
+  for f in $MNT/{first,second}/{1,30,60}; do cmp original $f; done
+  eventually 'archive status >/dev/null'
+  stop_agent; down`,
+  SMALL,
+);
+
+adminTest(
+  "ENOSPC comes when nothing can be freed, when no agent runs, and where waiting is off",
+  BEGINNING + String.raw`
+  printf '[[rule]]\npath = "kept/**"\nrelease = false\n[[rule]]\n' >>$TOML
+  archive init; cp original $MNT/old; archive release --wait $MNT/old; start_keeper
+  # Each of these would wait for half an hour, if it waited for progress.
+  fails 1 'No space left' dd if=/dev/zero of=$MNT/huge bs=1M count=200
+  rm $MNT/huge
+  fails 1 'No space left' fallocate -l 200M $MNT/huge
+  is "$(stat -c %b $MNT/huge)" 0
+  fails 1 'No space left' pour kept 40
+  [ $(free_mib) -ge 3 ]; cmp original $MNT/old
+  # What was removed can be written at once, and a preallocation waits as a write does.
+  rm -r $MNT/kept; pour first 30; fallocate -l 60M $MNT/reserved; rm $MNT/reserved
+  stop_agent
+  fails 1 'No space left' pour second 40
+  rm -r $MNT/second
+  sed -i '1i write_wait = 0\ncopy_rate = "64 KiB/s"' $TOML; start_keeper
+  fails 1 'No space left' pour third 40
+  stop_agent KILL || true; down`,
+  SMALL,
+);
+
+hostsTest(
+  "a node without an agent writes several times the device, beside idle nodes that hold pools",
+  { count: 5, members: 1 },
+  async (hosts) => {
+    const [keeper, writer] = hosts, agent = new HostAgent(keeper, "");
+    await keeper.mount();
+    await Promise.all(hosts.slice(1).map((host) => host.mount("")));
+    await agent.must("init");
+    agent.start();
+    try {
+      await until(() => agent.term > 0, "a keeper");
+      await writer.sh(`head -c 8M /dev/urandom >../noise
+        for i in $(seq 80); do cp ../noise $i || exit; done`);
+      await keeper.sh(`for i in 1 40 80; do cmp ${writer.dir}/noise $i || exit; done`);
+      assert.doesNotMatch(agent.log, /error/);
+    } finally {
+      await agent.end();
+    }
+    await leaveClean(hosts);
+  },
+);

@@ -1,0 +1,215 @@
+/** The keeper and the mounts' throttle together, on a model volume that its writers outrun. */
+
+import assert from "node:assert/strict";
+import { EINTR, ENOSPC } from "../../../format/errno.ts";
+import { archiveStatus } from "../../../archive/agent/status.ts";
+import { verdictOf } from "../../../archive/agent/verdict.ts";
+import type { Monitor } from "../../../archive/base/monitor.ts";
+import type { Policy } from "../../../archive/policy/policy.ts";
+import { BLOCK, onlineBlocks } from "../model/disk.ts";
+import { rule } from "../model/site.ts";
+import { WritingNode } from "../model/writing_node.ts";
+import { Rig } from "./rig.ts";
+
+const DEVICE = 1 << 20, RESERVE = DEVICE / 20, FILE = 4 * BLOCK, RATE = 64 << 10;
+
+class Crowd {
+  readonly node: WritingNode;
+  isOver = false;
+  #count = 0;
+
+  constructor(readonly rig: Rig, readonly monitor: Monitor) {
+    this.node = new WritingNode(rig, "node");
+  }
+
+  /** Returns the milliseconds that it took. */
+  async save(caller = { uid: 0, pid: 1 }, bytes = FILE, folder = "d"): Promise<number> {
+    const { rig, node } = this, began = rig.now;
+    const ino = rig.disk.put(`${folder}/${this.#count++}`, new Uint8Array(0));
+    node.open.add(ino);
+    try {
+      for (let at = 0; at < bytes; at += FILE) await node.append(ino, rig.bytes(FILE), caller);
+    } finally {
+      node.open.delete(ino);
+    }
+    return rig.now - began;
+  }
+
+  /** Until the test is over, or `bytes` are written. */
+  pour(caller = { uid: 0, pid: 1 }, bytes = Infinity) {
+    const tally = { bytes: 0, longestMs: 0 };
+    const done = (async () => {
+      for (; !this.isOver && tally.bytes < bytes; tally.bytes += FILE) {
+        const ms = await this.save(caller);
+        tally.longestMs = Math.max(tally.longestMs, ms);
+      }
+    })();
+    done.catch(() => {});
+    return Object.assign(tally, { done });
+  }
+
+  async until(isSo: () => unknown, mostMs = 60_000): Promise<void> {
+    for (const end = this.rig.now + mostMs; !isSo(); await this.rig.sleep(250)) {
+      assert.ok(this.rig.now < end, `${isSo}\n${this.rig.log.join("\n")}`);
+    }
+  }
+}
+
+function crowdTest(
+  name: string,
+  policy: Partial<Policy>,
+  body: (crowd: Crowd, rig: Rig) => Promise<void>,
+  prepare: (rig: Rig) => Promise<void> = async () => {},
+): void {
+  Deno.test(name, async () => {
+    const rig = await Rig.make(["a"], { settleMs: 600_000, copyRate: RATE, ...policy });
+    await prepare(rig);
+    rig.disk.capacity = DEVICE;
+    await rig.whileRunning(async (monitor) => {
+      rig.leastSleepMs = 50;
+      await rig.sleep(1000);
+      const crowd = new Crowd(rig, monitor);
+      await rig.sleep(50);
+      await body(crowd, rig).finally(() => {
+        crowd.isOver = true;
+        crowd.node.crash();
+      });
+    });
+  });
+}
+
+crowdTest(
+  "a writer gets the target's pace in short pauses, and never the reserve",
+  {},
+  async (crowd, rig) => {
+    let leastFree = DEVICE;
+    rig.disk.onCommit = () => leastFree = Math.min(leastFree, DEVICE - rig.disk.usedBytes);
+    await crowd.pour(undefined, 2 * DEVICE).done;
+    const began = rig.now, poured = crowd.pour(undefined, 3 * DEVICE);
+    await poured.done;
+    const rate = 1000 * poured.bytes / (rig.now - began);
+    assert.ok(rate > 0.9 * RATE, `${rate} bytes a second`);
+    assert.ok(poured.longestMs <= 5000, `a pause of ${poured.longestMs} ms`);
+    assert.ok(leastFree > RESERVE - FILE, `${leastFree} bytes were free`);
+    assert.ok(crowd.monitor.done.copied.bytes <= 5 * DEVICE, "files were copied twice");
+    assert.deepEqual([...crowd.monitor.alerts], []);
+  },
+);
+
+crowdTest("users share what is freed, however many programs each runs", {}, async (crowd, rig) => {
+  const many = [1, 2, 3, 4, 5, 6].map((pid) => crowd.pour({ uid: 1, pid }));
+  const one = crowd.pour({ uid: 2, pid: 7 });
+  const bytes = () => [many.reduce((sum, { bytes }) => sum + bytes, 0), one.bytes];
+  await rig.sleep(20_000);
+  const before = bytes();
+  await rig.sleep(40_000);
+  const [first, second] = bytes().map((now, i) => now - before[i]);
+  assert.ok(first > 0 && Math.abs(first - second) < 0.2 * first, `${first} and ${second} bytes`);
+});
+
+crowdTest("a target that is away: a small save passes, then waits end by signal or time", {
+  writeWaitMs: 120_000,
+}, async (crowd, rig) => {
+  await crowd.pour(undefined, 2 * DEVICE).done;
+  rig.places.a.fault = "away";
+  const began = rig.now, bulk = crowd.pour();
+  await rig.sleep(80_000);
+  assert.equal(crowd.node.throttle.waiting, 1);
+  const status = await archiveStatus(await rig.archive());
+  assert.deepEqual(status.writers.map(({ host, waiting }) => [host, waiting]), [["node", 1]]);
+  assert.ok(verdictOf(status).reasons.some(({ id }) => id === "writer_waits"));
+  const note = rig.disk.put("note", new Uint8Array(0)), savedAt = rig.now;
+  await crowd.node.append(note, rig.bytes(100), { uid: 0, pid: 2 });
+  assert.equal(rig.now, savedAt);
+
+  const id = crowd.node.nextId, killed = crowd.save();
+  await rig.sleep(500);
+  assert.deepEqual(crowd.node.waiters.list(0, 0, 10), [], "an agent would stage for it");
+  assert.ok(crowd.node.waiters.interrupt(id));
+  await assert.rejects(killed, { errno: EINTR });
+
+  await assert.rejects(bulk.done, { errno: ENOSPC });
+  assert.ok(Math.abs(rig.now - began - 120_000) < 10_000, `after ${rig.now - began} ms`);
+  rig.places.a.fault = null;
+  await crowd.until(() => rig.disk.usedBytes < 0.85 * DEVICE);
+  await crowd.pour(undefined, DEVICE).done;
+});
+
+crowdTest("one long copy is progress, although nothing is freed for longer than write_wait", {
+  writeWaitMs: 4000,
+  chunkBytes: FILE,
+  packBytes: FILE * 4,
+}, async (crowd, rig) => {
+  await crowd.save(undefined, 0.875 * DEVICE);
+  const began = rig.now;
+  await crowd.pour(undefined, DEVICE / 4).done;
+  assert.ok(rig.now - began > 8000, "the writer did not have to wait");
+});
+
+crowdTest(
+  "a file larger than the device is refused soon, and is not released meanwhile",
+  {},
+  async (crowd, rig) => {
+    const began = rig.now;
+    await assert.rejects(crowd.save(undefined, 2 * DEVICE), { errno: ENOSPC });
+    assert.ok(rig.now - began < 15_000, `after ${rig.now - began} ms`);
+    assert.equal(crowd.monitor.done.released.files, 0);
+    await crowd.pour(undefined, DEVICE / 4).done;
+  },
+);
+
+crowdTest("a file that keeps changing in place does not keep a hopeless writer waiting", {
+  rules: [rule("kept/", ["a"], false), rule("", ["a"])],
+}, async (crowd, rig) => {
+  const { ino } = rig.file("database", DEVICE / 4), began = rig.now;
+  void (async () => {
+    for (; !crowd.isOver; await rig.sleep(100)) {
+      rig.disk.edit(ino).dataVersion++, rig.disk.edit(ino).dataSeq = rig.disk.seq;
+    }
+  })();
+  await assert.rejects(crowd.save(undefined, DEVICE, "kept"), { errno: ENOSPC });
+  assert.ok(rig.now - began < 20_000, `after ${rig.now - began} ms`);
+});
+
+let large: ReturnType<Rig["file"]>;
+crowdTest(
+  "a reader who needs more than the reserve gets it while writers go on",
+  {},
+  async (crowd, rig) => {
+    await crowd.pour(undefined, DEVICE).done;
+    const poured = crowd.pour();
+    await rig.sleep(5000);
+    rig.disk.waiting.add(large.ino);
+    await crowd.until(() => !large.isOffline(), 20_000);
+    large.reads();
+    const before = poured.bytes;
+    await crowd.until(() => poured.bytes > before + DEVICE / 4, 20_000);
+  },
+  async (rig) => {
+    large = rig.file("large", DEVICE / 3);
+    await rig.release({ wait: true });
+  },
+);
+
+crowdTest(
+  "copying begins before the watermark if the device fills fast, and not otherwise",
+  {},
+  async (crowd, rig) => {
+    await crowd.pour(undefined, DEVICE / 4).done;
+    await rig.sleep(20_000);
+    assert.equal(crowd.monitor.done.copied.files, 0);
+    await crowd.pour(undefined, DEVICE / 4).done;
+    await crowd.until(() => crowd.monitor.done.copied.files === DEVICE / 2 / FILE, 15_000);
+    assert.ok(
+      rig.disk.tree().values().every((node) => node.entries.size > 0 || onlineBlocks(node) > 0),
+    );
+  },
+);
+
+crowdTest("another job's alert does not slow copying", {}, async (crowd, rig) => {
+  await crowd.pour(undefined, 2 * DEVICE).done;
+  crowd.monitor.raise("something else", "it fails");
+  const began = rig.now;
+  await crowd.pour(undefined, 2 * DEVICE).done;
+  assert.ok(rig.now - began < 1.15 * 1000 * 2 * DEVICE / RATE, `${rig.now - began} ms`);
+});

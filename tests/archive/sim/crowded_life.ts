@@ -1,0 +1,303 @@
+/**
+ * One seeded life of a volume whose writers outrun the targets. On two nodes they write several times
+ * what the data device holds, through the mounts' real throttle, while others read released files.
+ * Meanwhile agents are killed or frozen, nodes and the whole cluster crash, the target goes away, and
+ * files that cannot be released fill the device.
+ *
+ * Demanded: every wait ends; readers get no error; every file reads right in the end; and each ENOSPC
+ * has one of three causes, which are counted: no agent, a target that stays away, or nothing to free.
+ */
+
+import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
+import { ENODATA, ENOENT, ENOLINK, ENOSPC } from "../../../format/errno.ts";
+import { errnoError, errnoOf } from "../../../fs/io/errors.ts";
+import { runAgent } from "../../../archive/agent/agent.ts";
+import { openArchive } from "../../../archive/state/home.ts";
+import { isFile } from "../../../archive/state/inodes.ts";
+import { initArchive } from "../../../archive/state/ownership.ts";
+import { Rig } from "../agent/rig.ts";
+import { BLOCK, OFFLINE, offlineBlocks, onlineBlocks } from "../model/disk.ts";
+import { rule } from "../model/site.ts";
+import { WritingNode } from "../model/writing_node.ts";
+
+const DEVICE = 1 << 20, TIMES = 5, WRITE = 2 * BLOCK;
+const RESERVE = 0.05 * DEVICE;
+const WRITE_WAIT_MS = 20_000, LEASE_MS = 10_000, TAKEOVER_MS = 5000;
+/** No outage is longer, and no wait may outlast one by more than the others. */
+const LONG_OUTAGE_MS = 40_000, LONGEST_WAIT_MS = LONG_OUTAGE_MS + WRITE_WAIT_MS + LEASE_MS;
+/** For so long after its cause has gone, a mount may not have heard of that. */
+const NEWS_MS = 2500;
+/** The same for a target, which is left alone for a while after it has failed. */
+const TARGET_PAUSE_MS = 30_000;
+/** Readers go first: for so long what was staged for one is not to be had. */
+const READERS_GRACE_MS = 3500;
+
+export const newCrowdedTally = () => ({
+  waits: 0,
+  reads: 0,
+  agentsKilled: 0,
+  agentsFrozen: 0,
+  nodeCrashes: 0,
+  clusterCrashes: 0,
+  /** Outages that writers sat out. */
+  shortOutages: 0,
+  withoutAgent: 0,
+  withoutTarget: 0,
+  withNothingToFree: 0,
+});
+
+interface Node {
+  writing: WritingNode;
+  agent: { kill(): void; ended: Promise<unknown> } | null;
+  frozen: PromiseWithResolvers<void> | null;
+  readonly mount: { waiting: Set<number>; reading: Rig["disk"]["reading"]; failed: number[] };
+}
+
+export class CrowdedLife extends Rig {
+  readonly #nodes: Node[] = [];
+  /** Every file is a beginning of this, from a place that its name tells. */
+  readonly #noise = this.bytes(3 * DEVICE);
+  #written = 0;
+  #count = 0;
+  readonly #readAt = new Map<number, number>();
+  /** Until when each cause explains an ENOSPC, and from when. */
+  #noAgent = { from: 0, until: 0 };
+  #noTarget = { from: 0, until: 0 };
+  #unfreeableAt = -Infinity;
+
+  constructor(seed: number, private readonly tally = newCrowdedTally()) {
+    super(["a"], seed);
+    this.leastSleepMs = 100;
+    this.disk.capacity = DEVICE;
+    this.set({
+      settleMs: 600_000,
+      copyRate: this.#pick([64, 128, 256]) << 10,
+      writeWaitMs: WRITE_WAIT_MS,
+      takeoverMs: TAKEOVER_MS,
+      chunkBytes: 4 * BLOCK,
+      rules: [rule("kept/", ["a"], false), rule("scratch/", []), rule("", ["a"])],
+    });
+  }
+
+  #pick<T>(all: readonly T[]): T {
+    return all[this.random.below(all.length)];
+  }
+
+  get #isOver(): boolean {
+    return this.#written >= TIMES * DEVICE;
+  }
+
+  async run(): Promise<void> {
+    await initArchive(this.env());
+    for (const host of ["one", "two"]) {
+      const mount = { waiting: new Set<number>(), reading: new Set<never>(), failed: [] };
+      this.#nodes.push({ writing: new WritingNode(this, host), agent: null, frozen: null, mount });
+      await this.#startAgent(this.#nodes.at(-1)!);
+    }
+    await this.sleep(2000);
+    const writers = [0, 1, 1].map((nr, pid) => this.#write(this.#nodes[nr], pid));
+    const all = [...writers, this.#read(), this.#disturb(), this.#watch()];
+    try {
+      await Promise.all(all);
+    } finally {
+      this.#written = Infinity;
+      for (const node of this.#nodes) node.writing.crash();
+      await Promise.allSettled(all);
+      for (const node of this.#nodes) await this.#killAgent(node);
+    }
+    assert.deepEqual(this.#nodes.flatMap(({ mount }) => mount.failed), [], "readers got errors");
+    this.disk.capacity = 2 ** 40;
+    assert.doesNotMatch(await this.stage(), /failed|later/);
+    for (const [path, node] of this.disk.tree()) {
+      if (!isFile(node)) continue;
+      const expected = this.#contents(path, 0, node.size);
+      assert.equal(Buffer.compare(this.disk.read(node.ino), expected), 0, path);
+    }
+  }
+
+  #contents(path: string, offset: number, length: number): Uint8Array {
+    const from = Number(path.split("/")[1]) + offset;
+    return this.#noise.subarray(from, from + length);
+  }
+
+  async #startAgent(node: Node): Promise<void> {
+    const env = this.env({ mount: node.mount, step: () => node.frozen?.promise });
+    const ended = runAgent(await openArchive(env), { host: node.writing.host }).catch((e) => e);
+    node.agent = { kill: env.kill, ended };
+  }
+
+  async #killAgent(node: Node): Promise<void> {
+    node.agent?.kill();
+    node.frozen?.resolve();
+    await node.agent?.ended;
+    node.agent = node.frozen = null;
+  }
+
+  // ---- users ----
+
+  async #write(node: Node, pid: number): Promise<void> {
+    while (!this.#isOver) {
+      const isHuge = this.random.oneIn(120),
+        folder = isHuge ? this.#pick(["d", "kept", "scratch"]) : "d";
+      const path = `${folder}/${this.#count++}`, ino = this.disk.put(path, new Uint8Array(0));
+      const size = isHuge ? 2 * DEVICE : this.#pick([1, 1, 2, 4, 12]) * WRITE, { writing } = node;
+      writing.open.add(ino);
+      const errno = await this.#fill(node, writing, ino, path, size, pid).then(() => 0, errnoOf);
+      writing.open.delete(ino);
+      assert.ok([0, ENOSPC, ENOLINK, ENOENT].includes(errno), `${path}: error ${errno}`);
+      if (errno === ENOSPC) this.#explain(path);
+      // As a user would, or the device would stay full.
+      if (isHuge && this.disk.nodes.has(ino)) this.disk.remove(this.disk.at(path));
+      if (errno !== 0) await this.sleep(2000);
+    }
+  }
+
+  async #fill(
+    node: Node,
+    writing: WritingNode,
+    ino: number,
+    path: string,
+    size: number,
+    pid: number,
+  ) {
+    for (let at = 0; at < size && !this.#isOver; at += WRITE) {
+      const began = this.now, data = this.#contents(path, at, WRITE);
+      this.#waits.set(ino, began);
+      try {
+        await writing.append(ino, data, { uid: pid % 2, pid });
+        this.#written += size > DEVICE ? 0 : WRITE;
+      } catch (e) {
+        if (errnoOf(e) !== ENODATA) throw e;
+        // It was released between two writes, and is staged for this one.
+        for (at -= WRITE; offlineBlocks(this.disk.get(ino)) > 0; await this.sleep(100)) {
+          if (this.#isOver || writing !== node.writing) throw errnoError(ENOLINK);
+          node.mount.waiting.add(ino);
+        }
+      } finally {
+        this.#waits.delete(ino);
+      }
+      if (this.now > began) this.tally.waits++;
+    }
+  }
+
+  /** When each wait of a writer or reader began. */
+  readonly #waits = new Map<unknown, number>();
+
+  #explain(path: string): void {
+    const within = ({ from, until }: { from: number; until: number }) =>
+      this.now >= from && this.now <= until;
+    if (within(this.#noAgent)) this.tally.withoutAgent++;
+    else if (within(this.#noTarget)) this.tally.withoutTarget++;
+    else if (this.now - this.#unfreeableAt <= NEWS_MS) this.tally.withNothingToFree++;
+    else this.#failure ??= `${path} met ENOSPC at ${this.now} while space was being made`;
+  }
+
+  #failure: string | null = null;
+
+  async #watch(): Promise<void> {
+    for (; !this.#isOver || this.#waits.size > 0; await this.sleep(200)) {
+      assert.equal(this.#failure, null, this.#failure!);
+      for (const [who, since] of this.#waits) {
+        assert.ok(
+          this.now - since < LONGEST_WAIT_MS,
+          `the wait of ${who} since ${since} does not end`,
+        );
+      }
+      const isOpen = (ino: number) => this.#nodes.some(({ writing }) => writing.open.has(ino));
+      const isJustRead = (ino: number) =>
+        this.now - (this.#readAt.get(ino) ?? 0) < READERS_GRACE_MS;
+      const held = [...this.disk.tree()].filter(([path, { ino }]) =>
+        !path.startsWith("d/") || isOpen(ino) || isJustRead(ino)
+      )
+        .reduce((bytes, [, node]) => bytes + onlineBlocks(node) * BLOCK, 0);
+      if (held >= DEVICE - RESERVE) this.#unfreeableAt = this.now;
+    }
+    assert.equal(this.#failure, null, this.#failure!);
+  }
+
+  async #read(): Promise<void> {
+    for (; !this.#isOver; await this.sleep(1500)) {
+      const offline = [...this.disk.tree().values()].filter(({ blocks }) =>
+        blocks.get(0) === OFFLINE
+      );
+      if (offline.length === 0) continue;
+      const { ino } = this.#pick(offline), { mount } = this.#pick(this.#nodes);
+      mount.reading.add({ ino, offset: 0, uid: 7 });
+      this.#waits.set(`the reader of ${ino}`, this.now);
+      while (mount.reading.size > 0 && this.#written < Infinity) await this.sleep(100);
+      this.#waits.delete(`the reader of ${ino}`);
+      this.#readAt.set(ino, this.now);
+      this.tally.reads++;
+    }
+  }
+
+  // ---- failures ----
+
+  async #disturb(): Promise<void> {
+    const { tally, places: { a } } = this, nodes = this.#nodes;
+    const events = [
+      async () => {
+        const node = this.#pick(nodes);
+        tally.agentsKilled++;
+        await this.#killAgent(node);
+        await this.sleep(this.#pick([500, 15_000]));
+        await this.#startAgent(node);
+      },
+      async () => {
+        const node = this.#pick(nodes), frozen = node.frozen = Promise.withResolvers();
+        tally.agentsFrozen++;
+        await this.sleep(this.#pick([2000, 20_000]));
+        node.frozen = null;
+        frozen.resolve();
+      },
+      async () => {
+        const isLong = this.random.oneIn(2), ms = isLong ? LONG_OUTAGE_MS : LEASE_MS / 2;
+        if (isLong) {
+          this.#noAgent = { from: this.now + LEASE_MS - NEWS_MS, until: this.now + ms + NEWS_MS };
+        } else tally.shortOutages++;
+        for (const node of nodes) await this.#killAgent(node);
+        await this.sleep(ms);
+        for (const node of nodes) await this.#startAgent(node);
+      },
+      async () => {
+        const isLong = this.random.oneIn(2), ms = isLong ? LONG_OUTAGE_MS : WRITE_WAIT_MS / 4;
+        const until = this.now + ms + TARGET_PAUSE_MS;
+        if (isLong) this.#noTarget = { from: this.now + WRITE_WAIT_MS - NEWS_MS, until };
+        else tally.shortOutages++;
+        a.fault = this.#pick(["away", "unmounted", "full"] as const);
+        await this.sleep(ms);
+        a.fault = null;
+        // Outages that follow each other are one long one.
+        await this.sleep(isLong ? TARGET_PAUSE_MS : 2 * ms);
+      },
+      async () => {
+        tally.nodeCrashes++;
+        await this.#reboot([this.#pick(nodes)], () => {});
+      },
+      async () => {
+        tally.clusterCrashes++;
+        await this.#reboot(nodes, () => this.disk.crash());
+      },
+    ];
+    while (!this.#isOver) {
+      await this.sleep(3000 + this.random.below(5000));
+      await this.#pick(events)();
+    }
+  }
+
+  async #reboot(nodes: readonly Node[], lose: () => void): Promise<void> {
+    for (const { writing, mount } of nodes) {
+      writing.crash();
+      mount.reading.clear();
+      mount.waiting.clear();
+    }
+    for (const node of nodes) await this.#killAgent(node);
+    lose();
+    await this.sleep(3000);
+    for (const node of nodes) {
+      node.writing = new WritingNode(this, node.writing.host);
+      await this.#startAgent(node);
+    }
+  }
+}
