@@ -12,7 +12,7 @@
 import { EBUSY, EIO, ENOSPC, EROFS, strerror } from "../../../format/errno.ts";
 import { callInThread } from "../../../fs/sys/call_threads.ts";
 import { O_RDONLY, O_RDWR } from "../../../fs/sys/libc.ts";
-import type { SystemCalls } from "../../../fs/sys/system_calls.ts";
+import { callHere, type SystemCalls } from "../../../fs/sys/system_calls.ts";
 import { deviceNumbers, identityOf, openDevice } from "./device.ts";
 import {
   DeviceError,
@@ -22,7 +22,7 @@ import {
   type OpenDrive,
   TapeError,
 } from "./hardware.ts";
-import { ask, readAlerts, send } from "./scsi.ts";
+import { ask, readAlerts, type ScsiDevice, send } from "./scsi.ts";
 import { failureOf, isGood, KEY, type Sense } from "./sense.ts";
 
 const TAPE_MAJOR = 9, NO_REWIND = 0x80, MODE_BITS = 0x60;
@@ -51,6 +51,19 @@ const commandOf = (
 
 const isEndOfData = ({ key, code }: Sense): boolean =>
   key === KEY.BLANK_CHECK || (key === KEY.NO_SENSE && code === 0x0005);
+
+/** A command ends without waiting for its idle drives to close, and no thread answers after that. */
+const reserved = new Set<OpenSt>();
+globalThis.addEventListener("unload", () => {
+  for (const { path, fd } of reserved) void release({ path, fd, call: callHere });
+});
+
+/** If that fails, a reset has ended the reservation, or this host's next use of the drive will. */
+async function release(drive: ScsiDevice): Promise<void> {
+  await send(drive, "be released", commandOf(OP.RELEASE)).catch((e: unknown) => {
+    if (!(e instanceof TapeError)) throw e;
+  });
+}
 
 export class StDrive implements Drive {
   constructor(readonly path: string, private readonly call: SystemCalls = callInThread) {}
@@ -133,6 +146,7 @@ class OpenSt implements OpenDrive {
     if (await this.readiness() !== "ready") return false;
     // Unlike a persistent reservation, this one does not outlast the host.
     this.isReserved = await ask(this, "be reserved", commandOf(OP.RESERVE)) !== null;
+    if (this.isReserved && this.call === callInThread) reserved.add(this);
     const modeSense = commandOf(OP.MODE_SENSE, 0, MODE_BYTES);
     const mode = await ask(this, "report its mode", modeSense, MODE_BYTES);
     this.isProtected = mode !== null && (mode[2] & WRITE_PROTECTED) !== 0;
@@ -196,11 +210,9 @@ class OpenSt implements OpenDrive {
     const { fd } = this;
     if (fd < 0) return;
     try {
-      // If that fails, a reset has ended the reservation, or this host's next use of the drive will.
-      if (this.isReserved) await send(this, "be released", commandOf(OP.RELEASE));
-    } catch (e) {
-      if (!(e instanceof TapeError)) throw e;
+      if (this.isReserved) await release(this);
     } finally {
+      reserved.delete(this);
       this.fd = -1;
       await this.call("close", [fd]);
     }
