@@ -45,8 +45,8 @@ const SPACE_MS = 500;
 /** Between two looks for the gateway's flags. */
 const GATEWAY_MS = 2000;
 const GATEWAY_ALERT = "the gateway's flags";
-/** What only looks gets a tenth of the time at most. */
-const LOOKING_REST = 9;
+/** While the device only fills, a pass waits for so much of it to be written. */
+const PASS_SHARE = 1 / 8;
 
 function lockPauseOf({ targets }: Agent): number {
   const lockMs = Math.min(...targets.values().map(({ locks }) => locks?.lockMs ?? Infinity));
@@ -78,6 +78,7 @@ class Keeper {
   /** Whether the last pass of each kind has achieved anything. */
   #hasReleased = false;
   #hasCopied = false;
+  #writtenAtPass = 0;
   /** A point was tried since the index was last brought up to date. */
   #hasNewPoint = false;
   /** When indexing failed last, and how long it then waits. */
@@ -97,7 +98,6 @@ class Keeper {
   table(): Job[] {
     const pressure = this.#pressure, forecaster = this.#forecaster;
     const yields = () => pressure.hasWriters;
-    const looking = (_: Agent, took: number) => Math.max(SPACE_MS, LOOKING_REST * took);
     return [
       {
         ...step("answering writers", (agent) => forecaster.beat(agent)),
@@ -113,7 +113,7 @@ class Keeper {
         run: (agent) => this.#copy(agent),
         pauseMs: (agent, took) => this.#copyPause(agent, took),
       },
-      { ...step("watching the space", (agent) => pressure.look(agent)), pauseMs: looking },
+      { ...step("watching the space", (agent) => pressure.look(agent)), pauseMs: SPACE_MS },
       {
         ...step("looking for files to release", (agent) => forecaster.search(agent)),
         pauseMs: BEAT_MS,
@@ -144,7 +144,7 @@ class Keeper {
         run: countQuotas,
         pauseMs: CHORES_MS,
         // An index of the tree that does not fit would be built again and again.
-        retryMs: (_, took) => CHORES_MS + LOOKING_REST * took,
+        retryMs: (_, took) => CHORES_MS + 9 * took,
       },
       { ...step("reading the clock", watchClock), pauseMs: CHORES_MS },
       { ...step("checking its directory", watchHome), pauseMs: CHORES_MS },
@@ -200,11 +200,12 @@ class Keeper {
 
   async #copy(agent: Agent): Promise<boolean | null> {
     const { monitor, volume, policy: { settleMs } } = agent, before = monitor.done.copied.files;
-    const isPressed = () => this.#pressure.isHigh;
+    const pressure = this.#pressure;
+    this.#writtenAtPass = pressure.written;
     this.#hasCopied = true;
     const result = await attempt(agent, "copying", async () => {
       await volume.sync();
-      return await copyPass(agent, { settleMs, retriesAll: false, member: this.member, isPressed });
+      return await copyPass(agent, { settleMs, retriesAll: false, member: this.member, pressure });
     });
     this.#hasCopied = monitor.done.copied.files > before;
     return result;
@@ -212,8 +213,9 @@ class Keeper {
 
   #copyPause({ policy, clock }: Agent, tookMs: number): number {
     const usual = Math.min(Math.max(policy.settleMs / 2, 1000), MAX_COPY_PAUSE_MS);
-    const { isHigh, busyAt } = this.#pressure;
-    if (!isHigh) return usual;
+    const { isHigh, isUrgent, busyAt, written } = this.#pressure;
+    // Right behind a writer, a pass would take each of its locks away for a few files.
+    if (!isUrgent) return isHigh && written - this.#writtenAtPass >= PASS_SHARE ? 0 : usual;
     if (this.#hasCopied) return 0;
     // A device can stay full for weeks while nobody writes.
     const quietMs = Math.min(Math.abs(clock.now() - busyAt) / 4, CHORES_MS);

@@ -28,6 +28,7 @@ import { requeueMoved } from "./requeue.ts";
 import { failureOf, MAX_PAUSE_MS, uncopiedSince } from "../copies/retries.ts";
 import { nameOf, type Outcome, type Subject, survey } from "../copies/survey.ts";
 import { InodeSet } from "../catalog/inode_set.ts";
+import type { Pressure } from "../space/pressure.ts";
 
 /** Waits until the indexes have what any node has changed up to now. */
 export async function catchUp(archive: Archive): Promise<void> {
@@ -41,8 +42,8 @@ export interface PassOptions {
   readonly retriesAll: boolean;
   /** Of a keeper, who shares the work with the other agents. */
   readonly member?: Member;
-  /** While this is true no file need settle, and the pass goes on with those that are written meanwhile. */
-  readonly isPressed?: () => boolean;
+  /** While it is high no file need settle. While it is urgent the pass follows the writers. */
+  readonly pressure?: Pick<Pressure, "isHigh" | "isUrgent">;
 }
 
 /** Returns whether files are left: they have not settled, or the configuration has changed. */
@@ -170,27 +171,26 @@ const MOST_FOLLOWING_MS = 60_000;
 async function* changedFrom(
   agent: Agent,
   from: Position,
-  isPressed: () => boolean,
+  pressure: PassOptions["pressure"],
   through: (walk: Walk) => Walk,
 ) {
   const { volume, clock } = agent, began = clock.now();
   for (let hasMore = true; hasMore;) {
-    const isFollowing = isPressed();
-    if (isFollowing) await askForCommits(agent);
+    if (pressure?.isHigh) await askForCommits(agent);
     hasMore = false;
     const committedSeq = await volume.committedSeq();
     const walk = through(volume.walk("data_seq", from, committedSeq));
     for await (const [entries, found] of loadedAhead(walk, (entries) => survey(agent, entries))) {
       yield { entries, committedSeq, ...found };
       from = behind(entries);
-      hasMore = isFollowing && Math.abs(clock.now() - began) < MOST_FOLLOWING_MS;
+      hasMore = pressure?.isUrgent === true && Math.abs(clock.now() - began) < MOST_FOLLOWING_MS;
     }
   }
 }
 
 async function copyChanged(agent: Agent, options: PassOptions, team?: Team): Promise<boolean> {
-  const { volume, monitor } = agent, { isPressed = () => false } = options;
-  const settleMs = isPressed() ? 0 : options.settleMs;
+  const { volume, monitor } = agent, { pressure } = options;
+  const settleMs = pressure?.isHigh ? 0 : options.settleMs;
   await using cursor = new Cursor(agent, await copyCursor(agent));
   // A file that comes by again may still be in an open pack, so it is left to the next pass.
   const taken = new InodeSet(), log = logFailure(agent);
@@ -207,7 +207,7 @@ async function copyChanged(agent: Agent, options: PassOptions, team?: Team): Pro
       yield entries;
     }
   }
-  const batches = changedFrom(agent, cursor.saved, isPressed, announced);
+  const batches = changedFrom(agent, cursor.saved, pressure, announced);
   for await (const { entries, committedSeq, files, above, unreadable: [broken] } of batches) {
     await notePlaces(agent, above);
     const { files: needy, copies } = await needyOf(agent, files, committedSeq);

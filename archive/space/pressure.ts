@@ -1,6 +1,6 @@
 /**
  * Whether the data device is short of space, or is about to be. Files are then copied without waiting
- * for them to settle, and without rests.
+ * for them to settle, and without rests once it is short.
  */
 
 import type { Agent } from "../copies/destinations.ts";
@@ -10,6 +10,8 @@ import { releasableBytes } from "./release.ts";
 const LEAST_MEMORY_MS = 10_000, MOST_MEMORY_MS = 600_000;
 /** Of the device. A slower filling leaves the watermarks time enough. */
 const LEAST_GROWTH = 0.01;
+/** Counting what can be released reads the queue and commits, and gets a twentieth of the time. */
+const COUNTING_REST = 19;
 
 export class Pressure {
   /** Releasing did not get below the watermark. */
@@ -18,12 +20,19 @@ export class Pressure {
   hasWriters = false;
   /** When the device last filled, or writers were held back. */
   busyAt = 0;
+  /** The shares of the device that were written since this began, in all. */
+  written = 0;
   #isFilling = false;
   #growth = 0;
   #last: { at: number; taken: number } | null = null;
+  #counted = { at: 0, restMs: 0 };
 
   get isHigh(): boolean {
-    return this.isShort || this.hasWriters || this.#isFilling;
+    return this.isUrgent || this.#isFilling;
+  }
+
+  get isUrgent(): boolean {
+    return this.isShort || this.hasWriters;
   }
 
   /**
@@ -38,11 +47,14 @@ export class Pressure {
     const remembered = this.#growth * Math.exp(-Math.abs(at - last.at) / memoryMs);
     this.#growth = Math.min(Math.max(0, remembered + taken - last.taken), total);
     this.#last = { at, taken };
+    this.written += Math.max(0, taken - last.taken) / total;
     if (taken > last.taken || this.hasWriters) this.busyAt = at;
     const excess = used + this.#growth - release.above * total;
     const mayOverflow = excess > 0 && this.#growth > LEAST_GROWTH * total && release.above < 1;
-    // Counting reads the queue and commits, which is spared where the answer changes nothing.
-    const isKnown = this.isShort || this.hasWriters || excess > used;
-    this.#isFilling = mayOverflow && (isKnown || await releasableBytes(agent, excess) < excess);
+    if (!mayOverflow || this.isUrgent || excess > used) this.#isFilling = mayOverflow;
+    else if (Math.abs(at - this.#counted.at) >= this.#counted.restMs) {
+      this.#isFilling = await releasableBytes(agent, excess) < excess;
+      this.#counted = { at, restMs: COUNTING_REST * Math.abs(clock.now() - at) };
+    }
   }
 }
