@@ -130,13 +130,14 @@ export class WriteThrottle {
     }
     this.#isLooking = true;
     // Not at once: the caller is an operation, and so is the look.
-    Promise.resolve().then(() => this.#look()).catch(endingMount).finally(() => {
+    Promise.resolve().then(() => this.look()).catch(endingMount).finally(() => {
       this.#lookedAt = source.clock.now();
       this.#isLooking = false;
     });
   }
 
-  async #look(): Promise<void> {
+  /** Measures anew. */
+  async look(): Promise<void> {
     const watch = this.#watch;
     if (this.#isStopped) return;
     if (watch.forecast === null) await watch.read();

@@ -63,7 +63,15 @@ export function fallocate(fs: Fs, rq: FallocateRequest): void | Promise<void> {
   if (rq.offset < 0 || rq.length < 0) throw errnoError(EINVAL);
   if (rq.length === 0) return;
   if (rq.offset + rq.length > MAX_FILE_SIZE) throw errnoError(EFBIG);
-  if (rq.length > fs.throttle.mostBytes) throw noSpace();
+  if (rq.length <= fs.throttle.mostBytes) return preallocate(fs, rq);
+  // The device may have grown.
+  return fs.throttle.look().then(() => {
+    if (rq.length > fs.throttle.mostBytes) throw noSpace();
+    return preallocate(fs, rq);
+  });
+}
+
+function preallocate(fs: Fs, rq: FallocateRequest): Promise<void> {
   const { ino, id = 0, caller } = rq, first = Math.floor(rq.offset / SM_SIZE);
   const attempt = () => {
     const progress: Progress = { block: first, hasTurn: false };
