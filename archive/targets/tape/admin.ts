@@ -364,7 +364,9 @@ export class TapeAdmin {
       this.#library?.forgetExamined();
       await shelf.search(null);
     }
-    const rest = readsAll ? (await this.#inside()).reverse() : [];
+    // Also those in drives that cannot be used: they may have the newest catalog.
+    const inside = readsAll ? [...await this.#inventory()] : [];
+    const rest = inside.flatMap(([b, { kind }]) => kind === "mail" ? [] : b).sort().reverse();
     if (isAnew && !this.dryRun) {
       records.create();
       records.set("isPartial", true);
@@ -418,7 +420,7 @@ export class TapeAdmin {
   async #read(reported: string, isNamed: boolean): Promise<Outcome> {
     const { shelf } = this, { records } = shelf;
     if (this.dryRun) return ["done", "would be read"];
-    await this.#find(reported);
+    if (!(await this.#inventory()).has(reported)) await this.#find(reported);
     // Should reading fail, it stays in the records as one that may have packs.
     if (records.cartridge(reported) === null) records.put({ barcode: reported, ...NO_LABEL_YET });
     let barcode = reported;

@@ -104,6 +104,18 @@ Deno.test("tape: a rebuild leaves out nothing that the second drive reads", asyn
   }
 });
 
+Deno.test("tape: a rebuild does not pass over a cartridge in a drive that is gone", async () => {
+  await using site = await lost();
+  const { drives: [drive], slots } = site.library, cartridge = site.library.get("A01");
+  slots[slots.indexOf(cartridge)] = null;
+  drive.insert(cartridge);
+  drive.isGone = true;
+  assert.match(await rebuild(site), /^failed: cartridge A01 is in drive 0, .*: unload it/m);
+  assert.deepEqual(await site.target().unread(), ["A01"]);
+  drive.isGone = false;
+  assert.match(await rebuild(site), /A01: read; packs on it: 3/);
+});
+
 Deno.test("tape: a pack's damaged place gives way to its whole one", async () => {
   await using site = await lost({ drives: 1 });
   await rebuild(site);
