@@ -36,7 +36,7 @@ export interface WriterReport {
   /** Writes that wait now, and the longest of these waits. */
   readonly waiting: number;
   readonly waitedMs: number;
-  /** Inodes that are open, and were written since space became scarce. */
+  /** Inodes that are still being written. */
   readonly files: readonly number[];
 }
 

@@ -57,14 +57,14 @@ export class Forecaster {
   #isRefusalDue = false;
   /** Holding room for a reader was in vain, and is not tried again for the same lack. */
   #vainLack = 0;
-  /** The most that this agent has had released and not staged again, and whether that just grew. */
-  #freed = 0;
+  /** The count at the last beat, and whether it had grown since the one before. */
+  #freedBytes = 0;
   #hasFreed = false;
 
   constructor(private readonly member: Member, private readonly pressure: Pressure) {}
 
   async beat(agent: Agent): Promise<void> {
-    const { volume, clock, policy, monitor: { done } } = agent, now = clock.now();
+    const { volume, clock, policy } = agent, now = clock.now();
     const ms = Math.min(Math.abs(now - (this.#beatAt ?? now)), MOST_BEAT_MS);
     const state = await readSpaceState(agent), old = state.forecast, isNew = this.#written === null;
     const isAsked = this.pressure.hasWriters = await this.#hasLiveReports(agent, state, ms);
@@ -74,11 +74,10 @@ export class Forecaster {
     if (isNew) this.#stalledMs = old?.stalledMs ?? 0;
     const isCopying = this.#isCopying(agent);
     this.#uncopiedMs = isCopying ? 0 : this.#uncopiedMs + ms;
+    const hasFreed = this.#hasFreed = this.pressure.freedBytes > this.#freedBytes;
+    this.#freedBytes = this.pressure.freedBytes;
+    if (hasFreed) this.#hasFoundNothing = this.#isRefusalDue = false;
     const hasNoWork = this.#hasFoundNothing || total - free <= above * total;
-    // What readers stage and give back again is no room for writers.
-    const freed = done.released.bytes - done.staged.bytes;
-    const hasFreed = this.#hasFreed = freed > this.#freed;
-    this.#freed = Math.max(freed, this.#freed);
     if (isCopying || hasFreed || hasNoWork) this.#stalledMs = 0;
     else if (isAsked) this.#stalledMs += ms;
     if (!isAsked) this.#hasFoundNothing = false;
@@ -146,8 +145,8 @@ export class Forecaster {
   /** Where writers are held back and nothing is being freed, looks whether they could get any room. */
   async search(agent: Agent): Promise<void> {
     const { volume, clock, policy } = agent;
-    if (!this.pressure.hasWriters || this.#isRefusalDue) return;
-    if (this.#hasFreed && !this.#hasFoundNothing) return;
+    const { hasWriters, freedBytes } = this.pressure;
+    if (!hasWriters || this.#isRefusalDue || this.#hasFreed) return;
     if (!await awaitCommits(agent)) return;
     const seq = await volume.committedSeq();
     if (!await areReportsRenewed(agent)) return;
@@ -166,7 +165,8 @@ export class Forecaster {
       await hasFreeable(agent, staged, { bytes: lack + reserve / 2, seq });
     if (!isFound) await freeReserved(agent);
     await volume.sync();
-    const hasCome = (await volume.dataSpace()).free > Math.max(free, reserve);
+    const hasCome = (await volume.dataSpace()).free > Math.max(free, reserve) ||
+      this.pressure.freedBytes > freedBytes;
     this.#isRefusalDue = this.#hasFoundNothing = !isFound && !hasCome;
   }
 }

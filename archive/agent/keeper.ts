@@ -176,7 +176,7 @@ class Keeper {
     const isShort = await attempt(
       agent,
       "releasing",
-      () => releasePass(agent, pressure.hasWriters),
+      () => releasePass(agent, pressure),
     );
     const now = clock.now(), { files } = monitor.done.released;
     pressure.isShort = isShort ?? false;

@@ -18,6 +18,8 @@ export class Pressure {
   isShort = false;
   /** Some mount holds its writers back. */
   hasWriters = false;
+  /** What the watermarks have released in all. Not what was just staged: readers take that again. */
+  freedBytes = 0;
   /** When the device last filled, or writers were held back. */
   busyAt = 0;
   /** The shares of the device that were written since this began, in all. */

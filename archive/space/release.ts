@@ -355,17 +355,22 @@ export const stagingReserve = (above: number, total: number): number =>
 export const writersRoom = (above: number, total: number): number => (1 - above) / 2 * total;
 
 /** Keeps to the watermarks. Returns whether the data device is still above the upper one. */
-export async function releasePass(agent: Agent, writersWait = false): Promise<boolean> {
+export async function releasePass(
+  agent: Agent,
+  pressure = { hasWriters: false, freedBytes: 0 },
+): Promise<boolean> {
   const { above, downTo } = agent.policy.release, { total, free } = await agent.volume.dataSpace();
   let used = total - free;
   if (used <= above * total) return false;
   // The watermarks may have changed, and the next pass goes by the new ones.
   const isOver = () => isOutdated(agent);
-  used -= await releaseOldest(agent, used - downTo * total, agent.clock.now(), isOver);
+  const freed = await releaseOldest(agent, used - downTo * total, agent.clock.now(), isOver);
+  used -= freed;
+  pressure.freedBytes += freed;
   // What was just staged stands in the future. It goes only once writers have less than staging left
   // them (room.ts), or it would be fetched again at once.
   const left = total - used;
-  if (writersWait) {
+  if (pressure.hasWriters) {
     const until = agent.clock.now() + GRACE_MS - SHORT_GRACE_MS;
     used -= await releaseOldest(agent, used - above * total, until, isOver);
   } else if (left < writersRoom(above, total) && await releasableBytes(agent, left + 1) > left) {

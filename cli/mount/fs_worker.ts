@@ -209,13 +209,15 @@ class FsWorker {
 
   /** With EIO: after EINTR programs ask again. */
   #endWaits(): void {
-    const { waiters } = this.#parts.fs;
+    const { waiters, throttle } = this.#parts.fs;
     let count = 0;
     for (const { ino, iblock, op } of waiters.list(0, 0, Infinity)) {
       count += waiters.fail(ino, iblock, iblock, op, EIO);
     }
     if (count > 0) this.#context.log(`warning: waits for offline data ended to unmount: ${count}`);
-    this.#context.tell({ is: "waitsEnded", count });
+    const writes = throttle.failAll(EIO);
+    if (writes > 0) this.#context.log(`warning: waits for space ended to unmount: ${writes}`);
+    this.#context.tell({ is: "waitsEnded", count: count + writes });
   }
 
   /** Until umount(8) may return: never longer than the last commit and a moment. */

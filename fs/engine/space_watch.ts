@@ -113,6 +113,8 @@ export class SpaceWatch {
     const now = this.source.clock.now();
     if (forecast?.beat !== this.forecast?.beat) this.#silentMs = 0;
     else if (this.isAsking) this.#silentMs += Math.min(now - this.readAt, LOOK_MS);
+    // Refusals count only in a row: in between, other mounts may have got what was freed.
+    if (forecast?.isComing) this.#refusals = null;
     if (writes === this.#writes && this.isAsking) this.#refusals ??= forecast?.refusals ?? null;
     this.forecast = forecast;
     this.readAt = now;

@@ -12,10 +12,11 @@
 
 import { REPORT_EVERY_MS } from "../../format/archive_space.ts";
 import { sleep, type TimerId } from "../io/env.ts";
-import { FsError, noSpace } from "../io/errors.ts";
+import { errnoError, FsError, noSpace } from "../io/errors.ts";
 import { type DataWaiters, type RequestId, WAIT_SPACE, type Waiter } from "./data_waiters.ts";
 import { type SpaceSource, SpaceWatch } from "./space_watch.ts";
 import { type Writer, WriteShares } from "./write_shares.ts";
+import { WrittenFiles } from "./written_files.ts";
 
 /** For so long the free space is believed while there is plenty, and while it is scarce. */
 const PLENTY_MS = 1000, SCARCE_MS = 20;
@@ -61,8 +62,7 @@ export class WriteThrottle {
   readonly #shares = new WriteShares();
   /** Oldest first. */
   readonly #queue = new Set<Turn>();
-  /** Those that have met scarce space, and whether they have got any. */
-  readonly #files = new Map<number, boolean>();
+  readonly #files: WrittenFiles;
   readonly #exempt = new Set<number>();
   /** Writes need no turn up to this count of `taken`. At `#lookAt`, or that time, a look begins. */
   #openUntil = Infinity;
@@ -85,6 +85,7 @@ export class WriteThrottle {
     private readonly waiters: DataWaiters,
   ) {
     this.#watch = new SpaceWatch(source);
+    this.#files = new WrittenFiles(source.isOpen);
   }
 
   /** The device may be full already, and the first write must find that known. */
@@ -104,7 +105,10 @@ export class WriteThrottle {
 
   /** A larger request is to be refused before any file is released for it. */
   get mostBytes(): number {
-    return this.#watch.forecast ? this.source.deviceBytes() : Infinity;
+    const { forecast } = this.#watch;
+    if (forecast === null) return Infinity;
+    // Without what is reserved for one reader at the moment.
+    return this.source.deviceBytes() - Math.min(forecast.reserve, forecast.slowBelow / 2);
   }
 
   /** For as long as it is open, the file is the archive's own, which must not wait for the archive. */
@@ -178,7 +182,7 @@ export class WriteThrottle {
       timer: 0,
       listed: null,
     };
-    this.#noteScarcity(ino);
+    this.#noteScarcity(turn);
     if (!this.#passes(turn)) {
       turn.timer = clock.setTimer(UNLISTED_MS, () => void this.#list(turn));
       this.#queue.add(turn);
@@ -200,20 +204,18 @@ export class WriteThrottle {
     return this.#watch.isComing;
   }
 
-  #noteScarcity(ino: number): void {
+  #noteScarcity({ ino, caller }: Turn): void {
     if (this.#room >= (this.#watch.forecast?.slowBelow ?? 0)) return;
     this.#scarceAt = this.source.clock.now();
-    if (!this.#files.has(ino)) this.#files.set(ino, false);
+    this.#files.note(ino, caller.pid, this.#scarceAt);
     this.#reporting ??= this.#report().catch(endingMount).finally(() => this.#reporting = null);
   }
 
-  /** The keeper can free a file that was closed, whatever it has said while that was being written. */
-  #dropClosed(): void {
-    for (const [ino, hasGrown] of this.#files) {
-      if (this.source.isOpen(ino)) continue;
-      this.#files.delete(ino);
-      if (hasGrown) this.#watch.forgetRefusals();
-    }
+  /** The keeper can free a finished file, whatever it has said while that was being written. */
+  #dropFinished(): void {
+    const now = this.source.clock.now();
+    for (const { ino, caller } of this.#queue) this.#files.note(ino, caller.pid, now);
+    if (this.#files.dropFinished(now)) this.#watch.forgetRefusals();
   }
 
   /** Grants a turn that need not queue. */
@@ -252,14 +254,14 @@ export class WriteThrottle {
   }
 
   #grant(turn: Turn): void {
-    const isSmall = this.#isSmall(turn);
+    const isSmall = this.#isSmall(turn), now = this.source.clock.now();
     this.#shares.add(turn.caller, turn.bytes, isSmall);
     this.#granted += turn.bytes;
     this.#watch.forgetRefusals();
-    if (this.#files.has(turn.ino)) this.#files.set(turn.ino, true);
+    if (this.isScarce) this.#files.note(turn.ino, turn.caller.pid, now, turn.bytes);
     if (isSmall) return;
     this.#debt += turn.bytes;
-    this.#grantedAt = this.source.clock.now();
+    this.#grantedAt = now;
   }
 
   async #serve(): Promise<void> {
@@ -278,7 +280,7 @@ export class WriteThrottle {
     let next: Turn | undefined;
     for (const turn of this.#queue) if (!next || this.#compare(turn, next) < 0) next = turn;
     if (next === undefined) return;
-    this.#noteScarcity(next.ino);
+    this.#noteScarcity(next);
     const pause = this.#pauseFor(next);
     if (pause === 0) {
       this.#grant(next);
@@ -301,7 +303,7 @@ export class WriteThrottle {
     await this.source.finishDeletions();
     await watch.read();
     await this.#measure();
-    this.#dropClosed();
+    this.#dropFinished();
     if (watch.forecast === null || this.#room > 0 || !watch.isHopeless) return;
     for (const turn of turns) this.#end(turn, noSpace());
   }
@@ -338,8 +340,8 @@ export class WriteThrottle {
     try {
       while (clock.now() - this.#scarceAt < LINGER_MS || this.#queue.size > 0) {
         const now = clock.now(), [oldest] = this.#queue, waiting = this.#queue.size;
-        this.#dropClosed();
-        const files = [...this.#files.keys().take(MAX_REPORTED_FILES)], text = files.join();
+        this.#dropFinished();
+        const files = [...this.#files.inos.take(MAX_REPORTED_FILES)], text = files.join();
         if (now - toldAt >= (text === told ? REPORT_EVERY_MS : LEAST_REPORT_MS)) {
           await source.report({
             waiting,
@@ -360,6 +362,13 @@ export class WriteThrottle {
       this.#files.clear();
     }
     await source.report(null);
+  }
+
+  /** Ends all waits with `errno`, and returns how many there were. */
+  failAll(errno: number): number {
+    const turns = [...this.#queue];
+    for (const turn of turns) this.#end(turn, errnoError(errno));
+    return turns.length;
   }
 
   /** Unmount, after the last operation. */

@@ -20,8 +20,9 @@ adminTest(
   "writers wait for a target that takes nothing, can be killed, and leave readers their room",
   BEGINNING + String.raw`
   archive init; cp original $MNT/old; archive release --wait $MNT/old; start_keeper
+  mkdir frozen; mount --bind -o ro nas frozen
   pour first 60
-  mount --bind nas nas; mount -o remount,bind,ro nas
+  mount --bind frozen nas
   pour second 60 & writer=$!
   eventually 'archive status 2>&1 | grep -q "writers .*1 write waiting on .*longest for"'
   has "$(archive top)" 'WRITERS.*waiting on.*second/.*JOB.*releasing'
@@ -32,11 +33,15 @@ adminTest(
   dd if=/dev/zero of=$MNT/other bs=1M count=50 & other=$!
   eventually 'waiting 2'; chmod 600 $MNT/other; kill $other; wait $other || is $? 143
   eventually 'waiting 1'; rm $MNT/other
-  umount nas
+  umount -l nas
   wait $writer
   for f in $MNT/{first,second}/{1,30,60}; do cmp original $f; done
   eventually 'archive status >/dev/null'
-  stop_agent; down`,
+  # A mount that is asked to end does not wait for its writers.
+  mount --bind frozen nas
+  fails 1 'Input/output error' pour third 60 & writer=$!
+  eventually 'archive status 2>&1 | grep -q "1 write waiting"'
+  stop_agent; kill $(server); wait $writer; released`,
   SMALL,
 );
 
@@ -48,7 +53,7 @@ adminTest(
   # Each of these would wait for half an hour, if it waited for progress.
   fails 1 'No space left' dd if=/dev/zero of=$MNT/huge bs=1M count=200
   rm $MNT/huge
-  fails 1 'No space left' fallocate -l 200M $MNT/huge
+  fails 1 'No space left' fallocate -l 93M $MNT/huge
   is "$(stat -c %b $MNT/huge)" 0
   fails 1 'No space left' pour kept 40
   [ $(free_mib) -ge 3 ]; cmp original $MNT/old

@@ -10,6 +10,10 @@ import { BLOCK, onlineBlocks } from "../model/disk.ts";
 import { rule } from "../model/site.ts";
 import { WritingNode } from "../model/writing_node.ts";
 import { Rig } from "./rig.ts";
+import { currentStamp } from "../../../archive/state/stamp.ts";
+import { agentOf } from "../../../archive/copies/destinations.ts";
+import { Stager } from "../../../archive/stage/stager.ts";
+import { openArchive } from "../../../archive/state/home.ts";
 
 const DEVICE = 1 << 20, RESERVE = DEVICE / 20, FILE = 4 * BLOCK, RATE = 64 << 10;
 
@@ -169,6 +173,38 @@ crowdTest("a file that keeps changing in place does not keep a hopeless writer w
   })();
   await assert.rejects(crowd.save(undefined, DEVICE, "kept"), { errno: ENOSPC });
   assert.ok(rig.now - began < 20_000, `after ${rig.now - began} ms`);
+});
+
+crowdTest(
+  "a file that is only kept open is copied and released like any other",
+  {},
+  async (crowd, rig) => {
+    const log = rig.disk.put("log", new Uint8Array(0));
+    await crowd.save({ uid: 0, pid: 2 }, 0.875 * DEVICE);
+    crowd.node.open.add(log).add(rig.disk.lookup(rig.disk.at("d/0"))!);
+    await crowd.node.append(log, rig.bytes(BLOCK), { uid: 0, pid: 1 });
+    await crowd.pour(undefined, 2 * DEVICE).done;
+    assert.notEqual(currentStamp(rig.disk.get(log)), null);
+  },
+);
+
+let old: ReturnType<Rig["file"]>;
+crowdTest("a reader on another node is no progress for writers whose target is full", {
+  writeWaitMs: 15_000,
+}, async (crowd, rig) => {
+  const mount = { waiting: new Set<number>(), failed: [] }, other = rig.env({ mount });
+  const serving = new Stager(agentOf(await openArchive(other))).serveWaiters().catch(() => {});
+  rig.places.a.fault = "full";
+  let hasEnded = false;
+  const refused = assert.rejects(crowd.pour().done, { errno: ENOSPC }).finally(() =>
+    hasEnded = true
+  );
+  await crowd.until(() => (mount.waiting.add(old.ino), hasEnded), 40_000).finally(other.kill);
+  await Promise.all([refused, serving]);
+  assert.ok(other.monitor.done.staged.files > 2, "the file was not released again and again");
+}, async (rig) => {
+  old = rig.file("old", FILE);
+  await rig.release({ wait: true });
 });
 
 let large: ReturnType<Rig["file"]>;

@@ -20,6 +20,8 @@ import { Rig } from "../agent/rig.ts";
 import { BLOCK, OFFLINE, offlineBlocks, onlineBlocks } from "../model/disk.ts";
 import { rule } from "../model/site.ts";
 import { WritingNode } from "../model/writing_node.ts";
+import { GRACE_MS } from "../../../archive/space/release.ts";
+import { RELEASABLE } from "../../../archive/state/queues.ts";
 
 const DEVICE = 1 << 20, TIMES = 5, WRITE = 2 * BLOCK;
 const RESERVE = 0.05 * DEVICE;
@@ -60,7 +62,6 @@ export class CrowdedLife extends Rig {
   readonly #noise = this.bytes(3 * DEVICE);
   #written = 0;
   #count = 0;
-  readonly #readAt = new Map<number, number>();
   /** Until when each cause explains an ENOSPC, and from when. */
   #noAgent = { from: 0, until: 0 };
   #noTarget = { from: 0, until: 0 };
@@ -204,16 +205,23 @@ export class CrowdedLife extends Rig {
           `the wait of ${who} since ${since} does not end`,
         );
       }
-      const isOpen = (ino: number) => this.#nodes.some(({ writing }) => writing.open.has(ino));
-      const isJustRead = (ino: number) =>
-        this.now - (this.#readAt.get(ino) ?? 0) < READERS_GRACE_MS;
-      const held = [...this.disk.tree()].filter(([path, { ino }]) =>
-        !path.startsWith("d/") || isOpen(ino) || isJustRead(ino)
-      )
-        .reduce((bytes, [, node]) => bytes + onlineBlocks(node) * BLOCK, 0);
-      if (held >= DEVICE - RESERVE) this.#unfreeableAt = this.now;
+      if (this.#heldBytes() >= DEVICE - RESERVE) this.#unfreeableAt = this.now;
     }
     assert.equal(this.#failure, null, this.#failure!);
+  }
+
+  /** What writers cannot get. Nor do they wait for the last bit of what was staged within a minute. */
+  #heldBytes(): number {
+    let held = 0, staged = 0;
+    for (const [path, node] of this.disk.tree()) {
+      const bytes = onlineBlocks(node) * BLOCK, sparedMs = RELEASABLE.timeOf(node) - this.now;
+      const isOpen = this.#nodes.some(({ writing }) => writing.open.has(node.ino));
+      const isStaged = sparedMs > 0 && sparedMs <= GRACE_MS;
+      if (!path.startsWith("d/") || isOpen) held += bytes;
+      else if (isStaged && GRACE_MS - sparedMs < READERS_GRACE_MS) held += bytes;
+      else if (isStaged) staged += bytes;
+    }
+    return held + Math.min(staged, RESERVE / 2);
   }
 
   async #read(): Promise<void> {
@@ -227,7 +235,6 @@ export class CrowdedLife extends Rig {
       this.#waits.set(`the reader of ${ino}`, this.now);
       while (mount.reading.size > 0 && this.#written < Infinity) await this.sleep(100);
       this.#waits.delete(`the reader of ${ino}`);
-      this.#readAt.set(ino, this.now);
       this.tally.reads++;
     }
   }
