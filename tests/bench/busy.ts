@@ -133,7 +133,7 @@ async function withRclone(site: Site) {
     ["--vfs-cache-max-size", `${Math.floor(0.85 * DEVICE_MIB)}M`],
     ["--vfs-write-back", "100ms", "--vfs-cache-poll-interval", "250ms"],
   );
-  const args = [...rclone, "mount", remote, mount, ...flags, ...cache];
+  const args = [...rclone, "mount", remote, mount, "--log-file", "/dev/null", ...flags, ...cache];
   stack.defer(await serve("env", args, mount, false));
   return await busyDay(mount, small, server(mount));
 }
