@@ -28,7 +28,7 @@ import { Copies } from "../copies/copies.ts";
 import { checkSize, markBad, proofOfDamage } from "../copies/copy_checks.ts";
 import { type Agent, renewedAgent } from "../copies/destinations.ts";
 import { type Outcome, outcome, type Subject, survey, type Tell } from "../copies/survey.ts";
-import { filesBeingWritten } from "../state/space.ts";
+import { filesBeingWritten, readSpaceState } from "../state/space.ts";
 
 /** Files whose beginning stays online are released one by one. */
 const FILES_AT_ONCE = 8;
@@ -354,6 +354,12 @@ export const stagingReserve = (above: number, total: number): number =>
 /** The bytes that staging leaves free: half of what lies above the watermark. */
 export const writersRoom = (above: number, total: number): number => (1 - above) / 2 * total;
 
+/** Staging may have its reserve, and as much again as it leaves `free`. */
+async function hasStagedTooMuch(agent: Agent, free: number): Promise<boolean> {
+  const most = free + ((await readSpaceState(agent)).forecast?.reserve ?? 0);
+  return await releasableBytes(agent, most + 1) > most;
+}
+
 /** Keeps to the watermarks. Returns whether the data device is still above the upper one. */
 export async function releasePass(
   agent: Agent,
@@ -373,7 +379,7 @@ export async function releasePass(
   if (pressure.hasWriters) {
     const until = agent.clock.now() + GRACE_MS - SHORT_GRACE_MS;
     used -= await releaseOldest(agent, used - above * total, until, isOver);
-  } else if (left < writersRoom(above, total) && await releasableBytes(agent, left + 1) > left) {
+  } else if (left < writersRoom(above, total) && await hasStagedTooMuch(agent, left)) {
     used -= await releaseOldest(agent, used - above * total, FOREVER, isOver);
   }
   return used > above * total;

@@ -123,14 +123,17 @@ Deno.test("staging many small files leaves writers their room at every step", as
   assert.ok(most > 80 && most <= 92, `${most}`);
 });
 
-Deno.test("on a device that is almost full of other files, readers get half of the rest", async () => {
+Deno.test("on a device that is almost full of other files, readers get the reserve and half of the rest", async () => {
   const rig = await Rig.make(["a"], { rules: RULES }), { disk } = rig;
-  const small = rig.file("small", 3 * BLOCK), larger = rig.file("larger", 4 * BLOCK);
+  const small = rig.file("small", 10 * BLOCK), larger = rig.file("larger", 11 * BLOCK);
   await rig.release({ wait: true });
-  rig.file("scratch", 94 * BLOCK);
+  rig.file("scratch", 85 * BLOCK);
   disk.capacity = 100 * BLOCK;
-  disk.waiting.add(small.ino).add(larger.ino);
-  await rig.whileRunning(() => rig.sleep(20_000));
+  await rig.whileRunning(async () => {
+    await rig.sleep(1000);
+    disk.waiting.add(small.ino).add(larger.ino);
+    await rig.sleep(20_000);
+  });
   // The keeper has not taken it away from its reader.
   small.reads();
   assert.ok(larger.isOffline());
