@@ -10,15 +10,6 @@ const TIMES = Deno.env.get("SCOUTFS_LONG") === "1" ? 2 : 1;
 
 async function all(from: number, to: number, ms: number, faultEveryMs: number, pauseMs: number) {
   const seen = new Set<string>();
-  for (let seed = from; seed <= to; seed++) {
-    const plan = makePlan(seed, { minNodes: 3, maxNodes: 4, ms, pauseMs, faultEveryMs });
-    const { problems, timeline, archived, locks, sizes } = await simulate(plan);
-    assert.deepEqual(problems, [], `seed ${seed}:\n${timeline.slice(-60).join("\n")}`);
-    if (timeline.some((line) => /fstrim: \d/.test(line))) seen.add("trimmed");
-    for (const [what, count] of Object.entries({ ...archived, ...locks, ...sizes })) {
-      if (count > 0) seen.add(what);
-    }
-  }
   const expected = ["aliases", "killed", "released", "staged", "trimmed"]
     .concat("appended", "shortened", "announced")
     .concat(
@@ -28,6 +19,20 @@ async function all(from: number, to: number, ms: number, faultEveryMs: number, p
       "interrupted",
       faultEveryMs < ms ? ["inherited", "recovered"] : [],
     );
+  // Some events come once in dozens of lives, and every change of timing moves them to other seeds.
+  // Further lives, of at least two seconds, are added until all were seen.
+  const isRareOneMissing = (seed: number) =>
+    seed <= to + 90 && expected.some((what) => !seen.has(what));
+  for (let seed = from; seed <= to || isRareOneMissing(seed); seed++) {
+    const length = seed <= to ? ms : Math.max(ms, 2000);
+    const plan = makePlan(seed, { minNodes: 3, maxNodes: 4, ms: length, pauseMs, faultEveryMs });
+    const { problems, timeline, archived, locks, sizes } = await simulate(plan);
+    assert.deepEqual(problems, [], `seed ${seed}:\n${timeline.slice(-60).join("\n")}`);
+    if (timeline.some((line) => /fstrim: \d/.test(line))) seen.add("trimmed");
+    for (const [what, count] of Object.entries({ ...archived, ...locks, ...sizes })) {
+      if (count > 0) seen.add(what);
+    }
+  }
   assert.deepEqual([...seen].sort(), expected.sort());
 }
 
