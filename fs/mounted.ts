@@ -61,8 +61,8 @@ export class MountedFs extends Fs {
     this.fileLocks.freeAll();
     await this.deferred.applied;
     await this.beforeStop();
-    await this.throttle.stop();
-    await Promise.all([this.orphans.stop(), this.merging.stop(), this.compaction.stop()]);
+    const background = [this.orphans, this.merging, this.compaction, this.throttle];
+    await Promise.all(background.map((work) => work.stop()));
     this.locks.fail(errnoError(ENOLINK));
     await this.trans.close();
     this.locks.stop();

@@ -38,6 +38,7 @@ Deno.test("a full file, with any line ends and byte order mark", () => {
       keepers: null,
       takeoverMs: 60_000,
       copyRate: Infinity,
+      writeWaitMs: 1_800_000,
       samFlags: false,
       rootOnly: undefined,
       release: { above: 0.85, downTo: 0.7 },
