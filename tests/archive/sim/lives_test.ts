@@ -8,7 +8,10 @@ const FIRST = Number(Deno.env.get("SCOUTFS_FIRST_LIFE") ?? 1);
 
 Deno.test(`${LIVES} lives: every offline file reads right, every point restores`, async () => {
   const tally = newTally(), failed: string[] = [];
-  for (let seed = FIRST; seed < FIRST + LIVES; seed++) {
+  // Each change of the agent's calls deals the events out anew, and the rarest may need further lives.
+  const isTooFew = (lives: number) =>
+    LIVES >= 20 && lives < 1.5 * LIVES && Object.values(tally).some((count) => count <= LIVES / 2);
+  for (let seed = FIRST; seed < FIRST + LIVES || isTooFew(seed - FIRST); seed++) {
     const life = new Life(seed, tally);
     await life.run().catch((e) => {
       if (LIVES === 1) console.log(life.site.log.join("\n"), e);
