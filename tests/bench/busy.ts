@@ -55,13 +55,13 @@ async function pour(dir: string): Promise<Poured> {
   };
 }
 
-/** Each in a directory of its own, so that none is fetched ahead. Returns the milliseconds. */
+/** Each in a directory of its own, so that none is fetched ahead. Milliseconds; Infinity if it failed. */
 async function readEach(paths: string[], pauseMs: number, isOver = () => false): Promise<number[]> {
   const times: number[] = [];
   for (; paths.length > 0 && !isOver(); await pause(pauseMs + 30 * Math.random())) {
-    const began = performance.now(), read = await Deno.readFile(paths.pop()!);
-    times.push(performance.now() - began);
-    assert.deepEqual(read, NOISE.subarray(0, SMALL_BYTES));
+    const began = performance.now(), read = await Deno.readFile(paths.pop()!).catch(() => null);
+    times.push(read === null ? Infinity : performance.now() - began);
+    if (read !== null) assert.deepEqual(read, NOISE.subarray(0, SMALL_BYTES));
   }
   return times;
 }
@@ -79,7 +79,9 @@ async function busyDay(mount: string, small: string[], pid: number) {
   let isOver = false;
   const reading = readEach(small, 500, () => isOver);
   const poured = await pour(`${mount}/new`).finally(() => isOver = true), reads = await reading;
-  const [usual, longest] = [median(reads), Math.max(...reads)].map((ms) => ms.toFixed(0));
+  const [usual, longest] = [median(reads), Math.max(...reads)].map((ms) =>
+    ms === Infinity ? "failed" : ms.toFixed(0)
+  );
   return {
     ...poured,
     reads: `${idle.toFixed(0)}, ${usual}, ${longest}`,
