@@ -1,6 +1,7 @@
 /** Writers on real mounts whose data device is smaller than what they write. */
 
 import assert from "node:assert/strict";
+import { FORECAST_XATTR } from "../../../format/archive_space.ts";
 import { adminTest } from "../../helpers/admin.ts";
 import { HostAgent } from "../../helpers/host_agents.ts";
 import { hostsTest, leaveClean } from "../../helpers/hosts.ts";
@@ -11,7 +12,9 @@ const BEGINNING = String.raw`. '${WORDS}'
   configure nas; sed -i /^settle/d $TOML
   pour() { mkdir -p $MNT/$1; for i in $(seq $2); do cp original $MNT/$1/$i || return; done; }
   waiting() { [ "$(<$MNT/.scoutfs/state/writers_waiting)" = $1 ]; }
-  start_keeper() { start_agent; eventually "grep -q keeper agent.log"; }
+  has_forecast() { getfattr -n ${FORECAST_XATTR} $MNT/.archive/state >/dev/null 2>&1; }
+  # Until the first keeper has written its forecast, the volume behaves as one without an archive.
+  start_keeper() { start_agent; eventually "grep -q keeper agent.log && has_forecast"; }
   free_mib() { echo $(($(stat -f -c '%a * %S' $MNT) >> 20)); }
 `;
 const SMALL = { dataBytes: 96 << 20 };
