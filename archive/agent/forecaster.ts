@@ -103,13 +103,16 @@ export class Forecaster {
     if (wasRefusalDue) this.#isRefusalDue = false;
   }
 
-  /** Removes those of mounts that have crashed. */
+  /**
+   * Removes those of mounts that have crashed. A new keeper believes their clocks, or reports would pile
+   * up while keepers change. If a clock is wrong, the mount writes its report again within a second.
+   */
   async #hasLiveReports(agent: Agent, { reports }: SpaceState, ms: number): Promise<boolean> {
-    const before = this.#silences;
+    const before = this.#silences, isNew = this.#written === null;
     this.#silences = new Map(
       reports.entries().map(([name, { at }]) => {
-        const known = before.get(name);
-        return [name, { at, ms: known?.at === at ? known.ms + ms : 0 }];
+        const known = before.get(name), age = isNew ? Math.max(0, agent.clock.now() - at) : 0;
+        return [name, { at, ms: known?.at === at ? known.ms + ms : age }];
       }),
     );
     const dead = [...reports.keys()].filter((name) =>
