@@ -24,6 +24,11 @@ export interface Tapes extends Media {
   isAtHand(barcode: string): Promise<boolean>;
   /** Fails for a pack whose cartridge was found wrong; with a DamageError if that has lost it. */
   requireIntact(key: string): Promise<void>;
+  /**
+   * Runs `read`, which reads from the pack and throws a DamageError for wrong bytes. It is then run again
+   * with another drive. TargetError: there is one, and it does not work.
+   */
+  readChecked<T>(key: string, read: () => Promise<T>): Promise<T>;
   /** Tells of the packs on cartridges that were found blank, short or foreign, once for each finding. */
   reportLosses(tell: (key: string, damage: DamageError) => Promise<void>): Promise<void>;
   /** Gets a cartridge ready for reads that follow each other closely. Those tell of any failure. */
@@ -36,3 +41,7 @@ export interface Tapes extends Media {
 
 export const tapesOf = ({ media }: Target): Tapes | null =>
   media !== undefined && "tend" in media ? media as Tapes : null;
+
+/** For all work that checks the bytes of a copy: see `Tapes.readChecked`. */
+export const readChecked = <T>(target: Target, key: string, read: () => Promise<T>): Promise<T> =>
+  tapesOf(target)?.readChecked(key, read) ?? read();

@@ -8,7 +8,7 @@
 import type { FsError } from "../../fs/io/errors.ts";
 import { DamageError, isColdFailure, isTargetFailure, TargetError } from "../base/errors.ts";
 import type { Hashers } from "../base/hasher.ts";
-import { tapesOf } from "../base/media.ts";
+import { readChecked, tapesOf } from "../base/media.ts";
 import type { Target } from "../base/target.ts";
 import { labelNumbers, readLabelling } from "../catalog/documents.ts";
 import { hasObject } from "../catalog/objects.ts";
@@ -19,6 +19,10 @@ import type { Copy, PackFacts, PackRecord } from "../state/pack_records.ts";
 import { Copies } from "./copies.ts";
 import type { CopyLocation } from "./listing.ts";
 
+/** Reads a copy from its medium, and returns the bytes of its manifest. Fails as `checkCopy` does. */
+export const readBack = (target: Target, key: string, pack: ExpectedPack, hashers: Hashers) =>
+  readChecked(target, key, () => checkPack(target.read(key, { uncached: true }), pack, hashers));
+
 /** DamageError for a copy that is not the pack. */
 export async function checkCopy(
   target: Target,
@@ -27,7 +31,7 @@ export async function checkCopy(
   hashers: Hashers,
 ) {
   if (target.isCold) await checkSize(target, key, pack.size);
-  else await checkPack(target.read(key, { uncached: true }), pack, hashers);
+  else await readBack(target, key, pack, hashers);
 }
 
 /**

@@ -42,7 +42,7 @@ import {
 } from "../base/target.ts";
 import { SpaceClaims } from "../base/space_claims.ts";
 import { together } from "../base/together.ts";
-import { checkCopy, markLostOnTapes } from "./copy_checks.ts";
+import { checkCopy, markLostOnTapes, readBack } from "./copy_checks.ts";
 
 const FIRST_PAUSE_MS = 2000;
 /** A target that lies or lets nothing be read keeps a useless pack of each try; one that refuses, none. */
@@ -265,7 +265,7 @@ async function storeVerified(
     });
   } else {
     // A restore reads every manifest, and must not load every tape for that.
-    const manifest = await checkPack(target.read(key, { uncached: true }), pack, hashers);
+    const manifest = await readBack(target, key, pack, hashers);
     await storeManifest(target, pack, key, manifest);
   }
   return key;

@@ -8,6 +8,7 @@
 import type { SpoolFile } from "../base/env.ts";
 import { DamageError, survivable, TargetError } from "../base/errors.ts";
 import { firstReadable } from "../base/first_readable.ts";
+import { readChecked } from "../base/media.ts";
 import { byReadCost, type Target } from "../base/target.ts";
 import { checkPack } from "../pack/check.ts";
 import { type Manifest, packPrefix, parseManifest } from "../pack/manifest.ts";
@@ -78,8 +79,9 @@ export class PackReader {
   /** Puts a whole, checked copy into the file. */
   spool(pack: PackToRead, facts: PackFacts, file: SpoolFile): Promise<Manifest> {
     return this.read(pack, async ({ target, key }) => {
-      const chunks = spooled(target.read(key), file, facts.size);
-      return parseManifest(await checkPack(chunks, facts, this.archive.hashers), pack.id);
+      const read = () =>
+        checkPack(spooled(target.read(key), file, facts.size), facts, this.archive.hashers);
+      return parseManifest(await readChecked(target, key, read), pack.id);
     });
   }
 

@@ -9,7 +9,7 @@
 import type { Range } from "../../fs/live/volume.ts";
 import { ColdError, DamageError, TargetError } from "../base/errors.ts";
 import { firstReadable } from "../base/first_readable.ts";
-import { tapesOf } from "../base/media.ts";
+import { readChecked, tapesOf } from "../base/media.ts";
 import { byReadCost, readRange, type Target } from "../base/target.ts";
 import { dataOf, type Fetched, readRanges } from "../read/fetch.ts";
 import type { CopyLocation } from "../copies/listing.ts";
@@ -113,11 +113,18 @@ export class PieceReader implements AsyncDisposable {
       return await firstReadable([...copies], async (copy) => {
         if (copy.obstacle !== undefined) throw copy.obstacle;
         try {
-          const result = await read(copy);
+          const result = await readChecked(
+            copy.target,
+            copy.key,
+            () =>
+              read(copy).catch(async (e: unknown) => {
+                await this.#endRequest();
+                throw e;
+              }),
+          );
           this.#away.delete(copy.target);
           return result;
         } catch (e) {
-          await this.#endRequest();
           copies.push(...copies.splice(copies.indexOf(copy), 1));
           throw this.#noteFailure(copy, e);
         }

@@ -9,6 +9,7 @@ import type { ReadingEnv } from "../base/env.ts";
 import { ColdError, DamageError, TargetError } from "../base/errors.ts";
 import { FairSlots } from "../base/fair_slots.ts";
 import { firstReadable } from "../base/first_readable.ts";
+import { readChecked } from "../base/media.ts";
 import { byReadCost, type Target } from "../base/target.ts";
 import type { CopyLocation } from "../copies/listing.ts";
 import { orderThaw } from "../read/thaw.ts";
@@ -66,7 +67,11 @@ export class CopyReader {
     const { target, key } = copy, { clock, monitor } = this.env, refusal = this.#refusalOf(copy);
     if (refusal !== null) throw refusal;
     try {
-      return await this.#slots.get(target)!.run(() => read(copy), uid, true);
+      return await this.#slots.get(target)!.run(
+        () => readChecked(target, key, () => read(copy)),
+        uid,
+        true,
+      );
     } catch (e) {
       if (e instanceof TargetError && e.kind === "unavailable") {
         this.#failedAt.set(target, clock.now());

@@ -4,6 +4,7 @@ import type { Range } from "../../fs/live/volume.ts";
 import { DamageError, TargetError } from "../base/errors.ts";
 import { firstReadable } from "../base/first_readable.ts";
 import { inThisThread } from "../base/hasher.ts";
+import { readChecked } from "../base/media.ts";
 import type { ChunkPiece } from "../pack/chunks.ts";
 import { type Piece, sha256Of } from "../pack/manifest.ts";
 import { clipped, decodeMap } from "../pack/sparse_map.ts";
@@ -94,7 +95,12 @@ export class Fetcher {
     read: ReadCopy<T>,
   ): Promise<T> {
     const use: ReadCopy<T> = (target, key, found) =>
-      this.via(target, key, spanOf(found), () => read(target, key, found));
+      this.via(
+        target,
+        key,
+        spanOf(found),
+        () => readChecked(target, key, () => read(target, key, found)),
+      );
     try {
       return await this.#fromRecorded(piece, use);
     } catch (e) {

@@ -4,6 +4,7 @@
  */
 
 import { firstReadable, unreadable } from "../base/first_readable.ts";
+import { readChecked } from "../base/media.ts";
 import { DamageError } from "../base/errors.ts";
 import type { Tables } from "../base/tables.ts";
 import type { Target } from "../base/target.ts";
@@ -220,11 +221,13 @@ export class KnownPacks {
     return firstReadable(cheapestFirst(locations), async ({ target, key }) => {
       // A cold target has checked the sums when it took the pack.
       if (target.isCold) return true;
-      await checkPack(target.read(key), facts!).catch((e: unknown) => {
-        const message = `target ${target.name}: ${key}: ${unreadable(e).message}`;
-        this.tell({ kind: "note", path: null, message });
-        throw e;
-      });
+      await readChecked(target, key, () => checkPack(target.read(key), facts!)).catch(
+        (e: unknown) => {
+          const message = `target ${target.name}: ${key}: ${unreadable(e).message}`;
+          this.tell({ kind: "note", path: null, message });
+          throw e;
+        },
+      );
       return true;
     }).catch(falseIfDamaged);
   }

@@ -44,7 +44,7 @@ export class TapeBatch implements StoreBatch {
   constructor(
     private readonly shelf: Shelf,
     private readonly writer: Writer,
-    private readonly readBack: (key: string) => AsyncIterable<Uint8Array>,
+    private readonly readBack: (key: string, check: CheckObject) => Promise<unknown>,
   ) {
     // With one more than there are lanes, a pack is ready when a drive has taken the last.
     this.atOnce = shelf.env.writeDrives + 1;
@@ -162,7 +162,7 @@ export class TapeBatch implements StoreBatch {
       );
       return void this.#failures.set(key, this.#translated(lost));
     }
-    await check(this.readBack(key)).catch((e: unknown) => {
+    await this.readBack(key, check).catch((e: unknown) => {
       if (!(e instanceof DamageError)) throw e;
       this.#failures.set(key, e);
     });

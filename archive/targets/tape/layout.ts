@@ -75,8 +75,10 @@ export function decodeHead(record: Uint8Array): Head | null {
 export class FileSum implements Disposable {
   readonly #hasher: Hasher;
   #last: Uint8Array | null = null;
+  #bytes = 0;
+  #endsPadded = false;
 
-  constructor(hashers: Hashers, head: Head | null) {
+  constructor(hashers: Hashers, private readonly head: Head | null) {
     this.#hasher = hashers.begin({ length: head?.kind === "pack" ? head.size : Infinity });
   }
 
@@ -84,6 +86,16 @@ export class FileSum implements Disposable {
     if (this.#last !== null) await this.#hasher.update(this.#last);
     await this.#hasher.update(record.subarray(0, -TRAILER_BYTES));
     this.#last = record.slice(-TRAILER_BYTES);
+    this.#bytes += record.length;
+    this.#endsPadded = record.at(-TRAILER_BYTES - 1) === 0;
+  }
+
+  /** Whether it has come to its trailer, unlike a file that was cut off. Only a pack tells its size. */
+  get isComplete(): boolean {
+    const { head } = this;
+    return head?.kind === "pack"
+      ? this.#bytes >= HEAD_BYTES + head.size + 2 * TAR_BLOCK + TRAILER_BYTES
+      : this.#endsPadded && /^[0-9a-f]{64}$/.test(textOfBytes(this.#last!));
   }
 
   /** Of all but the place of the trailer. Can be taken once. */

@@ -120,13 +120,13 @@ export class Shelf implements TriesEnv, Disposable {
   }
 
   /** As `use`. After a failure `read` must go on behind what it has given. */
-  async *stream(want: Want, read: (tape: Tape) => AsyncIterable<Uint8Array>) {
+  async *stream(want: Want, read: (tape: Tape, drive: number) => AsyncIterable<Uint8Array>) {
     this.#requireWorthTrying(want.barcode);
     for (const tries = new Tries(this, want);;) {
       using lease = await tries.lease();
       try {
         await this.requireOwn(lease, want.barcode);
-        yield* read(lease.tape);
+        yield* read(lease.tape, lease.drive);
         return tries.worked(lease);
       } catch (e) {
         await tries.failed(lease, e);

@@ -268,7 +268,10 @@ export class Tape {
         await sum.add(this.#buffer);
         await sink?.(this.#buffer.subarray(from));
       }
-      return head !== null && await sum.matches() ? head : await this.#confirmed("cut");
+      if (head !== null && await sum.matches()) return head;
+      // It may be the drive's fault, and must not pass for what an interrupted write has left.
+      if (await this.#confirmed(sum.isComplete)) throw unreadable("it has a wrong checksum");
+      return "cut";
     });
   }
 

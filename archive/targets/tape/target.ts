@@ -10,16 +10,17 @@
 import { DamageError, TargetError } from "../../base/errors.ts";
 import { manifestKey, packOfKey, packPrefix } from "../../pack/manifest.ts";
 import { checkedKey } from "../../base/keys.ts";
-import type { ReadOptions, Source, StoreBatch, Target } from "../../base/target.ts";
+import type { CheckObject, ReadOptions, Source, StoreBatch, Target } from "../../base/target.ts";
 import { TapeBatch } from "./batch.ts";
 import { drain } from "./drain.ts";
 import type { Want } from "./drives.ts";
 import { ageOf, command, type TapeEnv, TapeError } from "./hardware.ts";
 import type { Tapes } from "../../base/media.ts";
 import { isPackKey, PAGE_ROWS, type Place } from "./records.ts";
+import { SecondDrive } from "./second_drive.ts";
 import { cartridgePart } from "./set_aside.ts";
 import { Shelf } from "./shelf.ts";
-import type { Tape } from "./tape.ts";
+import { type Tape, TapeDamage } from "./tape.ts";
 import { Writer } from "./writer.ts";
 
 const CHUNK_BYTES = 4 << 20;
@@ -34,6 +35,7 @@ export class TapeTarget implements Target, Tapes {
   readonly media: Tapes = this;
   readonly shelf: Shelf;
   readonly writer: Writer;
+  readonly #secondDrive: SecondDrive;
   /** Packs that were stored and not yet read back. */
   readonly #unchecked = new Set<string>();
   /** The losses that `reportLosses` has told of. */
@@ -44,6 +46,7 @@ export class TapeTarget implements Target, Tapes {
     this.name = env.name;
     this.shelf = new Shelf(env);
     this.writer = new Writer(this.shelf);
+    this.#secondDrive = new SecondDrive(this.shelf);
   }
 
   get drives(): number {
@@ -97,7 +100,11 @@ export class TapeTarget implements Target, Tapes {
 
   beginBatch(): StoreBatch {
     // In the turn of the writing, so that the cartridge keeps its drive.
-    const readBack = (key: string) => this.#readPack(key, 0, Infinity, true, { purpose: "write" });
+    const readBack = (key: string, check: CheckObject) =>
+      this.readChecked(
+        key,
+        () => check(this.#readPack(key, 0, Infinity, true, { purpose: "write" })),
+      );
     return new TapeBatch(this.shelf, this.writer, readBack);
   }
 
@@ -164,18 +171,27 @@ export class TapeTarget implements Target, Tapes {
     uncached: boolean,
     want: Omit<Want, "barcode">,
   ) {
+    const secondDrive = this.#secondDrive;
     for (let place = this.#place(key), at = offset;; place = this.#place(key)) {
       const end = Math.min(offset + most, place.size);
       if (at >= end) return;
       // A drain may move it while we wait.
       const hasMoved = () => this.#place(key).serial !== place.serial;
-      yield* this.shelf.stream({ barcode: place.barcode, ...want }, async function* (tape: Tape) {
+      const read = async function* (tape: Tape, drive: number) {
         if (hasMoved()) return;
         for await (const chunk of tape.read(place, at, end - at, uncached)) {
+          secondDrive.noteRead(key, drive);
           at += chunk.length;
           yield chunk;
         }
-      });
+      };
+      const avoided = secondDrive.avoidedFor(key);
+      try {
+        yield* this.shelf.stream({ barcode: place.barcode, avoided, ...want }, read);
+      } catch (e) {
+        if (e instanceof TapeDamage) secondDrive.noteUnreadable(key);
+        throw e;
+      }
       if (at >= end) return;
     }
   }
@@ -258,6 +274,11 @@ export class TapeTarget implements Target, Tapes {
       if (file >= (lostFrom ?? Infinity)) throw new DamageError(`cartridge ${barcode}: ${trouble}`);
       if (mistakenAt) throw new TapeError(`cartridge ${barcode}: ${trouble}`);
     });
+  }
+
+  readChecked<T>(key: string, read: () => Promise<T>): Promise<T> {
+    const place = this.placeOf(key);
+    return place === null ? read() : this.attempt(() => this.#secondDrive.read(place, read));
   }
 
   reportLosses(tell: (key: string, damage: DamageError) => Promise<void>): Promise<void> {

@@ -46,10 +46,12 @@ interface Doubt {
 export class Tries {
   readonly #doubts: Doubt[] = [];
   /** Drives that get no further try. */
-  readonly #excluded = new Set<number>();
+  readonly #excluded: Set<number>;
   readonly #resets = new Map<number, number>();
 
-  constructor(private readonly shelf: TriesEnv, private readonly want: Want) {}
+  constructor(private readonly shelf: TriesEnv, private readonly want: Want) {
+    this.#excluded = new Set(want.avoided);
+  }
 
   /** The doubts about the place of the last one. */
   get #latest(): Doubt[] {
@@ -129,13 +131,18 @@ export class Tries {
     if (isRepeated) this.#excluded.add(drive);
     // The tape has been read twice for a `TapeDamage`.
     const isProved = error instanceof TapeDamage
-      ? this.#isAlone || shelf.isProved(barcode, error)
+      ? this.#isAlone || shelf.isProved(barcode, error) || this.#isSecond(error)
       : this.#isAlone && isRepeated;
     if (!isProved && others.length === 0) return;
     shelf.aside.acquitDrives(barcode);
     if (!(error instanceof TapeDamage)) throw this.#setAside(work, error);
     shelf.noteProved(barcode, error);
     throw error;
+  }
+
+  /** Another drive has returned wrong bytes of the pack that this one cannot read. */
+  #isSecond({ kind }: TapeDamage): boolean {
+    return kind === "spot" && (this.want.avoided?.size ?? 0) > 0;
   }
 
   /** Those that have failed where `sound` has not. */

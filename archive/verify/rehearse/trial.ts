@@ -7,6 +7,7 @@
 
 import { DamageError } from "../../base/errors.ts";
 import { firstReadable, unreadable } from "../../base/first_readable.ts";
+import { readChecked } from "../../base/media.ts";
 import type { Readable, Target } from "../../base/target.ts";
 import type { Copies } from "../../copies/copies.ts";
 import { dataOf, readRanges } from "../../read/fetch.ts";
@@ -80,13 +81,16 @@ export class Trial {
     // A tape has no cache but its last record, and would go back for each piece in that.
     const uncached = target.media === undefined;
     const medium: Readable = { read: (key, options) => target.read(key, { ...options, uncached }) };
+    const check = async (key: string) => {
+      await readRanges(medium, key, piece);
+      for await (const { length } of dataOf(medium, key, piece, hashers)) {
+        signal.throwIfAborted();
+        monitor.done.compared.bytes += length;
+      }
+    };
     return firstReadable(keys, async (key) => {
       try {
-        await readRanges(medium, key, piece);
-        for await (const { length } of dataOf(medium, key, piece, hashers)) {
-          signal.throwIfAborted();
-          monitor.done.compared.bytes += length;
-        }
+        await readChecked(target, key, () => check(key));
       } catch (e) {
         throw e instanceof DamageError ? new DamageError(`${key}: ${e.message}`) : e;
       }

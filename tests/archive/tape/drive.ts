@@ -113,6 +113,8 @@ export class ModelDrive {
   /** Not even the robot gets a cartridge out of it. */
   isJammed = false;
   failsFlushes = false;
+  /** It changes this byte of each record that it reads, and reports no error. */
+  garbles: number | null = null;
   /** Asked before each command: what it returns is the drive's answer. */
   fault: (verb: string) => Check | null = () => null;
   /** Commands that it does not know, as emulators do not. */
@@ -279,6 +281,7 @@ export class ModelDrive {
     if (item === "mark") throw new Check(0, 0x0001, AT_MARK, into.length);
     await this.#pass(item.length * this.library.scale / LTO9.rate);
     into.set(item.subarray(0, into.length));
+    if (this.garbles !== null) into[this.garbles] ^= 1;
     if (item.length !== into.length) throw new Check(0, 0, OTHER_LENGTH, into.length - item.length);
   }
 

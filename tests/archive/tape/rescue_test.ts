@@ -104,6 +104,17 @@ Deno.test("tape: a rebuild leaves out nothing that the second drive reads", asyn
   }
 });
 
+Deno.test("tape: a rebuild leaves out no pack for a wrong checksum, and names it", async () => {
+  await using site = await lost({ cartridges: 1 });
+  const { library } = site;
+  library.drives[0].garbles = 6000;
+  assert.match(await rebuild(site), /A01: read; packs on it: 3$/m);
+  await site.loseAll();
+  library.drives[0].garbles = null;
+  (library.get("A01").items[7] as Uint8Array)[0] ^= 1;
+  assert.match(await rebuild(site), /A01: read; packs on it: 3; not readable: a part of file 2$/m);
+});
+
 Deno.test("tape: a rebuild does not pass over a cartridge in a drive that is gone", async () => {
   await using site = await lost();
   const { drives: [drive], slots } = site.library, cartridge = site.library.get("A01");

@@ -63,6 +63,52 @@ Deno.test("tape: a copy is bad when two drives have failed, and unknown while on
   assert.doesNotMatch(alerts(), /nst0 is set aside/);
 });
 
+/** Within the data of a pack's first file. */
+const IN_DATA = 6000;
+
+Deno.test("tape: wrong bytes of one drive make no copy bad, and that drive is set aside", async () => {
+  await using site = await TapeSite.begin({ drives: 2, cartridges: 1 });
+  const { library } = site, file = site.file("f", 9000);
+  const commands = [
+    async () => assert.equal(await site.copy(), "f done"),
+    async () => assert.equal(await site.verify(), "lto good"),
+    async () => assert.equal(await site.release() + await site.stage(), "f donef done"),
+  ];
+  for (const command of commands) {
+    // An idle library uses its first drive.
+    library.drives[0].garbles = IN_DATA;
+    await command();
+    await site.endAll();
+    const { shelf } = site.target();
+    assert.match(partsNotInUse(shelf).join(), /^.dev.nst0 is set aside: .* wrong bytes of file/);
+    assert.equal([...enable(shelf, [], false)].length, 1);
+  }
+  file.reads();
+  assert.doesNotMatch(site.log.join("\n"), /bad copy|does not read back/);
+});
+
+Deno.test("tape: wrong bytes are the pack's once a second drive has failed on it", async () => {
+  for (const second of ["returns them too", "cannot read them"]) {
+    await using site = await TapeSite.begin({ drives: 2, cartridges: 1 });
+    const cartridge = site.library.get("A01"), other = site.library.drives[1];
+    const at = cartridge.items.length;
+    site.file("f", 9000);
+    await site.copy();
+    await site.endAll();
+    (cartridge.items[at] as Uint8Array)[IN_DATA] ^= 1;
+    other.fault = () => HARDWARE_ERROR;
+    assert.equal(await site.verify(), "lto unchecked");
+    await site.endAll();
+    site.now += HOUR;
+    other.fault = (verb) =>
+      second === "cannot read them" && verb === "read" && other.at === at ? READ_ERROR : null;
+    assert.doesNotMatch(site.log.join("\n"), /bad copy/);
+    await site.verify();
+    assert.match(site.log.join("\n"), /bad copy/);
+    assert.doesNotMatch(partsNotInUse(site.target().shelf).join(), /nst0/);
+  }
+});
+
 Deno.test("tape: a dead drive gives up its cartridge, and is tried again after an hour", async () => {
   await using scene = await withPack();
   const { site, library, holder, alerts, store } = scene;
