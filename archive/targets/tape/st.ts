@@ -2,14 +2,15 @@
  * A drive behind Linux's `st` driver. The driver only opens it, for one process at a time: the drive
  * gets SCSI commands (SSC-3), and its own answers say what has failed. After a write(2) the driver
  * would add a file mark when the device is closed, wherever a reset has left the tape, and also for a
- * process that was killed. Calls run in other threads: one can take minutes.
+ * process that was killed. Calls run in other threads: one can take minutes. Other users than root get
+ * an `StReader`.
  *
  * Invariants:
  * - Only a tape device that does not rewind on closing is opened, and closing it writes nothing.
  * - The drive is reserved for this host while it is open, if it can be.
  */
 
-import { EBUSY, EIO, ENOSPC, EROFS, strerror } from "../../../format/errno.ts";
+import { EBUSY, EIO, ENOSPC, EPERM, EROFS, strerror } from "../../../format/errno.ts";
 import { callInThread } from "../../../fs/sys/call_threads.ts";
 import { O_RDONLY, O_RDWR } from "../../../fs/sys/libc.ts";
 import { callHere, type SystemCalls } from "../../../fs/sys/system_calls.ts";
@@ -24,11 +25,9 @@ import {
 } from "./hardware.ts";
 import { ask, readAlerts, type ScsiDevice, send } from "./scsi.ts";
 import { failureOf, isGood, KEY, type Sense } from "./sense.ts";
+import { MT, operate, StReader } from "./st_reader.ts";
 
 const TAPE_MAJOR = 9, NO_REWIND = 0x80, MODE_BITS = 0x60;
-
-/** From sys/mtio.h, on 64-bit machines. */
-const MTIOCTOP = 0x40086d01, MTREW = 6;
 
 const OP = {
   ...{ TEST_UNIT_READY: 0x00, REWIND: 0x01, READ: 0x08, WRITE: 0x0a, WRITE_FILEMARKS: 0x10 },
@@ -51,6 +50,11 @@ const commandOf = (
 
 const isEndOfData = ({ key, code }: Sense): boolean =>
   key === KEY.BLANK_CHECK || (key === KEY.NO_SENSE && code === 0x0005);
+
+function nullUnlessRoot(e: unknown): null {
+  if (!(e instanceof TapeError && e.errno === EPERM)) throw e;
+  return null;
+}
 
 /** A command ends without waiting for its idle drives to close, and no thread answers after that. */
 const reserved = new Set<OpenSt>();
@@ -82,15 +86,20 @@ export class StDrive implements Drive {
 
   async isLoading(): Promise<boolean> {
     const drive = await this.#open();
-    return await drive.readiness().finally(() => drive.close()) !== "empty";
+    const readiness = await drive.readiness().catch(nullUnlessRoot).finally(() => drive.close());
+    // The driver does not tell other users why a drive is not ready, and their cartridges are not new.
+    return readiness !== null && readiness !== "empty";
   }
 
   async open(): Promise<OpenDrive | null> {
     const drive = await this.#open();
-    let isReady = false;
+    let isReady: boolean | null = false;
     try {
-      isReady = await drive.begin();
-      return isReady ? drive : null;
+      isReady = await drive.begin().catch(nullUnlessRoot);
+      if (isReady !== null) return isReady ? drive : null;
+      const reader = new StReader(drive, () => drive.close());
+      isReady = await reader.begin();
+      return isReady ? reader : null;
     } finally {
       if (!isReady) await drive.close();
     }
@@ -127,8 +136,7 @@ class OpenSt implements OpenDrive {
         if (!(e instanceof DeviceError && e.scope === "moment")) throw e;
         // A driver that has noticed a reset passes nothing on until it is asked to rewind. An empty
         // drive fails to, but the driver forgets the reset all the same.
-        const rewind = new Uint8Array(Int32Array.of(MTREW, 1).buffer);
-        await this.call("ioctl", [this.fd, MTIOCTOP, rewind]);
+        await operate(this, MT.REW, 1);
         return await test();
       });
       if (isGood(sense)) return "ready";

@@ -104,6 +104,22 @@ Deno.test("tape: a rebuild leaves out nothing that the second drive reads", asyn
   }
 });
 
+Deno.test("tape: a user who is not root reads, and can neither write nor condemn a cartridge", async () => {
+  await using site = await lost({ drives: 1 });
+  await rebuild(site);
+  await site.endAll();
+  const { library } = site, target = site.target();
+  library.devices[0].isUsedByRoot = false;
+  for (const key of KEYS.toReversed()) {
+    await assertReads(target, key, PACK);
+    library.drives[0].reset();
+  }
+  const before = library.all.map(({ items }) => items.length);
+  await assert.rejects(target.store("packs/d", sourceOf(SMALL)), /cannot write: only root may/);
+  assert.deepEqual(library.all.map(({ items }) => items.length), before);
+  assert.equal(await site.states(), "A01 open, A02 empty");
+});
+
 Deno.test("tape: a rebuild leaves out no pack for a wrong checksum, and names it", async () => {
   await using site = await lost({ cartridges: 1 });
   const { library } = site;
