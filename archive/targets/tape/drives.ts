@@ -9,7 +9,15 @@
  */
 
 import type { DriveState, Tapes } from "../../base/media.ts";
-import { ageOf, DeviceError, POLL_MS, type TapeEnv, TapeError, turnstileOf } from "./hardware.ts";
+import {
+  ageOf,
+  DeviceError,
+  isGone,
+  POLL_MS,
+  type TapeEnv,
+  TapeError,
+  turnstileOf,
+} from "./hardware.ts";
 import type { Loader } from "./loader.ts";
 import { outOfService, type SetAside } from "./set_aside.ts";
 import type { Tape } from "./tape.ts";
@@ -83,6 +91,8 @@ class Bay {
   turnstile: Disposable | null = null;
   turn: Turn | null = null;
   mounted: { readonly barcode: string; readonly tape: Tape } | null = null;
+  /** The lock is not that of the device, which was gone. It serves for one unloading. */
+  hasStandInLock = false;
   isBusy = false;
   usedAt = 0;
   /** Moved on the cartridges that it had before. */
@@ -251,6 +261,7 @@ export class Drives implements Disposable {
   }
 
   #giveBack(bay: Bay): void {
+    if (bay.hasStandInLock) bay.lock = unlock(bay.lock);
     bay.isBusy = false;
     bay.usedAt = this.env.clock.now();
     this.#dispatch();
@@ -304,7 +315,7 @@ export class Drives implements Disposable {
       if (bay.isBusy || (want.isOptional && !joins && !this.#isSpare(bay))) return false;
       if (joins && (want.continues || !this.#hasHadItsTime(bay))) return true;
       if (awaited.has(bay)) return false;
-      if (bay.lock === null) return this.#tryToLock(bay, isInTheWay);
+      if (bay.lock === null) return this.#tryToLock(bay, purpose);
       return (joins || this.#isFree(bay)) && !this.#isWantedElsewhere(bay);
     });
     if (bay === undefined) {
@@ -355,19 +366,22 @@ export class Drives implements Disposable {
     return this.env.host.drives[nr].lockName();
   }
 
-  #tryToLock(bay: Bay, isInTheWay: boolean): boolean {
-    const { host } = this.env;
+  #tryToLock(bay: Bay, purpose: Want["purpose"]): boolean {
+    const { host, name: target } = this.env;
+    // Only the robot takes part in emptying a drive whose device is gone.
+    const isForRobot = purpose === "unload" && host.changer !== null && isGone(host.drives[bay.nr]);
     let name: string;
     try {
-      name = this.#lockName(bay);
+      name = isForRobot ? `gone-${target}-${bay.nr}` : this.#lockName(bay);
     } catch (e) {
       if (!(e instanceof TapeError)) throw e;
-      throw new LoadFailure(new DeviceError("drive", e.message), bay.nr, isInTheWay);
+      throw new LoadFailure(new DeviceError("drive", e.message), bay.nr, purpose === "unload");
     }
     bay.turnstile ??= host.tryLock(turnstileOf(name));
     bay.lock = bay.turnstile && host.tryLock(name);
     if (bay.lock === null) return false;
     bay.turnstile = unlock(bay.turnstile);
+    bay.hasStandInLock = isForRobot;
     return true;
   }
 

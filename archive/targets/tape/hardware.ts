@@ -93,6 +93,17 @@ export interface Drive {
   open(): Promise<OpenDrive | null>;
 }
 
+/** Whether there is no tape device at its path. */
+export function isGone(drive: Drive): boolean {
+  try {
+    drive.lockName();
+    return false;
+  } catch (e) {
+    if (!(e instanceof TapeError)) throw e;
+    return true;
+  }
+}
+
 export interface Element {
   readonly kind: "drive" | "slot" | "mail";
   /** Drives count from 0; slots and mail slots together from 1. */

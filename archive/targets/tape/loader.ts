@@ -1,7 +1,7 @@
 /** Who brings cartridges to the drives: a library's changer, or an operator who is asked. */
 
 import { EBUSY } from "../../../format/errno.ts";
-import { isSameBarcode, isUnexamined, matching, type Untagged } from "./barcodes.ts";
+import { isSameBarcode, isUnexamined, matching, Untagged } from "./barcodes.ts";
 import { type DriveNumber, numberDrives } from "./drive_numbers.ts";
 import {
   AbsentCartridge,
@@ -11,11 +11,13 @@ import {
   DeviceError,
   type Element,
   isCleaningCartridge,
+  isGone,
   type OpenDrive,
   type TapeEnv,
   TapeError,
   waitForLock,
 } from "./hardware.ts";
+import type { Records } from "./records.ts";
 import { type SetAside, slotPart } from "./set_aside.ts";
 import { isScratch, Tape } from "./tape.ts";
 
@@ -89,13 +91,16 @@ export class Library implements Loader {
   /** The library's numbers of the configured drives, and the serial numbers that they go by. */
   #numbers: (DriveNumber | TapeError)[] = [];
   #numberedSerials: string | null = null;
+  readonly #untagged: Untagged;
 
   constructor(
     private readonly env: TapeEnv,
     private readonly changer: Changer,
     private readonly aside: SetAside,
-    private readonly untagged: Untagged,
-  ) {}
+    private readonly records: Records,
+  ) {
+    this.#untagged = new Untagged(records);
+  }
 
   /** It may be some seconds old: a large library takes that long to answer. */
   status(): Promise<Element[]> {
@@ -116,12 +121,13 @@ export class Library implements Loader {
   /** A path can come to mean another drive, so the serial numbers are looked at each time. */
   async #read(): Promise<Element[]> {
     const { host: { drives }, monitor, name } = this.env;
-    const elements = this.untagged.named(await this.changer.status());
-    const serials = drives.map((drive) => drive.identity().serial);
+    const elements = this.#untagged.named(await this.changer.status());
+    const serials = this.#serials();
     if (`${serials}` === this.#numberedSerials) return elements;
     this.#numbers = numberDrives(drives, serials, await this.changer.driveIdentifiers());
     // The library may not have seen a new drive yet.
     const areAllFound = !this.#numbers.some((number) => number instanceof TapeError);
+    this.#numberLastDrive(elements);
     this.#numberedSerials = areAllFound ? `${serials}` : null;
     const guessed = drives.filter((_, nr) => (this.#numbers[nr] as DriveNumber).isGuess);
     if (
@@ -132,6 +138,36 @@ export class Library implements Loader {
       monitor.log(`warning: target ${name}: ${what}, so \`drives\` must be in the library's order`);
     }
     return elements;
+  }
+
+  /** A drive whose device is gone keeps its last one, so that the robot can take its cartridge out. */
+  #serials(): (string | null)[] {
+    const { records, env: { host: { drives } } } = this, noted = records.noted("serials");
+    const present = drives.map((drive) => drive.identity().serial);
+    const news = drives.flatMap(({ path }, nr) =>
+      present[nr] === null || present[nr] === noted[path] ? [] : [[path, present[nr]] as const]
+    );
+    if (news.length > 0) {
+      records.revise(
+        "serials",
+        () => ({ ...records.noted("serials"), ...Object.fromEntries(news) }),
+      );
+    }
+    return drives.map((drive, nr) => {
+      const last = noted[drive.path] ?? null;
+      return present[nr] ?? (isGone(drive) && !present.includes(last) ? last : null);
+    });
+  }
+
+  /** A device that is gone, and of which nothing is known, can only be the one drive that is left. */
+  #numberLastDrive(elements: readonly Element[]): void {
+    const unknown = [...this.#numbers.keys()].filter((nr) =>
+      this.#numbers[nr] instanceof TapeError
+    );
+    const left = elements.filter((e) => e.kind === "drive" && this.#driveAt(e) === null);
+    if (unknown.length !== 1 || left.length !== 1) return;
+    if (!isGone(this.env.host.drives[unknown[0]])) return;
+    this.#numbers[unknown[0]] = { nr: left[0].nr, isGuess: false };
   }
 
   /** As of the last status. Fails for a drive that is not the library's. */
@@ -161,7 +197,7 @@ export class Library implements Loader {
       const move = choose(await this.#read());
       if (move === null) return null;
       await this.changer.move(...move);
-      this.untagged.moved(...move);
+      this.#untagged.moved(...move);
       return move;
     } finally {
       this.#status = null;
@@ -227,12 +263,12 @@ export class Library implements Loader {
   /** It cannot be read, and is left alone from now on. */
   async giveUpExamining(name: string): Promise<void> {
     const element = (await this.#current()).find(({ barcode }) => barcode === name);
-    if (element !== undefined) this.untagged.rename(element, "");
+    if (element !== undefined) this.#untagged.rename(element, "");
     this.#status = null;
   }
 
   forgetExamined(): void {
-    this.untagged.forget();
+    this.#untagged.forget();
     this.#status = null;
   }
 
@@ -273,7 +309,7 @@ export class Library implements Loader {
     const tape = open && await Tape.open(open, this.env.hashers);
     if (tape === null) return null;
     const { label } = tape, found = typeof label === "object" ? label.barcode : "";
-    if (!this.untagged.rename(element, found)) return tape;
+    if (!this.#untagged.rename(element, found)) return tape;
     this.#status = null;
     if (isUnexamined(barcode) || isSameBarcode(found, barcode)) return tape;
     await tape.drive.close();

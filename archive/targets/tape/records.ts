@@ -57,6 +57,8 @@ interface Notes {
   setAside: Record<string, Fault>;
   /** By place in the library: see barcodes.ts. */
   untagged: Record<string, string>;
+  /** By path: the serial number that a drive last had. */
+  serials: Record<string, string>;
 }
 
 export interface Place {

@@ -4,7 +4,7 @@
  * Invariant: only `look` hands out a cartridge without the label that the records have for its barcode.
  */
 
-import { isUnexamined, Untagged } from "./barcodes.ts";
+import { isUnexamined } from "./barcodes.ts";
 import { arrivalOf, isNews, takeOver } from "./checkpoint.ts";
 import { Drives, type Lease, type Want } from "./drives.ts";
 import {
@@ -61,7 +61,7 @@ export class Shelf implements TriesEnv, Disposable {
     this.aside = new SetAside(env, this.records);
     this.loader = changer === null
       ? new Operator(env)
-      : new Library(env, changer, this.aside, new Untagged(this.records));
+      : new Library(env, changer, this.aside, this.records);
     this.alerts = new TapeAlerts(env, this.loader, (barcode, reason) => {
       if (this.records.exist()) this.noteDamage(barcode, new Error(reason));
     });

@@ -107,7 +107,11 @@ export class StDrive implements Drive {
 
   async #open(): Promise<OpenSt> {
     const { path, call } = this;
-    this.lockName();
+    try {
+      this.lockName();
+    } catch (e) {
+      throw e instanceof TapeError ? new DeviceError("drive", e.message) : e;
+    }
     let fd = await openDevice(call, path, O_RDWR);
     if (fd === -EROFS) fd = await openDevice(call, path, O_RDONLY);
     if (fd >= 0) return new OpenSt(path, fd, call);

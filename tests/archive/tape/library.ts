@@ -117,7 +117,7 @@ export class ModelLibrary {
     const cartridge = contents(from);
     this.onMove(from, to, cartridge);
     // The library has a drive eject that does not answer its host.
-    const drive = holder(from), isDead = drive !== null && drive.fault("eject") !== null;
+    const drive = holder(from), isDead = drive?.isGone || drive?.fault("eject");
     const isHeld = drive !== null &&
       (drive.isJammed || drive.isCleaning || !(drive.isEjected || isDead));
     const isOutOfReach = [from, to].some((e) => e.kind !== "drive" && this.unreachable.has(e.nr));

@@ -136,11 +136,26 @@ Deno.test("tape: a rebuild does not pass over a cartridge in a drive that is gon
   const { drives: [drive], slots } = site.library, cartridge = site.library.get("A01");
   slots[slots.indexOf(cartridge)] = null;
   drive.insert(cartridge);
-  drive.isGone = true;
-  assert.match(await rebuild(site), /^failed: cartridge A01 is in drive 0, .*: unload it/m);
+  drive.isGone = drive.isJammed = true;
+  assert.match(await rebuild(site), /^failed: cartridge A01: it is stuck in .dev.nst0/m);
   assert.deepEqual(await site.target().unread(), ["A01"]);
-  drive.isGone = false;
+  drive.isJammed = false;
   assert.match(await rebuild(site), /A01: read; packs on it: 3/);
+});
+
+Deno.test("tape: in a shared library, only our own drive that is gone is emptied", async () => {
+  await using site = await lost({ drives: 3 });
+  const { library } = site, cartridge = library.get("A01"), [ours, , theirs] = library.drives;
+  library.configured = [0, 1];
+  await rebuild(site);
+  ours.isGone = true;
+  for (const drive of [ours, theirs]) {
+    await site.endAll();
+    library.slots[library.slots.indexOf(cartridge)] = null;
+    drive.insert(cartridge);
+    const read = assertReads(site.target(), "packs/a", PACK);
+    await (drive === ours ? read : assert.rejects(read, /in drive 2, .*: unload it/));
+  }
 });
 
 Deno.test("tape: a pack's damaged place gives way to its whole one", async () => {
