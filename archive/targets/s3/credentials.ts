@@ -3,7 +3,7 @@
  *
  * Invariants:
  * - No message holds the file's text, the command or its output.
- * - A field that says who signs is used or refused. Dropping it would sign as somebody else.
+ * - A field that changes who signs is used or refused. Dropping it would sign as somebody else.
  */
 
 import { Buffer } from "node:buffer";
@@ -34,8 +34,8 @@ const NAMES = {
   sessionToken: "(?:session_?|security_?|access_)?token",
   expiration: "(?:credential_)?expiration",
 };
-/** They ask for other keys than the ones beside them. */
-const REFUSED = [
+/** They say how AWS's programs get keys. */
+const RECIPES = [
   "role_arn",
   "source_profile",
   "credential_source",
@@ -62,7 +62,7 @@ function jsonFields(json: object): Fields {
       entry[1] instanceof Object ? entriesOf(entry[1]) : [entry]
     );
   return (names) =>
-    entriesOf(json).filter(([name]) => new RegExp(`^(?:aws_)?(?:${names})$`, "i").test(name))
+    entriesOf(json).filter(([name]) => new RegExp(`\\b(?:aws_)?(?:${names})$`, "i").test(name))
       .map(([, value]) => `${value ?? ""}`).filter((value) => value !== "");
 }
 
@@ -83,17 +83,34 @@ function fieldsOf(whole: string): Fields {
   return json === null ? textFields(sectionOf(whole)) : jsonFields(json);
 }
 
+/** Some programs print seconds or milliseconds since 1970. NaN if it is no time. */
+function timeOf(text: string): number {
+  if (/^\d{10}$/.test(text)) return 1000 * Number(text);
+  return /^\d{13}$/.test(text) ? Number(text) : /\d:\d/.test(text) ? Date.parse(text) : NaN;
+}
+
+/**
+ * Whether the keys are only the means to get those of a role. With a token they are the role's own,
+ * unless the text says where else those come from. All other recipes give way to keys beside them.
+ */
+const asksForRole = (fields: Fields): boolean =>
+  fields("role_arn").length > 0 &&
+  (fields(NAMES.sessionToken).length === 0 ||
+    fields("source_profile|credential_source").length > 0);
+
+function refuse(field: string): never {
+  const advice = "give a credentials_command that prints the final keys, such as " +
+    "`aws configure export-credentials --profile NAME`";
+  throw new KeysError(`${field} is not supported: ${advice}`);
+}
+
 /**
  * As AWS's files, shell variables, `credential_process`, rclone, s3cmd and s3fs have them. Null if the
  * text has no pair of keys.
  */
 export function parseKeys(whole: string): Keys | null {
-  const fields = fieldsOf(whole), refused = REFUSED.find((name) => fields(name).length > 0);
-  if (refused !== undefined) {
-    const advice = "give a credentials_command that prints the final keys, such as " +
-      "`aws configure export-credentials --profile NAME`";
-    throw new KeysError(`${refused} is not supported: ${advice}`);
-  }
+  const fields = fieldsOf(whole), recipe = RECIPES.find((name) => fields(name).length > 0);
+  if (asksForRole(fields)) refuse("role_arn");
   const [id, secret, sessionToken, expiration] = Object.entries(NAMES).map(([field, names]) => {
     const values = new Set(fields(names));
     if (values.size > 1) throw new KeysError(`it has several values for ${field}`);
@@ -102,10 +119,10 @@ export function parseKeys(whole: string): Keys | null {
   const [accessKeyId, secretAccessKey] = (id ?? secret) !== undefined
     ? [id, secret]
     : /^([\w.@+-]+)[:\s]+([!-~]+)$/.exec(sectionOf(whole))?.slice(1) ?? [];
-  if (accessKeyId === undefined || secretAccessKey === undefined) return null;
-  if (expiration !== undefined && Number.isNaN(Date.parse(expiration))) {
-    throw new KeysError("expected an expiration such as 2030-03-01T14:00:00Z");
+  if (accessKeyId === undefined || secretAccessKey === undefined) {
+    return recipe === undefined ? null : refuse(recipe);
   }
+  const expiresAt = timeOf(expiration ?? "");
   if (/[^ -~]/.test(accessKeyId + (sessionToken ?? ""))) {
     throw new KeysError("the access key or the token has a character that HTTP cannot send");
   }
@@ -113,7 +130,7 @@ export function parseKeys(whole: string): Keys | null {
     accessKeyId,
     secretAccessKey,
     ...sessionToken !== undefined && { sessionToken },
-    ...expiration !== undefined && { expiresAt: Date.parse(expiration) },
+    ...!Number.isNaN(expiresAt) && { expiresAt },
   };
 }
 
@@ -149,7 +166,7 @@ async function contentsOf(file: string): Promise<Uint8Array> {
 export const originOfKeys = ({ credentials: file }: S3Settings): string =>
   file === undefined ? "credentials_command" : `credentials ${file}`;
 
-/** `unused` has a line for each field that is a setting, and that the configuration may lack. */
+/** `unused` has a line for each field that has no effect, and may have been meant to. */
 export async function loadKeys(settings: S3Settings): Promise<{ keys: Keys; unused: string[] }> {
   const { credentials: file, credentials_command: command } = settings;
   const text = decodeText(await (file === undefined ? outputOf(command!) : contentsOf(file)));
@@ -162,5 +179,11 @@ export async function loadKeys(settings: S3Settings): Promise<{ keys: Keys; unus
       .includes(value.replace(/\/$/, ""));
   const unused = Object.entries(SETTINGS).filter(([, [names]]) => !fields(names).every(agrees))
     .map(([field, [, key]]) => `its ${field} is not used: only ${key} in the configuration counts`);
+  for (const field of RECIPES.filter((name) => fields(name).length > 0)) {
+    unused.push(`its ${field} is not used: the keys beside it count`);
+  }
+  if (keys.expiresAt === undefined && fields(NAMES.expiration).length > 0) {
+    unused.push("its expiration is not used: expected a time such as 2030-03-01T14:00:00Z");
+  }
   return { keys, unused };
 }

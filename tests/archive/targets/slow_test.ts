@@ -363,15 +363,38 @@ Deno.test("each field of the keys is used or refused", () => {
   }
   const refused = {
     "role_arn = arn:aws:iam::1:role/r": /role_arn is not supported: give a credentials_command/,
-    "credential_process = /bin/keys": /credential_process is not supported/,
+    "role_arn = r\nsource_profile = default\ntoken = T": /role_arn is not supported/,
     "aws_secret_access_key = OTHER": /several values for secretAccessKey$/,
-    "expiration = soon": /expected an expiration/,
     "session_token = é": /HTTP cannot send/,
   };
   for (const [line, why] of Object.entries(refused)) {
     assert.throws(() => parseKeys(pair + line), why);
   }
+  assert.throws(
+    () => parseKeys("credential_process = /bin/keys"),
+    /credential_process is not supp/,
+  );
 });
+
+benchTest(
+  "keys that AWS's programs sign with are not refused for a field beside them",
+  async (b) => {
+    const pair = "access_key=ID\nsecret_key=S\n",
+      keys = { accessKeyId: "ID", secretAccessKey: "S" };
+    for (const line of ["mfa_serial=m", "source_profile=p", "credential_process=/bin/keys"]) {
+      assert.deepEqual(parseKeys(pair + line), keys);
+    }
+    assert.equal(parseKeys(`${pair}AWS_ROLE_ARN=r\nAWS_SESSION_TOKEN=T`)?.sessionToken, "T");
+    // The second is as `aws sso get-role-credentials` prints it.
+    for (const expiration of [1893456000, 1893456000000]) {
+      const json = JSON.stringify({ roleCredentials: { ...keys, expiration } });
+      assert.deepEqual(parseKeys(json), { ...keys, expiresAt: Date.UTC(2030, 0) });
+    }
+    assert.deepEqual(parseKeys('{"s3.accessKey": "ID", "s3.secretKey": "S"}'), keys);
+    await keysOf(b.target({ credentials_command: `echo '${pair}mfa_serial=m\nexpiration=soon'` }));
+    assert.match(b.notes.join("\n"), /its mfa_serial is not used.*\n.*its expiration is not used/);
+  },
+);
 
 if (Deno.env.get("SCOUTFS_LONG") === "1") {
   const name = "a pack goes through rclone, whose completion takes two minutes";
