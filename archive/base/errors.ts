@@ -12,6 +12,9 @@ export class DamageError extends FsError {
   }
 }
 
+/** The target refuses one object and gives others. It is no copy now, but its bytes may well be whole. */
+export class RefusedObjectError extends DamageError {}
+
 /**
  * - `missing`: the target said that it has no such object. An unmounted directory says so too.
  * - `exists`: it has an object with that key already.

@@ -8,7 +8,7 @@
 import { SM_SIZE } from "../../format/constants.ts";
 import type { Range } from "../../fs/live/volume.ts";
 import { giveBlockBack, takeBlock } from "../base/blocks.ts";
-import { DamageError } from "../base/errors.ts";
+import { DamageError, RefusedObjectError } from "../base/errors.ts";
 import type { Hashers } from "../base/hasher.ts";
 import { isAtHand, readRange, type Target } from "../base/target.ts";
 import { type Chunk, chunksOf, decodeTable, tableRange } from "../pack/chunks.ts";
@@ -164,6 +164,7 @@ class RunStream implements AsyncDisposable {
     try {
       return await this.#fill(into, onPart);
     } catch (e) {
+      if (e instanceof RefusedObjectError) throw e;
       // An encrypted or compressed target stops at a damaged block, but the later ones may be good. On
       // tape, each further bad spot would cost two passes.
       if (!(e instanceof DamageError) || !isAtHand(this.target)) throw e;

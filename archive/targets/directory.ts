@@ -72,8 +72,10 @@ const ADVICE: Readonly<Record<number, string>> = {
   [ESTALE]: "if all files fail so, mount the filesystem again",
   [EUCLEAN]: "check that filesystem",
 };
-/** One file can have these while its filesystem works: bad blocks, a bad inode, another owner. */
-const OF_A_FILE = [EIO, EBADMSG, EUCLEAN, ENODATA, ESTALE, EACCES, EPERM, EISDIR, ELOOP];
+/** Bad blocks, or a bad inode. */
+const OF_LOST_BYTES = [EIO, EBADMSG, EUCLEAN, ENODATA];
+/** One file can have these while its filesystem works. */
+const OF_A_FILE = [...OF_LOST_BYTES, ESTALE, EACCES, EPERM, EISDIR, ELOOP];
 /** What filesystems without hard links answer. rclone's and other FUSE mounts say EIO. */
 const NO_LINKS = [EPERM, EOPNOTSUPP, ENOSYS, EINVAL, EXDEV, EIO];
 
@@ -160,6 +162,7 @@ export class DirectoryTarget implements Target {
     sizeOf: (key) => this.#sizeOf(key),
     firstKeys: (prefix, count) => this.#firstKeys(prefix, count),
     mayBeOfObject: (e) => e instanceof CallError && OF_A_FILE.includes(e.callErrno),
+    isLoss: (e) => e instanceof CallError && OF_LOST_BYTES.includes(e.callErrno),
   });
   #overdue = 0;
   #sweptAt = 0;

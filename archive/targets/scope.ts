@@ -9,7 +9,7 @@
  */
 
 import { FsError } from "../../fs/io/errors.ts";
-import { DamageError, survivable, TargetError } from "../base/errors.ts";
+import { DamageError, RefusedObjectError, survivable, TargetError } from "../base/errors.ts";
 import type { ReadOptions } from "../base/target.ts";
 
 export interface Witnesses {
@@ -17,6 +17,8 @@ export interface Witnesses {
   firstKeys(prefix: string, count: number): Promise<string[]>;
   /** False for a failure that can only be the target's, such as silence or throttling. */
   mayBeOfObject(e: TargetError): boolean;
+  /** Whether such a failure says that bytes are lost, and not that rights or a server are wrong. */
+  isLoss?(e: TargetError): boolean;
 }
 
 /** A target's calls before their failures have a scope. */
@@ -81,7 +83,8 @@ export async function scoped(
     const failure = await call(other).then(() => null, survivable);
     if (isSuspect(failure)) continue;
     if (failure !== null || !isSuspect(await call(key).catch(survivable))) break;
-    return new DamageError(`${e.message} (other objects can be read)`);
+    const Failure = place.isLoss?.(e) ? DamageError : RefusedObjectError;
+    return new Failure(`${e.message} (other objects can be read)`);
   }
   return e;
 }

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import * as v from "valibot";
 import { runAgent } from "../../../archive/agent/agent.ts";
-import { TargetError } from "../../../archive/base/errors.ts";
+import { DamageError, RefusedObjectError, TargetError } from "../../../archive/base/errors.ts";
 import { sourceOf } from "../../../archive/base/target.ts";
 import { S3 } from "../../../archive/policy/schema.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
@@ -13,6 +13,7 @@ import { DirectoryTarget } from "../../../archive/targets/directory.ts";
 import { S3Target } from "../../../archive/targets/s3/bucket.ts";
 import { verify } from "../../../archive/verify/verify.ts";
 import { type Call, FaultyS3, refusal } from "../../helpers/faulty_s3.ts";
+import { Rig } from "../agent/rig.ts";
 import { KILLED, Site } from "../model/site.ts";
 import type { Step } from "../model/volume.ts";
 import { KEEP, Yard } from "../reclaim/yard.ts";
@@ -38,6 +39,7 @@ Deno.test("a bucket's object is damaged only if its like can be read, and it fai
   };
   const isIt = ({ key }: Call) => key === "packs/a";
   await assert.rejects(read(isIt), DAMAGE);
+  await assert.rejects(read(isIt), RefusedObjectError);
   await assert.rejects(target.sizeOf("packs/a"), DAMAGE);
   await assert.rejects(read(({ key }) => /^packs\/[ab]/.test(key)), DAMAGE);
   const isLate = ({ headers: { range = "" } }: Call) => range.startsWith(`bytes=${16 << 20}-`);
@@ -87,6 +89,22 @@ Deno.test("a file that the kernel cannot open is damaged, and a leftover holds u
   stack.defer(() => void (Deno.remove = remove));
   Deno.remove = (path) => path === leftover ? Promise.reject({ code: "EPERM" }) : remove(path);
   await new DirectoryTarget("t", root).store("packs/b", sourceOf(SMALL));
+});
+
+Deno.test("a file whose only copy is refused can be staged later, unlike one with bad blocks", async () => {
+  for (const Failure of [RefusedObjectError, DamageError]) {
+    const rig = await Rig.make(), files = [rig.file("large", 3 << 20), rig.file("small")];
+    await rig.copy();
+    await rig.release();
+    rig.step = (what) => {
+      if (/^a: read packs/.test(what)) throw new Failure("target a: no");
+    };
+    const results = (await rig.stage()).match(/ (later|failed)/g)!.join("");
+    assert.equal(results, Failure === DamageError ? " failed failed" : " later later");
+    rig.step = () => {};
+    await rig.stage();
+    for (const file of files) file.reads();
+  }
 });
 
 Deno.test("a target that lets no pack be read back does not get one each half minute", async () => {
