@@ -193,11 +193,15 @@ export class Destinations {
     const id = await this.writable(name);
     if (id instanceof FsError) return id;
     await this.archive.home.requireWritable();
+    const { monitor } = this.archive;
+    monitor.storingBytes += pack.size;
     try {
       return await write(this.archive.targets.get(name)!, id);
     } catch (e) {
       if (e instanceof SpoolError) throw e;
       return this.#failed(name, pack.id, survivable(e));
+    } finally {
+      monitor.storingBytes -= pack.size;
     }
   }
 

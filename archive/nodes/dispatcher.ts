@@ -10,6 +10,7 @@ import type { Position } from "../../fs/live/volume.ts";
 import { uncopiedSince } from "../copies/retries.ts";
 import type { Subject } from "../copies/survey.ts";
 import { newId } from "../base/env.ts";
+import { slowestMs } from "../base/slowest.ts";
 import type { Archive } from "../state/home.ts";
 import type { Folder } from "./folder.ts";
 import { type Job, jobsFolder, jobsFor, linkOf } from "./jobs.ts";
@@ -20,8 +21,10 @@ const POLL_MS = 100;
 const MAX_AHEAD = 256;
 /** Open jobs are taken back when no mover has had a job for so long. */
 const UNWANTED_MS = 5000;
-/** A mover that lives and reads nothing for so long hangs. Storing a pack takes less. */
+/** A mover that lives and reads nothing for so long hangs, unless it is storing packs. */
 const STALLED_MS = 1_800_000;
+/** A pack is sent, sent on by a gateway, and read back, and each can take its time on a slow line. */
+const TRANSFERS = 3;
 /** A new agent can claim a job before the keeper has seen its entry. */
 const UNKNOWN_MS = 2000;
 
@@ -48,7 +51,7 @@ export class Dispatcher {
   /** Jobs that are not in the folder yet. */
   readonly #unsent: [name: string, job: Job][] = [];
   /** By the id of a mover that has jobs. */
-  #progress = new Map<string, { copied: number | undefined; stillMs: number }>();
+  #progress = new Map<string, { state: string; stillMs: number }>();
   #open = 0;
   #count = 0;
   #unwantedMs = 0;
@@ -145,14 +148,18 @@ export class Dispatcher {
 
   #lostAmong(movers: ReadonlySet<string>): Set<string> {
     const { member, archive: { monitor } } = this, before = this.#progress;
+    const own = { copied: monitor.done.copied.bytes, storing: monitor.storingBytes };
     const lost = new Set<string>();
     this.#progress = new Map();
     for (const id of movers) {
-      const copied = id === member.id ? monitor.done.copied.bytes : member.peers.get(id)?.copied;
-      const known = before.get(id);
-      const stillMs = known !== undefined && known.copied === copied ? known.stillMs + POLL_MS : 0;
-      this.#progress.set(id, { copied, stillMs });
-      if (stillMs >= (copied === undefined ? UNKNOWN_MS : STALLED_MS)) lost.add(id);
+      const { copied, storing = 0 } = (id === member.id ? own : member.peers.get(id)) ?? {};
+      const known = before.get(id), state = `${copied} ${storing}`;
+      const stillMs = known?.state === state ? known.stillMs + POLL_MS : 0;
+      this.#progress.set(id, { state, stillMs });
+      const mostMs = copied === undefined
+        ? UNKNOWN_MS
+        : STALLED_MS + TRANSFERS * slowestMs(storing);
+      if (stillMs >= mostMs) lost.add(id);
     }
     return lost;
   }

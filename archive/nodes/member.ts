@@ -205,6 +205,7 @@ export class Member implements AsyncDisposable {
       beat: ++this.#beat,
       at: archive.clock.now(),
       copied: archive.monitor.done.copied.bytes,
+      storing: archive.monitor.storingBytes,
       ...this.#troubles,
     });
     this.#sinceBeatMs = 0;

@@ -208,6 +208,8 @@ export interface Entry {
   readonly at: number;
   /** Bytes that it had read for copying. */
   readonly copied: number;
+  /** Bytes of the packs that it was storing. Agents of older versions leave it out. */
+  readonly storing?: number;
   /** The lines of its first alerts. Agents of older versions leave out this and the next. */
   readonly alerts?: readonly string[];
   /** When the longest wait for offline data on its node began, once that has lasted a while. */

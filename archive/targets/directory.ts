@@ -44,7 +44,7 @@ import { checkedKey, isKey } from "../base/keys.ts";
 import { abandonIncomingName, isAbandoned, takeIncomingName } from "./incoming_names.ts";
 import { probeKey, proveTarget } from "./probe.ts";
 import { ScopedReader } from "./scope.ts";
-import { slowestMs } from "./slowest.ts";
+import { slowestMs } from "../base/slowest.ts";
 import type { Draft, ReadOptions, Source, Target } from "../base/target.ts";
 
 const CHUNK = 4 << 20;

@@ -12,7 +12,7 @@ import { TargetError, type TargetFailure } from "../../base/errors.ts";
 import { type BucketAddress, bucketAddress, type S3Settings } from "../../policy/schema.ts";
 import { reasonOfCall } from "../disk_file.ts";
 import { checkedKey } from "../../base/keys.ts";
-import { slowestMs } from "../slowest.ts";
+import { slowestMs } from "../../base/slowest.ts";
 import { adviceFor, clockText, type Verb } from "./advice.ts";
 import { KeyCache } from "./key_cache.ts";
 import { PartBuffers } from "./part_buffers.ts";

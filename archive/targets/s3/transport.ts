@@ -7,7 +7,7 @@
 
 import type { IncomingMessage } from "node:http";
 import { Agent, request } from "node:https";
-import { slowestMs } from "../slowest.ts";
+import { slowestMs } from "../../base/slowest.ts";
 
 interface SignedRequest {
   readonly method: string;

@@ -6,6 +6,11 @@
 import assert from "node:assert/strict";
 import { setTimeout } from "node:timers/promises";
 import * as v from "valibot";
+import { runOnce } from "../../../archive/agent/agent.ts";
+import { Dispatcher } from "../../../archive/nodes/dispatcher.ts";
+import { jobsFolder } from "../../../archive/nodes/jobs.ts";
+import type { Member } from "../../../archive/nodes/member.ts";
+import { Rig } from "../agent/rig.ts";
 import { Monitor } from "../../../archive/base/monitor.ts";
 import { sourceOf } from "../../../archive/base/target.ts";
 import { S3 } from "../../../archive/policy/schema.ts";
@@ -395,6 +400,35 @@ benchTest(
     assert.match(b.notes.join("\n"), /its mfa_serial is not used.*\n.*its expiration is not used/);
   },
 );
+
+Deno.test("a mover keeps its job while it stores a large pack, and loses it when it hangs", async () => {
+  const archive = await (await Rig.make()).archive(), folder = jobsFolder(archive);
+  const mover = { copied: 1, storing: 4 * 2 ** 30 };
+  const member = { id: "keeper", peers: new Map([["mover", mover]]) } as unknown as Member;
+  // Half an hour of looks at the real folder would take seconds.
+  const jobs = new Map([["job.mover", 1]]), { prototype } = folder.constructor;
+  const { list, remove } = prototype;
+  using undo = new DisposableStack();
+  undo.defer(() => void Object.assign(prototype, { list, remove }));
+  Object.assign(prototype, { list: () => jobs, remove: (name: string) => jobs.delete(name) });
+  let now = 0;
+  const sleep = (ms: number) => {
+    if ((now += ms) >= 40 * MINUTE_MS) mover.storing = 0;
+    return Promise.resolve();
+  };
+  const dispatcher = new Dispatcher({ ...archive, clock: { now: () => now, sleep } }, member);
+  await Array.fromAsync(dispatcher.ahead(ReadableStream.from([]), () => assert.fail()));
+  assert.equal(Math.round(now / MINUTE_MS), 70);
+});
+
+Deno.test("the size of a pack is told for as long as it is stored", async () => {
+  const rig = await Rig.make(), archive = await rig.archive(), { monitor } = archive;
+  let storing = 0;
+  rig.file("f", 5000);
+  rig.before(/^a: read packs/, () => storing = monitor.storingBytes);
+  await runOnce(archive);
+  assert.deepEqual([storing > 5000, monitor.storingBytes], [true, 0]);
+});
 
 if (Deno.env.get("SCOUTFS_LONG") === "1") {
   const name = "a pack goes through rclone, whose completion takes two minutes";
