@@ -390,6 +390,7 @@ export class TapeAdmin {
     if (!records.exist()) {
       throw new TapeError(`no cartridge has an archive${await this.#othersText()}`);
     }
+    records.storeNotes();
     for (const barcode of shelf.unread()) {
       if (read.values().some((other) => isSameBarcode(other, barcode))) continue;
       const advice = `run ${command(`rebuild ${barcode}`)} when it is there, or \`forget\``;
