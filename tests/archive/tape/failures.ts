@@ -27,10 +27,15 @@ export interface Failure {
   isPossible(call: Call): boolean;
   /** Returns what repairs it. */
   strike(call: Call): () => unknown;
-  /** What is on one cartridge may be out of reach until the repair. */
-  readonly traps?: true;
+  /**
+   * What no drive can do with the call's cartridge until the repair. `use`: neither read nor write it.
+   * `label`: the same, if the cartridge was being labelled.
+   */
+  readonly prevents?: "use" | "write" | "label";
   /** The cartridge may be closed for it. */
   readonly closes?: true;
+  /** The suite has tests of its own for it. */
+  readonly isLeftOutOfSample?: true;
 }
 
 function change<T extends object>(part: T, fields: Partial<T>): () => unknown {
@@ -75,7 +80,7 @@ export const FAILURES: Record<string, Failure> = {
     ...powerLoss,
     closes: true,
     // During labelling it leaves a tape of which nothing can be read, and the operator erases that.
-    traps: true,
+    prevents: "label",
     strike(call) {
       powerLoss.strike(call);
       return () => call.cartridge?.items.length === 0 && (call.cartridge.lacksEnd = false);
@@ -104,25 +109,22 @@ export const FAILURES: Record<string, Failure> = {
     ...ofDrive(/./, () => ({ fault: () => CONFLICT })),
     isPossible: ({ drive }) => drive?.isReserved === false,
   },
-  "drive that has vanished": {
-    ...ofDrive(/./, () => ({ isGone: true, fault: () => SILENCE })),
-    traps: true,
-  },
+  "drive that has vanished": ofDrive(/./, () => ({ isGone: true, fault: () => SILENCE })),
   "jammed drive": {
     ...ofDrive(/^(eject|move)/, () => ({ isJammed: true, fault: () => HARDWARE_ERROR })),
-    traps: true,
+    prevents: "use",
   },
 
   "cartridge that cannot be written": {
     isPossible: at(WRITING),
     strike: ({ cartridge }) => change(cartridge!, { failsWrites: true }),
     closes: true,
-    traps: true,
+    prevents: "write",
   },
   "cartridge that does not load": {
     isPossible: ({ to }) => to?.kind === "drive",
     strike: ({ cartridge }) => change(cartridge!, { failsLoads: true }),
-    traps: true,
+    prevents: "use",
   },
   "slot out of reach": {
     isPossible: ({ to }) => to?.kind === "slot",
@@ -130,5 +132,9 @@ export const FAILURES: Record<string, Failure> = {
       unreachable.add(to!.nr);
       return () => unreachable.clear();
     },
+  },
+  "drive that returns wrong bytes": {
+    ...ofDrive(/^read$/, () => ({ garbles: 6000 })),
+    isLeftOutOfSample: true,
   },
 };

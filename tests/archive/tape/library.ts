@@ -85,9 +85,9 @@ export class ModelLibrary {
     return this.all.reduce((sum, cartridge) => sum + cartridge[what], 0);
   }
 
-  /** While no process runs: all cartridges are in their slots, and nothing was counted. */
+  /** While no process runs: all cartridges that come out are in slots, and nothing was counted. */
   rest(): void {
-    for (const drive of this.drives) {
+    for (const drive of this.drives.filter(({ isJammed }) => !isJammed)) {
       if (drive.cartridge !== null) this.slots[this.slots.indexOf(null)] = drive.cartridge;
       drive.cartridge = null;
     }

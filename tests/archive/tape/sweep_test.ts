@@ -1,16 +1,24 @@
 /**
  * Each failure at each call of a short life on two drives: label, copy, verify, stage, reclaim,
  * rebuild. No pack that counts is ever overwritten or called bad, and with one part broken for good
- * the life ends on the others. `SCOUTFS_LONG=1` tries all, and `SCOUTFS_FAILURE=PATTERN` only the
- * failures whose names match.
+ * the life ends on the others. Only work on a cartridge that no drive can read or write may be left
+ * undone, and only the files and the catalog that it alone has may wait for its repair.
+ *
+ * `SCOUTFS_LONG=1` tries all and names the lives that left work undone, and `SCOUTFS_FAILURE=PATTERN`
+ * only the failures whose names match.
  */
 
 import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
 import { FsError } from "../../../fs/io/errors.ts";
+import { exportPaths } from "../../../archive/export/export.ts";
+import { packOfKey } from "../../../archive/pack/manifest.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
 import type { TapeAdmin } from "../../../archive/targets/tape/admin.ts";
+import type { Place } from "../../../archive/targets/tape/records.ts";
+import { verify } from "../../../archive/verify/verify.ts";
 import { KILLED } from "../model/site.ts";
-import { verbOf } from "./drive.ts";
+import { type Cartridge, verbOf } from "./drive.ts";
 import { type Call, type Failure, FAILURES } from "./failures.ts";
 import { HOUR, MINUTE, TapeSite } from "./site.ts";
 import { KERNELS } from "./st.ts";
@@ -24,12 +32,22 @@ class Life {
   /** Without a failure: the numbers of the calls at which each could strike. */
   readonly chances = new Map(Object.values(FAILURES).map((failure) => [failure, [] as number[]]));
   repair: (() => unknown) | null = null;
-  /** A step needed what the broken part has trapped. */
-  wasRepaired = false;
+  /** The cartridge of the call that has failed, until the repair. */
+  #struck: Cartridge | null = null;
+  /** The steps that left something undone, because only that cartridge could have done it. */
+  readonly hindered = new Set<string>();
+  /** By path. */
+  readonly #contents = new Map<string, Uint8Array>();
+  readonly #packOf = new Map<string, string>();
   /** By barcode: what the cartridge had when a command reported success. */
   readonly #kept = new Map<string, unknown[]>();
 
-  constructor(private readonly failure: Failure | null, private readonly nth: number) {
+  /** `unloads`: each step finds the drives empty, as after other work. */
+  constructor(
+    private readonly failure: Failure | null,
+    private readonly nth: number,
+    private readonly unloads: boolean,
+  ) {
     const { site } = this, { library } = site;
     site.pollMs = 5000;
     site.set({ packBytes: 8192 });
@@ -49,124 +67,254 @@ class Life {
 
   #count(call: Call): void {
     const nr = ++this.#calls;
-    if (nr === this.nth) this.repair = this.failure!.strike(call);
+    if (nr === this.nth) [this.repair, this.#struck] = [this.failure!.strike(call), call.cartridge];
     if (this.failure !== null) return;
     for (const [failure, chances] of this.chances) if (failure.isPossible(call)) chances.push(nr);
   }
 
-  /** Runs a command until it has no problem to return, each time as a new process. */
-  async #step(name: string, command: () => Promise<unknown>, { needsOne = true } = {}) {
+  /**
+   * Runs a command, each time as a new process, until it has no problem to return but those that
+   * `isUnavoidable` accepts. Returns those.
+   */
+  async #step(
+    name: string,
+    command: () => Promise<string[] | void>,
+    isUnavoidable: (problem: string) => boolean = () => false,
+  ): Promise<string[]> {
     const { site } = this;
     for (let runs = 1;; runs++) {
-      const problem = await command().catch((e: unknown) => {
+      const problems = await command().catch((e: unknown) => {
         if (e !== KILLED && !(e instanceof FsError)) throw e;
-        return (e as Error).message;
-      });
+        return [(e as Error).message];
+      }) ?? [];
       site.killAll();
       await site.sleep(MINUTE);
       for (const [barcode, items] of this.#kept) {
         const now = site.library.get(barcode).items;
         assert.ok(items.every((item, i) => now[i] === item), `${name} has overwritten ${barcode}`);
       }
-      if (!problem) break;
-      if (runs < MOST_RUNS) continue;
-      assert.ok(needsOne && this.failure?.traps && !this.wasRepaired, `${name}: ${problem}`);
-      this.repair!();
-      [this.wasRepaired, runs] = [true, 0];
-      site.now += HOUR;
-    }
-    const records = site.library.records.get("lto")!;
-    for (const { barcode, file } of records.prepare("SELECT * FROM packs ORDER BY file").all()) {
-      const { items } = site.library.get(barcode as string);
-      const marks = [...items.keys()].filter((i) => items[i] === "mark");
-      this.#kept.set(barcode as string, items.slice(0, marks[file as number] + 1));
+      if (!problems.every(isUnavoidable)) {
+        assert.ok(runs < MOST_RUNS, `${name}: ${problems.join("\n")}`);
+        continue;
+      }
+      if (this.unloads) site.library.rest();
+      if (problems.length > 0) this.hindered.add(name);
+      for (const { barcode, file } of this.#packs()) {
+        const { items } = site.library.get(barcode);
+        const marks = [...items.keys()].filter((i) => items[i] === "mark");
+        this.#kept.set(barcode, items.slice(0, marks[file] + 1));
+      }
+      return problems;
     }
   }
 
-  #admin(name: string, work: (admin: TapeAdmin) => Promise<unknown>): Promise<void> {
-    return this.#step(name, async () => (await this.site.admin(work)).match(/^failed.*/m)?.[0]);
+  #rows<T>(sql: string): T[] {
+    return this.site.library.records.get("lto")?.prepare(sql).all() as T[] ?? [];
+  }
+
+  #packs(): Place[] {
+    return this.#rows<Place>("SELECT * FROM packs ORDER BY file");
+  }
+
+  /** The barcode of the cartridge that no drive can read, whatever the archive does. */
+  get #unreadable(): string | null {
+    const { failure } = this, cartridge = this.#struck;
+    const isSpoilt = failure?.prevents === "label" && cartridge?.lacksEnd &&
+      !cartridge.items.length;
+    return (failure?.prevents === "use" || isSpoilt) && cartridge?.barcode || null;
+  }
+
+  /** Whether the line is of that cartridge, or of the one that cannot be written if `writes`. */
+  #isOfBroken(line: string, { writes = false } = {}): boolean {
+    const isUnwritable = writes && this.failure?.prevents === "write";
+    const barcode = isUnwritable ? this.#struck?.barcode : this.#unreadable;
+    return Boolean(barcode) &&
+      new RegExp(`^(failed: |target lto: )?cartridge ${barcode}`).test(line);
+  }
+
+  /** The packs that are on the unreadable cartridge. */
+  #trappedPacks(): string[] {
+    return this.#packs().flatMap(({ key, barcode }) =>
+      barcode === this.#unreadable ? packOfKey(key)! : []
+    );
+  }
+
+  /** The files whose only copy is on the unreadable cartridge. */
+  #trappedFiles(): string[] {
+    return [...this.#packOf].flatMap(([path, pack]) =>
+      this.#trappedPacks().includes(pack) ? path : []
+    );
+  }
+
+  #admin(name: string, work: (admin: TapeAdmin) => Promise<unknown>, options = { writes: false }) {
+    const run = async () => (await this.site.admin(work)).match(/^failed.*/gm) ?? [];
+    return this.#step(name, run, (line) => this.#isOfBroken(line, options));
   }
 
   /** It must work on the other parts, whichever is broken. */
-  async #copy(folder: string) {
+  async #copy(folder: string): Promise<void> {
     const { site } = this, files = site.files(2, 5000, folder);
     await this.#step("copy", async () => {
       const alerts = await site.once();
-      return files.some((file) => file.stamp() === null) && (alerts || "a file has no copy");
-    }, { needsOne: false });
-    return files;
+      return files.some((file) => file.stamp() === null) ? [alerts || "a file has no copy"] : [];
+    });
+    for (const [path, { ino }] of site.disk.tree()) {
+      const file = files.find((file) => file.ino === ino);
+      if (file === undefined) continue;
+      this.#contents.set(path, file.data);
+      this.#packOf.set(path, file.stamp()!.pieces[0].pack);
+    }
   }
 
-  #stage(): Promise<void> {
-    return this.#step(
+  #verify(): Promise<unknown> {
+    const run = async () => {
+      const open: string[] = [];
+      await verify(await this.site.archive(), { dryRun: false }, ({ pack, result }) => {
+        if (result !== "good") open.push(`${pack} ${result}`);
+      });
+      return open;
+    };
+    const isTrapped = (line: string) => this.#trappedPacks().some((p) => line === `${p} unchecked`);
+    return this.#step("verify", run, isTrapped);
+  }
+
+  /** Afterwards each file is online and right, unless its only copy is trapped. */
+  async #stage(trapped = () => this.#trappedFiles()): Promise<void> {
+    const { site } = this;
+    const left = await this.#step(
       "stage",
-      async () => (await this.site.stage()).match(/.*(later|failed).*/)?.[0],
+      async () => (await site.stage()).match(/.* (later|failed).*/g) ?? [],
+      (line) => trapped().includes(line.split(" ")[0]),
     );
+    for (const [path, data] of this.#contents) {
+      if (left.some((line) => line.startsWith(`${path} `))) continue;
+      assert.deepEqual(site.disk.read(site.disk.tree().get(path)!.ino), data, path);
+    }
+  }
+
+  #restore(): Promise<unknown> {
+    return this.#step("restore", () => this.site.restoreAll());
+  }
+
+  /** The volume and the records are lost. */
+  async #recover(): Promise<void> {
+    const { site } = this,
+      [{ saved }] = this.#rows<{ saved: string }>(
+        `SELECT barcode AS saved FROM cartridges WHERE value ->> 'id' =
+        (SELECT value ->> 'cartridge' FROM facts WHERE name = 'saved')`,
+      );
+    const places = this.#packs();
+    site.killAll();
+    site.disk = site.newDisk();
+    site.library.records.clear();
+    const rebuild = (...named: string[]) => this.#admin("rebuild", (admin) => admin.rebuild(named));
+    if ((await rebuild()).length > 0) {
+      const barcode = this.#unreadable!, found = this.#packs().map(({ key }) => key);
+      const isNeeded = saved === barcode || places.some((place) => place.barcode === barcode);
+      const others = places.filter((place) => place.barcode !== barcode);
+      assert.deepEqual(others.filter(({ key }) => !found.includes(key)), []);
+      if (isNeeded) await this.#recoverWithout(barcode, saved !== barcode, places);
+      // As the rebuild advises.
+      await (isNeeded ? rebuild(barcode) : this.#admin("forget", (a) => a.forget([barcode])));
+    }
+    await this.#restore();
+    await this.#stage();
+    if (this.#trappedFiles().length > 0) {
+      this.#repair();
+      await this.#stage();
+    }
+    assert.deepEqual(site.contents(), this.#contents);
+  }
+
+  /** The files of the other cartridges can be exported, if those have the catalog. Then it is repaired. */
+  async #recoverWithout(barcode: string, hasCatalog: boolean, places: readonly Place[]) {
+    this.hindered.add(hasCatalog ? "restore, for packs" : "restore, for the catalog");
+    const paths = [...this.#packOf].flatMap(([path, pack]) =>
+      places.some((place) => packOfKey(place.key) === pack && place.barcode !== barcode) ? path : []
+    );
+    if (hasCatalog && paths.length > 0) {
+      await this.#step("export", async () => {
+        const parts: Uint8Array[] = [], to = (part: Uint8Array) => void parts.push(part.slice());
+        await exportPaths(this.site.env(), { paths, to: (p) => Promise.resolve(to(p)) }, () => {});
+        const tar = Buffer.concat(parts);
+        return paths.filter((path) => !tar.includes(Buffer.from(this.#contents.get(path)!)));
+      });
+    }
+    this.#repair();
+  }
+
+  #repair(): void {
+    this.repair!();
+    this.#struck = null;
+    this.site.now += HOUR;
   }
 
   async live(): Promise<void> {
     const { site } = this;
-    await this.#admin("label", (admin) => admin.label([], false));
-    await this.#step("init", () => initArchive(site.env()).then(() => {}), { needsOne: false });
+    await this.#admin("label", (admin) => admin.label([], false), { writes: true });
+    await this.#step("init", () => initArchive(site.env()).then(() => {}));
     await this.#copy("first");
-    const contents = site.contents();
-    await this.#step("verify", async () => (await site.verify()).match(/unchecked/)?.[0]);
+    await this.#verify();
     await this.#step(
       "release",
-      async () => (await site.release()).match(/.*(later|failed).*/)?.[0],
+      async () => (await site.release()).match(/.*(later|failed).*/g) ?? [],
     );
     await this.#stage();
-    assert.deepEqual(site.contents(), contents);
 
     const [emptied] = this.#kept.keys();
-    await this.#step("drain", () => site.target().drain(emptied, { dryRun: false }).then(() => {}));
-    this.#kept.delete(emptied);
-    await this.#admin("reuse", (admin) => admin.label([emptied], true));
+    const left = await this.#step(
+      "drain",
+      () => site.target().drain(emptied, { dryRun: false }).then(() => {}),
+      (line) => emptied === this.#unreadable && this.#isOfBroken(line),
+    );
+    if (left.length === 0) this.#kept.delete(emptied);
+    await this.#admin("reuse", (admin) => admin.label([emptied], true), { writes: true });
     await this.#copy("second");
-    await this.#step("save", () => site.admin((admin) => admin.save()).then(() => {}), {
-      needsOne: false,
-    });
-    const all = site.contents(), states = await site.states();
+    await this.#step("save", () => site.admin((admin) => admin.save()).then(() => {}));
+    // A drain closes its cartridge, until that is labelled again.
+    const isDrained = this.hindered.has("drain") || this.hindered.has("reuse");
+    const states = (await site.states()).replace(isDrained ? `${emptied} closed` : "", "");
     assert.doesNotMatch(states, this.failure?.closes ? /full|closed.*closed/ : /full|closed/);
 
-    site.killAll();
-    site.disk = site.newDisk();
-    site.library.records.clear();
-    await this.#admin("rebuild", (admin) => admin.rebuild([]));
-    await this.#step("restore", async () => (await site.restoreAll()).join());
-    await this.#stage();
-    assert.deepEqual(site.contents(), all);
+    await this.#recover();
     assert.doesNotMatch(site.log.join("\n"), /bad copy/);
   }
 }
 
 /** Ends the life that it has begun. */
-async function lived(failure: Failure | null, nth: number, title: string): Promise<Life> {
-  const life = new Life(failure, nth);
+async function lived(failure: Failure | null, nth: number, unloads: boolean): Promise<Life> {
+  const life = new Life(failure, nth, unloads);
   await using site = life.site;
   await life.live().catch((cause: Error) => {
-    throw new Error(`${title}: ${cause.message}\n${site.log.join("\n")}`, { cause });
+    throw new Error(`at call ${nth}: ${cause.message}\n${site.log.join("\n")}`, { cause });
   });
   return life;
 }
 
 const isLong = Deno.env.has("SCOUTFS_LONG");
 const SAMPLES = 2;
-const { chances } = await lived(null, 0, "no failure");
 
-for (const [index, [name, failure]] of Object.entries(FAILURES).entries()) {
-  if (!new RegExp(Deno.env.get("SCOUTFS_FAILURE") ?? "").test(name)) continue;
-  Deno.test(`tape: a life goes on after: ${name}`, async () => {
-    const all = chances.get(failure)!,
-      stride = isLong ? 1 : Math.ceil(all.length / SAMPLES);
-    const chosen = all.filter((_, i) => i % stride === 37 * index % stride);
-    let trapped = 0;
-    for (const nth of chosen) {
-      const { repair, wasRepaired } = await lived(failure, nth, `at call ${nth}`);
-      assert.ok(repair !== null, `call ${nth} was not reached`);
-      trapped += Number(wasRepaired);
-    }
-    assert.ok(chosen.length > 0);
-    if (isLong) console.log(`${chosen.length} lives, of which ${trapped} waited for the repair`);
-  });
+for (const unloads of isLong ? [false, true] : [false]) {
+  const { chances } = await lived(null, 0, unloads);
+  for (const [index, [name, failure]] of Object.entries(FAILURES).entries()) {
+    if (!new RegExp(Deno.env.get("SCOUTFS_FAILURE") ?? "").test(name)) continue;
+    // A cartridge with packs is trapped only when it is moved.
+    if (unloads ? failure.prevents !== "use" : failure.isLeftOutOfSample && !isLong) continue;
+    Deno.test(`tape: a life ${unloads ? "with many loads " : ""}goes on after: ${name}`, async () => {
+      const all = chances.get(failure)!, stride = isLong ? 1 : Math.ceil(all.length / SAMPLES);
+      const chosen = all.filter((_, i) => i % stride === 37 * index % stride);
+      const undone: [steps: string, nth: number][] = [];
+      for (const nth of chosen) {
+        const { repair, hindered } = await lived(failure, nth, unloads);
+        assert.ok(repair !== null, `call ${nth} was not reached`);
+        if (hindered.size > 0) undone.push([[...hindered].join("; "), nth]);
+      }
+      assert.ok(chosen.length > 0);
+      if (!isLong) return;
+      console.log(`${chosen.length} lives, of which ${undone.length} left work undone`);
+      for (const [steps, lives] of Map.groupBy(undone, ([steps]) => steps)) {
+        console.log(`  ${steps}: at the calls ${lives.map(([, nth]) => nth).join(" ")}`);
+      }
+    });
+  }
 }
