@@ -15,6 +15,12 @@ export class DamageError extends FsError {
 /** The target refuses one object and gives others. It is no copy now, but its bytes may well be whole. */
 export class RefusedObjectError extends DamageError {}
 
+/** Damage with another message. It stays a refusal if one of its causes is. */
+export const damageFrom = (causes: readonly unknown[], message: string): DamageError =>
+  causes.some((e) => e instanceof RefusedObjectError)
+    ? new RefusedObjectError(message)
+    : new DamageError(message);
+
 /**
  * - `missing`: the target said that it has no such object. An unmounted directory says so too.
  * - `exists`: it has an object with that key already.

@@ -1,7 +1,7 @@
 /** Reading something that is stored several times, from the first place that has it right. */
 
 import type { FsError } from "../../fs/io/errors.ts";
-import { DamageError, obstacleAmong, TargetError } from "./errors.ts";
+import { DamageError, damageFrom, obstacleAmong, TargetError } from "./errors.ts";
 
 /** Returns an error after which another copy may do, and throws all others, such as a newer format. */
 export function unreadable(e: unknown): FsError {
@@ -17,14 +17,15 @@ export async function firstReadable<C, T>(
   candidates: Iterable<C>,
   read: (candidate: C) => Promise<T>,
 ): Promise<T> {
-  const obstacles: TargetError[] = [], damages = new Set<string>();
+  const obstacles: TargetError[] = [], damages: FsError[] = [];
   for (const candidate of candidates) {
     try {
       return await read(candidate);
     } catch (e) {
       if (e instanceof TargetError) obstacles.push(e);
-      else damages.add(unreadable(e).message);
+      else damages.push(unreadable(e));
     }
   }
-  throw obstacleAmong(obstacles) ?? new DamageError([...damages].join("; ") || "no target has it");
+  const messages = [...new Set(damages.map(({ message }) => message))];
+  throw obstacleAmong(obstacles) ?? damageFrom(damages, messages.join("; ") || "no target has it");
 }

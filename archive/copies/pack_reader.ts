@@ -6,7 +6,7 @@
  */
 
 import type { SpoolFile } from "../base/env.ts";
-import { DamageError, survivable, TargetError } from "../base/errors.ts";
+import { DamageError, damageFrom, survivable, TargetError } from "../base/errors.ts";
 import { firstReadable } from "../base/first_readable.ts";
 import { readChecked } from "../base/media.ts";
 import { byReadCost, type Target } from "../base/target.ts";
@@ -72,7 +72,7 @@ export class PackReader {
         // A full metadata device must not keep a reader from the next copy.
         await markBad(archive, copies, { name, record }, damage).catch(survivable);
       }
-      throw new DamageError(`${name}: ${damage.message}`);
+      throw damageFrom([damage], `${name}: ${damage.message}`);
     }
   }
 

@@ -1,7 +1,7 @@
 /** Reading a piece of a file back, from the first copy or edition of its pack that has it right. */
 
 import type { Range } from "../../fs/live/volume.ts";
-import { DamageError, RefusedObjectError, TargetError } from "../base/errors.ts";
+import { DamageError, damageFrom, TargetError } from "../base/errors.ts";
 import { firstReadable } from "../base/first_readable.ts";
 import { inThisThread } from "../base/hasher.ts";
 import { readChecked } from "../base/media.ts";
@@ -94,16 +94,9 @@ export class Fetcher {
     spanOf: (piece: Piece) => Range,
     read: ReadCopy<T>,
   ): Promise<T> {
-    let refusal: TargetError | undefined;
     const use: ReadCopy<T> = (target, key, found) => {
       const checked = () => readChecked(target, key, () => read(target, key, found));
-      return this.via(target, key, spanOf(found), checked).catch((e: unknown) => {
-        // It counts as bad, so that it is made anew. But an operator can bring it back, so readers wait.
-        if (e instanceof RefusedObjectError) {
-          refusal ??= new TargetError(target.name, "unavailable", e.message.replace(/^.*?: /, ""));
-        }
-        throw e;
-      });
+      return this.via(target, key, spanOf(found), checked);
     };
     try {
       return await this.#fromRecorded(piece, use);
@@ -111,7 +104,7 @@ export class Fetcher {
       if (!(e instanceof DamageError)) throw e;
       return await this.#fromListed(piece, use).catch((other: unknown) => {
         if (!(other instanceof DamageError)) throw other;
-        throw refusal ?? new DamageError(`no good copy in pack ${piece.pack} (${e.message})`);
+        throw damageFrom([e, other], `no good copy in pack ${piece.pack} (${e.message})`);
       });
     }
   }

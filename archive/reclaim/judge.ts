@@ -8,7 +8,13 @@
  */
 
 import type { FsError } from "../../fs/io/errors.ts";
-import { DamageError, isColdFailure, NotUnderstoodError, survivable } from "../base/errors.ts";
+import {
+  DamageError,
+  isColdFailure,
+  NotUnderstoodError,
+  RefusedObjectError,
+  survivable,
+} from "../base/errors.ts";
 import { requireMemory } from "../base/memory.ts";
 import { isLost } from "../catalog/objects.ts";
 import { ForeignPackError } from "../copies/listing.ts";
@@ -161,7 +167,8 @@ export class Judgement {
   async #requireOwn(pack: Stocked): Promise<void> {
     await this.stock.manifestOf(pack).catch((e: unknown) => {
       if (e instanceof ForeignPackError) throw new NotUnderstoodError(`${e.message}: move it away`);
-      if (!isLost(e)) throw e;
+      // A pack that we may not read is likely to be somebody else's.
+      if (!isLost(e) || e instanceof RefusedObjectError) throw e;
     });
   }
 

@@ -9,7 +9,7 @@ import * as v from "valibot";
 import { EINVAL, ENOENT } from "../../format/errno.ts";
 import { S_IFDIR, S_IFREG } from "../../format/linux.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { DamageError, SourceAwayError, TargetError } from "../base/errors.ts";
+import { DamageError, damageFrom, SourceAwayError, TargetError } from "../base/errors.ts";
 import type {
   BucketSourceAddress,
   Listed,
@@ -73,7 +73,7 @@ export class BucketReader implements Disposable {
       if (isReply(e, "InvalidObjectState")) throw failure("is in cold storage: thaw it");
       if (!isReply(e, 412, 416)) {
         const cause = await this.#scoped(path, e, get);
-        throw cause instanceof DamageError ? new DamageError(ofSource(cause)) : away(cause);
+        throw cause instanceof DamageError ? damageFrom([cause], ofSource(cause)) : away(cause);
       }
     }
     throw failure("has changed since the import: repeat the import to get what it has now");

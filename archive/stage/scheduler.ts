@@ -8,6 +8,7 @@ import type { FsError } from "../../fs/io/errors.ts";
 import {
   DamageError,
   isTargetFailure,
+  RefusedObjectError,
   SourceAwayError,
   survivable,
   TargetError,
@@ -63,10 +64,12 @@ export async function outcomeOfStaging(
   // A writer went on as soon as it had what it needed.
   if (failure.errno === ESTALE || failure.errno === ENOENT) return outcome(file, "already");
   if (failure instanceof DamageError) await queueIfUnstamped(agent, file);
-  const passes = failure instanceof TargetError || failure instanceof SourceAwayError ||
+  const isRefused = failure instanceof RefusedObjectError;
+  const passes = isRefused || failure instanceof TargetError ||
+    failure instanceof SourceAwayError ||
     (failure instanceof NoRoomError ? failure.isPassing : failure.errno === ENOSPC);
   if (failure instanceof NoRoomError && failure.isPassing) noteLack(agent, failure.bytes);
-  const isFinal = failure instanceof DamageError || (!isPatient && !passes);
+  const isFinal = (failure instanceof DamageError && !isRefused) || (!isPatient && !passes);
   const result = outcome(file, isFinal ? "failed" : "later", failure.message);
   if (isTargetFailure(failure, "thawing")) return { ...result, isThawing: true };
   if (isFinal) agent.monitor.failures.stage++;

@@ -5,6 +5,7 @@ import * as v from "valibot";
 import { runAgent } from "../../../archive/agent/agent.ts";
 import { DamageError, RefusedObjectError, TargetError } from "../../../archive/base/errors.ts";
 import { sourceOf } from "../../../archive/base/target.ts";
+import { packKey, packOfKey } from "../../../archive/pack/manifest.ts";
 import { S3 } from "../../../archive/policy/schema.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { BucketReader } from "../../../archive/sources/bucket.ts";
@@ -71,6 +72,7 @@ Deno.test("one object of an import's bucket that is refused does not make the so
     return source.open({ path: "a", identity: "e", size: 9 }).read(new Uint8Array(9), 0);
   };
   await assert.rejects(read(/a/), DAMAGE);
+  await assert.rejects(read(/a/), RefusedObjectError);
   await assert.rejects(read(/a|b/), { name: "SourceAwayError" });
 });
 
@@ -105,6 +107,20 @@ Deno.test("a file whose only copy is refused can be staged later, unlike one wit
     await rig.stage();
     for (const file of files) file.reads();
   }
+});
+
+Deno.test("an unknown pack that is refused is not removed, since it may be another archive's", async () => {
+  const y = await Yard.begin(), { objects } = y.places.a;
+  const own = y.keyOf(await y.pack("x"), "a");
+  const other = packKey(`0000${packOfKey(own)!.slice(4)}`, 0);
+  objects.set(other, objects.get(own)!);
+  const step: Step = (what) => {
+    if (what.includes(other) && !/remove/.test(what)) throw new RefusedObjectError("target a: no");
+  };
+  for (let days = 0; days < 4; days++, y.now += KEEP * DAY_MS) {
+    await y.reclaim({ trustsClock: true }, step);
+  }
+  assert.ok(objects.has(other));
 });
 
 Deno.test("a target that lets no pack be read back does not get one each half minute", async () => {
