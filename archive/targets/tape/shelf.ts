@@ -182,7 +182,9 @@ export class Shelf implements TriesEnv, Disposable {
     const known = records.cartridge(barcode);
     if (known !== null && known.id === (label as Head).cartridge) {
       if (known.isUnseen) records.note(barcode, { isUnseen: false });
-      if (known.mistakenAt) this.note(barcode, { mistakenAt: null, trouble: null, lostFrom: null });
+      // Older versions end the trouble when they see the right tape, and know nothing of `lostFrom`.
+      const wasMissed = known.mistakenAt || (known.lostFrom === 0 && !known.trouble);
+      if (wasMissed) this.note(barcode, { mistakenAt: null, trouble: null, lostFrom: null });
       return known;
     }
     const found = `${describe(label, set)} has this barcode`;

@@ -271,7 +271,15 @@ export class TapeTarget implements Target, Tapes {
     return this.attempt(() => {
       const { barcode, file } = this.#place(key);
       const { lostFrom, mistakenAt, trouble } = this.shelf.known(barcode);
-      if (file >= (lostFrom ?? Infinity)) throw new DamageError(`cartridge ${barcode}: ${trouble}`);
+      if (file >= (lostFrom ?? Infinity)) {
+        // Without a trouble, an older version may have seen the right tape since.
+        const advice = `it was found without this pack: check it with ${
+          command(`import ${barcode}`)
+        }`;
+        throw trouble
+          ? new DamageError(`cartridge ${barcode}: ${trouble}`)
+          : new TapeError(`cartridge ${barcode}: ${advice}`);
+      }
       if (mistakenAt) throw new TapeError(`cartridge ${barcode}: ${trouble}`);
     });
   }

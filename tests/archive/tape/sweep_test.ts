@@ -5,7 +5,7 @@
  * undone, and only the files and the catalog that it alone has may wait for its repair.
  *
  * `SCOUTFS_LONG=1` tries all and names the lives that left work undone, and `SCOUTFS_FAILURE=PATTERN`
- * only the failures whose names match.
+ * only the failures whose names match. `SCOUTFS_PART=K/N` takes the Kth of N parts of the lives.
  */
 
 import assert from "node:assert/strict";
@@ -293,6 +293,7 @@ async function lived(failure: Failure | null, nth: number, unloads: boolean): Pr
 
 const isLong = Deno.env.has("SCOUTFS_LONG");
 const SAMPLES = 2;
+const [PART, PARTS] = (Deno.env.get("SCOUTFS_PART") ?? "0/1").split("/").map(Number);
 
 for (const unloads of isLong ? [false, true] : [false]) {
   const { chances } = await lived(null, 0, unloads);
@@ -301,8 +302,8 @@ for (const unloads of isLong ? [false, true] : [false]) {
     // A cartridge with packs is trapped only when it is moved.
     if (unloads ? failure.prevents !== "use" : failure.isLeftOutOfSample && !isLong) continue;
     Deno.test(`tape: a life ${unloads ? "with many loads " : ""}goes on after: ${name}`, async () => {
-      const all = chances.get(failure)!, stride = isLong ? 1 : Math.ceil(all.length / SAMPLES);
-      const chosen = all.filter((_, i) => i % stride === 37 * index % stride);
+      const all = chances.get(failure)!, stride = isLong ? PARTS : Math.ceil(all.length / SAMPLES);
+      const chosen = all.filter((_, i) => i % stride === (37 * index + PART) % stride);
       const undone: [steps: string, nth: number][] = [];
       for (const nth of chosen) {
         const { repair, hindered } = await lived(failure, nth, unloads);
