@@ -131,6 +131,13 @@ const stepsOf = (program: string): Step[] => [
     /exported to mail slot[^]*A01 is not in the library[^]*A01: imported/,
   ],
   [
+    "an export reads without the right to send SCSI commands, which writing needs",
+    `unprivileged() { /usr/bin/setpriv --bounding-set -sys_rawio scoutfs archive "$@"; }
+    unprivileged export --to exported; (cd exported; md5sum -c -s /tmp/sums)
+    refused unprivileged tape test -c second.toml --size 4M T01`,
+    /exported \d+ paths[^]*cannot write: only root may/,
+  ],
+  [
     "the tapes alone restore the volume",
     `umount /mnt; rm -r /var/lib/scoutfs /var/spool/scoutfs; volume
     refused archive restore --all; archive tape rebuild; archive restore --all; archive adopt
@@ -165,7 +172,7 @@ async function run(guest: Guest, [what, script, ...expected]: Step): Promise<voi
 
 async function trial(dir: string): Promise<void> {
   const system = new GuestSystem(dir, GUEST_INIT);
-  for (const name of ["mtx", "mt-st", "sg_raw", "sg_reset", "tar"]) {
+  for (const name of ["mtx", "mt-st", "sg_raw", "sg_reset", "tar", "setpriv"]) {
     system.addProgram(sh(`command -v ${name}`).trim());
   }
   for (const file of [SUITE, RESET, "tests/archive/targets/suite.ts"]) {
