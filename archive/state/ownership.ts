@@ -115,6 +115,20 @@ const outdatedLabel = (target: Target, { format }: Label): TargetError =>
 export async function requireOwned(archive: Archive, name: string): Promise<string> {
   const target = archive.targets.get(name);
   if (target === undefined) throw new TargetError(name, "unavailable", "it is not configured");
+  const id = await archive.home.get(`target.${name}`);
+  // Side by side, since each pack waits for this. What is wrong with the label explains the rest.
+  const checks = [
+    requireLabelled(archive, target, id),
+    id !== null && requireOwnPoints(archive, target, id),
+  ];
+  await Promise.allSettled(checks);
+  for (const check of checks) await check;
+  if (!archive.policy.catalog.targets.includes(name)) await requireOwnCatalog(archive);
+  return id!;
+}
+
+/** `id`: that of the place which the volume knows by the target's name. */
+async function requireLabelled(archive: Archive, target: Target, id: string | null): Promise<void> {
   const { label, isDamaged } = await readLabelling(target);
   if (isDamaged) throw damagedLabel(target);
   if (label === null) {
@@ -124,15 +138,12 @@ export async function requireOwned(archive: Archive, name: string): Promise<stri
     );
   }
   await requireOwnLabel(archive, target, label);
-  if (label.target !== await archive.home.get(`target.${name}`)) {
+  if (label.target !== id) {
     const advice = "if that is intended, run `scoutfs archive init`";
     throw foreign(target, `it is not the place that had this name: ${advice}`);
   }
   // Older agents would take it for theirs, and remove what only stamps of the new format need.
   if (label.format < await archive.home.format()) throw outdatedLabel(target, label);
-  await requireOwnPoints(archive, target, label.target);
-  if (!archive.policy.catalog.targets.includes(name)) await requireOwnCatalog(archive);
-  return label.target;
 }
 
 /**
