@@ -16,6 +16,7 @@ import { slowestMs } from "../../base/slowest.ts";
 import { adviceFor, clockText, type Verb } from "./advice.ts";
 import { KeyCache } from "./key_cache.ts";
 import { PartBuffers } from "./part_buffers.ts";
+import { UploadWindow } from "./upload_window.ts";
 import { proxyVariableFor } from "./proxy.ts";
 import { SilenceError, Transport, type WaitOptions } from "./transport.ts";
 
@@ -148,6 +149,7 @@ export class Connection implements Disposable {
   readonly clock: WallClock;
   readonly address: BucketAddress;
   readonly buffers = new PartBuffers();
+  readonly window = new UploadWindow();
   #client: S3 | null = null;
   readonly #keys = new KeyCache(this);
   readonly #noted = new Set<string>();
@@ -326,5 +328,6 @@ export class Connection implements Disposable {
   [Symbol.dispose](): void {
     this.#client?.destroy();
     this.#client = null;
+    this.buffers[Symbol.dispose]();
   }
 }

@@ -1,13 +1,20 @@
 /**
- * The SDK's requests over the runtime's `fetch`, which can take a site's CA.
+ * The SDK's requests over the runtime's `fetch`, which can take a site's CA and follows the variables that
+ * name a proxy. It makes two copies of each body, so large ones go over node:http where they can.
  *
  * Invariants: requests go to the endpoint alone, since no redirect is followed; every wait for the
  * server has a deadline; the server's certificate is always checked.
  */
 
-import type { IncomingMessage } from "node:http";
-import { Agent, request } from "node:https";
+import http from "node:http";
+import https from "node:https";
+import { Readable } from "node:stream";
 import { slowestMs } from "../../base/slowest.ts";
+import { proxyVariableFor } from "./proxy.ts";
+
+const LARGE_BYTES = 1 << 20;
+/** TLS encrypts each write into a copy. */
+const WRITE_BYTES = 256 << 10;
 
 interface SignedRequest {
   readonly method: string;
@@ -51,8 +58,9 @@ const mentions = (e: unknown, word: string): boolean =>
 
 export class Transport {
   readonly #client: Deno.HttpClient;
-  /** Set once the server has shown a certificate that `fetch` cannot judge. */
-  #agent: Agent | null = null;
+  readonly #agent: http.Agent;
+  /** Which requests go over node:http. Each way accepts some certificates that the other cannot judge. */
+  #byAgent: "large" | "all" | "none";
 
   constructor(
     private readonly endpoint: string,
@@ -60,6 +68,9 @@ export class Transport {
     private readonly deadlineMs: number,
   ) {
     this.#client = Deno.createHttpClient({ caCerts, http2: false });
+    const tls = { rejectUnauthorized: true, ...caCerts.length > 0 && { ca: caCerts } };
+    this.#agent = new (moduleFor(endpoint).Agent)({ keepAlive: true, ...tls });
+    this.#byAgent = proxyVariableFor(endpoint) === null ? "large" : "none";
   }
 
   async handle({ method, path, query, headers, body }: SignedRequest, options: WaitOptions = {}) {
@@ -104,7 +115,16 @@ export class Transport {
   }
 
   async #send(url: string, outgoing: Outgoing): Promise<Reply> {
-    if (this.#agent !== null) return sendBy(this.#agent, url, outgoing);
+    if (this.#byAgent === "all") return sendBy(this.#agent, url, outgoing);
+    if (this.#byAgent === "large" && (outgoing.body?.length ?? 0) >= LARGE_BYTES) {
+      try {
+        return await sendBy(this.#agent, url, outgoing);
+      } catch (e) {
+        // Only `fetch` knows the authorities of DENO_CERT, and the public ones beside `ca`.
+        if (!mentions(e, "certificate")) throw e;
+        this.#byAgent = "none";
+      }
+    }
     try {
       const reply = await fetch(url, { ...outgoing, redirect: "manual", client: this.#client });
       const { status: statusCode, headers, body } = reply;
@@ -113,20 +133,29 @@ export class Transport {
       // `fetch` refuses a server's certificate that is marked CA:TRUE, as `openssl req -x509` marks
       // them, even if it is trusted. node:https takes one that is in `ca`, and checks name and dates.
       if (this.caCerts.length === 0 || !mentions(e, "CaUsedAsEndEntity")) throw e;
-      this.#agent ??= new Agent({ ca: this.caCerts, keepAlive: true, rejectUnauthorized: true });
+      this.#byAgent = "all";
       return sendBy(this.#agent, url, outgoing);
     }
   }
 
   destroy(): void {
     this.#client.close();
-    this.#agent?.destroy();
+    this.#agent.destroy();
   }
 }
 
-async function sendBy(agent: Agent, url: string, { body, ...options }: Outgoing): Promise<Reply> {
-  const reply = await new Promise<IncomingMessage>((resolve, reject) => {
-    request(url, { ...options, agent }, resolve).on("error", reject).end(body ?? undefined);
+const moduleFor = (url: string) => url.startsWith("https:") ? https : http;
+
+function* writesOf(body: Uint8Array): Iterable<Uint8Array> {
+  for (let at = 0; at < body.length; at += WRITE_BYTES) yield body.subarray(at, at + WRITE_BYTES);
+}
+
+async function sendBy(agent: http.Agent, url: string, outgoing: Outgoing): Promise<Reply> {
+  const { body, ...options } = outgoing;
+  const reply = await new Promise<http.IncomingMessage>((resolve, reject) => {
+    const request = moduleFor(url).request(url, { ...options, agent }, resolve).on("error", reject);
+    if (body instanceof Uint8Array) Readable.from(writesOf(body)).pipe(request);
+    else request.end(body ?? undefined);
   });
   // The SDK does not read a body that is empty, and the connection is free only once it was read.
   const isEmpty = options.method === "HEAD" || reply.statusCode === 204 ||

@@ -23,12 +23,9 @@ import { isTargetFailure } from "../../base/errors.ts";
 import type { Source } from "../../base/target.ts";
 import { digestOf } from "../hashing/hashers.ts";
 import { type Connection, isReply, isUnanswered } from "./connection.ts";
-import { PART_BYTES, PARTS_AT_ONCE } from "./part_buffers.ts";
+import { PART_BYTES } from "./part_buffers.ts";
 
 export const PACKS = "packs/";
-const FIRST_PARTS_AT_ONCE = 2;
-/** A part that is sent this fast allows one more at once. On a slow line more would only time out. */
-const QUICK_PART_MS = 5000;
 /** One before each new beginning. */
 const CONFLICT_PAUSES_MS = [200, 1000, 5000];
 const COMPLETION_POLL_MS = 5000;
@@ -209,16 +206,19 @@ export class Upload {
 
   /** Returns the parts' ETags. The source is read in order, and not after this has ended. */
   async #eachPart(upload: MultipartUpload): Promise<(string | undefined)[]> {
-    const { source, connection: { buffers, clock } } = this, own = new Uint8Array(PART_BYTES);
+    const { source, connection: { buffers, clock, window } } = this;
     const etags: (string | undefined)[] = [], failures: unknown[] = [];
     const sending = new Map<Uint8Array, Promise<void>>();
-    let atOnce = FIRST_PARTS_AT_ONCE;
     const freeBuffer = () =>
-      sending.size >= atOnce ? null : sending.has(own) ? buffers.take() : own;
+      sending.size === 0
+        ? buffers.takeAnyway()
+        : sending.size < window.parts
+        ? buffers.take()
+        : null;
     const send = async (i: number, body: Uint8Array) => {
       const began = clock.now();
       etags[i] = await this.#sendPart(upload, i + 1, body);
-      if (clock.now() - began < QUICK_PART_MS) atOnce = Math.min(atOnce + 1, PARTS_AT_ONCE);
+      window.sent(clock.now() - began);
     };
     for (let i = 0; i * PART_BYTES < source.size && failures.length === 0;) {
       const buffer = freeBuffer();
@@ -233,14 +233,15 @@ export class Upload {
         buffer,
         sent.then(() => {
           sending.delete(buffer);
-          if (buffer !== own) buffers.giveBack(buffer);
+          buffers.giveBack(buffer);
         }),
       );
       await read.catch(() => sent);
     }
     await Promise.all(sending.values());
-    if (failures.length > 0) throw failures[0];
-    return etags;
+    if (failures.length === 0) return etags;
+    window.reset();
+    throw failures[0];
   }
 
   async #sendPart(upload: MultipartUpload, PartNumber: number, Body: Uint8Array) {

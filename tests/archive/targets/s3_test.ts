@@ -20,9 +20,11 @@ import { type Call, FaultyS3, refusal } from "../../helpers/faulty_s3.ts";
 import { testUnless } from "../../helpers/needs.ts";
 import { type S3Server, startRadosgw, whyNoRadosgw } from "../../helpers/radosgw.ts";
 import { startS3, whyNoServer } from "../../helpers/s3_servers.ts";
+import { run } from "../../helpers/volume.ts";
 import { LockedYard, lockTrial } from "./lock_trial.ts";
 import { assertReads, keysOf, LARGE, SMALL, targetSuite } from "./suite.ts";
 
+const TRANSPORT = import.meta.resolve("../../../archive/targets/s3/transport.ts");
 const small = sourceOf(SMALL), large = sourceOf(LARGE);
 const unavailable = (message: RegExp) => ({ kind: "unavailable", message });
 
@@ -522,6 +524,18 @@ Deno.test("TLS with a site's own CA", async () => {
   using trusting = targetAt(server, { ca: `${cwd}/ca` }), wary = targetAt(server);
   await trusting.prepare();
   await assert.rejects(wary.prepare(), unavailable(/certificate/));
+  // Large bodies take another way, which must check the certificate too.
+  const megabytes = sourceOf(new Uint8Array(2 << 20)), before = server.ops.length;
+  await assert.rejects(wary.store("b", megabytes), unavailable(/certificate/));
+  assert.equal(server.ops.length, before);
+  await trusting.store("b", megabytes);
+  const upload = `import { Transport } from "${TRANSPORT}";
+    const transport = new Transport("${server.endpoint}", [], 60_000), body = new Uint8Array(2 << 20);
+    await transport.handle({ method: "PUT", path: "/c", query: {}, headers: {}, body });
+    Deno.exit(0);`;
+  const env = { DENO_CERT: `${cwd}/ca` };
+  const { code, err } = await run(Deno.execPath(), ["eval", upload], { env });
+  assert.equal(code, 0, err);
 });
 
 Deno.test("TLS with a self-signed certificate that is marked as an authority", async () => {
