@@ -16,6 +16,7 @@ import { catchUp, copyPass, copyQueued } from "../copy/copy_pass.ts";
 import { type Agent, agentOf, tendTapes } from "../copies/destinations.ts";
 import { releasePass } from "../space/release.ts";
 import { Stager } from "../stage/stager.ts";
+import { inBackground } from "./background.ts";
 import { judging } from "./judging.ts";
 import type { ArchiveVerdict } from "./verdict.ts";
 import { FailureLog } from "../nodes/failure_log.ts";
@@ -122,7 +123,7 @@ function endedBy<T extends Archive>(archive: T, end: AbortSignal): T {
 const takingJobs = (member: Member): Job => ({
   name: "jobs",
   async run(agent) {
-    const work = () => new Mover(agent, member).work();
+    const work = () => new Mover(inBackground(agent), member).work();
     return !member.hasMovers || await attempt(agent, "jobs", work) || null;
   },
   pauseMs: 0,
@@ -143,14 +144,16 @@ async function keepWhenDue(agent: Agent, member: Member, stager: Stager, options
   const begin = (term: Term) => {
     const end = new AbortController();
     options.onKeeping?.(true);
-    const done = keep(endedBy(agent, end.signal), stager, member, term, end).then(() => {
-      // What only a keeper could clear.
-      agent.monitor.alerts.clear();
-      options.onKeeping?.(false);
-      if (!(end.signal.reason instanceof DeposedError)) return;
-      member.depose();
-      office = null;
-    });
+    const done = keep(inBackground(endedBy(agent, end.signal)), stager, member, term, end).then(
+      () => {
+        // What only a keeper could clear.
+        agent.monitor.alerts.clear();
+        options.onKeeping?.(false);
+        if (!(end.signal.reason instanceof DeposedError)) return;
+        member.depose();
+        office = null;
+      },
+    );
     return { end, done };
   };
   try {

@@ -31,15 +31,16 @@ export interface Findings {
 
 const PROGRESS_MS = 10_000;
 /** Steps can end without waiting, which would keep signals and readers of offline files waiting. */
-const STEPS_PER_PAUSE = 32;
+const STEPS_PER_PAUSE = 32, MS_PER_PAUSE = 20;
 
 /** Tells how far a long update is, and lets other work of the process go on. */
 class Progress implements Disposable {
   readonly #phase: Phase;
   #toldAt: number;
+  #pausedAt: number;
 
   constructor(private readonly env: ReadingEnv, private readonly pending: readonly FoundPoint[]) {
-    this.#toldAt = env.clock.now();
+    this.#toldAt = this.#pausedAt = env.clock.now();
     this.#phase = env.monitor.begin("indexing the catalog", "step");
   }
 
@@ -47,7 +48,10 @@ class Progress implements Disposable {
     const { clock, monitor, signal } = this.env;
     signal.throwIfAborted();
     const steps = ++this.#phase.count;
-    if (steps % STEPS_PER_PAUSE === 0) await clock.sleep(0);
+    if (steps % STEPS_PER_PAUSE === 0 || Math.abs(clock.now() - this.#pausedAt) >= MS_PER_PAUSE) {
+      await clock.sleep(0);
+      this.#pausedAt = clock.now();
+    }
     if (Math.abs(clock.now() - this.#toldAt) < PROGRESS_MS || steps < STEPS_PER_PAUSE) return;
     this.#toldAt = clock.now();
     const share = Math.min(99, Math.floor(100 * steps / stepsFor(this.pending)));

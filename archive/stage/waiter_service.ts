@@ -165,6 +165,7 @@ export class WaiterService {
       this.#spawn(this.#endIfVain(recall, waiter));
     }
     monitor.since.oldestWaiter = waits.since;
+    monitor.newestWaiterAt = waits.newestSince;
     if (waits.isIdle) monitor.clear("staging");
   }
 

@@ -124,6 +124,11 @@ export class Waits {
     return this.#waits.values().next().value?.since ?? null;
   }
 
+  /** When the shortest wait began; null if there is none. */
+  get newestSince(): number | null {
+    return this.#waits.values().reduce<number | null>((_, { since }) => since, null);
+  }
+
   get count(): number {
     return this.#waits.size;
   }
