@@ -126,6 +126,11 @@ groups:
         labels: { severity: warning, reason: too_few_copies }
         annotations:
           summary: "{{ $labels.mountpoint }}: copies of files are bad or missing; run scoutfs archive status"
+      - alert: ScoutfsArchiveCopiesHeld
+        expr: scoutfs_archive_problem{reason="copies_held"} > 0
+        labels: { severity: warning, reason: copies_held }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: new copies would cost tape loads or a bill; run scoutfs archive status"
       - alert: ScoutfsArchiveCatalogDamaged
         expr: scoutfs_archive_problem{reason="catalog_damaged"} > 0
         labels: { severity: warning, reason: catalog_damaged }

@@ -37,6 +37,7 @@ import {
   watchPoints,
 } from "./steps.ts";
 import { type Job, Jobs } from "./jobs.ts";
+import { applyChangedRules } from "../copy/changed_rules.ts";
 
 /** A mover whose targets or spool fail leaves the jobs to the others for so long. */
 const MOVER_REST_MS = 60_000;
@@ -49,6 +50,7 @@ export async function runOnce(archive: Archive): Promise<{ hasUnsettled: boolean
   const agent = agentOf(archive),
     release = () => attempt(agent, "releasing", () => releasePass(agent));
   await catchUp(agent);
+  while (await attempt(agent, "applying changed rules", () => applyChangedRules(agent)));
   await mend(agent);
   await tendPins(agent);
   const options = { settleMs: await release() ? 0 : agent.policy.settleMs, retriesAll: true };

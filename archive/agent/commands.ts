@@ -22,6 +22,8 @@ import {
   type Tell,
   unreadableOutcome,
 } from "../copies/survey.ts";
+import { safetyOf } from "../copies/safety.ts";
+import { noteApplied, rulesKey } from "../copy/changed_rules.ts";
 
 const FIRST_PAUSE_MS = 500;
 const MAX_PAUSE_MS = 30_000;
@@ -91,6 +93,7 @@ async function copyNow(agent: Agent, roots: readonly number[], tell: Tell): Prom
     await copier.add(files, await Copies.of(agent), committedSeq);
   }
   await copier.packs.finish();
+  if (copier.hasAddedTargets) await mendIncomplete(agent);
 }
 
 /** The files that have a stamp but not yet all of their copies. */
@@ -99,9 +102,8 @@ async function tellIncomplete(agent: Agent, roots: readonly number[], tell: Tell
     const copies = await Copies.of(agent);
     for (const file of files) {
       if (file.stamp === null || await copies.needsPacking(file)) continue;
-      const packs = await copies.packsOf(file.stamp);
-      const name = file.verdict!.copies.find((n) => packs.some((p) => !copies.isVerified(n, p)));
-      if (name !== undefined) tell(outcome(file, "later", `it has no verified copy on ${name}`));
+      const { reason } = await safetyOf(copies, file);
+      if (reason !== null) tell(outcome(file, "later", reason));
     }
   }
 }
@@ -154,14 +156,16 @@ export const stageFiles: Command = command(
   },
 );
 
-/** Applies the rules to all files anew, and tells of those that it queues for the agent to copy. */
+/** Applies the rules to all files, whatever that costs, and tells of those that the agent is to copy. */
 export async function rescan(archive: Archive, { dryRun }: { dryRun: boolean }, tell: Tell) {
   if (!dryRun) await catchUp(archive);
+  const key = await rulesKey(archive);
   for await (const entries of archive.volume.walk("data_seq", START, FOREVER)) {
     const { unreadable, ...found } = await survey(archive, entries);
     for (const inode of unreadable) tell(unreadableOutcome(inode));
-    const queued = await requeue(archive, found, dryRun);
+    const queued = await requeue(archive, found, { dryRun });
     for (const file of queued) tell(outcome(file, "done"));
   }
+  if (!dryRun) await noteApplied(archive, key);
   await archive.volume.sync();
 }

@@ -129,7 +129,8 @@ export class Forecaster {
   /** Reading counts, since a file of terabytes takes hours. Not for a target that refuses each pack. */
   #isCopying({ monitor, targets }: Agent): boolean {
     const before = this.#copied, peers = this.member.peers.values();
-    const read = peers.reduce((sum, { copied }) => sum + copied, monitor.done.copied.bytes);
+    const own = monitor.done.copied.bytes + monitor.readBackBytes;
+    const read = peers.reduce((sum, { copied }) => sum + copied, own);
     const stamped = monitor.stampedBytes;
     this.#copied = { read, stamped };
     const isFailing = targets.keys().some((name) => monitor.alerts.has(`target ${name}`));

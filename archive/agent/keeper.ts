@@ -32,6 +32,7 @@ import {
   watchFiles,
   watchPoints,
 } from "./steps.ts";
+import { applyChangedRules } from "../copy/changed_rules.ts";
 
 /** Between two looks at what is due for verifying and reclaiming. */
 const UPKEEP_MS = 3_600_000;
@@ -84,6 +85,7 @@ class Keeper {
   /** When indexing failed last, and how long it then waits. */
   #indexRest = { at: 0, ms: 0 };
   #isAuditing = false;
+  #isApplying = false;
 
   constructor(
     private readonly stager: Stager,
@@ -149,6 +151,14 @@ class Keeper {
       { ...step("reading the clock", watchClock), pauseMs: CHORES_MS },
       { ...step("checking its directory", watchHome), pauseMs: CHORES_MS },
       { name: "recording the growth", run: recordGrowth, pauseMs: UPKEEP_MS },
+      {
+        ...step("applying changed rules", async (agent) => {
+          this.#isApplying = false;
+          this.#isApplying = await applyChangedRules(agent);
+        }),
+        pauseMs: (_, took) => this.#isApplying ? took : CHORES_MS,
+        yields,
+      },
       {
         ...step("verifying", (agent) => verifyDue(agent, this.term)),
         pauseMs: ({ policy }) => Math.min(policy.verify.everyMs, UPKEEP_MS),

@@ -11,12 +11,11 @@ import type { InodeInfo, Position } from "../../fs/live/volume.ts";
 import { Copies } from "../copies/copies.ts";
 import { nameOf, subjectsOf } from "../copies/survey.ts";
 import { described, isOffline } from "../verify/following.ts";
-import { goodCopies } from "../copies/health.ts";
+import { safetyOf } from "../copies/safety.ts";
 import type { Archive } from "../state/home.ts";
 import type { OfflineCursor } from "../state/home_values.ts";
-import { originOf } from "../state/origin.ts";
 import { FOREVER, UNSTAMPED } from "../state/queues.ts";
-import { packTag, stampForStaging } from "../state/stamp.ts";
+import { packTag } from "../state/stamp.ts";
 
 /** Inodes that `status` looks at in each of its two searches, and files that it counts and names. */
 const MAX_LOOKED_AT = 1_000_000;
@@ -88,9 +87,10 @@ export class OfflineSearch {
     if (offline.length === 0) return;
     const { archive } = this, copies = await Copies.of(archive), lacking: InodeInfo[] = [];
     this.#isUsed = true;
-    for (const info of offline.filter((info) => originOf(info) === null)) {
-      const stamp = stampForStaging(info), packs = stamp && await copies.packsOf(stamp);
-      if (!packs?.every((record) => goodCopies(archive, copies, record) > 0)) lacking.push(info);
+    for (const info of offline) {
+      // No rule changes whether a file is lost, so its path is not traced.
+      const { level } = await safetyOf(copies, { info, paths: [], verdict: null, stamp: null });
+      if (level === "lost") lacking.push(info);
     }
     for (const file of (await subjectsOf(archive, lacking)).files) {
       // A restore builds files in the archive's own directory, and stamps them there.

@@ -6,7 +6,8 @@
 
 import type { Copies } from "../copies/copies.ts";
 import { allFolders, followedUpTo } from "../verify/following.ts";
-import { goodCopies, type Health, healthOf, isWeak } from "../copies/health.ts";
+import { type Health, healthOf } from "../copies/health.ts";
+import { goodCopies, isWeak } from "../copies/safety.ts";
 import { Tallier, Tallies } from "../copies/media.ts";
 import type { Archive } from "../state/home.ts";
 import { RecordFolders } from "../state/record_folders.ts";
@@ -31,7 +32,7 @@ export async function packStatus(
 ): Promise<{ offline: OfflineStatus; health: Health }> {
   const cursor = await followedUpTo(archive), search = new OfflineSearch(archive, cursor);
   const tallier = await Tallier.of(archive, copies);
-  const tallies = new Tallies(tallier, (record) => isWeak(archive, copies, record));
+  const tallies = new Tallies(tallier, (record) => isWeak(copies, record));
   const sawAll = await search.amongChanged(async (info) =>
     cursor.isTallied && await tallies.see(info)
   );
@@ -40,7 +41,7 @@ export async function packStatus(
   const media = await tallies.media(), weak = await tallies.kinds();
   async function* withoutGoodCopy() {
     for (const { sample, packs } of weak) {
-      if (goodCopies(archive, copies, sample) === 0) yield* packs();
+      if (goodCopies(copies, sample) === 0) yield* packs();
     }
     if (!isTallied) return yield* recordless(tallier, await allFolders(tallier));
     const { changed, troubled } = await new RecordFolders(archive).doubts(tallier.folders);

@@ -30,13 +30,14 @@ import type { OfflineStatus } from "./offline.ts";
 import { longestPins, type ShownPin } from "./pins.ts";
 import { packStatus } from "./pack_status.ts";
 import { heldWriters, type WriterStatus } from "./writers.ts";
+import { type Safety, safetyOf, stateOn } from "../copies/safety.ts";
+import { type RulesStatus, rulesStatus } from "../copy/changed_rules.ts";
 
 /** Entries of an index that are looked at, and files that are named. */
 export const MAX_COUNTED = 100_000;
 const MAX_NAMED = 100;
 /** For so long `status` waits to see whether an agent serves this node's readers. */
 const PATIENCE_MS = 2 * TOLD_WAIT_MS, POLL_MS = 200;
-const WORST_FIRST: readonly CopyState[] = ["bad", "missing", "unread", "verified"];
 
 /** Times are milliseconds since 1970. */
 export interface ArchiveStatus extends Health {
@@ -74,12 +75,10 @@ export interface ArchiveStatus extends Health {
   readonly incompletePacks: number;
   /** They are on all of their targets, and were not read back since a restore. */
   readonly unreadPacks: number;
+  readonly rules: RulesStatus;
   readonly newestPoint: number | null;
   readonly imports: ImportStatus[];
 }
-
-/** `unread`: a restore has seen it on the target, and it was not read back since. */
-type CopyState = "verified" | "unread" | "bad" | "missing";
 
 export interface FileStatus {
   readonly ino: number;
@@ -88,8 +87,8 @@ export interface FileStatus {
   readonly data: "online" | "offline" | "partly offline";
   /** Counted from 1. */
   readonly rules: readonly number[];
-  /** Those that it has or should have, of its present contents. */
-  readonly copies: { target: string; state: CopyState }[];
+  readonly safety: Safety["level"];
+  readonly copies: Safety["copies"];
   /** Of the whole file; null where it has no copy, holes or several pieces. */
   readonly sha256: string | null;
   readonly pieces: readonly Piece[];
@@ -178,7 +177,7 @@ export async function archiveStatus(archive: Archive, host?: string): Promise<Ar
   await visit(archive, INCOMPLETE.walk(volume, FOREVER), ({ info }) => {
     const record = recordOf(info), isUnread = (name: string) => copies.isUnread(name, record);
     const lacks = (name: string) =>
-      copies.belongs(name, record!) && !copies.isVerified(name, record);
+      copies.belongs(name, record!) && stateOn(copies, name, record) !== "verified";
     if (record === null || !names.filter(lacks).every(isUnread)) incompletePacks++;
     else if (names.some(isUnread)) unreadPacks++;
   });
@@ -211,6 +210,7 @@ export async function archiveStatus(archive: Archive, host?: string): Promise<Ar
     stageRequests,
     incompletePacks,
     unreadPacks,
+    rules: await rulesStatus(archive),
     newestPoint,
     imports: await importStatuses(archive, { hasAllCopies, newestPoint }),
     ...packs.health,
@@ -219,13 +219,7 @@ export async function archiveStatus(archive: Archive, host?: string): Promise<Ar
 
 async function statusOf(archive: Archive, file: Subject, copies: Copies): Promise<FileStatus> {
   const { info, verdict } = file, stamp = stampForStaging(info), pieces = stamp?.pieces ?? [];
-  const packs = stamp === null ? [null] : await copies.packsOf(stamp), origin = originOf(info);
-  const had = archive.targets.keys().filter((name) => packs.some((p) => copies.on(name, p)));
-  const stateOn = (name: string) =>
-    packs.map((p): CopyState =>
-      copies.on(name, p)?.state ?? (copies.isUnread(name, p) ? "unread" : "missing")
-    )
-      .sort((a, b) => WORST_FIRST.indexOf(a) - WORST_FIRST.indexOf(b)).at(0);
+  const { level, copies: states } = await safetyOf(copies, file), origin = originOf(info);
   return {
     ino: info.ino,
     path: nameOf(file),
@@ -236,8 +230,8 @@ async function statusOf(archive: Archive, file: Subject, copies: Copies): Promis
       ? "offline"
       : "partly offline",
     rules: verdict?.rules ?? [],
-    copies: [...new Set([...verdict?.copies ?? [], ...had])]
-      .map((target) => ({ target, state: stateOn(target) ?? "verified" })),
+    safety: level,
+    copies: states,
     sha256: pieces[0]?.length === info.size ? pieces[0].sha256 : null,
     pieces,
     failure: failureOf(info),

@@ -181,6 +181,16 @@ export const REASONS: readonly Reason[] = [
       files > 0 && `a copy of ${count(files, "file")} is bad or missing`,
   },
   {
+    id: "copies_held",
+    level: "warning",
+    text: ({ rules: { held } }) =>
+      held.files > 0 &&
+      `the rules ask for more copies of ${count(held.files, "file")} (${
+          Math.ceil(held.bytes / 2 ** 20)
+        } MiB) that would have to be read from tape, cold storage or a bucket: ` +
+        "run `scoutfs archive rescan` to allow that",
+  },
+  {
     id: "catalog_damaged",
     level: "warning",
     text: ({ catalogProblems }) => catalogProblems.length > 0 && "a restore point cannot be read",
@@ -238,9 +248,14 @@ export const REASONS: readonly Reason[] = [
   {
     id: "unchecked",
     level: "warning",
-    text: ({ offline, targets }) =>
-      (offline.isPartial || targets.some(({ state }) => state === "unknown")) &&
-      "the keeper has yet to check that all offline files have a copy",
+    text: ({ offline, targets, rules, unreadPacks }) =>
+      joined([
+        ...offline.isPartial || targets.some(({ state }) => state === "unknown")
+          ? ["the keeper has yet to check that all offline files have a copy"]
+          : [],
+        ...rules.areApplied ? [] : ["the keeper has yet to apply these rules to all files"],
+        ...unreadPacks > 0 ? [`the keeper has yet to read ${count(unreadPacks, "pack")} back`] : [],
+      ]),
   },
 ];
 

@@ -1,9 +1,9 @@
 /** Stands in for a tape target on the hosts that do not have it, so that they open no device. */
 
 import { TargetError } from "./errors.ts";
-import type { Target } from "./target.ts";
+import type { RemovableTarget } from "./target.ts";
 
-export class ElsewhereTarget implements Target {
+export class ElsewhereTarget implements RemovableTarget {
   readonly isCold = false;
   readonly readCost = "cartridge";
 

@@ -106,6 +106,10 @@ export interface Target extends Disposable {
   thaw(key: string): Promise<void>;
   /** The keys that begin with `prefix`, sorted; with `after`, only those that sort behind it. */
   list(prefix: string, after?: string): AsyncIterable<string>;
+}
+
+/** Every target is one, but only reclaim/gate.ts and catalog/retract.ts may take it for one. */
+export interface RemovableTarget extends Target {
   /** Afterwards the object is gone; it is no failure if it was before. A tape only forgets it. */
   remove(key: string): Promise<void>;
 }

@@ -15,6 +15,7 @@ import { InodeSet } from "./inode_set.ts";
 import { encodeDocument, encodeSegment, type Segment, storeVerified } from "./objects.ts";
 import { recordsAt } from "./reader.ts";
 import { BASES, nextSlot, type Shelf, type Shelved, supersedes } from "./shelf.ts";
+import { retractHead } from "./retract.ts";
 
 const SEGMENT_CHARS = 1 << 20;
 
@@ -57,7 +58,7 @@ export async function storeHead(target: Target, key: string, head: PointHead): P
   try {
     await storeVerified(target, key, encodeDocument(head));
   } catch (e) {
-    if (e instanceof DamageError) await target.remove(key).catch(survivable);
+    if (e instanceof DamageError) await retractHead(target, key).catch(survivable);
     throw e;
   }
 }

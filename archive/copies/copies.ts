@@ -20,20 +20,22 @@ interface Judged {
 export class Copies {
   private constructor(
     readonly records: PackRecords,
-    /** Of the targets that this volume has labelled. */
+    /** Of all configured targets. */
+    readonly names: readonly string[],
+    /** Of the targets that this volume has labelled. Of two names for one place, only the first has it. */
     readonly ids: ReadonlyMap<string, string>,
     readonly editions: Editions,
     private readonly earlierInodes: EarlierInodes,
   ) {}
 
   static async of(archive: Archive): Promise<Copies> {
-    const ids = new Map<string, string>();
-    for (const name of archive.targets.keys()) {
-      const id = await archive.home.get(`target.${name}`);
-      if (id !== null) ids.set(name, id);
+    const names = [...archive.targets.keys()], ids = new Map<string, string>();
+    for (const [name, id] of await archive.home.targetIds(names)) {
+      if (!ids.values().some((other) => other === id)) ids.set(name, id);
     }
     return new Copies(
       new PackRecords(archive),
+      names,
       ids,
       new Editions(archive.id),
       new EarlierInodes(archive),
@@ -78,8 +80,8 @@ export class Copies {
   }
 
   /**
-   * Whether the file has to go into a new pack. A pack never gets further targets: its other files
-   * may be meant to stay away from them.
+   * Whether the file has to go into a new pack. That can be spared where its packs may get the
+   * targets that it lacks (copy/added_targets.ts).
    */
   async needsPacking({ info, verdict, stamp }: Judged): Promise<boolean> {
     if (verdict?.copies.length === 0 || isUnlinked(info)) return false;

@@ -6,7 +6,13 @@
  */
 
 import type { FsError } from "../../fs/io/errors.ts";
-import { DamageError, isColdFailure, isTargetFailure, TargetError } from "../base/errors.ts";
+import {
+  DamageError,
+  isColdFailure,
+  isTargetFailure,
+  survivable,
+  TargetError,
+} from "../base/errors.ts";
 import type { Hashers } from "../base/hasher.ts";
 import { readChecked, tapesOf } from "../base/media.ts";
 import type { Target } from "../base/target.ts";
@@ -18,6 +24,7 @@ import type { Archive } from "../state/home.ts";
 import type { Copy, PackFacts, PackRecord } from "../state/pack_records.ts";
 import { Copies } from "./copies.ts";
 import type { CopyLocation } from "./listing.ts";
+import { requireOwned } from "../state/ownership.ts";
 
 /** Reads a copy from its medium, and returns the bytes of its manifest. Fails as `checkCopy` does. */
 export const readBack = (target: Target, key: string, pack: ExpectedPack, hashers: Hashers) =>
@@ -124,9 +131,25 @@ export async function markLostOnTapes(archive: Archive, target: Target): Promise
   });
 }
 
+/** Only where the target answers. One that is away, or a cartridge, has an alert of its own. */
+async function noteFailure(
+  archive: Archive,
+  copies: Copies,
+  record: PackRecord,
+  { target, key }: CopyLocation,
+  e: unknown,
+): Promise<void> {
+  if (!isTargetFailure(e, "unavailable") || target.readCost === "cartridge") return;
+  const targetId = await requireOwned(archive, target.name), at = archive.clock.now();
+  const copy = (await copies.records.reread(record.id))?.copies.get(targetId);
+  if (copy?.key !== key || copy.state !== "verified") return;
+  const failure = { since: copy.failure?.since ?? at, at };
+  await copies.records.setCopy(record, targetId, { ...copy, failure });
+}
+
 /**
  * Reads a copy, and records it as verified or bad unless `dryRun`. Returns what was checked, or the
- * damage. Throws what proves nothing, such as a target that is away.
+ * damage. Throws what proves nothing, and records that the copy could not be read.
  */
 export async function verifyCopy(
   archive: Archive,
@@ -137,7 +160,11 @@ export async function verifyCopy(
 ): Promise<"contents" | "size" | FsError> {
   const { name } = target, { monitor: { done: { verified } }, clock } = archive;
   const found = await recheckCopy(target, key, record, archive.hashers)
-    .catch((e) => proofOfDamage(archive, { target, key }, e));
+    .catch((e) => proofOfDamage(archive, { target, key }, e))
+    .catch(async (e: unknown) => {
+      if (!dryRun) await noteFailure(archive, copies, record, { target, key }, e).catch(survivable);
+      throw e;
+    });
   verified.files++;
   verified.bytes += record.size;
   if (dryRun) return found;

@@ -5,7 +5,7 @@ import { nameOf, survey } from "./survey.ts";
 import { clockJump } from "../state/clock.ts";
 import type { Archive } from "../state/home.ts";
 import { lossOn } from "../state/losses.ts";
-import type { PackRecord } from "../state/pack_records.ts";
+import { goodCopies, isGood, safetyOf } from "./safety.ts";
 import { packTag, stampForStaging } from "../state/stamp.ts";
 import { type DamagedFiles, damagedFiles } from "./damaged_files.ts";
 import type { GroupSum, Kind, Medium } from "./media.ts";
@@ -41,7 +41,7 @@ export interface VerifyRound {
 export interface Health {
   readonly media: MediumStatus[];
   readonly verifyRound: VerifyRound;
-  /** Files that were copied, and of whose copies one is bad or missing. */
+  /** Files that were copied, and of whose copies one is bad, missing or unreadable. */
   readonly endangered: {
     files: number;
     /** There may be more than were counted. */
@@ -80,36 +80,23 @@ function verifyRoundOf({ targets, policy }: Archive, media: readonly Medium[]): 
   return { bytes, ms, bytesPerSecond, everyMs, isTooSlow: ms !== null && ms > everyMs };
 }
 
-const isGood = (copies: Copies, name: string, record: PackRecord | null): boolean =>
-  copies.isVerified(name, record) || copies.isUnread(name, record);
-
-/** On the configured targets. */
-export const goodCopies = ({ targets }: Archive, copies: Copies, record: PackRecord | null) =>
-  [...targets.keys()].filter((name) => isGood(copies, name, record)).length;
-
-/** Whether the pack has fewer good copies than it should, or none. */
-export function isWeak(archive: Archive, copies: Copies, record: PackRecord): boolean {
-  const wanted = [...archive.targets.keys()].filter((name) => copies.belongs(name, record));
-  return goodCopies(archive, copies, record) < Math.max(1, wanted.length);
-}
-
-async function* weakestFirst(archive: Archive, copies: Copies, weak: readonly Kind[]) {
-  const goodOf = ({ sample }: Kind) => goodCopies(archive, copies, sample);
+async function* weakestFirst(copies: Copies, weak: readonly Kind[]) {
+  const goodOf = ({ sample }: Kind) => goodCopies(copies, sample);
   for (const kind of weak.toSorted((a, b) => goodOf(a) - goodOf(b))) yield* kind.packs();
 }
 
 async function endangeredIn(archive: Archive, copies: Copies, weak: readonly Kind[]) {
   const seen = new Set<number>();
   const found: Health["endangered"] = { files: 0, isPartial: false, named: [] };
-  for await (const id of weakestFirst(archive, copies, weak)) {
+  for await (const id of weakestFirst(copies, weak)) {
     for await (const inos of archive.volume.search(packTag(id))) {
       if (seen.size >= MAX_COUNTED) return { ...found, isPartial: true };
       const unseen = inos.filter((ino) => !seen.has(ino) && seen.add(ino));
       for (const file of (await survey(archive, unseen.map((ino) => ({ ino })))).files) {
-        const stamp = stampForStaging(file.info), wanted = file.verdict?.copies ?? [];
-        if (stamp === null) continue;
-        const packs = await copies.packsOf(stamp);
-        const good = wanted.filter((name) => packs.every((p) => isGood(copies, name, p))).length;
+        if (stampForStaging(file.info) === null) continue;
+        const wanted = file.verdict?.copies ?? [];
+        const good = (await safetyOf(copies, file)).copies
+          .filter(({ target, state }) => wanted.includes(target) && isGood(state)).length;
         if (good === wanted.length) continue;
         if (found.files++ < MAX_NAMED) {
           found.named.push({ path: nameOf(file), good, wanted: wanted.length });

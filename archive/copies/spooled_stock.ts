@@ -74,6 +74,11 @@ export class SpooledStock implements Disposable {
     return this.stock.get(id);
   }
 
+  /** As `get`, of all packs that have the stem. */
+  editionsOf(stem: string): Stocked[] {
+    return this.#load(this.#rowsOf(stem));
+  }
+
   [Symbol.dispose](): void {
     this.#tables[Symbol.dispose]();
   }

@@ -36,6 +36,7 @@ import type { Agent } from "../copies/destinations.ts";
 import { type Fetched, Fetcher } from "../read/fetch.ts";
 import { currentStamp, type Stamp } from "../state/stamp.ts";
 import { Origins } from "../read/origins.ts";
+import { addTargets, packsToExtend } from "./added_targets.ts";
 import { FileCopy } from "./file_copy.ts";
 import { type Contents, importedContents, readSmallImported, volumeContents } from "./contents.ts";
 import { Blocked, type OpenPack, OpenPacks } from "./open_packs.ts";
@@ -62,6 +63,8 @@ export class Copier implements AsyncDisposable {
   readonly packs: OpenPacks;
   /** Why sources could not be read, by the numbers of their imports. They are not tried again. */
   readonly awaySources = new Map<number, string>();
+  /** Some existing pack has got a further target, and is yet to be copied there. */
+  hasAddedTargets = false;
   readonly #reader = new CutReader();
   readonly #pacer: Pacer;
   #changes: InodeChange[] = [];
@@ -93,6 +96,7 @@ export class Copier implements AsyncDisposable {
       if (!await copies.needsPacking(file)) this.#pass(file);
       else if (file.verdict === null) this.#postpone(file, "its directory is being moved");
       else if (file.info.dataSeq > committedSeq) this.#changed(file);
+      else if (file.stamp !== null && await this.#addTargets(file, copies)) this.#pass(file);
       else if (written.has(file.info.ino)) this.#postpone(file, "it is still being written");
       else due.push(file);
     }
@@ -112,6 +116,13 @@ export class Copier implements AsyncDisposable {
       if (this.isCalledOff()) break;
     }
     await this.#endBatch();
+  }
+
+  async #addTargets(file: Subject, copies: Copies): Promise<boolean> {
+    const packs = await packsToExtend(this.agent, copies, file);
+    if (packs === null) return false;
+    await addTargets(copies, packs, file.verdict!.copies);
+    return this.hasAddedTargets = true;
   }
 
   /**

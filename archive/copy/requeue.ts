@@ -7,6 +7,8 @@ import { changeAll } from "../state/inodes.ts";
 import { awaitsItsImport, originNames, originOf } from "../state/origin.ts";
 import { FOREVER, IMPORTED, isBefore, MOVED, RELEASABLE, TO_COPY } from "../state/queues.ts";
 import { Copies } from "../copies/copies.ts";
+import type { PackRecord } from "../state/pack_records.ts";
+import { addTargets, packsToExtend } from "./added_targets.ts";
 import { judgedUpTo } from "./cursor.ts";
 import { hasPlace, notePlaces } from "./moves.ts";
 import { placeForReleasing } from "../space/release.ts";
@@ -14,14 +16,38 @@ import { type Subject, subjectsOf, type Survey, surveyTrees } from "../copies/su
 
 const isQueued = (info: InodeInfo): boolean => TO_COPY.has(info) || awaitsItsImport(info);
 
-/** Queues and returns them. Also mends the queue for releasing. */
+export interface RequeueOptions {
+  readonly dryRun?: boolean;
+  /** Whether so many bytes may be read from these packs for the file's new copies. */
+  readonly allows?: (
+    file: Subject,
+    packs: readonly (PackRecord | null)[],
+    bytes: number,
+  ) => boolean;
+}
+
+/** Queues them or their packs, and returns them. Also mends the queue for releasing. */
 export async function requeue(
   archive: Archive,
   { files, above }: Pick<Survey, "files" | "above">,
-  dryRun = false,
+  { dryRun = false, allows = () => true }: RequeueOptions = {},
 ): Promise<Subject[]> {
   const judged = await judgedUpTo(archive), copies = await Copies.of(archive);
   const changes: InodeChange[] = [], queued: Subject[] = [], now = archive.clock.now();
+  const extended = new Map<PackRecord, readonly string[]>();
+  const queue = async (file: Subject) => {
+    const { info, stamp, verdict } = file;
+    const packs = (await packsToExtend(archive, copies, file))?.filter((pack) =>
+      !verdict!.copies.every((name) => extended.get(pack)?.includes(name))
+    );
+    const read = packs ?? (stamp && info.offlineBlocks > 0 ? await copies.packsOf(stamp) : []);
+    if (!allows(file, read, packs?.reduce((sum, { size }) => sum + size, 0) ?? info.size)) return;
+    if (packs === undefined) changes.push({ ino: info.ino, set: [TO_COPY.entry(0)] });
+    for (const pack of packs ?? []) {
+      extended.set(pack, [...extended.get(pack) ?? [], ...verdict!.copies]);
+    }
+    queued.push(file);
+  };
   for (const file of files) {
     const { ino, dataSeq } = file.info;
     if (!await copies.needsPacking(file)) {
@@ -32,12 +58,10 @@ export async function requeue(
       if (remove.length > 0) {
         changes.push({ ino, remove: [...remove, ...IMPORTED.entriesOf(file.info)] });
       }
-    } else if (isBefore({ seq: dataSeq, ino }, judged) && !isQueued(file.info)) {
-      changes.push({ ino, set: [TO_COPY.entry(0)] });
-      queued.push(file);
-    }
+    } else if (isBefore({ seq: dataSeq, ino }, judged) && !isQueued(file.info)) await queue(file);
   }
   if (dryRun) return queued;
+  for (const [pack, names] of extended) await addTargets(copies, [pack], names);
   await notePlaces(archive, above);
   await changeAll(archive.volume, changes);
   return queued;

@@ -11,6 +11,7 @@ import type { Archive } from "../state/home.ts";
 import type { Target } from "../base/target.ts";
 import { POINTS } from "../catalog/documents.ts";
 import { readShelf } from "../catalog/shelf.ts";
+import { retractHead } from "../catalog/retract.ts";
 
 const KEY = "catalog.fence";
 
@@ -38,7 +39,7 @@ export class Fence {
     // A store can take all of `keep`, after which the number is free again and the segments are gone.
     const { base, live } = await readShelf(target, this.archive.id);
     if (nr > (base?.head.merged?.upTo ?? 0)) return;
-    if (live.some((point) => point.nr === nr)) await target.remove(POINTS.key(nr));
+    if (live.some((point) => point.nr === nr)) await retractHead(target, POINTS.key(nr));
     throw new Overtaken();
   }
 

@@ -188,11 +188,17 @@ function ruleOf(context: Context, rule: RuleSettings, nr: number): Rule {
     stage: rule.stage === "chunks" ? undefined : rule.stage,
     keepOnline: rule.keep_online,
     stagePerDay: rule.stage_per_day,
+    conditions: JSON.stringify([
+      rule.path,
+      rule.size?.map(({ text }) => text),
+      uids,
+      rule.project?.map(String),
+    ]),
     usesPath: globs !== undefined,
     isAlikeBelow: (a, b) => comparisons.every((isAlike) => isAlike(a, b)),
     matches: ({ path, size, uid, project }) =>
       (uids?.includes(uid) ?? true) && (rule.project?.includes(project) ?? true) &&
-      (rule.size?.every((holds) => holds(size)) ?? true) &&
+      (rule.size?.every(({ holds }) => holds(size)) ?? true) &&
       (globs?.some((matches) => matches(path)) ?? true),
   };
 }
@@ -216,6 +222,10 @@ export function parseConfig(name: string, bytes: Uint8Array, uidOf: UserLookup):
     keepers: given.keeper ?? null,
     takeoverMs: given.takeover,
     copyRate: given.copy_rate ?? Infinity,
+    unaskedDownload: {
+      billed: new Set(targets.keys().filter((name) => "s3" in targets.get(name)!)),
+      bytes: given.unasked_download,
+    },
     writeWaitMs: given.write_wait,
     samFlags: given.sam_flags,
     rootOnly: given.root_only,

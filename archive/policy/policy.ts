@@ -10,6 +10,8 @@ export interface RuleSubject {
 
 export interface Rule {
   matches(file: RuleSubject): boolean;
+  /** What `matches` goes by, as text that changes when that does. */
+  readonly conditions: string;
   readonly usesPath: boolean;
   /** Whether it is sure to match the same files below two directories. Absent: that is not known. */
   readonly isAlikeBelow?: (a: string, b: string) => boolean;
@@ -66,6 +68,8 @@ export interface Policy {
   readonly takeoverMs: number;
   /** Bytes a second that one process reads for copying. */
   readonly copyRate: number;
+  /** After a change of the rules, at most so much is read unasked from the targets that bill it. */
+  readonly unaskedDownload: { readonly billed: ReadonlySet<string>; readonly bytes: number };
   /** Writers get ENOSPC after so long without progress. 0: they never wait for space. */
   readonly writeWaitMs: number;
   /** Whether the flags of Versity's S3 gateway are served. */

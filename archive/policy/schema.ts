@@ -58,6 +58,7 @@ const TOP_KEYS = [
   "keeper",
   "takeover",
   "copy_rate",
+  "unasked_download",
   "write_wait",
   "sam_flags",
   "root_only",
@@ -110,7 +111,9 @@ const sizeBound = scalar('a comparison such as ">= 1 GiB"', (text) => {
   const [, sign, orEqual, rest = ""] = /^\s*([<>])(=?)(.*)$/.exec(text) ?? [];
   const bound = parseBytes(rest);
   if (bound === null) return null;
-  return (size: number) => size === bound ? orEqual === "=" : (size < bound) === (sign === "<");
+  const holds = (size: number) =>
+    size === bound ? orEqual === "=" : (size < bound) === (sign === "<");
+  return { text: `${sign}${orEqual}${bound}`, holds };
 });
 
 export const EXPECTED_BUCKET = 'expected "https://HOST/BUCKET[/PREFIX]", without keys';
@@ -236,6 +239,7 @@ export const FILE = table({
     'a rate of at least 64 KiB/s, such as "100 MiB/s"',
     within(2 ** 16, Infinity, parseRate),
   )),
+  unasked_download: v.optional(scalar('a size such as "1 TiB"', parseBytes), "100 GiB"),
   write_wait: v.optional(duration, "30m"),
   sam_flags: v.optional(flag, false),
   root_only: v.optional(flag),

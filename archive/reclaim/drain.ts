@@ -27,9 +27,11 @@ import type { PackFacts } from "../state/pack_records.ts";
 import { tapesOf } from "../base/media.ts";
 import { writeFreshPoint } from "./fresh_point.ts";
 import { requireHeads, segmentsOf } from "../points/kept.ts";
-import { Remover } from "./remover.ts";
+import { Gate } from "./gate.ts";
 import { Stock, type Stocked } from "../copies/stock.ts";
 import { removeSuperseded } from "./superseded.ts";
+import { dependentsOf, queueFilesOf } from "../verify/mend.ts";
+import { mayGoTo } from "../copy/added_targets.ts";
 
 export interface DrainRequest {
   readonly target: string;
@@ -114,7 +116,9 @@ export async function drain(
 class Drain {
   readonly #packs: Stocked[];
   readonly #left: Left[] = [];
-  readonly #remover: Remover;
+  /** By pack, where they are more than `to`. */
+  readonly #destinations = new Map<string, readonly string[]>();
+  readonly #gate: Gate;
   /**
    * Targets on which a bad copy could not be replaced, with the reason. One that misreads would have
    * all its copies marked as bad, and then stored a second time.
@@ -131,7 +135,7 @@ class Drain {
     this.#packs = stock.all().filter((p) =>
       this.#keysOf(p).length > 0 || stock.namesOf(p).includes(name)
     );
-    this.#remover = new Remover(agent);
+    this.#gate = new Gate(agent);
   }
 
   #keysOf({ locations, manifests }: Stocked): string[] {
@@ -140,8 +144,35 @@ class Drain {
     );
   }
 
-  #lacking({ record }: Stocked): string[] {
-    return this.to.filter((name) => !this.stock.copies.isVerified(name, record));
+  #destinationsOf({ id }: Stocked): readonly string[] {
+    return this.#destinations.get(id) ?? this.to;
+  }
+
+  #lacking(pack: Stocked): string[] {
+    return this.#destinationsOf(pack).filter((name) =>
+      !this.stock.copies.isVerified(name, pack.record)
+    );
+  }
+
+  /**
+   * Adds the targets that today's rules ask for, so that no file ends with too few copies. Returns false
+   * if some files have to go into new packs instead.
+   */
+  async #addWanted({ id, record }: Stocked): Promise<boolean> {
+    const { agent, stock: { copies } } = this, wanted = new Set<string>();
+    const lacks = (name: string) => !this.to.includes(name) && !copies.isVerified(name, record);
+    if (record === null || !agent.policy.rules.some((rule) => rule.copies.some(lacks))) return true;
+    for await (const files of dependentsOf(agent, id)) {
+      for (const name of files.flatMap(({ verdict }) => verdict?.copies ?? [])) wanted.add(name);
+    }
+    const names = [...wanted].filter(lacks),
+      gained = names.filter((n) => !copies.belongs(n, record));
+    if (gained.length > 0 && !await mayGoTo(agent, copies, record, gained)) {
+      await queueFilesOf(agent, id);
+      return false;
+    }
+    if (names.length > 0) this.#destinations.set(id, [...this.to, ...names]);
+    return true;
   }
 
   #shelf(name: string): Promise<Shelf> {
@@ -222,9 +253,15 @@ class Drain {
   /** Returns whether nothing is left to do for it but removing. */
   async #move(pack: Stocked): Promise<boolean> {
     const { stock, name, agent } = this, { records, ids } = stock.copies;
+    if (!this.keeps && !await this.#addWanted(pack)) {
+      return this.#waits(
+        pack,
+        "the agent has to copy some of its files to the targets of their rules",
+      );
+    }
     for (const other of this.to.filter((other) => stock.copies.isVerified(other, pack.record))) {
       if (this.#doubted.has(other)) throw this.#doubted.get(other);
-      await stock.requireCopy(pack.record, other, true).catch((e) => {
+      await this.#gate.requireReadBack(stock, pack.record, other).catch((e) => {
         // It is marked as bad, and made anew.
         if (!(e instanceof DamageError)) throw e;
       });
@@ -268,6 +305,7 @@ class Drain {
       }
       pack.record ??= await records.add(facts);
       await records.setCopy(pack.record, stored.id, stored.copy);
+      this.#gate.noteReadBack(name, stored.copy.key);
     }
   }
 
@@ -283,6 +321,7 @@ class Drain {
         await checkCopy(target, key, facts, this.agent.hashers).catch(survivable) instanceof FsError
       ) continue;
       pack.record ??= await records.add(facts);
+      this.#gate.noteReadBack(name, key);
       await records.setCopy(pack.record, ids.get(name)!, {
         key,
         state: "verified",
@@ -292,16 +331,12 @@ class Drain {
   }
 
   async #remove(pack: Stocked): Promise<boolean> {
-    const { stock, name } = this, record = await stock.copies.records.reread(pack.id);
-    if (record !== null && stock.copies.belongs(name, record)) {
-      throw invalid("an agent has put it back: restart the agents with this configuration");
-    }
-    for (const other of this.to) await stock.requireCopy(record, other, false);
-    await this.#remover.remove(name, this.#keysOf(pack));
+    const { stock, name } = this;
+    const record = await this.#gate.removeDrained(stock, pack, name, this.#destinationsOf(pack));
     if (
       stock.namesOf({ ...pack, record }).every((other) => stock.copies.isVerified(other, record))
     ) {
-      await stock.copies.records.setComplete(record!);
+      await stock.copies.records.setComplete(record);
     }
     return true;
   }
@@ -327,7 +362,7 @@ class Drain {
     await requireOwned(agent, name);
     if (last !== undefined) await merge(agent, from, last, baseFor(from, last, true));
     // Segments without a head stay: an agent with the old configuration may be about to store it.
-    await removeSuperseded(this.#remover, name);
+    await removeSuperseded(this.#gate, name);
     return true;
   }
 

@@ -21,12 +21,12 @@ import {
   type Shelved,
   type Slot,
 } from "../catalog/shelf.ts";
-import { survivable } from "../base/errors.ts";
+import { survivable, TargetError } from "../base/errors.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
 import { mendCatalog } from "../verify/mend_catalog.ts";
 import { segmentsOf } from "../points/kept.ts";
-import { Remover } from "./remover.ts";
+import { Gate } from "./gate.ts";
 
 export interface GivenUp {
   readonly target: string;
@@ -93,8 +93,10 @@ async function giveUpOn(archive: Archive, name: string, announce: (lost: GivenUp
     await markGap(shelf.target, gap);
   }
   for (const { key, nr } of slots) {
-    if (nr === undefined) await new Remover(archive).remove(name, [key]);
-    else await markVoid(archive, shelf, nr);
+    if (nr !== undefined) await markVoid(archive, shelf, nr);
+    else if (!await new Gate(archive).removeFromCatalog(name, [key])) {
+      throw new TargetError(name, "locked", `${key} is still locked`);
+    }
   }
   return slots.some(({ nr }) => nr === undefined);
 }

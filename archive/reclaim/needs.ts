@@ -22,6 +22,7 @@ export class Needs implements Disposable {
   readonly #tables: Tables;
   /** Neighbouring files mostly lie in one pack. */
   #lastNamed = "";
+  #isIndexed = false;
   /** Sums of the segments that were taken in: targets have the same. */
   readonly #seen = new Set<string>();
 
@@ -89,6 +90,15 @@ export class Needs implements Disposable {
     return new Set(
       this.#tables.all<{ contents: string }>(sql, stemOf(pack)).map((r) => r.contents),
     );
+  }
+
+  /** Of some of the packs in which the same contents are needed. */
+  stemsWith(piece: Piece, most: number): string[] {
+    // Only now: most passes remove nothing, and would pay for it with each row.
+    if (!this.#isIndexed) this.#tables.define("CREATE INDEX by_contents ON needs (contents)");
+    this.#isIndexed = true;
+    const sql = "SELECT stem FROM needs WHERE contents = ? LIMIT ?";
+    return this.#tables.all<{ stem: string }>(sql, contentsOf(piece), most).map(({ stem }) => stem);
   }
 
   [Symbol.dispose](): void {

@@ -46,14 +46,13 @@ import { isPassTooEarly, needsWholePass } from "./need_of_pass.ts";
 import { Needs } from "./needs.ts";
 import { type Keeping, keepingOf } from "../points/kept.ts";
 import { markMissing, NewestCopies } from "../verify/reconcile.ts";
-import { type OnRefusal, Remover } from "./remover.ts";
+import { Gate, type OnRefusal } from "./gate.ts";
 import { repack } from "./repack.ts";
-import { isAtHand } from "../base/target.ts";
 import { orderThaw } from "../read/thaw.ts";
 import { SpooledStock } from "../copies/spooled_stock.ts";
 import { Stock, type Stocked } from "../copies/stock.ts";
 import { unreadableCatalog } from "../catalog/advice.ts";
-import { filesIn, restamp, retag } from "../copies/stamped_files.ts";
+import { restamp, retag } from "../copies/stamped_files.ts";
 import { isFenceable, type Leftovers, removeSuperseded } from "./superseded.ts";
 
 export interface ReclaimOptions {
@@ -148,15 +147,13 @@ class Pass implements Disposable {
   readonly #held = new DisposableStack();
   readonly #now: number;
   readonly #condemned: Condemned;
-  readonly #remover: Remover;
+  readonly #gate: Gate;
   readonly #done = nothing();
   readonly #failures: [pack: string, FsError][] = [];
   #sentences: Sentence[] = [];
   /** By id, of the time before this pass. */
   #oldest = new Map<string, Sentence>();
   #removing = new Map<string, Sentence>();
-  /** A new edition on a target that lets nothing go would only add to it. */
-  readonly #refusing = new Set<string>();
   #unwritten: Unwritten | null = null;
   /** Copies that are needed, and that their target has lost. */
   #missing = 0;
@@ -173,7 +170,7 @@ class Pass implements Disposable {
   ) {
     this.#now = agent.clock.now();
     this.#condemned = new Condemned(agent);
-    this.#remover = new Remover(agent, options.term);
+    this.#gate = new Gate(agent, options.term);
   }
 
   [Symbol.dispose](): void {
@@ -182,7 +179,7 @@ class Pass implements Disposable {
 
   async requireReady(): Promise<void> {
     const { agent, options: { dryRun, trustsClock } } = this, now = this.#now;
-    await this.#remover.requireTerm();
+    await this.#gate.requireTerm();
     if (await agent.home.get("partial") === true) {
       const advice = "run `scoutfs archive restore --all` first";
       throw new FsError(
@@ -362,7 +359,7 @@ class Pass implements Disposable {
   async #mergePoints({ keepings, told }: Plan): Promise<Leftovers[]> {
     const leftovers: Leftovers[] = [];
     for (const { shelf, cut, base } of keepings) {
-      await this.#remover.requireTerm();
+      await this.#gate.requireTerm();
       await requireOwned(this.agent, shelf.target.name);
       try {
         if (base !== null) await merge(this.agent, shelf, cut!, base);
@@ -374,7 +371,7 @@ class Pass implements Disposable {
         continue;
       }
       this.#done.merge.push(...told.merge.filter(({ target }) => target === shelf.target.name));
-      leftovers.push(...await removeSuperseded(this.#remover, shelf.target.name, this.#onRefusal));
+      leftovers.push(...await removeSuperseded(this.#gate, shelf.target.name, this.#onRefusal));
     }
     return leftovers;
   }
@@ -390,7 +387,7 @@ class Pass implements Disposable {
     // Without a fence: a head that comes later still has expired, and counts for nothing.
     const { reclaim: { graceMs }, catalog: { keepMs } } = this.agent.policy;
     if (!this.#isFenced(sentence) && this.#now < sentence.since + keepMs + graceMs) return;
-    if (await this.#remover.removeUnlocked(name, keys, this.#onRefusal)) {
+    if (await this.#gate.removeFromCatalog(name, keys, this.#onRefusal)) {
       await this.#condemned.drop("condemned", sentence);
     }
   }
@@ -403,27 +400,14 @@ class Pass implements Disposable {
     }
   }
 
-  async #execute({ stock, spooled }: Plan, { pack: id, bytes, heir, until }: Dead): Promise<void> {
+  async #execute({ spooled }: Plan, { pack: id, bytes, heir, until }: Dead): Promise<void> {
     const sentence = this.#removing.get(id) ?? this.#oldest.get(id);
     if (sentence === undefined) await this.#condemn(id);
     if (sentence === undefined || until > this.#now) {
       return void this.#done.wait.push({ pack: id, bytes, until });
     }
-    if (heir !== null) await this.#requireHeir(stock, spooled.get(heir));
-    for await (const _ of filesIn(this.agent.volume, id)) return;
-    await this.#remover.requireTerm();
-    if (!this.#removing.has(id) && !await this.#condemned.beginRemoving(sentence)) return;
-    const pack = spooled.get(id);
-    // The record goes first, or the agent would mend the copies that are gone.
-    if (pack.record !== null) await stock.copies.records.remove(pack.record);
-    await this.agent.volume.sync();
-    for (const { target: { name }, key } of [...pack.locations, ...pack.manifests]) {
-      await this.#remover.remove(name, [key]).catch((e) => {
-        this.#refusing.add(name);
-        throw e;
-      });
-    }
-    await this.#condemned.drop("removing", sentence);
+    const unused = { mark: sentence, replacedBy: heir, isBegun: this.#removing.has(id) };
+    if (!await this.#gate.removeUnused(spooled, this.needs, unused)) return;
     this.#done.remove.push({ pack: id, bytes });
   }
 
@@ -432,19 +416,11 @@ class Pass implements Disposable {
     return this.#condemned.condemn({ id, since: Math.max(this.#now, this.agent.clock.now()) });
   }
 
-  /** It is about to be the only edition, and was verified a grace ago. */
-  async #requireHeir(stock: Stock, heir: Stocked): Promise<void> {
-    const record = await stock.copies.records.reread(heir.id);
-    for (const name of stock.namesOf(heir)) {
-      await stock.requireCopy(record, name, isAtHand(this.agent.targets.get(name)!));
-    }
-  }
-
   async #repack(stock: Stock, editions: readonly Stocked[]): Promise<void> {
     const [latest] = editions;
-    const refusing = this.#refusing.difference(this.#remover.obeyed);
-    if (stock.namesOf(latest).some((name) => refusing.has(name))) return;
-    await this.#remover.requireTerm();
+    // A new edition would only add to such a target.
+    if (stock.namesOf(latest).some((name) => this.#gate.letsNothingGo(name))) return;
+    await this.#gate.requireTerm();
     const made = await repack(stock, editions, this.needs.contentsIn(latest.id))
       .catch((e) => this.options.term === undefined ? orderThaw(this.agent, e) : Promise.reject(e));
     await restamp(stock, editions.map(({ id }) => id), made);

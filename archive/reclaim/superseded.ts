@@ -16,7 +16,7 @@ import { DamageError } from "../base/errors.ts";
 import type { Target } from "../base/target.ts";
 import { sha256Of } from "../pack/manifest.ts";
 import type { Archive } from "../state/home.ts";
-import type { OnRefusal, Remover } from "./remover.ts";
+import type { Gate, OnRefusal } from "./gate.ts";
 import { requireHeads, segmentsOf } from "../points/kept.ts";
 
 /** Segments that no head names. Their point may still be being written. */
@@ -98,16 +98,16 @@ function oldestFirst({ shelf: { superseded }, keys }: Superseded): string[][] {
 
 /** Removes what the target's base supersedes, as far as it is not locked. */
 export async function removeSuperseded(
-  remover: Remover,
+  gate: Gate,
   name: string,
   onRefusal?: OnRefusal,
 ): Promise<Leftovers[]> {
-  const { archive } = remover, target = archive.targets.get(name)!;
+  const { archive } = gate, target = archive.targets.get(name)!;
   const found = await findSuperseded(archive, target), { shelf: { base }, keys } = found;
   if (keys.length > 0) {
     for (const segment of segmentsOf(base!.head)) await readSegment(target, segment);
     const runs = target.locks === undefined ? [keys] : oldestFirst(found);
-    for (const run of runs) await remover.removeUnlocked(name, run, onRefusal);
+    for (const run of runs) await gate.removeFromCatalog(name, run, onRefusal);
   }
   return found.leftovers;
 }

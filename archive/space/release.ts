@@ -20,12 +20,12 @@ import { timeText } from "../policy/times.ts";
 import { isDamaged, REPAIR_ADVICE } from "../state/damage.ts";
 import { changeAll, describeOne, millisecondsOf } from "../state/inodes.ts";
 import { originNames } from "../state/origin.ts";
-import type { PackRecord } from "../state/pack_records.ts";
 import { heldEntries, longestOf, type Pin, pinLookup } from "../state/pins.ts";
 import { FOREVER, HELD, RELEASABLE, START, TO_COPY } from "../state/queues.ts";
 import { blocksOf, without } from "../read/compare.ts";
 import { Copies } from "../copies/copies.ts";
-import { checkSize, markBad, proofOfDamage } from "../copies/copy_checks.ts";
+import { safetyOf } from "../copies/safety.ts";
+import { Proofs } from "./proofs.ts";
 import { type Agent, renewedAgent } from "../copies/destinations.ts";
 import { type Outcome, outcome, type Subject, survey, type Tell } from "../copies/survey.ts";
 import { filesBeingWritten, readSpaceState } from "../state/space.ts";
@@ -97,47 +97,17 @@ const forced = (file: Subject): Subject => (
   { ...file, verdict: file.verdict && { ...file.verdict, keepOnline: 0 } }
 );
 
-/** Asks each target and looks at each pack once: make one for each batch. */
-class Proofs {
-  readonly #reached = new Map<string, string | FsError>();
-  readonly #doubts = new Map<string, string | null>();
-
-  constructor(private readonly agent: Agent, private readonly copies: Copies) {}
-
-  /** Null when the file may be released. */
-  async obstacle(file: Subject): Promise<Outcome | null> {
-    const { verdict, stamp, info } = file;
-    if (info.onlineBlocks === 0) return outcome(file, "already");
-    if (verdict === null) return outcome(file, "later", "its directory is being moved");
-    if (verdict.copies.length === 0) return outcome(file, "excluded", "no rule asks for a copy");
-    if (spaceOf(file) === 0) return outcome(file, "already");
-    if (stamp === null) return outcome(file, "later", "it has no copy yet");
-    if (isDamaged(info)) return outcome(file, "excluded", `it is damaged: ${REPAIR_ADVICE}`);
-    for (const record of await this.copies.packsOf(stamp)) {
-      for (const name of verdict.copies) {
-        const key = `${record?.id} ${name}`;
-        if (!this.#doubts.has(key)) this.#doubts.set(key, await this.#doubt(name, record));
-        const doubt = this.#doubts.get(key)!;
-        if (doubt !== null) return outcome(file, "later", doubt);
-      }
-    }
-    return null;
-  }
-
-  async #doubt(name: string, record: PackRecord | null): Promise<string | null> {
-    const { agent, copies } = this;
-    const reached = this.#reached.get(name) ?? await agent.destinations.reach(name);
-    this.#reached.set(name, reached);
-    if (reached instanceof FsError) return reached.message;
-    if (!record || !copies.isVerified(name, record)) return `it has no verified copy on ${name}`;
-    const target = agent.targets.get(name)!, { key } = copies.on(name, record)!;
-    return await checkSize(target, key, record.size)
-      .then(() => null, async (e: unknown) => {
-        const damage = await proofOfDamage(agent, { target, key }, e);
-        await markBad(agent, copies, { name, record }, damage);
-        return `its copy on ${name} is bad`;
-      }).catch((e: unknown) => survivable(e).message);
-  }
+/** Null when the file may be released. */
+async function obstacleOf(proofs: Proofs, file: Subject): Promise<Outcome | null> {
+  const { verdict, stamp, info } = file;
+  if (info.onlineBlocks === 0) return outcome(file, "already");
+  if (verdict === null) return outcome(file, "later", "its directory is being moved");
+  if (verdict.copies.length === 0) return outcome(file, "excluded", "no rule asks for a copy");
+  if (spaceOf(file) === 0) return outcome(file, "already");
+  if (stamp === null) return outcome(file, "later", "it has no copy yet");
+  if (isDamaged(info)) return outcome(file, "excluded", `it is damaged: ${REPAIR_ADVICE}`);
+  const doubt = await proofs.doubtOf(file);
+  return doubt === null ? null : outcome(file, "later", doubt);
 }
 
 /** Releases those that may be, in order, until `enough` bytes are freed. Returns the bytes. */
@@ -147,13 +117,13 @@ export async function releaseBatch(
   tell: Tell,
   { enough = Infinity, dryRun = false, force = false } = {},
 ): Promise<number> {
-  const proofs = new Proofs(agent, await Copies.of(agent)), chosen: Subject[] = [];
+  const proofs = new Proofs(agent, await Copies.of(agent), dryRun), chosen: Subject[] = [];
   const pinsOf = await pinsOfFiles(agent, files);
   let bytes = 0;
   for (const file of force ? files.map(forced) : files) {
     if (bytes >= enough) break;
     const wish = force ? null : wishToKeep(agent, file, pinsOf(file));
-    const obstacle = wish ?? await proofs.obstacle(file);
+    const obstacle = wish ?? await obstacleOf(proofs, file);
     if (obstacle !== null) tell(obstacle);
     else bytes += spaceOf(chosen[chosen.length] = file);
   }
@@ -224,7 +194,7 @@ export async function isKeptOnline(agent: Agent, file: Subject): Promise<boolean
 export async function releaseAround(agent: Agent, file: Subject, kept: Range): Promise<boolean> {
   const { volume, monitor } = agent, { info } = file;
   if (!isForReleasing(file) || await isKeptOnline(agent, file)) return false;
-  if (await new Proofs(agent, await Copies.of(agent)).obstacle(file) !== null) return false;
+  if (await obstacleOf(new Proofs(agent, await Copies.of(agent)), file) !== null) return false;
   const head = headOf(file), offset = Math.max(kept.offset, head.length);
   const rest = offset < endOf(kept) ? [{ offset, length: endOf(kept) - offset }] : [];
   await releaseExcept(volume, file, [head, ...rest]);
@@ -300,17 +270,13 @@ export async function releasableBytes(agent: Agent, enough: number): Promise<num
   let bytes = 0;
   for await (const entries of RELEASABLE.walk(agent.volume, FOREVER)) {
     const copies = await Copies.of(agent);
-    const isSafeOn = (name: string, record: PackRecord | null) =>
-      copies.isVerified(name, record) && agent.destinations.wasReached(name);
     const { files } = await survey(agent, entries), pinsOf = await pinsOfFiles(agent, files);
     for (const file of files) {
       const { info, verdict, stamp } = file;
       if (!isForReleasing(file) || !verdict || !stamp || agent.staging.has(info.ino)) continue;
       if (isDamaged(info) || !isUnpinned(pinsOf(file))) continue;
-      const packs = await copies.packsOf(stamp);
-      if (!packs.every((record) => verdict.copies.every((name) => isSafeOn(name, record)))) {
-        continue;
-      }
+      if (!verdict.copies.every((name) => agent.destinations.wasReached(name))) continue;
+      if ((await safetyOf(copies, file)).level !== "safe") continue;
       if ((bytes += spaceOf(file)) >= enough) return bytes;
     }
   }

@@ -94,6 +94,16 @@ export class Home {
     return text === undefined ? null : JSON.parse(text);
   }
 
+  /** By name, in the order given; without the targets that this volume has not labelled. */
+  async targetIds(names: Iterable<string>): Promise<Map<string, string>> {
+    const { xattrs } = await describeOne(this.volume, this.stateIno), ids = new Map();
+    for (const name of names) {
+      const id = JSON.parse(xattrs.get(`${PREFIX}target.${name}`) ?? "null");
+      if (id !== null) ids.set(name, id);
+    }
+    return ids;
+  }
+
   /** Durable with the volume's next commit, never before earlier changes on this node. */
   set<K extends keyof HomeValues>(key: K, value: HomeValues[K]): Promise<void> {
     const set = [[PREFIX + key, JSON.stringify(value)]] as const;

@@ -54,6 +54,7 @@ export interface HomeValues {
   /** All that was changed before then is copied or noted (copy/ages.ts). */
   "copy.look": Moment;
   "copy.over_quota": boolean;
+  "copy.rules": RulesScan;
   "offline.cursor": OfflineCursor;
   /** By folder of records: the sum that it should have; null if it is troubled (record_folders.ts). */
   "tally.folders": Readonly<Record<string, number | null>>;
@@ -96,6 +97,17 @@ export interface HomeValues {
 export interface Moment {
   readonly at: number;
   readonly seq: number;
+}
+
+/** How far the rules with this key are applied to all files (copy/changed_rules.ts). */
+export interface RulesScan {
+  readonly key: string;
+  /** In data_seq. Null: it has ended. */
+  next: Position | null;
+  /** The bytes that it has asked to be read from buckets. */
+  downloaded: number;
+  /** The files that it has left without their new copies. */
+  held: { readonly files: number; readonly bytes: number };
 }
 
 /** The newest point of a chain. */

@@ -105,6 +105,9 @@ async function requireOwnCatalog(archive: Archive): Promise<void> {
   }
 }
 
+const samePlace = (target: Target, other: string): TargetError =>
+  foreign(target, `it is the same place as target ${other}, or a copy of it`);
+
 const damagedLabel = (target: Target): TargetError =>
   foreign(target, "its label is damaged: if it is this volume's, run `scoutfs archive adopt`");
 
@@ -115,7 +118,9 @@ const outdatedLabel = (target: Target, { format }: Label): TargetError =>
 export async function requireOwned(archive: Archive, name: string): Promise<string> {
   const target = archive.targets.get(name);
   if (target === undefined) throw new TargetError(name, "unavailable", "it is not configured");
-  const id = await archive.home.get(`target.${name}`);
+  const ids = await archive.home.targetIds(archive.targets.keys()), id = ids.get(name) ?? null;
+  const [first = name] = ids.entries().find(([, other]) => other === id) ?? [];
+  if (first !== name) throw samePlace(target, first);
   // Side by side, since each pack waits for this. What is wrong with the label explains the rest.
   const checks = [
     requireLabelled(archive, target, id),
@@ -210,9 +215,7 @@ export async function claim(archive: Archive, target: Target, found: Labelling):
 
 /** `names`: by the ids that were seen so far. Two copies in one place would be one. */
 export function requireDistinct(names: Map<string, string>, target: Target, id: string): void {
-  if (names.has(id)) {
-    throw foreign(target, `it is the same place as target ${names.get(id)}, or a copy of it`);
-  }
+  if (names.has(id)) throw samePlace(target, names.get(id)!);
   names.set(id, target.name);
 }
 
@@ -270,15 +273,19 @@ export async function initArchive(
     throw new FsError(EINVAL, `${what}, which only \`scoutfs archive upgrade\` changes`);
   }
   // All are tried first: a volume that is refused must stay free to restore their archive.
+  const labelled = new Map<string, string>(), empty: Target[] = [];
   for (const target of env.targets.values()) {
     const found = await requireOursOrEmpty(archive, target).catch((e) => {
       // A place that is not there yet is made next.
       if (!isTargetFailure(e, "missing") && !isTargetFailure(e, "unavailable")) throw e;
     });
-    if (!found?.label) await giveUpCopies(archive, target, target.name === replace);
+    if (found?.label) requireDistinct(labelled, target, found.label.target);
+    else if (target.name === replace) empty.push(target);
+    else await giveUpCopies(archive, target, false);
     await target.prepare();
     await requireOursOrEmpty(archive, target);
   }
+  for (const target of empty) await giveUpCopies(archive, target, true);
   await setRootOnly(env, known === null);
   if (known === null) {
     await home.set("format", format ?? NEWEST_FORMAT);

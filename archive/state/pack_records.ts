@@ -39,6 +39,8 @@ export interface Copy {
   readonly at: number;
   /** When this key was first recorded, where that is not `at`. */
   readonly stored?: number | undefined;
+  /** Since when reading it fails without proving it bad, and when that was last tried. */
+  readonly failure?: { readonly since: number; readonly at: number } | undefined;
 }
 
 export interface PackRecord extends PackFacts {
@@ -184,7 +186,9 @@ export class PackRecords {
     record.copies.set(targetId, copy);
     if (had !== undefined && !(await this.#at(record.ino))?.copies.has(targetId)) return;
     const entry = [COPY + targetId, JSON.stringify(copy)] as const;
-    await this.#change(record, { set: copy.state !== had?.state ? [QUEUED, entry] : [entry] });
+    await this.#change(record, {
+      set: copy.state !== had?.state || copy.failure ? [QUEUED, entry] : [entry],
+    });
   }
 
   setHadHistory(record: PackRecord, hadHistory: boolean): Promise<void> {

@@ -35,7 +35,10 @@ export const groupNumber = ({ targetId, state, barcode }: Group): bigint =>
 
 /** Records of one kind have the same targets, and copies in the same states. */
 export function kindOf({ targets, copies, unread = [], hadHistory }: PackRecord): number {
-  const states = [...copies].map(([id, { state }]) => `${id} ${state}`).sort();
+  const states = [...copies].map(([id, { state, failure }]) =>
+    `${id} ${state}${failure ? "?" : ""}`
+  )
+    .sort();
   return Number(hashOf([targets.toSorted(), states, unread.toSorted(), hadHistory]) >> 16n);
 }
 

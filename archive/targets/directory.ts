@@ -45,7 +45,7 @@ import { abandonIncomingName, isAbandoned, takeIncomingName } from "./incoming_n
 import { probeKey, proveTarget } from "./probe.ts";
 import { ScopedReader } from "./scope.ts";
 import { slowestMs } from "../base/slowest.ts";
-import type { Draft, ReadOptions, Source, Target } from "../base/target.ts";
+import type { Draft, ReadOptions, RemovableTarget, Source } from "../base/target.ts";
 
 const CHUNK = 4 << 20;
 /** Many such reads run at once, and a pair of chunks for each costs more than the read. */
@@ -151,7 +151,7 @@ async function makeRoot(path: string): Promise<void> {
 
 const entriesOf = (path: string) => Array.fromAsync(Deno.readDir(path));
 
-export class DirectoryTarget implements Target {
+export class DirectoryTarget implements RemovableTarget {
   readonly isCold = false;
   readonly readCost = "request";
   /** One buffer is transferred while the caller has the other. */

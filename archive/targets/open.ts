@@ -9,20 +9,24 @@ import { inThreads } from "./hashing/hashers.ts";
 import { isCleaningCartridge } from "./tape/hardware.ts";
 import { systemHost } from "./tape/host.ts";
 import { TapeTarget } from "./tape/target.ts";
-import type { Target } from "../base/target.ts";
+import type { RemovableTarget } from "../base/target.ts";
 
 interface Surroundings extends Pick<ArchiveEnv, "clock" | "monitor" | "random" | "spool"> {
   /** This host's, for the locks of tape devices. */
   readonly runtimeDir: string;
 }
 
-export function openTarget(name: string, settings: TargetSettings, env: Surroundings): Target {
+export function openTarget(
+  name: string,
+  settings: TargetSettings,
+  env: Surroundings,
+): RemovableTarget {
   const target = openPlain(name, settings, env);
   if (settings.encrypt === undefined && settings.compress === undefined) return target;
   return new EncodedTarget(target, settings, { ...env, notesSizes: !("directory" in settings) });
 }
 
-function openPlain(name: string, settings: TargetSettings, env: Surroundings): Target {
+function openPlain(name: string, settings: TargetSettings, env: Surroundings): RemovableTarget {
   if ("drives" in settings) return openTapes(name, settings, env);
   return "s3" in settings
     ? lazyS3(name, settings, env)
@@ -42,10 +46,10 @@ export const openTapes = (name: string, settings: TapeSettings, env: Surrounding
   });
 
 /** The SDK takes longer to load than many commands take to run. */
-function lazyS3(name: string, settings: S3Settings, env: Surroundings): Target {
+function lazyS3(name: string, settings: S3Settings, env: Surroundings): RemovableTarget {
   const { lock_for: lockMs } = settings;
-  let target: Target | undefined;
-  const loaded = async (): Promise<Target> => {
+  let target: RemovableTarget | undefined;
+  const loaded = async (): Promise<RemovableTarget> => {
     const Bucket = lockMs === undefined
       ? (await import("./s3/bucket.ts")).S3Target
       : (await import("./s3/locked_bucket.ts")).LockedS3Target;

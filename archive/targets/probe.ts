@@ -1,14 +1,14 @@
 /** What `init` tries on every kind of target, with an object that it removes again. */
 
 import { isTargetFailure, TargetError } from "../base/errors.ts";
-import { readRange, sourceOf, type Target } from "../base/target.ts";
+import { readRange, type RemovableTarget, sourceOf } from "../base/target.ts";
 
 export const probeKey = (): string => `probe-${crypto.randomUUID()}`;
 export const isProbe = (key: string): boolean => key.includes("probe-");
 
 /** `overwrites`: the message for a target that does, with what can be done about it. */
 export async function proveTarget(
-  target: Target,
+  target: RemovableTarget,
   key: string,
   overwrites: string,
 ): Promise<void> {

@@ -17,9 +17,10 @@ import { orderThaw } from "../read/thaw.ts";
 import { packPrefix } from "../pack/manifest.ts";
 import { changeAll } from "../state/inodes.ts";
 import { requireOwned } from "../state/ownership.ts";
-import { type PackRecord, recordOf } from "../state/pack_records.ts";
+import { type Copy, type PackRecord, recordOf } from "../state/pack_records.ts";
 import { FOREVER, INCOMPLETE, TO_COPY } from "../state/queues.ts";
 import { packTag, stampForStaging } from "../state/stamp.ts";
+import { stateOn } from "../copies/safety.ts";
 
 /** Of one pack, or of the catalog (`pack` is "catalog"), on one target. */
 export interface Finding {
@@ -34,6 +35,7 @@ export interface Finding {
 }
 
 export const SIZE_ONLY = "it has become cold, so only its size was checked";
+const LONGEST_PAUSE_MS = 3_600_000;
 const FOUND_DAMAGED = { result: "bad", reason: "it was found damaged" } as const;
 
 export class Mending {
@@ -43,6 +45,7 @@ export class Mending {
     private readonly agent: Agent,
     private readonly copies: Copies,
     readonly record: PackRecord,
+    private readonly failing = new Set<string>(),
   ) {}
 
   /** `reads`: also the copies that are thought good. */
@@ -60,10 +63,21 @@ export class Mending {
       else if (copy.state === "bad" && (!reads || agent.targets.get(target)!.isCold)) {
         Object.assign(finding, FOUND_DAMAGED);
       } else if (reads) await this.#read(finding, copy.key, dryRun);
+      else if (copy.failure) await this.#readAgain(finding, copy);
       if (isUnread && !dryRun && finding.result !== "unchecked") {
         await copies.records.setUnread(record, target, false);
       }
     }
+  }
+
+  /** Ever more rarely, and no further copy of a target where one has just failed: each try may be billed. */
+  async #readAgain(finding: Finding, { key, failure }: Copy): Promise<void> {
+    const { since, at } = failure!, pauseMs = Math.min(at - since, LONGEST_PAUSE_MS);
+    if (this.failing.has(finding.target) || Math.abs(this.agent.clock.now() - at) < pauseMs) {
+      return void Object.assign(finding, { result: "unchecked", reason: "it could not be read" });
+    }
+    await this.#read(finding, key, false);
+    if (finding.result === "unchecked") this.failing.add(finding.target);
   }
 
   /** Of a copy that is not recorded. `looks`: the target may have it all the same. */
@@ -116,7 +130,9 @@ export class Mending {
       await copies.records.setHadHistory(record, await this.hasHistory());
       await queueFilesOf(agent, record.id);
     }
-    const isWhole = this.findings.every(({ target }) => copies.isVerified(target, record));
+    const isWhole = this.findings.every(({ target }) =>
+      stateOn(copies, target, record) === "verified"
+    );
     await copies.records.setComplete(record, isWhole || this.hasNoWholeCopy);
   }
 
@@ -184,12 +200,13 @@ export async function queueFilesOf(agent: Agent, id: string): Promise<void> {
 
 /** Makes the copies that are known to be missing or bad. */
 export async function mendIncomplete(agent: Agent): Promise<void> {
+  const failing = new Set<string>();
   for await (const entries of INCOMPLETE.walk(agent.volume, FOREVER)) {
     const copies = await Copies.of(agent);
     for (const { info } of (await survey(agent, entries)).files) {
       const record = recordOf(info);
       if (record === null) continue;
-      const mending = new Mending(agent, copies, record);
+      const mending = new Mending(agent, copies, record, failing);
       await mending.check({ reads: false, dryRun: false });
       await mending.repair({ mayThaw: false });
       for (const { result, target, reason } of mending.findings) {

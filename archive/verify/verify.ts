@@ -186,6 +186,7 @@ export async function verify(
     if (!isSound && record.ino !== 0 && await copies.records.reread(record.id) === null) continue;
     if (!dryRun) await mending.repair({ mayThaw: true });
     if (mending.hasNoWholeCopy) await judgeLoss(agent, mending, dryRun);
+    if (mending.findings.length === 0) await tellStranded(agent, record, options);
     mending.findings.forEach((finding) => tell(finding));
   }
   for (const target of roots || await newestPointTime(agent) === null ? [] : agent.targets.keys()) {
@@ -194,6 +195,22 @@ export async function verify(
     tell({ pack: "catalog", target, ...await verifyPoints(agent, target, dryRun) });
   }
   await agent.volume.sync();
+}
+
+/** Of a pack that is on none of the configured targets. */
+async function tellStranded(
+  agent: Agent,
+  { id, targets }: PackRecord,
+  { tellFile }: VerifyOptions,
+) {
+  const reason = `its pack ${id} was made for ${
+    targets.join(" and ")
+  }, and no configured target has it`;
+  for await (const files of dependentsOf(agent, id)) {
+    for (const file of files) {
+      tellFile?.({ ino: file.info.ino, path: nameOf(file), result: "damaged", reason });
+    }
+  }
 }
 
 async function verifyPoints(

@@ -4,7 +4,7 @@ import type { FileStatus } from "../../archive/agent/status.ts";
 import { formatSize } from "../terminal/sizes.ts";
 
 /** What a file says by itself, without the configuration or the records of packs. */
-export type OwnStatus = Omit<FileStatus, "rules" | "copies" | "failure">;
+export type OwnStatus = Omit<FileStatus, "rules" | "safety" | "copies" | "failure">;
 
 export function fileLines(file: OwnStatus, more: Record<string, string | null> = {}): string[] {
   const { path, data, size, pieces, sha256 } = file;

@@ -50,7 +50,7 @@ catalog = { every = "15m", keep = "90d" }
 # Prometheus metrics, at /metrics.
 # metrics = "127.0.0.1:9470"
 
-# After adding a target, run \`scoutfs archive init\` and \`scoutfs archive rescan\`.
+# After adding a target, run \`scoutfs archive init\`.
 [target]
 main = { directory = ${quoted(directory)} }
 # cloud = { s3 = "https://s3.example.org/bucket", credentials = "/etc/scoutfs/s3.key" }

@@ -193,11 +193,18 @@ function printArchive(
   Deno.exitCode = LEVELS.indexOf(level);
 }
 
+const SAFETY = {
+  unknown: "not known",
+  short: "short of copies",
+  lost: "lost: no good copy is known",
+};
+
 function printFile(report: Report, env: HostEnv, file: FileStatus): void {
   const { pin } = file;
   const lines = fileLines(file, {
     rule: file.rules.join(", ") || "none",
     copies: file.copies.map(({ target, state }) => `${target} (${state})`).join(", ") || "none",
+    safety: file.safety === "safe" ? null : SAFETY[file.safety],
     source: file.source ?? null,
     pin: pin ? pinText(env, pin) : null,
     failure: file.failure?.reason ?? null,

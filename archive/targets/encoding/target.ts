@@ -22,10 +22,10 @@ import {
   type ObjectLocks,
   type ReadCost,
   type ReadOptions,
+  type RemovableTarget,
   type Source,
   sourceOf,
   type StoreBatch,
-  type Target,
 } from "../../base/target.ts";
 import type { EncodingSettings } from "../../policy/schema.ts";
 import { ageCodec, readAgeHead } from "./age.ts";
@@ -60,7 +60,7 @@ interface Options extends Pick<ArchiveEnv, "spool" | "monitor"> {
   readonly notesSizes: boolean;
 }
 
-export class EncodedTarget implements Target {
+export class EncodedTarget implements RemovableTarget {
   readonly name: string;
   readonly isCold: boolean;
   readonly readCost: ReadCost;
@@ -74,7 +74,7 @@ export class EncodedTarget implements Target {
   #keyring: Keyring | undefined;
 
   constructor(
-    private readonly inner: Target,
+    private readonly inner: RemovableTarget,
     private readonly settings: EncodingSettings,
     private readonly options: Options,
   ) {

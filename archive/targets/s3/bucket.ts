@@ -6,7 +6,12 @@ import { survivable } from "../../base/errors.ts";
 import { isKey } from "../../base/keys.ts";
 import { probeKey, proveTarget } from "../probe.ts";
 import { ScopedReader } from "../scope.ts";
-import { type ReadCost, type ReadOptions, type Source, type Target } from "../../base/target.ts";
+import {
+  type ReadCost,
+  type ReadOptions,
+  type RemovableTarget,
+  type Source,
+} from "../../base/target.ts";
 import { UNCONDITIONAL } from "./advice.ts";
 import {
   Connection,
@@ -22,7 +27,7 @@ import { Thaws } from "./thaws.ts";
 import { Trial } from "./trial.ts";
 import { PACKS, Upload } from "./upload.ts";
 
-export class S3Target implements Target {
+export class S3Target implements RemovableTarget {
   readonly isCold: boolean;
   readonly readCost: ReadCost;
   protected readonly connection: Connection;

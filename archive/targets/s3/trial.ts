@@ -4,7 +4,7 @@
  */
 
 import { isColdFailure, isTargetFailure } from "../../base/errors.ts";
-import { readRange, sourceOf, type Target } from "../../base/target.ts";
+import { readRange, type RemovableTarget, sourceOf } from "../../base/target.ts";
 import { probeKey } from "../probe.ts";
 import { type Connection, except, isReply } from "./connection.ts";
 import type { Thaws } from "./thaws.ts";
@@ -20,7 +20,7 @@ export function falseIfKept(e: unknown): false {
 
 export class Trial {
   constructor(
-    private readonly target: Target,
+    private readonly target: RemovableTarget,
     private readonly connection: Connection,
     private readonly thaws: Thaws,
   ) {}

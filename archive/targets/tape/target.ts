@@ -10,7 +10,13 @@
 import { DamageError, TargetError } from "../../base/errors.ts";
 import { manifestKey, packOfKey, packPrefix } from "../../pack/manifest.ts";
 import { checkedKey } from "../../base/keys.ts";
-import type { CheckObject, ReadOptions, Source, StoreBatch, Target } from "../../base/target.ts";
+import type {
+  CheckObject,
+  ReadOptions,
+  RemovableTarget,
+  Source,
+  StoreBatch,
+} from "../../base/target.ts";
 import { TapeBatch } from "./batch.ts";
 import { drain } from "./drain.ts";
 import type { Want } from "./drives.ts";
@@ -28,7 +34,7 @@ const CHUNK_BYTES = 4 << 20;
 const CHEAP_SAVE_MS = 3600_000;
 const SAVE_PAUSE_MS = 300_000;
 
-export class TapeTarget implements Target, Tapes {
+export class TapeTarget implements RemovableTarget, Tapes {
   readonly name: string;
   readonly isCold = false;
   readonly readCost = "cartridge";

@@ -17,7 +17,13 @@ import { ModelPlace, modelTarget } from "./target.ts";
 import { type ModelMount, modelVolume, type Step } from "./volume.ts";
 
 export const rule = (prefix: string, copies: string[], release = true): Rule => (
-  { matches: ({ path }) => path.startsWith(prefix), usesPath: prefix !== "", copies, release }
+  {
+    matches: ({ path }) => path.startsWith(prefix),
+    conditions: prefix,
+    usesPath: prefix !== "",
+    copies,
+    release,
+  }
 );
 
 /** What every step of a process throws once it was killed. */
@@ -59,6 +65,7 @@ export class Site {
       keepers: null,
       takeoverMs: 60_000,
       copyRate: Infinity,
+      unaskedDownload: { billed: new Set(), bytes: 0 },
       writeWaitMs: 1_800_000,
       samFlags: false,
       rules: [rule("", names)],

@@ -115,16 +115,12 @@ export class Claims {
     this.#owed = this.#owed.filter((owed) => !isSettled(owed));
   }
 
-  /**
-   * A file whose copies have rotted unseen is not safe. It may be released at any time, and a surplus copy
-   * that its stamp does not name may be reclaimed.
-   */
+  /** An online file whose copies have rotted unseen is not safe: it may be released at any time. */
   #safeNow(): Set<Version> {
     const { world } = this, [real, seeming] = [world.holdings(), world.seemingHoldings()];
     const safe = new Set<Version>();
     for (const [, node] of world.files()) {
       const version = world.versions.of(node);
-      if (seeming.canStage(node, version) && !real.canStage(node, version)) continue;
       if (real.has(version) || world.versions.isWholeOnline(node) && !seeming.has(version)) {
         safe.add(version);
       }

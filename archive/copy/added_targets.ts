@@ -1,0 +1,91 @@
+/**
+ * A target that a rule has gained gets the existing packs as they are. Their records get its name, and
+ * verify/mend.ts makes the copies. New packs would double what the other targets hold.
+ *
+ * Invariant: a pack gets no target from which a rule keeps one of its files away.
+ */
+
+import { unreadable } from "../base/first_readable.ts";
+import { isAtHand } from "../base/target.ts";
+import type { Copies } from "../copies/copies.ts";
+import { PackReader } from "../copies/pack_reader.ts";
+import { type Subject, survey } from "../copies/survey.ts";
+import { readManifest } from "../pack/manifest.ts";
+import { judge, type Rule } from "../policy/policy.ts";
+import type { Archive } from "../state/home.ts";
+import type { PackRecord } from "../state/pack_records.ts";
+import { packTag } from "../state/stamp.ts";
+
+/** By the names of the targets. A record lives as long as its `Copies`, which is for one batch. */
+const answers = new WeakMap<PackRecord, Map<string, boolean>>();
+
+/** Its present files go by their rules, and the others by the names that they were copied under. */
+async function allWant(archive: Archive, copies: Copies, record: PackRecord, names: string[]) {
+  const wants = ({ copies }: Pick<Rule, "copies">) =>
+    copies.length === 0 || names.every((name) => copies.includes(name));
+  if (archive.policy.rules.every(wants)) return true;
+  const present = new Set<number>();
+  for await (const inos of archive.volume.search(packTag(record.id))) {
+    const { files, unreadable } = await survey(archive, inos.map((ino) => ({ ino })));
+    if (unreadable.length > 0 || !files.every(({ verdict }) => verdict && wants(verdict))) {
+      return false;
+    }
+    for (const { info } of files) present.add(info.ino);
+  }
+  const manifest = await new PackReader(archive, copies)
+    .read({ id: record.id, record }, ({ target, key }) => readManifest(target, key))
+    .catch(unreadable);
+  return !(manifest instanceof Error) &&
+    manifest.entries.every((entry) =>
+      present.has(entry.ino) ||
+      wants(judge(archive.policy, { ...entry, project: 0n }, [entry.path]))
+    );
+}
+
+export async function mayGoTo(
+  archive: Archive,
+  copies: Copies,
+  record: PackRecord,
+  names: string[],
+) {
+  const known = answers.get(record) ?? new Map<string, boolean>(), key = names.join("\n");
+  answers.set(record, known);
+  if (!known.has(key)) known.set(key, await allWant(archive, copies, record, names));
+  return known.get(key)!;
+}
+
+/** The file's packs that lack targets, if adding those is all that it needs. Otherwise null. */
+export async function packsToExtend(archive: Archive, copies: Copies, file: Subject) {
+  const { stamp, verdict, info } = file, lacking: PackRecord[] = [];
+  if (stamp === null || verdict === null) return null;
+  // Reading the volume is cheaper than loading a cartridge.
+  const isSource = (name: string) => {
+    const target = archive.targets.get(name)!;
+    return isAtHand(target) || (!target.isCold && info.offlineBlocks > 0);
+  };
+  for (const record of new Set(await copies.packsOf(stamp))) {
+    if (record === null) return null;
+    const has = copies.names.filter((name) => copies.belongs(name, record));
+    const gained = verdict.copies.filter((name) => !has.includes(name));
+    if (!has.some((name) => copies.isVerified(name, record) && isSource(name))) return null;
+    if (gained.length === 0) continue;
+    // A file that is to leave a target must leave its pack too.
+    if (has.some((name) => !verdict.copies.includes(name))) return null;
+    if (!gained.every((name) => copies.ids.has(name))) return null;
+    if (!await mayGoTo(archive, copies, record, gained)) return null;
+    lacking.push(record);
+  }
+  return lacking;
+}
+
+export async function addTargets(
+  copies: Copies,
+  packs: readonly PackRecord[],
+  names: readonly string[],
+) {
+  for (const { id } of packs) {
+    const record = await copies.records.reread(id);
+    if (record === null) continue;
+    await copies.records.add({ ...record, targets: [...new Set([...record.targets, ...names])] });
+  }
+}

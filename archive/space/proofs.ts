@@ -1,0 +1,97 @@
+/**
+ * The gate of releasing. The judge (copies/safety.ts) goes by the records; this also asks the targets.
+ *
+ * Invariant: what a version shares with earlier ones was read back with an earlier version only. It is read
+ * again before this version's first release, from each copy that takes no cartridge and no thaw.
+ */
+
+import { LOCAL_PREFIX } from "../../format/archive_names.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { DamageError, isColdFailure, survivable } from "../base/errors.ts";
+import { isAtHand } from "../base/target.ts";
+import type { Copies } from "../copies/copies.ts";
+import { checkSize } from "../copies/copy_checks.ts";
+import type { Agent } from "../copies/destinations.ts";
+import type { CopyLocation } from "../copies/listing.ts";
+import { PackReader } from "../copies/pack_reader.ts";
+import { safetyOf } from "../copies/safety.ts";
+import type { Subject } from "../copies/survey.ts";
+import { readBack } from "../read/read_back.ts";
+import { changeAll } from "../state/inodes.ts";
+import type { PackRecord } from "../state/pack_records.ts";
+import { nullFor } from "../../fs/live/descriptor.ts";
+import { ENOSPC } from "../../format/errno.ts";
+
+/** The version whose shared pieces were read back. */
+const READ_BACK = `${LOCAL_PREFIX}shared`;
+
+/** Asks each target and looks at each pack once: make one for each batch. */
+export class Proofs {
+  readonly #reached = new Map<string, string | FsError>();
+  readonly #doubts = new Map<string, string | null>();
+
+  constructor(
+    private readonly agent: Agent,
+    private readonly copies: Copies,
+    private readonly dryRun = false,
+  ) {}
+
+  /** Why a file that has a stamp, and whose rule asks for copies, is not to be released; or null. */
+  async doubtOf(file: Subject): Promise<string | null> {
+    const { agent, copies } = this, names = file.verdict!.copies;
+    for (const name of names) {
+      if (!this.#reached.has(name)) this.#reached.set(name, await agent.destinations.reach(name));
+      const reached = this.#reached.get(name);
+      if (reached instanceof FsError) return reached.message;
+    }
+    const { reason } = await safetyOf(copies, file);
+    if (reason !== null) return reason;
+    for (const record of await copies.packsOf(file.stamp!)) {
+      for (const name of names) {
+        const id = `${record!.id} ${name}`;
+        const isThere = ({ target, key }: CopyLocation) => checkSize(target, key, record!.size);
+        if (!this.#doubts.has(id)) this.#doubts.set(id, await this.#check(name, record!, isThere));
+        if (this.#doubts.get(id) !== null) return this.#doubts.get(id)!;
+      }
+    }
+    return this.dryRun ? null : await this.#readShared(file);
+  }
+
+  async #readShared({ info, stamp, verdict }: Subject): Promise<string | null> {
+    const { agent, copies } = this, shared = stamp!.pieces.filter(({ within }) => within);
+    const version = `${stamp!.dataSeq} ${stamp!.dataVersion}`;
+    if (shared.length === 0 || info.xattrs.get(READ_BACK) === version) return null;
+    const onData = (bytes: number) => {
+      agent.signal.throwIfAborted();
+      agent.monitor.readBackBytes += bytes;
+    };
+    for (const piece of shared) {
+      const record = (await copies.records.get(piece.pack))!;
+      for (const name of verdict!.copies.filter((name) => isAtHand(agent.targets.get(name)!))) {
+        const doubt = await this.#check(
+          name,
+          record,
+          (copy) => readBack(copy, piece, agent.hashers, onData),
+        );
+        if (doubt !== null) return doubt;
+      }
+    }
+    await changeAll(agent.volume, [{ ino: info.ino, set: [[READ_BACK, version]] }])
+      .catch(nullFor(ENOSPC));
+    return null;
+  }
+
+  /** A copy that fails it is marked as bad. */
+  async #check(name: string, record: PackRecord, check: (copy: CopyLocation) => Promise<void>) {
+    const { agent, copies } = this, target = agent.targets.get(name)!;
+    const copy = { target, key: copies.on(name, record)!.key };
+    try {
+      await new PackReader(agent, copies).readCopy(record, copy, check);
+      return null;
+    } catch (e) {
+      // A bucket's lifecycle rule can make any pack cold.
+      if (isColdFailure(e)) return null;
+      return e instanceof DamageError ? `its copy on ${name} is bad` : survivable(e).message;
+    }
+  }
+}

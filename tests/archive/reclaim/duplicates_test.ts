@@ -1,0 +1,118 @@
+/** No copy of needed bytes goes, or is released, before the one that stays was read back. */
+
+import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
+import { drain } from "../../../archive/reclaim/drain.ts";
+import { initArchive } from "../../../archive/state/ownership.ts";
+import { Rig } from "../agent/rig.ts";
+import { BLOCK } from "../model/disk.ts";
+import { rule } from "../model/site.ts";
+import { GRACE, KEEP, textOf, textsOf, Yard } from "./yard.ts";
+
+/** The offline file `done/x` has moved from a pack on `a` into one on `b`. */
+async function moved(): Promise<[Yard, first: string, second: string]> {
+  const yard = await Yard.begin(["a", "b"]);
+  yard.set({ rules: [rule("done/", ["b"]), rule("", ["a"])] });
+  const first = await yard.pack("x");
+  await yard.release();
+  yard.move("x", "done/x");
+  await yard.run();
+  return [yard, first, yard.packOf("done/x")];
+}
+
+function rot(yard: Yard, pack: string, name: string): void {
+  const key = yard.keyOf(pack, name), place = yard.places[name];
+  place.spoil(key, Buffer.from(place.objects.get(key)!).indexOf(textOf("x")) + 10);
+}
+
+for (const isKnown of [false, true]) {
+  Deno.test(`a surplus pack saves a file whose own has rotted ${isKnown ? "" : "unseen"}`, async () => {
+    const [yard, first, second] = await moved();
+    rot(yard, second, "b");
+    if (isKnown) await yard.verify();
+    await yard.until(({ remove }) => remove.some(({ pack }) => pack === first));
+    await yard.reclaim();
+    assert.match(yard.alerts, /last good copy of x/);
+    assert.equal(yard.packOf("done/x"), first);
+    await yard.run();
+    await yard.days(2 * (KEEP + GRACE) + 2);
+    assert.deepEqual([yard.has(first), yard.has(second, "b"), yard.alerts], [false, false, ""]);
+    assert.deepEqual(await yard.texts(), { "done/x": textOf("x") });
+  });
+}
+
+Deno.test("a surplus pack goes once the other was read, and not while that cannot be", async () => {
+  const [yard, first, second] = await moved();
+  await yard.until(({ remove }) => remove.length > 0);
+  const isOfSecond = (what: string) => what.startsWith("b: read") && what.includes(second);
+  await yard.reclaim({}, (what) => void (yard.places.b.fault = isOfSecond(what) ? "away" : null));
+  yard.places.b.fault = null;
+  assert.ok(yard.has(first));
+  await yard.reclaim();
+  assert.deepEqual([yard.has(first), yard.alerts], [false, ""]);
+});
+
+Deno.test("a surplus pack that has rotted too is not kept", async () => {
+  const [yard, first, second] = await moved();
+  rot(yard, first, "a");
+  rot(yard, second, "b");
+  await yard.days(KEEP + GRACE + 3);
+  assert.ok(!yard.has(first));
+});
+
+Deno.test("shared chunks are read back before the first release, and only then", async () => {
+  for (const hasRotted of [false, true]) {
+    const rig = await Rig.make(["a"], { chunkBytes: 4 * BLOCK }), { a } = rig.places;
+    const file = rig.file("f", 13 * BLOCK), more = rig.bytes(100);
+    await rig.once();
+    const [old] = a.packs();
+    if (hasRotted) a.spoil(old, 3 * BLOCK);
+    rig.disk.write(file.ino, file.data.length, more);
+    await rig.copy();
+    let reads = 0;
+    rig.step = (what) => void (reads += Number(what === `a: read ${old}`));
+    assert.equal(await rig.release(), hasRotted ? "f later: its copy on a is bad" : "f done");
+    assert.equal(reads, 1);
+    await rig.once();
+    await rig.release();
+    assert.ok(file.isOffline());
+    await rig.stage();
+    file.reads(Buffer.concat([file.data, more]));
+    reads = 0;
+    assert.deepEqual([await rig.release(), reads], ["f done", 0]);
+  }
+});
+
+Deno.test("a drain gives each pack the targets that its files' rules ask for", async () => {
+  const yard = await Yard.begin(["nas", "old", "new"]);
+  const use = (name: string) => {
+    const catalog = { ...yard.policy.catalog, targets: ["nas"] };
+    yard.set({ catalog, rules: [rule("tmp/", ["nas"]), rule("", ["nas", name])] });
+  };
+  use("old");
+  const pack = await yard.pack("x"), temporary = await yard.pack("tmp/y");
+  use("new");
+  assert.deepEqual((await drain(await yard.open(), { target: "old" }))!.left, []);
+  assert.deepEqual(["old", "new"].map((name) => yard.has(pack, name)), [false, true]);
+  assert.ok(!yard.has(temporary, "new"));
+});
+
+Deno.test("two names for one place are one target, whatever was recorded of them", async () => {
+  const yard = await Yard.begin(["old"]);
+  await yard.pack("x");
+  const had = yard.everything(), env = () => yard.env({ targets: ["new", "old"] });
+  yard.places.new = yard.places.old;
+  yard.use("new");
+  await assert.rejects(initArchive(env()), /same place as target new/);
+  const { home } = await yard.open();
+  assert.equal(await home.get("target.new"), null);
+  // As earlier versions left it.
+  await home.set("target.new", (await home.get("target.old"))!);
+  for (const targets of [["new", "old"], ["old", "new"]]) {
+    await assert.rejects(drain(await yard.open({ targets }), { target: "old" }), /same place/);
+  }
+  delete yard.places.new;
+  yard.use("old");
+  assert.deepEqual(yard.everything(), had);
+  assert.deepEqual(await yard.textsAt(), textsOf("x"));
+});
