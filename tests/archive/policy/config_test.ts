@@ -39,6 +39,7 @@ Deno.test("a full file, with any line ends and byte order mark", () => {
       takeoverMs: 60_000,
       copyRate: Infinity,
       writeWaitMs: 1_800_000,
+      unaskedDownload: { billed: new Set(["cloud"]), bytes: 100 * 2 ** 30 },
       samFlags: false,
       rootOnly: undefined,
       release: { above: 0.85, downTo: 0.7 },
