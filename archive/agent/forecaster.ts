@@ -126,7 +126,10 @@ export class Forecaster {
     return waits.length > 0;
   }
 
-  /** Reading counts, since a file of terabytes takes hours. Not for a target that refuses each pack. */
+  /**
+   * Reading counts, since a file of terabytes takes hours. Nothing does while a target fails: a file that
+   * keeps changing could be copied to the others for ever.
+   */
   #isCopying({ monitor, targets }: Agent): boolean {
     const before = this.#copied, peers = this.member.peers.values();
     const own = monitor.done.copied.bytes + monitor.readBackBytes;
@@ -134,8 +137,7 @@ export class Forecaster {
     const stamped = monitor.stampedBytes;
     this.#copied = { read, stamped };
     const isFailing = targets.keys().some((name) => monitor.alerts.has(`target ${name}`));
-    return this.#written !== null &&
-      (stamped > before.stamped || (read > before.read && !isFailing));
+    return this.#written !== null && !isFailing && (stamped > before.stamped || read > before.read);
   }
 
   /** A reader who needs more than the reserve would never find it beside writers who take all. */
@@ -167,7 +169,7 @@ export class Forecaster {
     const staged = [RELEASABLE.walk(volume, FOREVER, { seq: now + 1, ino: 0 })];
     const isFound = await hasFreeable(agent, walks, { bytes: lack, seq }) ||
       await hasFreeable(agent, staged, { bytes: lack + reserve / 2, seq });
-    if (!isFound) await freeReserved(agent);
+    if (!isFound) await freeReserved(agent, { isUrgent: true });
     await volume.sync();
     const hasCome = (await volume.dataSpace()).free > Math.max(free, reserve) ||
       this.pressure.freedBytes > freedBytes;

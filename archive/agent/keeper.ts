@@ -67,6 +67,7 @@ export async function keep(
   agent.monitor.keeperJobs = () => jobs.states;
   await jobs.run(agent, end);
   agent.monitor.keeperJobs = () => [];
+  agent.monitor.writers = { mounts: 0, waitedMs: 0 };
 }
 
 /** The work of one agent in a cluster. Its jobs end with a `DeposedError` when another takes over. */
@@ -223,10 +224,11 @@ class Keeper {
 
   #copyPause({ policy, clock }: Agent, tookMs: number): number {
     const usual = Math.min(Math.max(policy.settleMs / 2, 1000), MAX_COPY_PAUSE_MS);
-    const { isHigh, isUrgent, busyAt, written } = this.#pressure;
+    const { isHigh, isUrgent, hasWriters, busyAt, written } = this.#pressure;
     // Right behind a writer, a pass would take each of its locks away for a few files.
     if (!isUrgent) return isHigh && written - this.#writtenAtPass >= PASS_SHARE ? 0 : usual;
     if (this.#hasCopied) return 0;
+    if (hasWriters) return Math.min(tookMs, CHORES_MS, usual);
     // A device can stay full for weeks while nobody writes.
     const quietMs = Math.min(Math.abs(clock.now() - busyAt) / 4, CHORES_MS);
     return Math.min(Math.max(Math.min(FAILURE_REST * tookMs, CHORES_MS), quietMs), usual);

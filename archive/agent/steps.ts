@@ -92,14 +92,14 @@ export async function watchFiles(agent: Agent): Promise<void> {
 export const tendPins = (agent: Agent): Promise<unknown> =>
   attempt(agent, "following pins", () => followPins(agent));
 
-export const freeReserved = (agent: Agent, isDue = true): Promise<unknown> =>
+export const freeReserved = (agent: Agent, { isDue = true, isUrgent = false }): Promise<unknown> =>
   attempt(agent, "freeing preallocated space", async () => {
-    if (isDue) await freePreallocated(agent);
+    if (isDue) await freePreallocated(agent, isUrgent);
   });
 
 /** `isStuck`: nothing can be released, so preallocated space goes before the count. */
 export async function countQuotas(agent: Agent, isStuck = agent.monitor.alerts.has("space")) {
-  const freed = await freeReserved(agent, isStuck);
+  const freed = await freeReserved(agent, { isDue: isStuck });
   const states = await attempt(agent, "counting quotas", () => enforceQuotas(agent));
   return freed === null ? null : states;
 }

@@ -12,7 +12,7 @@ import type { Agent } from "../copies/destinations.ts";
 import { type Subject, survey, type Tell, unreadableOutcome } from "../copies/survey.ts";
 import { releaseBatch } from "../space/release.ts";
 import type { Archive } from "../state/home.ts";
-import { RELEASABLE } from "../state/queues.ts";
+import { FOREVER, RELEASABLE } from "../state/queues.ts";
 import type { Account } from "./quota/limits.ts";
 import type { Entry } from "./tree/entry.ts";
 import { HOLDERS, IS_SPECULATIVE } from "./tree/holders.ts";
@@ -89,9 +89,10 @@ async function releaseUnwritten(agent: Agent, tree: TreeIndex, until: number, en
 
 /**
  * For a data device that releasing leaves above its upper watermark: takes preallocated space from files
- * that have settled, down to the lower one. What nobody has asked for goes first.
+ * that have settled, down to the lower one. What nobody has asked for goes first. `isUrgent`: writers
+ * would get ENOSPC, so the space behind the ends of all files goes. A user can keep hers from settling.
  */
-export async function freePreallocated(agent: Agent): Promise<void> {
+export async function freePreallocated(agent: Agent, isUrgent = false): Promise<void> {
   const { volume, policy, clock, monitor } = agent, { total, free } = await volume.dataSpace();
   if (total - free <= policy.release.above * total) return;
   const wanted = total - free - policy.release.downTo * total;
@@ -99,7 +100,10 @@ export async function freePreallocated(agent: Agent): Promise<void> {
     const until = clock.now() - policy.settleMs;
     let freed = 0;
     for (const sql of [IS_SPECULATIVE, `NOT (${IS_SPECULATIVE})`]) {
-      const files = tree.preallocated("behindEnd", [`ctime <= ? AND ${sql}`, until]);
+      const files = tree.preallocated("behindEnd", [
+        `ctime <= ? AND ${sql}`,
+        isUrgent ? FOREVER : until,
+      ]);
       freed += await freeBehindEnds(agent, files, wanted - freed);
     }
     return freed + await releaseUnwritten(agent, tree, until, wanted - freed);

@@ -157,7 +157,9 @@ async function release(
   });
   const changed = await volume.change(files.map((file) => {
     const { ino, dataVersion } = file.info, remove = RELEASABLE.entriesOf(file.info);
-    if (headed.has(file)) return { ino, remove: headed.get(file) ? [] : remove };
+    if (headed.get(file)) return { ino };
+    // The volume does that by itself only for a file that has no online block left.
+    if (headed.has(file)) return { ino, remove, freeBehindEnd: volume.canFreeBehindEnd };
     // The keeper would stage a pinned file again at once.
     const pins = pinsOf(file), ids = pins instanceof FsError ? [] : pins.map(({ id }) => id);
     return { ino, release: dataVersion, set: ids.length > 0 ? heldEntries(ids) : [], remove };

@@ -57,6 +57,11 @@ function claim({ staging }: Agent, ino: number, bytes: number): Room {
   return room;
 }
 
+/** The keeper has the mounts keep so much from the writers (agent/forecaster.ts). */
+function noteLack({ staging, clock }: Agent, bytes: number): void {
+  if (bytes >= staging.lackAt(clock.now())) staging.lack = { bytes, at: clock.now() };
+}
+
 /** It only lowers the budget: free space does not count what this node has yet to commit. */
 async function lookAgain({ staging, volume, clock }: Agent): Promise<void> {
   if (Math.abs(clock.now() - staging.lookedAt) < FRESH_MS) return;
@@ -100,6 +105,7 @@ async function makeRoom(agent: Agent, bytes: number): Promise<NoRoomError | null
   staging.budget = free - staging.kept;
   staging.lookedAt = clock.now();
   if (bytes <= staging.budget) return null;
+  noteLack(agent, bytes);
   throw new FsError(ENOSPC, "the data device is full, and too little could be released");
 }
 
@@ -126,6 +132,8 @@ export async function roomFor(
     if (others.length > 0) return others;
     const state = await readSpaceState(agent);
     refusal.isPassing = freshReports(agent, state).length > 0 && state.forecast?.isComing === true;
+    // Also if the caller makes do with a smaller part, or it would never get a larger one.
+    if (refusal.isPassing) noteLack(agent, bytes);
     throw refusal;
   };
   for (;; bytes = await bytesNow()) {

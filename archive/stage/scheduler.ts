@@ -68,17 +68,11 @@ export async function outcomeOfStaging(
   const passes = isRefused || failure instanceof TargetError ||
     failure instanceof SourceAwayError ||
     (failure instanceof NoRoomError ? failure.isPassing : failure.errno === ENOSPC);
-  if (failure instanceof NoRoomError && failure.isPassing) noteLack(agent, failure.bytes);
   const isFinal = (failure instanceof DamageError && !isRefused) || (!isPatient && !passes);
   const result = outcome(file, isFinal ? "failed" : "later", failure.message);
   if (isTargetFailure(failure, "thawing")) return { ...result, isThawing: true };
   if (isFinal) agent.monitor.failures.stage++;
   return result;
-}
-
-/** The keeper has the mounts keep so much from the writers (agent/forecaster.ts). */
-function noteLack({ staging, clock }: Agent, bytes: number): void {
-  if (bytes >= staging.lackAt(clock.now())) staging.lack = { bytes, at: clock.now() };
 }
 
 /** For `status`, which misses a stamp that went without a change of its inode. */

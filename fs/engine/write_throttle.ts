@@ -56,8 +56,7 @@ interface Turn extends SpaceRequest {
 }
 
 export class WriteThrottle {
-  /** The time that writes have waited, in all. */
-  waitedMs = 0;
+  #endedWaitsMs = 0;
   readonly #watch: SpaceWatch;
   readonly #shares = new WriteShares();
   /** Oldest first. */
@@ -96,6 +95,12 @@ export class WriteThrottle {
   /** Writes that wait now. */
   get waiting(): number {
     return this.#queue.size;
+  }
+
+  /** The time that writes have waited, in all. */
+  get waitedMs(): number {
+    const now = this.source.clock.now();
+    return this.#queue.values().reduce((sum, { since }) => sum + now - since, this.#endedWaitsMs);
   }
 
   /** Nothing should be allocated ahead of its data. */
@@ -323,7 +328,7 @@ export class WriteThrottle {
     if (!this.#queue.delete(turn)) return;
     const { clock } = this.source;
     clock.clearTimer(turn.timer);
-    this.waitedMs += clock.now() - turn.since;
+    this.#endedWaitsMs += clock.now() - turn.since;
     if (turn.listed !== null) {
       this.waiters.remove(turn.listed);
       turn.listed.wake();

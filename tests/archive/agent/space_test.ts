@@ -13,6 +13,7 @@ import { Rig } from "./rig.ts";
 import { currentStamp } from "../../../archive/state/stamp.ts";
 import { agentOf } from "../../../archive/copies/destinations.ts";
 import { Stager } from "../../../archive/stage/stager.ts";
+import { readSpaceState } from "../../../archive/state/space.ts";
 import { openArchive } from "../../../archive/state/home.ts";
 
 const DEVICE = 1 << 20, RESERVE = DEVICE / 20, FILE = 4 * BLOCK, RATE = 64 << 10;
@@ -66,7 +67,8 @@ function crowdTest(
   prepare: (rig: Rig) => Promise<void> = async () => {},
 ): void {
   Deno.test(name, async () => {
-    const rig = await Rig.make(["a"], { settleMs: 600_000, copyRate: RATE, ...policy });
+    const names = [...new Set(["a", ...policy.rules?.flatMap(({ copies }) => copies) ?? []])];
+    const rig = await Rig.make(names, { settleMs: 600_000, copyRate: RATE, ...policy });
     await prepare(rig);
     rig.disk.capacity = DEVICE;
     await rig.whileRunning(async (monitor) => {
@@ -187,6 +189,58 @@ crowdTest(
     assert.notEqual(currentStamp(rig.disk.get(log)), null);
   },
 );
+
+crowdTest("copies for one target are no progress while another is away", {
+  writeWaitMs: 15_000,
+  rules: [rule("", ["a", "b"])],
+}, async (crowd, rig) => {
+  rig.places.b.fault = "away";
+  const { ino } = rig.file("database"), began = rig.now;
+  void (async () => {
+    for (; !crowd.isOver; await rig.sleep(4000)) rig.disk.write(ino, 0, rig.bytes(100));
+  })();
+  let hasEnded = false;
+  const refused = assert.rejects(crowd.pour().done, { errno: ENOSPC }).finally(() =>
+    hasEnded = true
+  );
+  await crowd.until(() => crowd.node.throttle.waitedMs > 5000 || hasEnded);
+  await crowd.until(() => hasEnded);
+  await refused;
+  assert.ok(rig.now - began > 15_000);
+});
+
+crowdTest("a fresh reservation gives way to a waiting writer", {}, async (crowd, rig) => {
+  const ino = rig.disk.put("reserved", new Uint8Array(0));
+  rig.disk.edit(ino).behindEnd = 0.875 * DEVICE;
+  await crowd.save(undefined, DEVICE / 2);
+  assert.equal(rig.disk.get(ino).behindEnd, 0);
+});
+
+Deno.test("a file whose beginning stays online keeps nothing behind its end", async () => {
+  const rig = await Rig.make(["a"], { rules: [{ ...rule("", ["a"]), keepOnline: BLOCK }] });
+  const { ino } = rig.file("f", FILE);
+  rig.disk.edit(ino).behindEnd = FILE;
+  assert.equal(await rig.release({ wait: true }), "f done");
+  assert.deepEqual([onlineBlocks(rig.disk.get(ino)), rig.disk.get(ino).behindEnd], [1, 0]);
+});
+
+let film: ReturnType<Rig["file"]>;
+crowdTest("room is held for a reader who has had to make do with one chunk", {
+  chunkBytes: FILE,
+  rules: [{ ...rule("film", ["a"]), keepOnline: 4 * FILE }, rule("", ["a"])],
+}, async (crowd, rig) => {
+  rig.places.a.fault = "full";
+  crowd.pour();
+  await crowd.until(() => crowd.node.throttle.waitedMs > 10_000);
+  rig.disk.reading.add({ ino: film.ino, offset: 4 * FILE, uid: 7 });
+  await crowd.until(() => rig.disk.reading.size === 0);
+  await rig.sleep(1000);
+  const { forecast } = await readSpaceState(await rig.archive());
+  assert.ok(forecast!.reserve >= RESERVE + 3 * FILE, `a reserve of ${forecast!.reserve}`);
+}, async (rig) => {
+  film = rig.file("film", 16 * FILE);
+  await rig.release({ wait: true });
+});
 
 let old: ReturnType<Rig["file"]>;
 crowdTest("a reader on another node is no progress for writers whose target is full", {
