@@ -88,6 +88,8 @@ export interface Target extends Disposable {
   readonly readCost: ReadCost;
   readonly media?: Media;
   readonly locks?: ObjectLocks | undefined;
+  /** The same place with what `ignore_writes` hides. Only for bytes whose checksum the volume has. */
+  readonly unfiltered?: Target;
   /** For `init`: makes the place if need be, and proves that it keeps the promises above. */
   prepare(): Promise<void>;
   store(key: string, source: Source): Promise<void>;

@@ -9,6 +9,7 @@ import type { FsError } from "../../fs/io/errors.ts";
 import {
   DamageError,
   isColdFailure,
+  isObstacle,
   isTargetFailure,
   survivable,
   TargetError,
@@ -139,7 +140,7 @@ async function noteFailure(
   { target, key }: CopyLocation,
   e: unknown,
 ): Promise<void> {
-  if (!isTargetFailure(e, "unavailable") || target.readCost === "cartridge") return;
+  if (!isObstacle(e) || isColdFailure(e) || target.readCost === "cartridge") return;
   const targetId = await requireOwned(archive, target.name), at = archive.clock.now();
   const copy = (await copies.records.reread(record.id))?.copies.get(targetId);
   if (copy?.key !== key || copy.state !== "verified") return;

@@ -33,7 +33,7 @@ import { IMPORTED, TO_COPY } from "../state/queues.ts";
 import { Copies } from "../copies/copies.ts";
 import { CutReader, cutsOf, wholeCut } from "../read/cuts.ts";
 import type { Agent } from "../copies/destinations.ts";
-import { type Fetched, Fetcher } from "../read/fetch.ts";
+import { Fetcher } from "../read/fetch.ts";
 import { currentStamp, type Stamp } from "../state/stamp.ts";
 import { Origins } from "../read/origins.ts";
 import { addTargets, packsToExtend } from "./added_targets.ts";
@@ -46,6 +46,7 @@ import { retryNames, tryingAgain } from "../copies/retries.ts";
 import { stageFile } from "../stage/stage_file.ts";
 import { nameOf, outcome, type Subject, survey, type Tell } from "../copies/survey.ts";
 import { filesBeingWritten } from "../state/space.ts";
+import type { Fetched } from "../read/piece.ts";
 
 /** Files up to this size are read many at a time, and so many bytes of them. From a source, up to a chunk. */
 const SMALL_BYTES = 256 << 10;

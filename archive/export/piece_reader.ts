@@ -11,15 +11,14 @@ import { ColdError, DamageError, TargetError } from "../base/errors.ts";
 import { firstReadable } from "../base/first_readable.ts";
 import { readChecked, tapesOf } from "../base/media.ts";
 import { byReadCost, readRange, type Target } from "../base/target.ts";
-import { dataOf, type Fetched, readRanges } from "../read/fetch.ts";
 import type { CopyLocation } from "../copies/listing.ts";
 import { orderThaw } from "../read/thaw.ts";
-import { chunksOf, decodeTable, tableRange } from "../pack/chunks.ts";
 import type { Piece } from "../pack/manifest.ts";
 import type { Reading } from "../restore/inventory.ts";
 import type { KnownPacks } from "../restore/known_packs.ts";
 import { ForwardReader } from "./forward_reader.ts";
 import type { Read, Schedule, TapePosition } from "./schedule.ts";
+import { type Fetched, fetchPiece, type FromCopies, readRanges } from "../read/piece.ts";
 
 interface Copy extends CopyLocation {
   /** Why it cannot be read at all. It is not asked again for each file. */
@@ -50,26 +49,17 @@ export class PieceReader implements AsyncDisposable {
     private readonly schedule: Schedule,
   ) {}
 
-  /**
-   * Calls `use` with one copy after another until it returns. DamageError: all copies are bad.
-   * TargetError: one that may be good cannot be read now.
-   */
-  async read<T>(read: Read, use: (fetched: Fetched) => Promise<T>): Promise<T> {
+  /** As `fetchPiece`. */
+  read<T>(read: Read, use: (fetched: Fetched) => Promise<T>): Promise<T> {
     const { piece } = read;
-    try {
-      return await this.#fromCopies(piece, async ({ target, key }) => {
+    const from: FromCopies = (_span, readCopy) =>
+      this.#fromCopies(piece, async ({ target, key }) => {
         if (this.#reader?.target !== target) await this.#endRequest();
         const reader = this.#reader ??= new ForwardReader(target);
         reader.aheadTo = () => this.schedule.endOfRun(read);
-        const ranges = await readRanges(reader, key, piece);
-        return await use({ ranges, data: dataOf(reader, key, piece, this.reading.env.hashers) });
+        return await readCopy(reader, key, piece);
       });
-    } catch (e) {
-      const mayCombine = piece.table !== undefined && this.#pack!.copies.length > 1;
-      if (!(e instanceof DamageError) || !mayCombine) throw e;
-      const ranges = await this.rangesOf(piece);
-      return await use({ ranges, data: this.#chunkByChunk(piece, ranges) });
-    }
+    return fetchPiece(from, this.reading.env.hashers, piece, use);
   }
 
   /** Where the piece has data. It reads only the map, and nothing of a piece without holes. */
@@ -84,24 +74,6 @@ export class PieceReader implements AsyncDisposable {
     return this.#fromCopies(piece, async ({ target, key }) => {
       if (target.isCold) await readRange(target, key, { offset: 0, length: 1 });
     });
-  }
-
-  /** Copies that are bad in different chunks still give a whole piece. */
-  async *#chunkByChunk(piece: Piece, ranges: readonly Range[]): AsyncIterable<Uint8Array> {
-    const sums = await this.#fromCopies(
-      piece,
-      async ({ target, key }) =>
-        decodeTable(await readRange(target, key, tableRange(piece)), piece),
-    );
-    for (const { piece: { at, length, sha256, link } } of chunksOf({ piece, ranges }, sums)) {
-      yield await this.#fromCopies(piece, async ({ target, key }) => {
-        const bytes = await readRange(target, key, { offset: at, length });
-        const found = bytes.length === length &&
-          await this.reading.env.hashers.sha256Of(bytes, link);
-        if (found === sha256) return bytes;
-        throw new DamageError(`the data at byte ${at} has a wrong checksum`);
-      });
-    }
   }
 
   async #fromCopies<T>({ pack }: Piece, read: (copy: Copy) => Promise<T>): Promise<T> {

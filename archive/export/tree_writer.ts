@@ -15,7 +15,6 @@ import { FsError } from "../../fs/io/errors.ts";
 import type { Stat } from "../../fs/live/stat.ts";
 import { SpoolError, survivable } from "../base/errors.ts";
 import { type InodeRecord, timeOf } from "../catalog/record.ts";
-import type { Fetched } from "../read/fetch.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { isWithin, nameOf, parentOf } from "../restore/paths.ts";
 import type { PlannedDirectory, PlannedFile } from "../restore/plan.ts";
@@ -26,6 +25,7 @@ import type { FileHandle, Inode } from "./handles.ts";
 import { filesIn, type Job, knownChecksum } from "./job.ts";
 import type { Read } from "./schedule.ts";
 import { SinkError } from "./streams.ts";
+import type { Fetched } from "../read/piece.ts";
 
 /** In the staging directory, of what is made in one go. The schedule numbers its files from 1. */
 const WITHOUT_DATA = "0";

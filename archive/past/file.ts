@@ -14,7 +14,6 @@ import { DamageError, isColdFailure, survivable } from "../base/errors.ts";
 import type { Hashers } from "../base/hasher.ts";
 import { readRange } from "../base/target.ts";
 import type { InodeRecord } from "../catalog/record.ts";
-import { dataOf, readRanges } from "../read/fetch.ts";
 import type { CopyLocation } from "../copies/listing.ts";
 import { type Chunk, type ChunkPiece, chunksOf, decodeTable, tableRange } from "../pack/chunks.ts";
 import type { Piece } from "../pack/manifest.ts";
@@ -23,6 +22,7 @@ import type { ChunkCache, Fetch } from "./chunk_cache.ts";
 import type { CopyReader } from "./copy_reader.ts";
 import type { NamedPoint } from "./view.ts";
 import type { Views } from "./views.ts";
+import { dataOf, readRanges } from "../read/piece.ts";
 
 export interface FileParts {
   readonly views: Views;

@@ -13,7 +13,8 @@ import type { Hashers } from "../base/hasher.ts";
 import { isAtHand, readRange, type Target } from "../base/target.ts";
 import { type Chunk, chunksOf, decodeTable, tableRange } from "../pack/chunks.ts";
 import type { Piece } from "../pack/manifest.ts";
-import { type Fetcher, readRanges } from "./fetch.ts";
+import type { Fetcher } from "./fetch.ts";
+import { readRanges } from "./piece.ts";
 
 /** One is being read, two are hashed, and one is taken. */
 const CHUNKS_AT_ONCE = 4;

@@ -1,56 +1,16 @@
-/** Reading a piece of a file back, from the first copy or edition of its pack that has it right. */
+/** The copies of a piece as the volume knows them, in the order in which they are tried. */
 
 import type { Range } from "../../fs/live/volume.ts";
 import { DamageError, damageFrom, TargetError } from "../base/errors.ts";
 import { firstReadable } from "../base/first_readable.ts";
-import { inThisThread } from "../base/hasher.ts";
 import { readChecked } from "../base/media.ts";
-import type { ChunkPiece } from "../pack/chunks.ts";
-import { type Piece, sha256Of } from "../pack/manifest.ts";
-import { clipped, decodeMap } from "../pack/sparse_map.ts";
+import type { Piece } from "../pack/manifest.ts";
 import type { Archive } from "../state/home.ts";
-import { type Readable, readRange, type Target } from "../base/target.ts";
+import type { Target } from "../base/target.ts";
 import type { Copies } from "../copies/copies.ts";
 import { type ListedPack, PackListing } from "../copies/listing.ts";
 import { PackReader, type PackToRead } from "../copies/pack_reader.ts";
-
-export interface Fetched {
-  /** Where the piece has data, counted from its beginning. Checked. */
-  readonly ranges: readonly Range[];
-  /** Their bytes. **Not checked until the iteration has ended** without a DamageError. */
-  readonly data: AsyncIterable<Uint8Array>;
-}
-
-/** Where the piece has data, from the map in one copy of its pack. */
-export async function readRanges(target: Readable, key: string, piece: Piece): Promise<Range[]> {
-  if (piece.map === undefined) return [{ offset: 0, length: piece.length }];
-  const { map, at, offset, bytes, length } = piece.within ?? piece;
-  const found = await readRange(target, key, { offset: at - map!.length, length: map!.length });
-  if (sha256Of(found) !== map!.sha256) {
-    throw new DamageError(`the map of holes before byte ${at} has a wrong checksum`);
-  }
-  const own = { offset: piece.offset - offset, length: piece.bytes };
-  return clipped(decodeMap(found, bytes, length), own);
-}
-
-/** The data of a piece or a chunk, as `Fetched` has it. */
-export async function* dataOf(
-  target: Readable,
-  key: string,
-  { at, length, sha256, link }: ChunkPiece,
-  hashers = inThisThread,
-) {
-  using hasher = hashers.begin({ length, link });
-  let left = length;
-  for await (const chunk of length > 0 ? target.read(key, { range: { offset: at, length } }) : []) {
-    if ((left -= chunk.length) < 0) break;
-    await hasher.update(chunk);
-    yield chunk;
-  }
-  if (left !== 0 || (await hasher.finish()).sha256 !== sha256) {
-    throw new DamageError(`the data at byte ${at} has a wrong checksum`);
-  }
-}
+import { type Fetched, fetchPiece, type FromCopies } from "./piece.ts";
 
 /** Decides when `read` may read from the copy at `key`, within the bytes `span`. */
 export type Via = <T>(
@@ -76,16 +36,10 @@ export class Fetcher {
     this.#reader = new PackReader(archive, copies, preferred);
   }
 
-  /**
-   * Calls `use` with one copy after another until it returns. DamageError: all copies are bad.
-   * TargetError: one that may be good cannot be read now.
-   */
+  /** As `fetchPiece`. */
   fetch<T>(piece: Piece, use: (fetched: Fetched) => Promise<T>): Promise<T> {
-    const spanOf = ({ at, length }: Piece) => ({ offset: at, length });
-    return this.fromCopies(piece, spanOf, async (target, key, found) => {
-      const ranges = await readRanges(target, key, found);
-      return await use({ ranges, data: dataOf(target, key, found, this.archive.hashers) });
-    });
+    const from: FromCopies = (spanOf, read) => this.fromCopies(piece, spanOf, read);
+    return fetchPiece(from, this.archive.hashers, piece, use);
   }
 
   /** As `fetch`, for a caller that reads and checks by itself, within the bytes of `spanOf`. */
@@ -102,7 +56,8 @@ export class Fetcher {
       return await this.#fromRecorded(piece, use);
     } catch (e) {
       if (!(e instanceof DamageError)) throw e;
-      return await this.#fromListed(piece, use).catch((other: unknown) => {
+      const others = [() => this.#fromListed(piece, use), () => this.#fromIgnored(piece, use)];
+      return await firstReadable(others, (read) => read()).catch((other: unknown) => {
         if (!(other instanceof DamageError)) throw other;
         throw damageFrom([e, other], `no good copy in pack ${piece.pack} (${e.message})`);
       });
@@ -145,6 +100,16 @@ export class Fetcher {
     return await firstReadable(listing.all(), readFrom).catch((e: unknown) => {
       throw e instanceof DamageError ? obstacles.at(0) ?? e : e;
     });
+  }
+
+  /** The stamp's checksum tells what the agent wrote from what an intruder did. */
+  async #fromIgnored<T>(piece: Piece, use: ReadCopy<T>): Promise<T> {
+    const record = await this.copies.records.get(piece.pack);
+    const locations = this.#reader.targetsOf(record).flatMap(({ name, unfiltered: target }) => {
+      const key = this.copies.on(name, record)?.key;
+      return target && key ? [{ target, key }] : [];
+    });
+    return await this.#read({ id: piece.pack, record: null, locations }, piece, use);
   }
 
   #read<T>(pack: PackToRead, piece: Piece, use: ReadCopy<T>): Promise<T> {

@@ -14,10 +14,10 @@ import { restamp } from "../copies/stamped_files.ts";
 import type { Stock, Stocked } from "../copies/stock.ts";
 import { contentsOf, stemOf } from "../pack/editions.ts";
 import type { ManifestEntry, Piece } from "../pack/manifest.ts";
-import { readBack } from "../read/read_back.ts";
 import { Condemned } from "../state/condemned.ts";
 import { queueFilesOf } from "../verify/mend.ts";
 import type { Needs } from "./needs.ts";
+import { readPieceBack } from "../read/piece.ts";
 
 const READS_AT_ONCE = 8;
 /** Common contents are in many packs, and one good one is enough. */
@@ -46,7 +46,7 @@ async function holds(stock: Stock, pack: Stocked, piece: Piece): Promise<boolean
   let others = stock.namesOf(pack).filter((name) => !isAtHand(agent.targets.get(name)!));
   try {
     await new PackReader(agent, copies)
-      .read({ id, record, locations }, (location) => readBack(location, piece, agent.hashers));
+      .read({ id, record, locations }, (location) => readPieceBack(location, piece, agent.hashers));
     return true;
   } catch (e) {
     // A bucket's lifecycle rule can make any pack cold.

@@ -11,7 +11,6 @@ import type { ArchiveEnv } from "../base/env.ts";
 import { firstReadable } from "../base/first_readable.ts";
 import type { InodeRecord } from "../catalog/record.ts";
 import { compareOnline } from "../read/compare.ts";
-import { readRanges } from "../read/fetch.ts";
 import { cheapestFirst } from "../copies/listing.ts";
 import { dataKeyOf } from "../pack/editions.ts";
 import type { Piece } from "../pack/manifest.ts";
@@ -21,6 +20,7 @@ import { lacksStamp } from "../state/origin.ts";
 import { stampForStaging, trustedStamp } from "../state/stamp.ts";
 import type { Item } from "./inventory.ts";
 import { KnownPacks } from "./known_packs.ts";
+import { readRanges } from "../read/piece.ts";
 
 export type Likeness =
   | { readonly is: "same" }

@@ -8,7 +8,6 @@ import { readChecked } from "../base/media.ts";
 import { DamageError } from "../base/errors.ts";
 import type { Tables } from "../base/tables.ts";
 import type { Target } from "../base/target.ts";
-import { dataOf, readRanges } from "../read/fetch.ts";
 import { cheapestFirst, type ListedPack, listingGap, packsOn } from "../copies/listing.ts";
 import { type IndexedPack, type PackTables, unknownPack } from "../index/packs.ts";
 import { checkPack } from "../pack/check.ts";
@@ -18,6 +17,7 @@ import type { Archive } from "../state/home.ts";
 import { type Copy, type PackFacts, PackRecords } from "../state/pack_records.ts";
 import type { Source } from "../state/sources.ts";
 import type { Tell } from "./results.ts";
+import { dataOf, readRanges } from "../read/piece.ts";
 
 export interface KnownPack extends ListedPack {
   /** The first point with its record. */

@@ -16,11 +16,11 @@ import type { CopyLocation } from "../copies/listing.ts";
 import { PackReader } from "../copies/pack_reader.ts";
 import { safetyOf } from "../copies/safety.ts";
 import type { Subject } from "../copies/survey.ts";
-import { readBack } from "../read/read_back.ts";
 import { changeAll } from "../state/inodes.ts";
 import type { PackRecord } from "../state/pack_records.ts";
 import { nullFor } from "../../fs/live/descriptor.ts";
 import { ENOSPC } from "../../format/errno.ts";
+import { readPieceBack } from "../read/piece.ts";
 
 /** The version whose shared pieces were read back. */
 const READ_BACK = `${LOCAL_PREFIX}shared`;
@@ -71,7 +71,7 @@ export class Proofs {
         const doubt = await this.#check(
           name,
           record,
-          (copy) => readBack(copy, piece, agent.hashers, onData),
+          (copy) => readPieceBack(copy, piece, agent.hashers, onData),
         );
         if (doubt !== null) return doubt;
       }

@@ -30,13 +30,14 @@ import { readChunks } from "../read/chunk_reader.ts";
 import { blocksOf, without } from "../read/compare.ts";
 import { Copies } from "../copies/copies.ts";
 import type { Agent } from "../copies/destinations.ts";
-import { type Fetched, Fetcher, type Via } from "../read/fetch.ts";
+import { Fetcher, type Via } from "../read/fetch.ts";
 import { makeRoomAgain, type Room, roomFor } from "../space/room.ts";
 import { copyFirst, stageImported } from "./stage_imported.ts";
 import type { Subject } from "../copies/survey.ts";
 import { inTapeOrder, rotated } from "../read/tape_order.ts";
 import { thawFile } from "../read/thaw.ts";
 import { GRACE_MS } from "../space/release.ts";
+import type { Fetched } from "../read/piece.ts";
 
 export const IN_MEMORY_BYTES = 4 << 20;
 const ONE_CALL_BYTES = 256 << 10;

@@ -21,6 +21,20 @@ export function openTarget(
   settings: TargetSettings,
   env: Surroundings,
 ): RemovableTarget {
+  const target = openEncoded(name, settings, env);
+  if (!("s3" in settings) || settings.ignore_writes === undefined) return target;
+  const unfiltered = openEncoded(name, { ...settings, ignore_writes: undefined }, env);
+  const both = new DisposableStack();
+  both.use(unfiltered);
+  both.defer(target[Symbol.dispose].bind(target));
+  return Object.assign(target, { unfiltered, [Symbol.dispose]: () => both.dispose() });
+}
+
+function openEncoded(
+  name: string,
+  settings: TargetSettings,
+  env: Surroundings,
+): RemovableTarget {
   const target = openPlain(name, settings, env);
   if (settings.encrypt === undefined && settings.compress === undefined) return target;
   return new EncodedTarget(target, settings, { ...env, notesSizes: !("directory" in settings) });

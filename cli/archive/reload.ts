@@ -7,7 +7,6 @@
  *   replaced or taken out stays open too, for the work that is under way on it.
  */
 
-import { statSync } from "node:fs";
 import { isDeepStrictEqual } from "node:util";
 import { packStatus } from "../../archive/agent/pack_status.ts";
 import { ElsewhereTarget } from "../../archive/base/elsewhere.ts";
@@ -16,7 +15,7 @@ import { TargetError } from "../../archive/base/errors.ts";
 import type { Target } from "../../archive/base/target.ts";
 import { Copies } from "../../archive/copies/copies.ts";
 import { runningAgents } from "../../archive/nodes/roster.ts";
-import type { Config, TargetSettings } from "../../archive/policy/config.ts";
+import type { Config } from "../../archive/policy/config.ts";
 import type { Archive } from "../../archive/state/home.ts";
 import { requireOwned } from "../../archive/state/ownership.ts";
 import { EINVAL } from "../../format/errno.ts";
@@ -36,23 +35,13 @@ export async function requireOneTapeHost(archive: Archive): Promise<void> {
   throw new FsError(EINVAL, `an agent runs on ${other.host} too: ${advice}`);
 }
 
-/** A target reads its key file once. */
-function keyFileVersion({ encrypt }: TargetSettings): string | null {
-  try {
-    const stat = encrypt === undefined ? null : statSync(encrypt);
-    return stat && `${stat.ino} ${stat.size} ${stat.ctimeMs}`;
-  } catch {
-    return "unreadable"; // The target says why, when it is checked.
-  }
-}
-
 /** All that an open target depends on, but for the spool. */
 function fingerprintsOf({ targets }: Configured, config: Config): Map<string, unknown> {
   return new Map(
     config.targets.entries().map(([name, settings]) => {
       const target = targets.get(name),
         host = target instanceof ElsewhereTarget ? target.host : null;
-      return [name, { settings, host, key: keyFileVersion(settings) }];
+      return [name, { settings, host }];
     }),
   );
 }

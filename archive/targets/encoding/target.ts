@@ -9,11 +9,12 @@
  */
 
 import { Buffer } from "node:buffer";
+import { statSync } from "node:fs";
 import { randomBytes } from "node:crypto";
 import type { Range } from "../../../fs/live/volume.ts";
 import { Bytes } from "../../base/bytes.ts";
 import type { ArchiveEnv } from "../../base/env.ts";
-import { DamageError, isColdFailure, isTargetFailure } from "../../base/errors.ts";
+import { DamageError, isColdFailure, isTargetFailure, survivable } from "../../base/errors.ts";
 import { checkedKey } from "../../base/keys.ts";
 import {
   chunksOf,
@@ -60,6 +61,15 @@ interface Options extends Pick<ArchiveEnv, "spool" | "monitor"> {
   readonly notesSizes: boolean;
 }
 
+function keyFileVersion(path: string): string {
+  try {
+    const { ino, size, ctimeNs } = statSync(path, { bigint: true });
+    return `${ino} ${size} ${ctimeNs}`;
+  } catch {
+    return "unreadable"; // Loading it says why.
+  }
+}
+
 export class EncodedTarget implements RemovableTarget {
   readonly name: string;
   readonly isCold: boolean;
@@ -71,7 +81,7 @@ export class EncodedTarget implements RemovableTarget {
   readonly #heads = new Recent<Head>(RECENT_HEADS);
   readonly #blocks = new Recent<Uint8Array>(RECENT_BLOCKS);
   #lastHeadId = 0;
-  #keyring: Keyring | undefined;
+  #keyring: { keys: Keyring; version: string } | undefined;
 
   constructor(
     private readonly inner: RemovableTarget,
@@ -88,10 +98,21 @@ export class EncodedTarget implements RemovableTarget {
     if (settings.compress !== undefined) this.#codecs.push(zstdCodec(options.spool));
   }
 
-  /** Age's library is loaded only by commands that need it. */
+  /**
+   * As the key file has them now. Those that were loaded stay while it is unfit, as it is in the middle of
+   * an edit. Age's library is loaded only by commands that need it.
+   */
   async #keys(): Promise<Keyring> {
-    return this.#keyring ??= await (await import("./keyring.ts")).Keyring
-      .load(this.name, this.settings);
+    const version = keyFileVersion(this.settings.encrypt!), known = this.#keyring;
+    if (known?.version === version) return known.keys;
+    const { Keyring } = await import("./keyring.ts");
+    const keys = await Keyring.load(this.name, this.settings).catch((e: unknown) => {
+      if (known === undefined) throw e;
+      this.options.monitor.log(`warning: ${survivable(e).message}; the earlier keys stay in use`);
+      return known.keys;
+    });
+    this.#keyring = { keys, version };
+    return keys;
   }
 
   /** The keys are tried first, so that a target is not made for nothing. */

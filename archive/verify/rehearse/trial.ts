@@ -8,14 +8,14 @@
 import { DamageError } from "../../base/errors.ts";
 import { firstReadable, unreadable } from "../../base/first_readable.ts";
 import { readChecked } from "../../base/media.ts";
-import type { Readable, Target } from "../../base/target.ts";
+import type { Target } from "../../base/target.ts";
 import type { Copies } from "../../copies/copies.ts";
-import { dataOf, readRanges } from "../../read/fetch.ts";
 import { type ListedPack, PackListing, readListedManifest } from "../../copies/listing.ts";
 import { stemOf } from "../../pack/editions.ts";
 import type { ManifestEntry, Piece } from "../../pack/manifest.ts";
 import type { Archive } from "../../state/home.ts";
 import type { RehearsalFailure } from "../../state/home_values.ts";
+import { readPieceBack } from "../../read/piece.ts";
 
 /** They are kept in the volume. A target that fails so often is not tried any further. */
 export const MOST_FAILURES = 10;
@@ -78,16 +78,11 @@ export class Trial {
   /** Reads the piece from the medium, past this host's caches, and checks it. */
   read({ piece, keys }: Located): Promise<void> {
     const { target, archive: { monitor, signal, hashers } } = this;
-    // A tape has no cache but its last record, and would go back for each piece in that.
-    const uncached = target.media === undefined;
-    const medium: Readable = { read: (key, options) => target.read(key, { ...options, uncached }) };
-    const check = async (key: string) => {
-      await readRanges(medium, key, piece);
-      for await (const { length } of dataOf(medium, key, piece, hashers)) {
+    const check = (key: string) =>
+      readPieceBack({ target, key }, piece, hashers, (bytes) => {
         signal.throwIfAborted();
-        monitor.done.compared.bytes += length;
-      }
-    };
+        monitor.done.compared.bytes += bytes;
+      });
     return firstReadable(keys, async (key) => {
       try {
         await readChecked(target, key, () => check(key));

@@ -14,7 +14,7 @@ import { rule, type Site } from "../model/site.ts";
 import { GRACE, KEEP, textOf, textsOf, Yard } from "../reclaim/yard.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { TapeSite } from "../tape/site.ts";
-import { BOTH, configure, joined, KEY, MIB, newKey, sh, wrapped } from "./fixtures.ts";
+import { BOTH, configure, joined, KEY, MIB, newKey, readAll, sh, wrapped } from "./fixtures.ts";
 
 const OTHER = newKey();
 type Settings = Record<string, EncodingSettings>;
@@ -272,4 +272,21 @@ Deno.test("tape: the small files of one pack are staged without winding back", a
   await site.stage();
   for (const file of files) file.reads();
   assert.ok(site.library.sum("reads") - reads < 25, "the pack has 16 records");
+});
+
+Deno.test("a running process follows its key file", async () => {
+  const encrypt = joined(KEY), y = await begin({ a: { encrypt } }), running = await y.open();
+  const putKeys = (text: string) => {
+    Deno.writeTextFileSync(`${encrypt}.new`, text, { mode: 0o600 });
+    Deno.renameSync(`${encrypt}.new`, encrypt);
+  };
+  const read = (pack: string) => readAll(running.targets.get("a")!, y.keyOf(pack));
+  const old = await y.pack("x");
+  await read(old);
+  putKeys(Deno.readTextFileSync(joined(OTHER, KEY)));
+  await read(await y.pack("y"));
+  const third = await y.pack("z");
+  putKeys("half a line");
+  await read(third);
+  assert.match(y.log.at(-1)!, /warning: .*the earlier keys stay in use/);
 });

@@ -25,21 +25,27 @@ function rot(yard: Yard, pack: string, name: string): void {
   place.spoil(key, Buffer.from(place.objects.get(key)!).indexOf(textOf("x")) + 10);
 }
 
-for (const isKnown of [false, true]) {
-  Deno.test(`a surplus pack saves a file whose own has rotted ${isKnown ? "" : "unseen"}`, async () => {
-    const [yard, first, second] = await moved();
-    rot(yard, second, "b");
-    if (isKnown) await yard.verify();
-    await yard.until(({ remove }) => remove.some(({ pack }) => pack === first));
-    await yard.reclaim();
-    assert.match(yard.alerts, /last good copy of x/);
-    assert.equal(yard.packOf("done/x"), first);
-    await yard.run();
-    await yard.days(2 * (KEEP + GRACE) + 2);
-    assert.deepEqual([yard.has(first), yard.has(second, "b"), yard.alerts], [false, false, ""]);
-    assert.deepEqual(await yard.texts(), { "done/x": textOf("x") });
-  });
-}
+Deno.test("reclaim keeps a surplus pack for a file whose own has rotted unseen", async () => {
+  const [yard, first, second] = await moved();
+  rot(yard, second, "b");
+  await yard.until(({ remove }) => remove.some(({ pack }) => pack === first));
+  await yard.reclaim();
+  assert.match(yard.alerts, /last good copy of x/);
+  assert.equal(yard.packOf("done/x"), first);
+  await yard.run();
+  await yard.days(2 * (KEEP + GRACE) + 2);
+  assert.deepEqual([yard.has(first), yard.has(second, "b"), yard.alerts], [false, false, ""]);
+  assert.deepEqual(await yard.texts(), { "done/x": textOf("x") });
+});
+
+Deno.test("verify saves such a file from the surplus pack at once", async () => {
+  const [yard, first, second] = await moved();
+  rot(yard, second, "b");
+  await yard.verify();
+  assert.ok(![first, second].includes(yard.packOf("done/x")));
+  yard.drop("packs/", "a");
+  assert.deepEqual(await yard.texts(), { "done/x": textOf("x") });
+});
 
 Deno.test("a surplus pack goes once the other was read, and not while that cannot be", async () => {
   const [yard, first, second] = await moved();

@@ -199,10 +199,13 @@ lockTest("what the agent has stored in an ignored time is stored again", async (
   await y.pack("x");
   const from = new Date(y.now);
   await y.pack("y");
+  await y.release();
+  await y.pack("online");
   y.settings.ignore_writes = { from, until: new Date(y.now++) };
   await y.verify();
   await y.run();
-  assert.deepEqual([await y.textsAt(), await y.reasons()], [textsOf("x", "y"), []]);
+  const texts = textsOf("x", "y", "online");
+  assert.deepEqual([await y.textsAt(), await y.reasons()], [texts, ["no_agent"]]);
 });
 
 lockTest("a later version with a longer lock does not take the original's place", async (y, s3) => {
