@@ -16,11 +16,9 @@ import { completeLine, type MountLine } from "./mount/last_mounts.ts";
 import { requestTimeoutWarning } from "../fs/fuse/connection_limits.ts";
 import { logText } from "./daemon/log.ts";
 import { MountLog } from "./mount/log.ts";
-import { runMount } from "./mount/main.ts";
 import { optionHelp } from "./mount/option_help.ts";
 import { runtimeDir, stateDir } from "./mount/paths.ts";
-import { remount } from "./mount/remount.ts";
-import type { MountParams } from "./mount/running.ts";
+import type { MountEvents, MountParams } from "./mount/running.ts";
 import { exactArguments } from "./terminal/arguments.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { errnoOfFailure, printError, printLine, tryPrintError } from "./terminal/output.ts";
@@ -50,7 +48,9 @@ export const command: CommandSpec = {
           .filter((word) => !opts.sloppy || word === "remount" || isKnownOption(word));
         // Whoever can write our files can answer fence requests.
         Deno.umask(Deno.umask() | 0o022);
-        if (isHelper() && words.includes("remount")) return await remount(mountpoint, words);
+        if (isHelper() && words.includes("remount")) {
+          return await (await import("./mount/remount.ts")).remount(mountpoint, words);
+        }
         const params = paramsOf({ dataPath, words }, mountpoint);
         if (mayBeLeftOut(params)) return;
         if (opts.foreground === true) {
@@ -66,6 +66,11 @@ export const command: CommandSpec = {
       });
   },
 };
+
+/** Loaded late: the parent of a mount in the background needs nothing of it. */
+async function runMount(params: MountParams, events: MountEvents): Promise<void> {
+  await (await import("./mount/main.ts")).runMount(params, events);
+}
 
 function paramsOf(given: MountLine, mountpoint: string): MountParams {
   const { dataPath, words } = completeLine(stateDir(), given, mountpoint);

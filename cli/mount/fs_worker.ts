@@ -27,7 +27,7 @@ import { ClientConnection } from "../../net/client.ts";
 import { mountName } from "../../format/mount_name.ts";
 import { metaPolicy } from "../../net/store/reserve.ts";
 import { controlDir } from "./control_tree.ts";
-import { ownSlot } from "./guard.ts";
+import { ownSlot } from "./own_slot.ts";
 import { counterValues, liveFiles } from "./live_files.ts";
 import type { SetOptions, ToFs, ToQuorum } from "./messages.ts";
 import { guardedNetwork } from "./network.ts";

@@ -19,17 +19,12 @@ import { checkFreeSpace, openVolume, readSuperBlock, type Volume } from "../../f
 import { checkRoots } from "../../fs/volume/preflight.ts";
 import type { HostRecords } from "../../fs/sys/host_record.ts";
 import { mountName } from "../../format/mount_name.ts";
-import {
-  type OwnSlot,
-  presentSlots,
-  previousLeaders,
-  slotsOf,
-  SmallBlocks,
-} from "../../net/quorum/blocks.ts";
+import { presentSlots, previousLeaders, slotsOf, SmallBlocks } from "../../net/quorum/blocks.ts";
 import { isRegistering } from "../../net/fencing/reservations.ts";
 import type { ClusterKey } from "../../net/keys/keyring.ts";
 import { claimSlot } from "../../net/quorum/claims.ts";
 import { rememberedMounts } from "../../net/store/mounted_clients.ts";
+import { ownSlot } from "./own_slot.ts";
 import { runtimeDir } from "./paths.ts";
 import { pause } from "../../fs/sys/pause.ts";
 import { openWhenFree } from "./record.ts";
@@ -66,10 +61,6 @@ export function checkNotLed(guarded: Guarded, options: MountOptions, records: Ho
       "still run on another host; if it certainly does not, mount with -o assume_fenced",
   );
 }
-
-/** The slot that `server_addr` stands for. */
-export const ownSlot = ({ quorumSlotNr, serverAddr }: MountOptions): OwnSlot | null =>
-  serverAddr === null ? null : { slot: quorumSlotNr, addr: serverAddr };
 
 /** No other slot could elect a server. */
 export const hasOneSlot = ({ meta }: Guarded, options: MountOptions): boolean =>

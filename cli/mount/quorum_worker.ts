@@ -17,7 +17,7 @@ import { writeQuorumFile } from "./control_tree.ts";
 import type { ToQuorum, ToServer } from "./messages.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { openQueue } from "./queues.ts";
-import { ownSlot } from "./guard.ts";
+import { ownSlot } from "./own_slot.ts";
 import { guardedNetwork } from "./network.ts";
 import { Question } from "./question.ts";
 import { failure, runWorker } from "./worker.ts";

@@ -13,7 +13,7 @@ import { openServerStore } from "../../net/store/store.ts";
 import { writeQuorumFile } from "./control_tree.ts";
 import { fenceAgentsOf } from "./fence_agents.ts";
 import type { ToQuorum, ToServer } from "./messages.ts";
-import { ownSlot } from "./guard.ts";
+import { ownSlot } from "./own_slot.ts";
 import { guardedNetwork } from "./network.ts";
 import { Question } from "./question.ts";
 import { failure, runWorker } from "./worker.ts";

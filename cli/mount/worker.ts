@@ -12,7 +12,7 @@ import { SystemReactor } from "../../fs/sys/reactor.ts";
 import { HostRecords } from "../../fs/sys/host_record.ts";
 import { Keyring } from "../../net/keys/keyring.ts";
 import { isReplaced, presentSlots, slotsOf, SmallBlocks } from "../../net/quorum/blocks.ts";
-import { ownSlot } from "./guard.ts";
+import { ownSlot } from "./own_slot.ts";
 import type { SetKeys, SetOptions, ToMain, WorkerInit } from "./messages.ts";
 
 export interface WorkerContext {
