@@ -145,9 +145,7 @@ export function bytesEqual(a: Uint8Array, b: Uint8Array): boolean {
 
 /** Lower-case hexadecimal, two digits a byte. */
 export function toHex(bytes: Uint8Array): string {
-  let s = "";
-  for (const b of bytes) s += (b < 16 ? "0" : "") + b.toString(16);
-  return s;
+  return bytes.toHex();
 }
 
 /** Whether two views are of the same bytes in memory. */
