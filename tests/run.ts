@@ -134,8 +134,12 @@ Deno.removeSync(golden, { recursive: true });
 
 if (checksSource) {
   const slowest = [...results].sort(([, a], [, b]) => b.seconds - a.seconds).slice(0, 20);
-  await show("== slowest files\n");
-  for (const [file, { seconds }] of slowest) await show(`${seconds.toFixed(0)} s ${file}\n`);
+  await show("== slowest files; processor time is without mounts in the background\n");
+  for (const [file, { seconds, processorSeconds }] of slowest) {
+    await show(
+      `${seconds.toFixed(0)} s, ${processorSeconds.toFixed(0)} s of a processor: ${file}\n`,
+    );
+  }
   const idle = 100 * (idleMs() - idleAtStart) / cpus().length / performance.now();
   const seconds = performance.now() / 1000;
   await show(`${seconds.toFixed(0)} s in all; the processors were ${idle.toFixed(0)}% idle\n`);

@@ -36,6 +36,8 @@ Deno.test("the standalone executable makes, mounts, archives and prints a volume
   Deno.mkdirSync(mnt);
   const made = new Deno.Command(Deno.execPath(), {
     args: ["run", "-A", `${ROOT}packaging/compile.ts`, `${dir}/scoutfs`],
+    // With the runner's setting, `deno compile` might leave out what is imported late.
+    env: { DENO_UNSTABLE_LAZY_DYNAMIC_IMPORTS: "0" },
   }).outputSync();
   assert.ok(made.success, new TextDecoder().decode(made.stderr));
   // A machine where only the executable is known: no cache, no Deno in the path.

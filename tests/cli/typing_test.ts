@@ -9,6 +9,9 @@ import { run } from "../helpers/volume.ts";
 
 const PROGRAM = new URL("../../scoutfs.ts", import.meta.url).pathname;
 
+// With the runner's setting, loading a module takes a permission that users need not give.
+Deno.env.delete("DENO_UNSTABLE_LAZY_DYNAMIC_IMPORTS");
+
 /** Runs a command at a terminal, and gives its first argument as the answer to every prompt. */
 const AT_TERMINAL = `
 import os, pty, select, sys

@@ -1,16 +1,18 @@
 /**
  * Volumes for tests of real mounts: image files (or loop devices over them) in a directory of their
- * own, made, mounted and unmounted by the program's command line. Needs root and FUSE.
+ * own, mounted and unmounted by the program's command line. Needs root and FUSE.
  */
 
 import assert from "node:assert/strict";
-import { QUORUM_MAX_SLOTS, SM_SIZE, SUPER_BLKNO } from "../../format/constants.ts";
+import { FMT_VERS_MAX, QUORUM_MAX_SLOTS, SM_SIZE, SUPER_BLKNO } from "../../format/constants.ts";
 import { sealBlock } from "../../format/crc32c.ts";
 import { SuperBlock } from "../../format/super.ts";
 import { checkMountable } from "../../fs/fuse/mount.ts";
+import { openDevice } from "../../fs/sys/device.ts";
 import { mountTable } from "../../fs/sys/mount_table.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { isRunning, readFile } from "../../fs/sys/host_record.ts";
+import { makeFilesystem } from "../../fs/volume/mkfs.ts";
 import { type LoopDevice, loopDevice } from "./loop.ts";
 import { freePort } from "./ports.ts";
 import { testUnless, whyNoLoops } from "./needs.ts";
@@ -105,6 +107,10 @@ export class TestVolume {
     await Deno.mkdir(mnt);
     const port = freePort();
     const volume = new TestVolume(dir, paths[0] ?? "", paths[1] ?? "", mnt, port, loops);
+    if (options.mkfs === undefined && options.loop !== true) {
+      formatImages(volume);
+      return volume;
+    }
     const made = await volume.scoutfs(
       "mkfs",
       "-A",
@@ -238,6 +244,26 @@ export class TestVolume {
     await until(() => processesWith(this.env).length === 0, "all processes of the volume to end");
     for (const l of this.loops) await l.detach();
     await Deno.remove(this.dir, { recursive: true });
+  }
+}
+
+/** What `scoutfs mkfs` makes of the images, without the cost of starting a program. */
+function formatImages(v: TestVolume): void {
+  const [meta, data] = [v.meta, v.data].map((path) => openDevice(path, { write: true }));
+  try {
+    const now = Date.now();
+    makeFilesystem(meta, data, {
+      fsid: crypto.getRandomValues(new BigUint64Array(1))[0],
+      uuid: Uint8Array.fromHex(crypto.randomUUID().replaceAll("-", "")),
+      time: { sec: Math.floor(now / 1000), nsec: now % 1000 * 1e6 },
+      fmtVers: FMT_VERS_MAX,
+      metaBytes: meta.size,
+      dataBytes: data.size,
+      slots: [{ nr: 0, addr: 0x7f000001, port: v.port }],
+    });
+  } finally {
+    meta.close();
+    data.close();
   }
 }
 

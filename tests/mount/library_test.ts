@@ -7,6 +7,9 @@ import { openFile } from "../../mod.ts";
 import { testUnless, whyNoExt4 } from "../helpers/needs.ts";
 import { mountTest, run } from "../helpers/volume.ts";
 
+// With the runner's setting, loading a module takes a permission that users need not give.
+Deno.env.delete("DENO_UNSTABLE_LAZY_DYNAMIC_IMPORTS");
+
 mountTest("the library's example runs with the permissions that it names", {}, async (v) => {
   const root = new URL("../../", import.meta.url).pathname;
   const example =

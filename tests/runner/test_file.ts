@@ -16,6 +16,19 @@ const PRELOAD = new URL("preload.ts", import.meta.url).pathname;
  */
 const V8_FLAGS = "--v8-flags=--single-threaded-gc,--min-semi-space-size=16";
 
+/**
+ * Tests start thousands of programs, and these are inherited by all. With the first the runtime reads
+ * only the modules that a command loads. The second spares malloc most of its page faults.
+ */
+const CHEAP_STARTS = {
+  DENO_UNSTABLE_LAZY_DYNAMIC_IMPORTS: "1",
+  GLIBC_TUNABLES: "glibc.malloc.hugetlb=1",
+};
+
+/** Ends the output with what `times` prints: the shell's own times, then those of its children. */
+const SCRIPT = 'exec >> "$SCOUTFS_TEST_OUTPUT" 2>&1; "$@"; status=$?; times; exit $status';
+const TIMES = /(?:\d+m[\d.,]+s\s){2}(\d+)m([\d.,]+)s (\d+)m([\d.,]+)s\n/;
+
 const UNSHARE = ["unshare", "--mount", "--propagation", "private"];
 const APART = (await run("env", [...UNSHARE, "true"])).code === 0 ? UNSHARE : [];
 
@@ -24,7 +37,14 @@ export interface FileResult {
   readonly failed: number;
   readonly skipped: number;
   readonly seconds: number;
+  /** Without processes that went into the background, as most mounts do. */
+  readonly processorSeconds: number;
   readonly output: string;
+}
+
+function processorSecondsIn(output: string): number {
+  const parts = TIMES.exec(output)?.slice(1).map((part) => Number(part.replace(",", "."))) ?? [];
+  return parts.reduce((sum, part, i) => sum + (i % 2 === 0 ? 60 * part : part), 0);
 }
 
 /** A file that has not ended when `limit` is aborted has failed. */
@@ -41,15 +61,15 @@ export async function runTestFile(
   const test = [Deno.execPath(), "test", "-A", "--no-check", V8_FLAGS, "--preload", PRELOAD];
   const command = [...APART, "nice", `-n${niceness}`, ...test, ...flags, file];
   const child = new Deno.Command("sh", {
-    args: ["-c", 'exec "$@" >> "$SCOUTFS_TEST_OUTPUT" 2>&1', "sh", ...command],
+    args: ["-c", SCRIPT, "sh", ...command],
     cwd: ROOT,
-    env: { NO_COLOR: "1", DENO_NO_UPDATE_CHECK: "1", ...env, ...mark },
+    env: { NO_COLOR: "1", DENO_NO_UPDATE_CHECK: "1", ...CHEAP_STARTS, ...env, ...mark },
     stdin: "null",
   }).spawn();
   const late = new Promise<null>((resolve) => limit.onabort = () => resolve(null));
   const status = await Promise.race([child.status, late]);
   const leftovers = await endLeftovers(mark);
-  const said = Deno.readTextFileSync(log).trimEnd();
+  const logged = Deno.readTextFileSync(log), said = logged.replace(TIMES, "").trimEnd();
   Deno.removeSync(log);
   const counts = /^(?:ok|FAILED) \| (\d+) passed.*?\| (\d+) failed(?:.*?\| (\d+) ignored)?/m
     .exec(said);
@@ -62,6 +82,7 @@ export async function runTestFile(
     failed: well ? failed : Math.max(1, failed),
     skipped,
     seconds: (performance.now() - start) / 1000,
+    processorSeconds: processorSecondsIn(logged),
     output: [said, ...notes, "\n"].join("\n"),
   };
 }

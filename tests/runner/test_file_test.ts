@@ -22,11 +22,13 @@ async function outcome(source: string) {
 }
 
 Deno.test("tests are counted; a file that ends without counts has failed", async () => {
-  const { passed, failed, skipped } = await outcome(`
+  const { passed, failed, skipped, processorSeconds, output } = await outcome(`
     for (const name of "abc") Deno.test(name, () => {});
     for (const name of "de") Deno.test(name, () => { throw new Error(); });
     Deno.test.ignore("f", () => {});`);
   assert.deepEqual([passed, failed, skipped], [3, 2, 1]);
+  assert.ok(processorSeconds > 0);
+  assert.doesNotMatch(output, /\dm[\d.]+s \d/);
   assert.equal((await outcome(`Deno.kill(Deno.pid, "SIGKILL");`)).failed, 1);
 });
 
