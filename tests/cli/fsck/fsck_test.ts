@@ -8,10 +8,8 @@ import { LG_SIZE } from "../../../format/constants.ts";
 import { PROBLEMS } from "../../../fs/check/problems.ts";
 import type { Device } from "../../../fs/io/device.ts";
 import { openDevice } from "../../../fs/sys/device.ts";
-import { LocalCluster } from "../../helpers/local_cluster.ts";
-import { LocalFs } from "../../helpers/local_fs.ts";
 import { ended, fsck, type Run, start, text } from "./program.ts";
-import { fill, Surgeon, type Volume } from "../../helpers/damage/repair_support.ts";
+import { smallVolume, Surgeon, type Volume } from "../../helpers/damage/repair_support.ts";
 
 /** Writes a device into a file, without what is zero. */
 async function save(dev: Device, path: string): Promise<void> {
@@ -78,21 +76,9 @@ async function run(command: string, ...args: string[]): Promise<void> {
   assert.equal(code, 0, text(stderr));
 }
 
-/** A sound volume with a data device that is quickly copied. */
-async function smallVolume(): Promise<Volume> {
-  const m = await LocalFs.mount(await LocalCluster.make({ dataBytes: 64 << 20 }));
-  const inos = await fill(m, 1);
-  await m.sync();
-  await m.unmount();
-  const { meta, data } = m.cluster;
-  return { meta, data, inos };
-}
-
-let made: Promise<Volume> | null = null;
-
 /** Runs a test with the images of a sound volume. */
 async function withImages(body: (images: Images, v: Volume) => Promise<void>): Promise<void> {
-  const v = await (made ??= smallVolume());
+  const v = await smallVolume();
   const images = await Images.of(v);
   try {
     await body(images, v);

@@ -6,7 +6,8 @@ import { QUORUM_BLKNO, SM_SIZE } from "../../../format/constants.ts";
 import { ended, MAIN, type Run, start, text, withGenerated } from "./program.ts";
 import { testUnless, whyNoLoops } from "../../helpers/needs.ts";
 
-const INODES = 40_000;
+/** More than fits into `--memory 1M`; and enough for a report that fills a pipe. */
+const MANY_INODES = 40_000, FEW_INODES = 4_000;
 
 /** The status of a shell's command line, in which `$FSCK` is the program. */
 async function shell(line: string): Promise<number> {
@@ -26,8 +27,8 @@ Deno.test("operating: a status does not depend on who takes the messages", async
 });
 
 /** A volume with thousands of problems. */
-const withVolume = (run: Parameters<typeof withGenerated>[2]): Promise<void> =>
-  withGenerated(INODES, "no-index", run);
+const withVolume = (inodes: number, run: Parameters<typeof withGenerated>[2]): Promise<void> =>
+  withGenerated(inodes, "no-index", run);
 
 /** What a check that has begun, and cannot go on because nobody reads it, is told then. */
 async function inTheMiddle(args: string[], happens: () => void): Promise<Run> {
@@ -47,8 +48,8 @@ async function inTheMiddle(args: string[], happens: () => void): Promise<Run> {
 
 Deno.test("operating: a device that is cut short in the middle is not the volume's damage, and not repaired", async () => {
   for (const mode of ["-n", "-y"]) {
-    await withVolume(async (meta, data) => {
-      const { size } = Deno.statSync(meta), left = 8 << 20;
+    await withVolume(FEW_INODES, async (meta, data) => {
+      const { size } = Deno.statSync(meta), left = 1 << 20;
       const { code, out } = await inTheMiddle(
         [mode, "-v", "--json", meta, data],
         () => Deno.truncateSync(meta, left),
@@ -66,7 +67,7 @@ Deno.test("operating: a device that is cut short in the middle is not the volume
 });
 
 Deno.test("operating: a volume that another host changes while it is checked", async () => {
-  await withVolume(async (meta, data) => {
+  await withVolume(FEW_INODES, async (meta, data) => {
     const { code, out } = await inTheMiddle(["-n", "-v", "--json", meta, data], () => {
       const file = Deno.openSync(meta, { write: true });
       file.seekSync(QUORUM_BLKNO * SM_SIZE, Deno.SeekMode.Start);
@@ -83,7 +84,7 @@ testUnless(
   whyNoLoops(),
   "operating: a read-only block device is checked, and no repair is begun",
   async () => {
-    await withVolume(async (meta, data) => {
+    await withVolume(FEW_INODES, async (meta, data) => {
       const attach = async (...args: string[]) => {
         const { code, stdout } = await new Deno.Command("losetup", {
           args: ["-f", "--show", ...args],
@@ -117,7 +118,7 @@ testUnless(
 );
 
 Deno.test("operating: fsck.scoutfs where the runtime cannot begin, and where there are no other programs", async () => {
-  await withVolume(async (meta, data, dir) => {
+  await withVolume(FEW_INODES, async (meta, data, dir) => {
     const installed = await new Deno.Command(Deno.execPath(), {
       args: ["run", "-A", MAIN, "install-mount-helper", "-d", dir],
     }).output();
@@ -148,7 +149,7 @@ Deno.test("operating: fsck.scoutfs where the runtime cannot begin, and where the
 });
 
 Deno.test("operating: a directory of temporary files that is of no use is named, at once if it was given", async () => {
-  await withVolume(async (meta, data, dir) => {
+  await withVolume(MANY_INODES, async (meta, data, dir) => {
     const given = await ended(start("-n", "--temp-dir", `${dir}/none`, meta, data));
     assert.deepEqual([given.code, given.out], [8, ""]);
     assert.match(given.err, /^fsck: a temporary file in .*\/none cannot be used: [^\n]*\n$/);
@@ -163,7 +164,7 @@ Deno.test("operating: a directory of temporary files that is of no use is named,
 });
 
 Deno.test("operating: a repair that is cut short says what takes it back", async () => {
-  await withVolume(async (meta, data, dir) => {
+  await withVolume(MANY_INODES, async (meta, data, dir) => {
     const undo = `${dir}/undo`, args = ["-y", "--memory", "1M", "--undo", undo];
     const before = Deno.readFileSync(meta);
     const sizeOf = () => Deno.stat(undo).then(({ size }) => size, () => 0);

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { openDevice } from "../../../fs/sys/device.ts";
 import type { Device } from "../../../fs/io/device.ts";
-import { healthyVolume, manifest, Surgeon } from "../../helpers/damage/repair_support.ts";
+import { manifest, smallVolume, Surgeon } from "../../helpers/damage/repair_support.ts";
 import { editSuper, wipe } from "../../helpers/damage/supers_support.ts";
 
 const MAIN = new URL("../../../scoutfs.ts", import.meta.url).pathname;
@@ -21,7 +21,7 @@ Deno.test("fsck: repairs, undoes, and says so with its exit status", async () =>
   const dir = await Deno.makeTempDir();
   try {
     const meta = `${dir}/meta`, data = `${dir}/data`, undo = `${dir}/undo`;
-    const v = await healthyVolume();
+    const v = await smallVolume();
     await Deno.writeFile(meta, v.meta.toImage());
     await Deno.writeFile(data, v.data.toImage());
     assert.equal((await fsck("-n", meta, data)).code, 0);
@@ -76,7 +76,7 @@ Deno.test("fsck: both super blocks are gone, the quorum slots are given", async 
   const dir = await Deno.makeTempDir();
   try {
     const meta = `${dir}/meta`, data = `${dir}/data`;
-    const v = await healthyVolume(), healthy = [...manifest(v.meta, v.data)];
+    const v = await smallVolume(), healthy = [...manifest(v.meta, v.data)];
     wipe(v.meta);
     wipe(v.data);
     const lost = [v.meta.toImage(), v.data.toImage()];

@@ -10,8 +10,8 @@ import { QuorumBlock } from "../../../format/quorum.ts";
 import { type RepairResult, repairVolume } from "../../../fs/repair/repair.ts";
 import { MemDevice } from "../../../fs/io/memory_device.ts";
 import {
-  healthyVolume,
   repairOptions,
+  smallVolume,
   Surgeon,
   type Volume,
 } from "../../helpers/damage/repair_support.ts";
@@ -65,7 +65,7 @@ Deno.test("status: wrong devices are none of the volume's damage", async () => {
     ],
   ];
   for (const [name, change, why, failed] of cases) {
-    const result = repair(change(await healthyVolume()));
+    const result = repair(change(await smallVolume()));
     assert.match(result.stopped ?? "", why, name);
     assert.equal(result.failed, failed, name);
     assert.equal(result.commits, 0, name);
@@ -73,7 +73,7 @@ Deno.test("status: wrong devices are none of the volume's damage", async () => {
 });
 
 Deno.test("status: a device that takes no writes", async () => {
-  const v = await healthyVolume();
+  const v = await smallVolume();
   new Surgeon(v.meta).editInode(v.inos.get("file0")!, (i) => i.nlink = 9);
   v.meta.inject({ op: "write", kind: "fail", nth: 0, sticky: true });
   const result = repair(v);
@@ -86,7 +86,7 @@ Deno.test("status: a device that takes no writes", async () => {
 Deno.test("status: a device that is cut short is refused with status 8, not written, and reported with 4", async () => {
   const dir = await Deno.makeTempDir({ prefix: "fsck-status-" });
   try {
-    const v = await healthyVolume(), meta = `${dir}/m`, data = `${dir}/d`;
+    const v = await smallVolume(), meta = `${dir}/m`, data = `${dir}/d`;
     await Deno.writeFile(meta, v.meta.toImage());
     await Deno.writeFile(data, v.data.toImage().subarray(0, 100 * SM_SIZE));
     const fsck = async (mode: string) => {
@@ -112,7 +112,7 @@ Deno.test("status: a device that is cut short is refused with status 8, not writ
 Deno.test("status: a repair of a volume that may be mounted is not undone without --force", async () => {
   const dir = await Deno.makeTempDir({ prefix: "fsck-status-" });
   try {
-    const v = await healthyVolume(), meta = `${dir}/m`, data = `${dir}/d`, undo = `${dir}/u`;
+    const v = await smallVolume(), meta = `${dir}/m`, data = `${dir}/d`, undo = `${dir}/u`;
     new Surgeon(v.meta).editInode(v.inos.get("file0")!, (i) => i.nlink = 9);
     await Deno.writeFile(meta, v.meta.toImage());
     await Deno.writeFile(data, v.data.toImage());

@@ -22,8 +22,8 @@ import { EBUSY } from "../../../format/errno.ts";
 import { MemDevice } from "../../../fs/io/memory_device.ts";
 import {
   copyOf,
-  healthyVolume,
   repairOptions,
+  smallVolume,
   Surgeon,
   type Volume,
 } from "../../helpers/damage/repair_support.ts";
@@ -47,7 +47,7 @@ function beginMount(meta: MemDevice): void {
 const commitThere = (meta: MemDevice): void => editSuper(meta, (_, sb) => sb.hdr.seq += 1n, true);
 
 async function damagedVolume(): Promise<Volume> {
-  const v = await healthyVolume();
+  const v = await smallVolume();
   new Surgeon(v.meta).editInode(v.inos.get("file0")!, (i) => i.nlink = 9);
   return v;
 }
@@ -203,7 +203,7 @@ Deno.test("changed meanwhile: a repair is not undone under a mount", async () =>
 Deno.test("changed meanwhile: a mount that begins in the midst of undoing much is seen", async () => {
   const dir = await Deno.makeTempDir({ prefix: "undo-" });
   try {
-    const { meta } = copyOf(await healthyVolume()), piece = 8 << 20, pieces = 10;
+    const { meta } = copyOf(await smallVolume()), piece = 8 << 20, pieces = 10;
     const data = new MemDevice(pieces * piece), path = `${dir}/u`;
     const file = new UndoFile(path, undoIdentity(meta, data));
     for (let i = 0; i < pieces; i++) file.save(1, new Uint8Array(piece), i * piece);

@@ -32,7 +32,8 @@ import { create, link, symlink } from "../../../fs/ops/names.ts";
 import { setXattr } from "../../../fs/ops/xattr.ts";
 import { VolumeReader } from "../../../fs/volume/reader.ts";
 import { openVolume } from "../../../fs/volume/open.ts";
-import { type LocalFs, newLocalFs } from "../local_fs.ts";
+import { LocalCluster } from "../local_cluster.ts";
+import { LocalFs } from "../local_fs.ts";
 import { SeededRandom } from "../sim_reactor.ts";
 
 const caller = { ...ROOT_CALLER, umask: 0o022 };
@@ -54,14 +55,20 @@ export const copyOf = (v: Volume): Volume => ({
 });
 
 let made: Promise<Volume> | null = null;
+let madeSmall: Promise<Volume> | null = null;
 
 /** A cleanly unmounted volume; two finalized log trees lie over fs_root. */
 export async function healthyVolume(): Promise<Volume> {
-  return copyOf(await (made ??= makeVolume()));
+  return copyOf(await (made ??= makeVolume(1 << 30)));
 }
 
-async function makeVolume(): Promise<Volume> {
-  const m = await newLocalFs({ fmtVers: 2 });
+/** The same with a data device that is quickly copied and compared. */
+export async function smallVolume(): Promise<Volume> {
+  return copyOf(await (madeSmall ??= makeVolume(64 << 20)));
+}
+
+async function makeVolume(dataBytes: number): Promise<Volume> {
+  const m = await LocalFs.mount(await LocalCluster.make({ dataBytes }));
   const inos = await fill(m, 1);
   await m.sync();
   await m.unmount();
