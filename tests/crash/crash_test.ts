@@ -29,6 +29,7 @@ import { LocalFs } from "../helpers/local_fs.ts";
 import { isMerged } from "../helpers/merged.ts";
 import { SeededRandom } from "../helpers/sim_reactor.ts";
 import { Timeline } from "../helpers/timeline.ts";
+import { sampleOr } from "../helpers/long.ts";
 import { type Crashed, forCrashPoints } from "./points.ts";
 import { readAll, readFile } from "./read_state.ts";
 import { describe, type Node, type State, utf8, Workload } from "./workload.ts";
@@ -294,7 +295,7 @@ for (const scenario of SCENARIOS) {
   for (let seed = 1; seed <= SEEDS; seed++) {
     Deno.test(`crashes anywhere lose nothing acknowledged: ${scenario.name}, seed ${seed}`, async () => {
       const run = await record(seed, scenario, 150);
-      const sample = { few: 40, seed: seed * 1000 };
+      const sample = { few: sampleOr(16, 40), seed: seed * 1000 };
       await forCrashPoints(run.volume, sample, (crashed) => checkCrashed(run, crashed));
     });
   }

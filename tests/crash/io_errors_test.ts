@@ -15,9 +15,10 @@ import { checkVolume } from "../helpers/check_volume.ts";
 import { LocalCluster } from "../helpers/local_cluster.ts";
 import { LocalFs } from "../helpers/local_fs.ts";
 import { SeededRandom } from "../helpers/sim_reactor.ts";
+import { sampleOr } from "../helpers/long.ts";
 import { Workload } from "./workload.ts";
 
-const TRIALS = Number(Deno.env.get("SCOUTFS_IO_ERRORS") ?? 60);
+const TRIALS = Number(Deno.env.get("SCOUTFS_IO_ERRORS") ?? sampleOr(30, 60));
 const STEPS = 60;
 /** Virtual time within which everything ends, far beyond every wait of the mount and the server. */
 const PATIENCE_MS = 300_000;

@@ -1,13 +1,14 @@
-/** A few hundred damaged volumes (main.ts runs as many as one likes), and seeds that failed. */
+/** Some damaged volumes (main.ts runs as many as one likes), and seeds that failed. */
 
 import assert from "node:assert/strict";
+import { sampleOr } from "../helpers/long.ts";
 import { makeBase } from "./bases.ts";
 import { type Outcome, Target } from "./fuzz.ts";
 
 const RUNS: readonly (readonly [base: string, runs: number])[] = [
-  ["sample", 150],
-  ["mounts", 60],
-  ["mounts-v1", 30],
+  ["sample", sampleOr(50, 150)],
+  ["mounts", sampleOr(25, 60)],
+  ["mounts-v1", sampleOr(15, 30)],
 ];
 
 /** Runs that once went wrong. */

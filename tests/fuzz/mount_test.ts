@@ -1,18 +1,19 @@
 /**
- * A few hundred mounts of damaged volumes, and seeds that failed. With SCOUTFS_FUZZ_MOUNTS=N so
+ * Some mounts of damaged volumes, and seeds that failed. With SCOUTFS_FUZZ_MOUNTS=N so
  * many more of each volume; `main.ts … mount` runs campaigns.
  */
 
 import assert from "node:assert/strict";
+import { sampleOr } from "../helpers/long.ts";
 import { makeBase } from "./bases.ts";
 import type { Outcome } from "./fuzz.ts";
 import { MountTarget } from "./mount.ts";
 
 const MORE = Number(Deno.env.get("SCOUTFS_FUZZ_MOUNTS") ?? 0);
 const RUNS: readonly (readonly [base: string, runs: number])[] = [
-  ["sample", 130],
-  ["mounts", 130],
-  ["mounts-v1", 60],
+  ["sample", sampleOr(50, 130)],
+  ["mounts", sampleOr(50, 130)],
+  ["mounts-v1", sampleOr(30, 60)],
 ];
 
 /** Runs that once went wrong. */

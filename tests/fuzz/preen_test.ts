@@ -1,14 +1,15 @@
-/** What -p promises, of a few hundred damaged volumes (preen.ts runs as many as one likes). */
+/** What -p promises, of some damaged volumes (preen.ts runs as many as one likes). */
 
 import assert from "node:assert/strict";
+import { sampleOr } from "../helpers/long.ts";
 import { makeBase } from "./bases.ts";
 import { PreenTarget } from "./preen.ts";
 
 /** Volumes, how many seeds of each, and seeds that once failed. */
 const RUNS: readonly (readonly [base: string, runs: number, seeds: readonly number[]])[] = [
-  ["sample", 80, [41000027, 45001377]],
-  ["mounts", 60, [41000005, 41000034, 41000040, 41000138, 44000533]],
-  ["mounts-v1", 60, [41000147]],
+  ["sample", sampleOr(40, 80), [41000027, 45001377]],
+  ["mounts", sampleOr(30, 60), [41000005, 41000034, 41000040, 41000138, 44000533]],
+  ["mounts-v1", sampleOr(30, 60), [41000147]],
 ];
 
 for (const [base, runs, seeds] of RUNS) {

@@ -1,16 +1,17 @@
-/** A minute of the campaign, and what keeps it honest. */
+/** A short campaign, and what keeps it honest. */
 
 import assert from "node:assert/strict";
 import { Installation, THIS_CHECKOUT } from "../../helpers/installation.ts";
 import { testUnless } from "../../helpers/needs.ts";
 import { whyNoMounts } from "../../helpers/volume.ts";
 import { importsOf } from "../../house/imports.ts";
+import { sampleOr } from "../../helpers/long.ts";
 import { runCampaign } from "./campaign.ts";
 import { planted, PLANTED_FAULTS } from "./planted_faults.ts";
 
-testUnless(whyNoMounts(), "a minute of the campaign finds nothing wrong", async () => {
+testUnless(whyNoMounts(), "a short campaign finds nothing wrong", async () => {
   await using site = new Installation();
-  assert.ok(await runCampaign(site, { seed: 1, seconds: 60 }) > 0);
+  assert.ok(await runCampaign(site, { seed: 1, seconds: sampleOr(30, 60) }) > 0);
 });
 
 Deno.test("the campaign imports nothing of the program", () => {

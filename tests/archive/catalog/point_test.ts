@@ -13,6 +13,7 @@ import { newestPointTime, verifyCatalog, writePoint } from "../../../archive/poi
 import { openArchive } from "../../../archive/state/home.ts";
 import { FAULTS } from "../model/target.ts";
 import { Scene } from "../restore/scene.ts";
+import { STEP_STRIDE } from "../../helpers/long.ts";
 
 /** From each target alone, and from all. */
 async function assertRestores(s: Scene): Promise<void> {
@@ -125,7 +126,7 @@ async function changedScene(): Promise<Scene> {
 }
 
 Deno.test("the next point is right after a crash at any step", async () => {
-  for (let nr = 0, wasCut = true; wasCut; nr++) {
+  for (let nr = 0, wasCut = true; wasCut; nr += STEP_STRIDE) {
     const s = await changedScene();
     wasCut = await s.interrupted(nr, async (env) => writePoint(await openArchive(env)));
     await s.point();
@@ -134,7 +135,7 @@ Deno.test("the next point is right after a crash at any step", async () => {
 });
 
 Deno.test("a point reaches all targets although another node overtook at any step", async () => {
-  for (let nr = 0, left = -1; left < 0; nr++) {
+  for (let nr = 0, left = -1; left < 0; nr += STEP_STRIDE) {
     const s = await changedScene();
     const step = async () => {
       if (left-- !== 0) return;

@@ -5,6 +5,7 @@
  */
 
 import { adminTest } from "../../helpers/admin.ts";
+import { sampleOr } from "../../helpers/long.ts";
 
 const path = (relative: string) => new URL(relative, import.meta.url).pathname;
 const TREE = Deno.env.get("SCOUTFS_TREE");
@@ -20,7 +21,7 @@ adminTest(
   as_user() { setpriv --reuid=1234 --regid=1234 --groups=77 "$@"; }
   configure nas; echo 'catalog.every = "1m"' >>$TOML; chmod 600 $TOML; archive init
   cp -a '${
-    TREE ?? path("../../../fs")
+    TREE ?? path(sampleOr("../../../net", "../../../fs"))
   }' $MNT/t; chmod 755 $MNT/t; cp original $MNT/t/old; touch -d 2001-01-01 $MNT/t/old
   refused 'no archive agent on this host' user du $MNT
   start_agent; start_past

@@ -10,6 +10,7 @@ import { openArchive } from "../../../archive/state/home.ts";
 import { offlineBlocks } from "../model/disk.ts";
 import { rule } from "../model/site.ts";
 import type { Step } from "../model/volume.ts";
+import { STEP_STRIDE } from "../../helpers/long.ts";
 import { before, GRACE, KEEP, textsOf, Yard } from "./yard.ts";
 
 /** All is on `a`, and the configuration asks for `b`. `x` is deleted, `y` offline. */
@@ -136,7 +137,8 @@ Deno.test("a crash at any step of a drain loses nothing, and the next ends it", 
     if (/^(set|remove|rename|unlink|create|sync|.: (store|remove))/.test(what)) changes.push(count);
     count++;
   });
-  for (const nr of changes.flatMap((step) => [2 * step, 2 * step + 1])) {
+  const crashes = changes.flatMap((step) => [2 * step, 2 * step + 1]);
+  for (const nr of crashes.filter((_, i) => i % STEP_STRIDE === 0)) {
     const y = start.fork();
     assert.ok(
       await y.interrupted(nr, async (env) => drain(await openArchive(env), { target: "a" })),

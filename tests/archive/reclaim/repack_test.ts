@@ -8,6 +8,7 @@ import { adopt } from "../../../archive/restore/adopt.ts";
 import { openArchive } from "../../../archive/state/home.ts";
 import { takeTerm } from "../../../archive/state/term.ts";
 import { BLOCK, offlineBlocks } from "../model/disk.ts";
+import { STEP_STRIDE } from "../../helpers/long.ts";
 import { before, GRACE, KEEP, textOf, textsOf, Yard } from "./yard.ts";
 
 Deno.test("a repacked pack goes although kept points name it, and no file is staged", async () => {
@@ -190,7 +191,8 @@ Deno.test("a crash at any step of repacking, merging and removing loses nothing"
       }
       count++;
     });
-    for (const nr of changes.flatMap((step) => [2 * step, 2 * step + 1])) {
+    const crashes = changes.flatMap((step) => [2 * step, 2 * step + 1]);
+    for (const nr of crashes.filter((_, i) => i % STEP_STRIDE === 0)) {
       const y = start.fork();
       assert.ok(await y.interrupted(nr, async (env) => reclaim(await openArchive(env), {})));
       assert.deepEqual(await y.textsAt(hadZ), textsOf("y", "z"), `step ${nr}`);

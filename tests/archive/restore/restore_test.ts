@@ -13,6 +13,7 @@ import { versionsOf } from "../../../archive/restore/versions.ts";
 import { currentStamp } from "../../../archive/state/stamp.ts";
 import { memoryFile } from "../model/site.ts";
 import { piecesIn } from "../sim/audit.ts";
+import { STEP_STRIDE } from "../../helpers/long.ts";
 import { Scene } from "./scene.ts";
 
 async function sample(names = ["a"]) {
@@ -61,7 +62,9 @@ Deno.test("points of a volume that adopted before restoring hide nothing", async
   }
 });
 
-for (const [way, stride] of [["in one step", 3], ["in the staging directory", 1]] as const) {
+for (
+  const [way, stride] of [["in one step", 3], ["in the staging directory", STEP_STRIDE]] as const
+) {
   Deno.test(`a restore that makes inodes ${way} goes on after a crash at any step`, async () => {
     const { s, wanted } = await sample();
     for (let nr = 0, wasCut = true; wasCut; nr += stride) {

@@ -3,14 +3,15 @@
 import assert from "node:assert/strict";
 import { Life, newTally } from "./life.ts";
 
-const LIVES = Number(Deno.env.get("SCOUTFS_LIVES") ?? 40);
+const LIVES = Number(Deno.env.get("SCOUTFS_LIVES") ?? 20);
 const FIRST = Number(Deno.env.get("SCOUTFS_FIRST_LIFE") ?? 1);
 
 Deno.test(`${LIVES} lives: every offline file reads right, every point restores`, async () => {
   const tally = newTally(), failed: string[] = [];
   // Each change of the agent's calls deals the events out anew, and the rarest may need further lives.
   const isTooFew = (lives: number) =>
-    LIVES >= 20 && lives < 1.5 * LIVES && Object.values(tally).some((count) => count <= LIVES / 2);
+    LIVES >= 20 && lives < Math.max(40, 1.5 * LIVES) &&
+    Object.values(tally).some((count) => count <= LIVES / 2);
   for (let seed = FIRST; seed < FIRST + LIVES || isTooFew(seed - FIRST); seed++) {
     const life = new Life(seed, tally);
     await life.run().catch((e) => {

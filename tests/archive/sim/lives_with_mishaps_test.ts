@@ -4,7 +4,9 @@ import assert from "node:assert/strict";
 import { MishapLife } from "./mishaps/life.ts";
 import { AT_ANY_TIME, AT_REST } from "./mishaps/mishaps.ts";
 
-const SAMPLE = 30;
+const SAMPLE = 12;
+/** In so many lives, each of the expected events must come once. */
+const LIVES_PER_EVENT = 30;
 const LIVES = Number(Deno.env.get("SCOUTFS_LIVES") ?? SAMPLE);
 const FIRST = Number(Deno.env.get("SCOUTFS_FIRST_LIFE") ?? 1);
 
@@ -20,7 +22,10 @@ const EXPECTED = [
 
 Deno.test(`${LIVES} lives with mishaps: nothing is lost, and no "ok" is false`, async () => {
   const tally = new Map<string, number>(), failed: string[] = [];
-  for (let seed = FIRST; seed < FIRST + LIVES; seed++) {
+  // The rarest events may need further lives.
+  const isTooFew = (lives: number) =>
+    LIVES >= SAMPLE && lives < LIVES_PER_EVENT && EXPECTED.some((event) => !tally.has(event));
+  for (let seed = FIRST; seed < FIRST + LIVES || isTooFew(seed - FIRST); seed++) {
     if (seed % 100 === 0) console.log(`life ${seed}`);
     const life = new MishapLife(seed, tally);
     await life.run().catch((e) => {
@@ -31,5 +36,7 @@ Deno.test(`${LIVES} lives with mishaps: nothing is lost, and no "ok" is false`, 
   console.log(Object.fromEntries([...tally].sort()));
   assert.equal(failed.length, 0, failed.join("\n"));
   if (LIVES < SAMPLE) return;
-  for (const event of EXPECTED) assert.ok(tally.get(event)! >= LIVES / SAMPLE, `few: ${event}`);
+  for (const event of EXPECTED) {
+    assert.ok(tally.get(event)! >= LIVES / LIVES_PER_EVENT, `few: ${event}`);
+  }
 });

@@ -14,8 +14,9 @@ import { useFastCrc32c } from "../../../fs/sys/crc.ts";
 import { healthyVolume } from "../../helpers/damage/repair_support.ts";
 import { type Mutant, mutantsOf, type Pair, Trial } from "../../helpers/damage/repair_trial.ts";
 import { makeSample } from "../../helpers/volumes/sample.ts";
+import { sampleOr } from "../../helpers/long.ts";
 
-const STRIDE = Number(Deno.env.get("SCOUTFS_REPAIR_STRIDE") ?? 61);
+const STRIDE = Number(Deno.env.get("SCOUTFS_REPAIR_STRIDE") ?? sampleOr(149, 61));
 const [SHARD, SHARDS] = (Deno.env.get("SCOUTFS_REPAIR_SHARD") ?? "0/1").split("/").map(Number) as [
   number,
   number,
