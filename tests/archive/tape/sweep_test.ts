@@ -310,7 +310,7 @@ for (const unloads of isLong ? [false, true] : [false]) {
         assert.ok(repair !== null, `call ${nth} was not reached`);
         if (hindered.size > 0) undone.push([[...hindered].join("; "), nth]);
       }
-      assert.ok(chosen.length > 0);
+      assert.ok(chosen.length > 0 || (PARTS > 1 && all.length > 0));
       if (!isLong) return;
       console.log(`${chosen.length} lives, of which ${undone.length} left work undone`);
       for (const [steps, lives] of Map.groupBy(undone, ([steps]) => steps)) {
