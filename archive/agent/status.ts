@@ -13,6 +13,7 @@ import { type LockStatus, lockStatus } from "../reclaim/locks.ts";
 import type { Archive } from "../state/home.ts";
 import { Imports } from "../state/imports.ts";
 import { LastStored, type TargetState } from "../state/last_stored.ts";
+import { REPLACED } from "../state/name_notes.ts";
 import { requireOwnedByListing } from "../state/ownership.ts";
 import { awaitsItsImport, originOf } from "../state/origin.ts";
 import { recordOf } from "../state/pack_records.ts";
@@ -24,6 +25,7 @@ import { ElsewhereTarget } from "../base/elsewhere.ts";
 import { Copies } from "../copies/copies.ts";
 import { changedSince, lastLook } from "../copy/ages.ts";
 import { copyCursor } from "../copy/cursor.ts";
+import { heirsUpTo } from "../copy/names.ts";
 import { type Failure, failureOf } from "../copies/retries.ts";
 import { nameOf, type Subject, survey, surveyTrees } from "../copies/survey.ts";
 import type { OfflineStatus } from "./offline.ts";
@@ -133,6 +135,13 @@ export async function uncopied(
     await visit(archive, volume.walk("committed_data_seq", cursor, FOREVER), count),
     await visit(archive, CHANGED.walk(volume, FOREVER), count),
   ];
+  // A backlog that is too long to count has too many names to look up.
+  for await (const heirs of heirsUpTo(archive, stops.includes(true) ? REPLACED : FOREVER)) {
+    for (const { file, since } of heirs) {
+      await count(file);
+      oldest = Math.min(oldest ?? since, since);
+    }
+  }
   if (stops.includes(true)) oldest = Math.min(oldest ?? Infinity, look.at);
   return {
     backlog: { files: counted.size, bytes, oldest, isPartial: stops.includes(true) },

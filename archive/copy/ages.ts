@@ -1,7 +1,8 @@
 /**
  * How long a change has been without a copy. An inode tells only when it was changed last, so after
  * each copy pass the files that are left are noted in the queue `CHANGED`, with the time of the look
- * before. Each changed file is looked at once.
+ * before. Each changed file is looked at once. Its names are noted too (names.ts), for an inode that
+ * takes its place.
  *
  * Invariant: the time that is given for a file is not later than its first change without a copy.
  */
@@ -14,9 +15,12 @@ import { survey } from "../copies/survey.ts";
 import type { Archive } from "../state/home.ts";
 import type { Moment } from "../state/home_values.ts";
 import { changeAll, millisecondsOf } from "../state/inodes.ts";
+import { REPLACED } from "../state/name_notes.ts";
+import { awaitsItsImport } from "../state/origin.ts";
 import { CHANGED, FOREVER, isBefore, TO_COPY } from "../state/queues.ts";
 import { currentStamp, newestStamp } from "../state/stamp.ts";
 import { copyCursor } from "./cursor.ts";
+import { heirsUpTo, noteNames, reviewNames, type Waiting } from "./names.ts";
 
 const KEY = "copy.look";
 /** An idle agent stores its look this often. Ages can be too high by that much. */
@@ -37,17 +41,20 @@ export function changedSince(info: InodeInfo, look: Moment): number {
 }
 
 async function note(archive: Archive, entries: Position[], look: Moment): Promise<void> {
-  const copies = await Copies.of(archive), changes: InodeChange[] = [];
+  const copies = await Copies.of(archive), changes: InodeChange[] = [], waiting: Waiting[] = [];
   const settled = archive.clock.now() - archive.policy.settleMs;
   for (const file of (await survey(archive, entries)).files) {
     const { info } = file, since = changedSince(info, look);
     // A new file tells its age by itself. It is noted only when it keeps changing.
     const isDue = isRewritten(info) || (since < settled && millisecondsOf(info.ctime) > settled);
-    if (isDue && !CHANGED.has(info) && await copies.needsPacking(file)) {
-      changes.push({ ino: info.ino, set: [CHANGED.entry(since)] });
-    }
+    if (!await copies.needsPacking(file)) continue;
+    if (isDue && !CHANGED.has(info)) changes.push({ ino: info.ino, set: [CHANGED.entry(since)] });
+    // The name may have had other files since the look before.
+    const isNew = currentStamp(info) === null && !awaitsItsImport(info);
+    if (isNew) waiting.push({ file, since: Math.min(since, look.at) });
   }
   await changeAll(archive.volume, changes);
+  await noteNames(archive, waiting);
 }
 
 /**
@@ -88,11 +95,21 @@ export async function noteChanges(archive: Archive): Promise<void> {
       hasSeenFiles = true;
     }
   }
+  await reviewNames(archive);
   if (hasSeenFiles || Math.abs(at - look.at) >= STORE_MS) await home.set(KEY, { at, seq });
 }
 
-/** The time of the oldest note. Drops those before it, whose files need no copy any more. */
+/** The time of the oldest note, of a file or of a name that was replaced. */
 export async function oldestNote(archive: Archive): Promise<number | null> {
+  let oldest = await oldestOfFiles(archive);
+  for await (const heirs of heirsUpTo(archive, REPLACED)) {
+    for (const { since } of heirs) oldest = Math.min(oldest ?? since, since);
+  }
+  return oldest;
+}
+
+/** Drops the notes before the oldest, whose files need no copy any more. */
+async function oldestOfFiles(archive: Archive): Promise<number | null> {
   for await (const entries of CHANGED.walk(archive.volume, FOREVER)) {
     const copies = await Copies.of(archive), outdated: InodeChange[] = [];
     let oldest: number | null = null;

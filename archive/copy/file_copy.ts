@@ -138,6 +138,7 @@ export class FileCopy {
       lastUse: placeAfterCopy(file, agent.clock.now()),
       begun: this.#begun!,
       changedAt: millisecondsOf(file.info.ctime),
+      links: file.info.links,
     });
   }
 }

@@ -14,7 +14,7 @@
 import { SM_SIZE } from "../../format/constants.ts";
 import { EDQUOT, ENOENT, ENOSPC, errnoText, ETIMEDOUT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import type { InodeChange, Position } from "../../fs/live/volume.ts";
+import type { InodeChange, Link, Position } from "../../fs/live/volume.ts";
 import { newId } from "../base/env.ts";
 import { SpoolError, survivable } from "../base/errors.ts";
 import { beginPackFile } from "../pack/pack_file.ts";
@@ -35,6 +35,7 @@ import { retryNames } from "../copies/retries.ts";
 import { Slots } from "../base/slots.ts";
 import type { Outcome, Tell } from "../copies/survey.ts";
 import { noteChangedDuringCopy } from "./ages.ts";
+import { forgetNames } from "./names.ts";
 import { PackBatch, type StoredPack } from "./pack_batch.ts";
 
 /** A cold pack is thawed as a whole. */
@@ -71,6 +72,8 @@ export interface Packed {
   readonly begun: number;
   /** Its ctime before it was read. */
   readonly changedAt: number;
+  /** Its names then. */
+  readonly links: readonly Link[];
 }
 
 export interface OpenPack {
@@ -458,6 +461,7 @@ export class OpenPacks implements AsyncDisposable {
         monitor.stampedBytes += storedBytes;
         this.tell(outcome);
       });
+      await forgetNames(this.agent, batch.flatMap(({ links }) => links));
       await noteChangedDuringCopy(
         this.agent,
         batch.filter(({ stamp }) => !isChanging(stamp.pieces))

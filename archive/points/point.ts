@@ -16,6 +16,7 @@ import { newId } from "../base/env.ts";
 import { isTargetFailure, survivable } from "../base/errors.ts";
 import { followClock, SKEW_MS } from "../state/clock.ts";
 import type { Archive } from "../state/home.ts";
+import { replacingInodes } from "../state/name_notes.ts";
 import { CHANGING, FOREVER, START } from "../state/queues.ts";
 import { IndexError } from "../index/database.ts";
 import { KeptIndex } from "../index/open.ts";
@@ -141,6 +142,7 @@ class PointWriter {
     const partial = await home.get("partial") ?? false, time = clock.now();
     const { known, seq, alive } = await this.#recordChanges();
     const deleted = alive === null ? await this.#findDeleted(suspects) : null;
+    if (deleted?.isEmpty === false) await this.#recordReplacing();
     // It would come after those with records from before: deleted files would be back, and would keep
     // their packs for all of `keep` once more.
     const newest = await newestPointTime(this.archive);
@@ -202,6 +204,16 @@ class PointWriter {
       if (infos.length > 0) await this.options.onInodes?.(infos);
       return inos.filter((ino) => !found.has(ino) && !recorder.failures.has(ino) && wasThere(ino));
     });
+  }
+
+  /** Call it after finding deletions: a name that keeps going to new inodes would be left without any. */
+  async #recordReplacing(): Promise<void> {
+    for await (const inos of replacingInodes(this.archive.volume)) {
+      const infos = await this.#recorder.record(
+        inos.filter((ino) => !this.#recorder.present.has(ino)),
+      );
+      if (infos.length > 0) await this.options.onInodes?.(infos);
+    }
   }
 
   /** The audit may have added others meanwhile. */
@@ -298,6 +310,7 @@ class PointWriter {
         for (const ino of batch) if (!alive.has(ino)) gone.add(ino);
       }
     }
+    if (!gone.isEmpty) await this.#recordReplacing();
     for (const ino of recorder.present.without(gone)) alive.add(ino);
     for (const ino of recorder.failures.keys()) alive.add(ino);
     const inodes = phase.count;

@@ -23,7 +23,7 @@ export interface Item {
   readonly record: InodeRecord;
   /** Null: a file of which no contents have a copy. */
   readonly pieces: readonly Piece[] | null;
-  /** What it was, if only earlier contents have a copy. */
+  /** What it was, if only earlier contents have a copy: its own, or those of a file that had its name. */
   readonly wanted?: InodeRecord;
 }
 

@@ -61,6 +61,12 @@ const directoryOf = (row: Row): PlannedDirectory => ({
   isUnfinished: row.unfinished === 1,
 });
 
+/** Paths with one key become links. A file that stands in for another is no link to what it became. */
+function inodeKeyOf(era: number, { record: { ino, version, crtime }, wanted }: Item): string {
+  const standsFor = wanted === undefined || wanted.ino === ino ? "" : ` for ${wanted.ino}`;
+  return `${era} ${ino} ${version} ${crtime}${standsFor}`;
+}
+
 export class Plan {
   readonly packs: PlannedPacks;
   /** The directory that the last path was added to: most paths follow a sibling. */
@@ -105,7 +111,7 @@ export class Plan {
     const up = path === "" ? 0 : this.#directory(parentOf(path));
     if (up === null) return false;
     for (const { pack } of item?.pieces ?? []) this.packs.add(pack);
-    const inode = item && `${era} ${item.record.ino} ${item.record.version} ${item.record.crtime}`;
+    const inode = item && inodeKeyOf(era, item);
     const fields = [
       +isDir,
       +isProvisional,

@@ -14,6 +14,7 @@ import type { Inventory, Item } from "./inventory.ts";
 import type { PackedVersion } from "./packed_files.ts";
 import { isWithin, join, nameOf, parentOf } from "./paths.ts";
 import type { Plan } from "./plan.ts";
+import { versionBefore } from "./predecessors.ts";
 import type { Tell } from "./results.ts";
 
 const LOST = "lost+found";
@@ -240,22 +241,26 @@ class EraPlanner {
 
   async #addBelow(point: Point, top: number, topPath: string): Promise<void> {
     this.#seen.add(top);
-    const stack = [{ dir: topPath, children: this.#history.children(point, top) }];
+    const stack = [{ dir: topPath, ino: top, children: this.#history.children(point, top) }];
     while (stack.length > 0) {
-      const { dir, children } = stack.at(-1)!, next = children.next();
+      const { dir, ino, children } = stack.at(-1)!, next = children.next();
       if (next.done) {
         stack.pop();
         continue;
       }
-      const [name, record] = next.value, below = await this.#add(record, join(dir, name));
+      const [name, record] = next.value, below = await this.#add(record, join(dir, name), ino);
       if (below !== null) {
-        stack.push({ dir: below, children: this.#history.children(point, record.ino) });
+        stack.push({
+          dir: below,
+          ino: record.ino,
+          children: this.#history.children(point, record.ino),
+        });
       }
     }
   }
 
-  /** Returns where the children of a directory go. */
-  async #add(record: InodeRecord, path: string): Promise<string | null> {
+  /** Returns where the children of a directory go. `parent`: the directory that it was found in. */
+  async #add(record: InodeRecord, path: string, parent?: number): Promise<string | null> {
     await this.planning.pause();
     const isDir = isDirectory(record);
     if (isDir && this.#seen.has(record.ino)) return null;
@@ -267,9 +272,26 @@ class EraPlanner {
       await inventory.loadCopiesOf(this.era, record.ino, BigInt(record.version));
     }
     const accepts = this.#livesOn(record) ? () => false : this.#accepts;
-    const item = await inventory.itemOf(this.era, record, accepts);
-    const placed = this.#place(path, item, isUnfinished(record) || this.#isFromSnapshot(record));
+    const own = await inventory.itemOf(this.era, record, accepts);
+    const isProvisional = isUnfinished(record) || this.#isFromSnapshot(record);
+    const before = own.pieces === null && !isProvisional
+      ? await this.#versionBefore(own.record, path, parent)
+      : null;
+    const placed = this.#place(path, before ?? own, isProvisional);
     return isDir ? placed : null;
+  }
+
+  async #versionBefore(record: InodeRecord, path: string, dir?: number): Promise<Item | null> {
+    const point = this.point!, name = nameOf(path);
+    const parent = dir ?? this.#history.recordOfPath(point, parentOf(path))?.record.ino;
+    if (!record.links.some((link) => link[0] === parent && link[1] === name)) return null;
+    return await versionBefore(this.planning.inventory, {
+      point,
+      record,
+      parent: parent!,
+      name,
+      path,
+    });
   }
 
   /** What was written to a file after it had lost the name must not come back under that name. */

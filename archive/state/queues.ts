@@ -105,3 +105,5 @@ export const IMPORTED = new Queue(173);
 export const PINS = new Queue(174);
 /** Files and directories that were dealt with because a pin covers them (stage/pinned.ts). */
 export const HELD = new Queue(175);
+/** Directories with names that wait for a copy (name_notes.ts). */
+export const NAMED = new Queue(176);
