@@ -38,6 +38,7 @@ import {
 } from "./steps.ts";
 import { type Job, Jobs } from "./jobs.ts";
 import { applyChangedRules } from "../copy/changed_rules.ts";
+import { storeConfiguration } from "../state/configurations.ts";
 
 /** A mover whose targets or spool fail leaves the jobs to the others for so long. */
 const MOVER_REST_MS = 60_000;
@@ -69,6 +70,7 @@ export async function runOnce(archive: Archive): Promise<{ hasUnsettled: boolean
     await follow(agent);
     await point(agent);
   }
+  await attempt(agent, "storing the configuration", () => storeConfiguration(agent));
   await extendLocks(agent);
   await watchPoints(agent);
   await followPoints(agent);

@@ -33,6 +33,7 @@ import {
   watchPoints,
 } from "./steps.ts";
 import { applyChangedRules } from "../copy/changed_rules.ts";
+import { storeConfiguration } from "../state/configurations.ts";
 
 /** Between two looks at what is due for verifying and reclaiming. */
 const UPKEEP_MS = 3_600_000;
@@ -140,6 +141,7 @@ class Keeper {
       { name: "repairing", run: mend, pauseMs: (_, took) => CHORES_MS + FAILURE_REST * took },
       { name: "repairing the catalog", run: watchPoints, pauseMs: CHORES_MS },
       { name: "checking offline files", run: watchFiles, pauseMs: CHORES_MS },
+      { ...step("storing the configuration", storeConfiguration), pauseMs: CHORES_MS },
       { name: "extending locks", run: extendLocks, pauseMs: lockPauseOf },
       { name: "tending tapes", run: tendTapes, pauseMs: CHORES_MS },
       {

@@ -18,6 +18,7 @@ import {
   tapeSchema,
   type TapeSettings,
 } from "./schema.ts";
+import { portableText } from "./portable.ts";
 
 export type TargetSettings = DirectorySettings | S3Settings | TapeSettings;
 
@@ -215,6 +216,7 @@ export function parseConfig(name: string, bytes: Uint8Array, uidOf: UserLookup):
   const targets = targetsOf(file, given.target, mount), context = { file, mount, targets, uidOf };
   const rules = given.rule.length > 0 ? given.rule : [{ release: true }];
   const policy: Policy = {
+    text: portableText(file),
     settleMs: given.settle,
     copyWithinMs: given.copy_within ?? Math.max(3 * given.settle, LEAST_COPY_WITHIN_MS),
     packBytes: given.pack_size,

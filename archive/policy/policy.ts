@@ -28,6 +28,8 @@ export interface Rule {
 }
 
 export interface Policy {
+  /** The configuration that it comes from, as the targets keep it; null if it comes from none. */
+  readonly text: string | null;
   readonly settleMs: number;
   /** A file that has not rested for so long is copied while it changes. */
   readonly copyWithinMs: number;

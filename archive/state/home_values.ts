@@ -26,6 +26,8 @@ export interface HomeValues {
   [key: `begun.${string}`]: number;
   /** By target id: the key of the pack that was stored last (last_stored.ts). */
   [key: `stored.${string}`]: string | null;
+  /** By target id: the checksum of the configuration that was stored there last. */
+  [key: `configuration.${string}`]: string;
   /** By target id: a checksum of its listing when `restore --all` read it. */
   [key: `restored.${string}`]: string;
   /** By its number: the share of a `restore --all` that has ended last (restore/shares.ts). */

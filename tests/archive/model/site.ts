@@ -53,6 +53,7 @@ export class Site {
     this.places = Object.fromEntries(names.map((name) => [name, new ModelPlace()]));
     this.disk = this.newDisk();
     this.policy = {
+      text: null,
       settleMs: 0,
       copyWithinMs: Infinity,
       release: { above: 0.85, downTo: 0.7 },

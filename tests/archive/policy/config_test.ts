@@ -30,7 +30,8 @@ const FILE = { size: 1, uid: 0, project: 0n };
 Deno.test("a full file, with any line ends and byte order mark", () => {
   const windows = `\ufeff${FULL.replaceAll("\n", "\r\n")}`;
   for (const { policy } of [parse(FULL), parse(windows), parse(windows, "utf16le")]) {
-    assert.deepEqual({ ...policy, rules: [] }, {
+    assert.deepEqual({ ...policy, text: null, rules: [] }, {
+      text: null,
       settleMs: 600_000,
       copyWithinMs: 1_800_000,
       packBytes: 2 ** 32,
