@@ -56,8 +56,13 @@ const latin1Of = (text: string): string =>
 /** Its length counts itself. */
 function paxRecord(key: string, value: string): string {
   const rest = ` ${latin1Of(key)}=${latin1Of(value)}\n`;
-  const guess = rest.length + `${rest.length}`.length;
-  return `${rest.length + `${guess}`.length}${rest}`;
+  return `${withDigits(rest.length)}${rest}`;
+}
+
+/** A record's length counts its own digits. */
+function withDigits(length: number): number {
+  const guess = length + `${length}`.length;
+  return length + `${guess}`.length;
 }
 
 function decimalOf({ sec, nsec }: Time): string {
@@ -97,9 +102,10 @@ function paxRecords(m: Member): string {
 /** A comment, which every tar ignores. Blanks in front make it end with a block, after `used` bytes. */
 function commentToEnd(lines: string, used: number): string {
   const record = (blanks: number) => paxRecord("comment", " ".repeat(blanks) + lines.slice(0, -1));
-  let blanks = paddingOf(used + record(0).length);
+  const bare = record(0), rest = bare.length - bare.indexOf(" ");
+  let blanks = paddingOf(used + bare.length);
   // The blanks can give the record's length a further digit.
-  while (paddingOf(used + record(blanks).length) > 0) blanks++;
+  while (paddingOf(used + withDigits(rest + blanks)) > 0) blanks++;
   return record(blanks);
 }
 
