@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import type { ArchiveEnv } from "../../../archive/base/env.ts";
-import type { ReadOptions, Target } from "../../../archive/base/target.ts";
+import type { ReadOptions, RemovableTarget, Target } from "../../../archive/base/target.ts";
 import type { EncodingSettings } from "../../../archive/policy/schema.ts";
 import { EncodedTarget } from "../../../archive/targets/encoding/target.ts";
 import { Site } from "../model/site.ts";
@@ -49,13 +49,17 @@ export const ENCODINGS: Record<string, EncodingSettings> = {
   "compressed and encrypted": BOTH,
 };
 
-export const wrapped = (target: Target, settings: EncodingSettings, env: ArchiveEnv): Target =>
+export const wrapped = (
+  target: Target,
+  settings: EncodingSettings,
+  env: ArchiveEnv,
+): RemovableTarget =>
   settings.encrypt === undefined && settings.compress === undefined
-    ? target
-    : new EncodedTarget(target, settings, { ...env, notesSizes: true });
+    ? target as RemovableTarget
+    : new EncodedTarget(target as RemovableTarget, settings, { ...env, notesSizes: true });
 
 /** The target `a` of a new process. `steps` gets its requests. */
-export function targetOf(site: Site, settings: EncodingSettings, steps: string[] = []): Target {
+export function targetOf(site: Site, settings: EncodingSettings, steps: string[] = []) {
   const env = site.env({ step: (what) => void steps.push(what) });
   return wrapped(env.targets.get("a")!, settings, env);
 }

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { ColdError, TargetError } from "../../../archive/base/errors.ts";
-import type { Draft, Target } from "../../../archive/base/target.ts";
+import type { Draft, RemovableTarget, Target } from "../../../archive/base/target.ts";
 import { memoryFile } from "./site.ts";
 import type { Step } from "./volume.ts";
 
@@ -68,7 +68,7 @@ function modelDraft(target: Target, place: ModelPlace): Draft {
   return draft;
 }
 
-export function modelTarget(name: string, place: ModelPlace, step: Step): Target {
+export function modelTarget(name: string, place: ModelPlace, step: Step): RemovableTarget {
   const objects = async (what: string) => {
     await step(`${name}: ${what}`);
     if (place.fault === "away") throw new TargetError(name, "unavailable", "it is away");

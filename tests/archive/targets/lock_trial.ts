@@ -9,6 +9,7 @@ import { initArchive } from "../../../archive/state/ownership.ts";
 import { openTarget } from "../../../archive/targets/open.ts";
 import { Connection } from "../../../archive/targets/s3/connection.ts";
 import { textsOf, Yard } from "../reclaim/yard.ts";
+import type { RemovableTarget } from "../../../archive/base/target.ts";
 
 /** Its target `a` is the bucket. Each process opens it anew, with the settings of that time. */
 export class LockedYard extends Yard implements Disposable {
@@ -79,7 +80,8 @@ export async function lockTrial(y: LockedYard): Promise<void> {
   // The archive goes on, and its keys are still taken.
   await y.pack("w");
   assert.deepEqual(await y.textsAt(), textsOf("w", "x", "y", "z"));
-  const target = y.env().targets.get("a")!, empty = { size: 0, read: () => Promise.resolve() };
+  const target = y.env().targets.get("a") as RemovableTarget;
+  const empty = { size: 0, read: () => Promise.resolve() };
   for (const key of keys.slice(0, 3)) {
     await assert.rejects(target.store(key, empty), { kind: "exists" });
     await assert.rejects(target.remove(key), { kind: "locked" });

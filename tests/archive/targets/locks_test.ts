@@ -1,7 +1,7 @@
 /** `lock_for` on a small server whose time is the model's, so that months pass. */
 
 import assert from "node:assert/strict";
-import { sourceOf } from "../../../archive/base/target.ts";
+import { type RemovableTarget, sourceOf } from "../../../archive/base/target.ts";
 import { encodeDocument, readDocument } from "../../../archive/catalog/objects.ts";
 import { packKey } from "../../../archive/pack/manifest.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
@@ -209,7 +209,7 @@ lockTest("what the agent has stored in an ignored time is stored again", async (
 });
 
 lockTest("a later version with a longer lock does not take the original's place", async (y, s3) => {
-  const [target, other] = [0, 1].map(() => y.env().targets.get("a")!),
+  const [target, other] = [0, 1].map(() => y.env().targets.get("a") as RemovableTarget),
     key = packKey("0".repeat(16));
   await target.store(key, sourceOf(SMALL));
   await y.deleteAndOverwriteAll();

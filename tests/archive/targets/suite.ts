@@ -4,7 +4,12 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { randomBytes } from "node:crypto";
 import { DamageError } from "../../../archive/base/errors.ts";
-import { type ReadOptions, sourceOf, type Target } from "../../../archive/base/target.ts";
+import {
+  type ReadOptions,
+  type RemovableTarget,
+  sourceOf,
+  type Target,
+} from "../../../archive/base/target.ts";
 
 const MIB = 1 << 20;
 export const LARGE = randomBytes(33 * MIB + 5);
@@ -96,7 +101,7 @@ const STEPS: Record<string, (target: Target) => Promise<void>> = {
   },
   async "what is removed is gone, and nothing else"(target) {
     for (const key of ["l/b", "packs/a/1.tar"]) {
-      for (const _ of [1, 2]) await target.remove(key);
+      for (const _ of [1, 2]) await (target as RemovableTarget).remove(key);
       await assert.rejects(target.sizeOf(key), { kind: "missing" });
       assert.deepEqual(await keysOf(target, key), []);
     }
