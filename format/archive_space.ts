@@ -27,6 +27,8 @@ export interface SpaceForecast {
   readonly refusals: number;
   /** For how long writers have been held back while the agents made no progress. */
   readonly stalledMs: number;
+  /** That time counts from the failure of a target. */
+  readonly isOutage?: boolean;
 }
 
 export interface WriterReport {

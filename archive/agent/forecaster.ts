@@ -52,7 +52,7 @@ export class Forecaster {
   #silences = new Map<string, { at: number; ms: number }>();
   #copied = { read: 0, stamped: 0 };
   #uncopiedMs = 0;
-  #stalledMs = 0;
+  #stall = { ms: 0, isOutage: false };
   #hasFoundNothing = false;
   #isRefusalDue = false;
   /** Holding room for a reader was in vain, and is not tried again for the same lack. */
@@ -71,17 +71,23 @@ export class Forecaster {
     const { total, free } = await volume.dataSpace(), { above } = policy.release;
     this.#beatAt = now;
     // Or a keeper that keeps crashing would keep writers waiting for ever.
-    if (isNew) this.#stalledMs = old?.stalledMs ?? 0;
-    const isCopying = this.#isCopying(agent);
+    if (isNew) this.#stall = { ms: old?.stalledMs ?? 0, isOutage: old?.isOutage === true };
+    const isFailing = agent.targets.keys().some((name) =>
+      agent.monitor.alerts.has(`target ${name}`)
+    );
+    // A file that keeps changing could be copied to the other targets for ever.
+    const isCopying = this.#isCopying(agent) && !isFailing;
     this.#uncopiedMs = isCopying ? 0 : this.#uncopiedMs + ms;
     const hasFreed = this.#hasFreed = this.pressure.freedBytes > this.#freedBytes;
     this.#freedBytes = this.pressure.freedBytes;
     if (hasFreed) this.#hasFoundNothing = this.#isRefusalDue = false;
     const hasNoWork = this.#hasFoundNothing || total - free <= above * total;
-    if (isCopying || hasFreed || hasNoWork) this.#stalledMs = 0;
-    else if (isAsked) this.#stalledMs += ms;
+    if (isCopying || hasFreed || hasNoWork) this.#stall = { ms: 0, isOutage: false };
+    // Writers sit out all of `write_wait`, however long they had waited before the target failed.
+    else if (isAsked && isFailing && !this.#stall.isOutage) this.#stall = { ms: 0, isOutage: true };
+    else if (isAsked) this.#stall.ms += ms;
     if (!isAsked) this.#hasFoundNothing = false;
-    const isStalled = this.#stalledMs > policy.writeWaitMs;
+    const isStalled = this.#stall.ms > policy.writeWaitMs;
     const isRefusal = isAsked && (this.#isRefusalDue || isStalled);
     const reserve = stagingReserve(above, total), waits = policy.writeWaitMs > 0 && above < 1;
     const hasSuccessor = this.member.peers.values().some(({ takesJobs }) => takesJobs);
@@ -92,7 +98,8 @@ export class Forecaster {
       beat: old?.beat ?? 0,
       isComing: !this.#hasFoundNothing && !isStalled,
       refusals: (old?.refusals ?? 0) + Number(isRefusal),
-      stalledMs: Math.round(this.#stalledMs),
+      stalledMs: Math.round(this.#stall.ms),
+      isOutage: this.#stall.isOutage,
     };
     const wasRefusalDue = this.#isRefusalDue;
     if (isAsked || isNew || JSON.stringify(forecast) !== JSON.stringify(old)) {
@@ -126,18 +133,14 @@ export class Forecaster {
     return waits.length > 0;
   }
 
-  /**
-   * Reading counts, since a file of terabytes takes hours. Nothing does while a target fails: a file that
-   * keeps changing could be copied to the others for ever.
-   */
-  #isCopying({ monitor, targets }: Agent): boolean {
+  /** Reading counts, since a file of terabytes takes hours. */
+  #isCopying({ monitor }: Agent): boolean {
     const before = this.#copied, peers = this.member.peers.values();
     const own = monitor.done.copied.bytes + monitor.readBackBytes;
     const read = peers.reduce((sum, { copied }) => sum + copied, own);
     const stamped = monitor.stampedBytes;
     this.#copied = { read, stamped };
-    const isFailing = targets.keys().some((name) => monitor.alerts.has(`target ${name}`));
-    return this.#written !== null && !isFailing && (stamped > before.stamped || read > before.read);
+    return this.#written !== null && (stamped > before.stamped || read > before.read);
   }
 
   /** A reader who needs more than the reserve would never find it beside writers who take all. */

@@ -46,7 +46,7 @@ import { checkCopy, markLostOnTapes, readBack } from "./copy_checks.ts";
 
 const FIRST_PAUSE_MS = 2000;
 /** A target that lies or lets nothing be read keeps a useless pack of each try; one that refuses, none. */
-const MAX_PAUSE_MS = { refusing: 30_000, lying: 3_600_000 };
+const MAX_PAUSE_MS = { refusing: 20_000, lying: 3_600_000 };
 
 /** The archive, with what only one process knows of it. */
 export interface Agent extends Archive {
