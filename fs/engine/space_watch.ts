@@ -68,18 +68,18 @@ export class SpaceWatch {
     return this.#uncommitted > this.step;
   }
 
-  get #hasKeeper(): boolean {
+  get hasKeeper(): boolean {
     return this.#silentMs < (this.forecast?.leaseMs ?? 0);
   }
 
   /** Whether slowing writers down is of any use. */
   get isComing(): boolean {
-    return this.#hasKeeper && this.forecast!.isComing;
+    return this.hasKeeper && this.forecast!.isComing;
   }
 
   /** Whether a writer without room has nothing to wait for. */
   get isHopeless(): boolean {
-    if (!this.#hasKeeper) return true;
+    if (!this.hasKeeper) return true;
     const { isComing, refusals } = this.forecast!;
     // The next search may have begun before that write.
     return !isComing && refusals >= (this.#refusals ?? Infinity) + 2;

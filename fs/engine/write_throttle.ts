@@ -206,7 +206,8 @@ export class WriteThrottle {
     if (this.#exempt.has(ino)) return false;
     await this.#watch.read();
     await this.#measure();
-    return this.#watch.isComing;
+    // Also where no space is said to be coming: that may be old news, and the turn finds out.
+    return this.#watch.hasKeeper;
   }
 
   #noteScarcity({ ino, caller }: Turn): void {

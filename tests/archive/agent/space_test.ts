@@ -224,6 +224,18 @@ Deno.test("a file whose beginning stays online keeps nothing behind its end", as
   assert.deepEqual([onlineBlocks(rig.disk.get(ino)), rig.disk.get(ino).behindEnd], [1, 0]);
 });
 
+crowdTest("a write that finds the device full does not believe an old refusal", {
+  rules: [rule("kept/", ["a"], false), rule("", ["a"])],
+}, async (crowd, rig) => {
+  await assert.rejects(crowd.save(undefined, DEVICE, "kept"), { errno: ENOSPC });
+  crowd.node.crash();
+  rig.disk.rename(rig.disk.at("kept/0"), rig.disk.at("free"));
+  rig.file("rest", DEVICE - rig.disk.usedBytes);
+  // As on a mount that has just started, and has yet to look at the space.
+  const fresh = new Crowd(rig, crowd.monitor);
+  await fresh.save().finally(() => fresh.node.crash());
+});
+
 let film: ReturnType<Rig["file"]>;
 crowdTest("room is held for a reader who has had to make do with one chunk", {
   chunkBytes: FILE,
