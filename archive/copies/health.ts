@@ -7,6 +7,7 @@ import type { Archive } from "../state/home.ts";
 import { lossOn } from "../state/losses.ts";
 import { goodCopies, isGood, safetyOf } from "./safety.ts";
 import { packTag, stampForStaging } from "../state/stamp.ts";
+import { isRestoreDue } from "../state/unread.ts";
 import { type DamagedFiles, damagedFiles } from "./damaged_files.ts";
 import type { GroupSum, Kind, Medium } from "./media.ts";
 import { lossText } from "../catalog/advice.ts";
@@ -123,7 +124,7 @@ export async function healthOf(
     verifyRound: verifyRoundOf(archive, media),
     endangered: await endangeredIn(archive, copies, weak),
     damaged: await damagedFiles(archive),
-    isRestoreDue: await archive.home.get("partial") === true,
+    isRestoreDue: await isRestoreDue(archive),
     clockProblem: await clockJump(archive, archive.clock.now()),
   };
 }

@@ -222,6 +222,7 @@ class PointApplier {
       isFork,
       isBase: isWrittenBase(found),
       holders: holdersOf(found),
+      targetIds: found.head.targets.map(([, id]) => id),
       damage: damage?.message ?? null,
     };
     this.index.change(() => {

@@ -30,6 +30,8 @@ export interface IndexedPoint extends Order, Place, Pick<PointHead, "time" | "pa
   readonly isBase: boolean;
   /** The names of the targets that have it. */
   readonly holders: readonly string[];
+  /** The ids of the targets that its head names. Rows that older versions have written lack it. */
+  readonly targetIds?: readonly string[];
   /** Why records up to here may be missing. Only a replay has such points. */
   readonly damage: string | null;
 }

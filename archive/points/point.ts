@@ -18,6 +18,7 @@ import { followClock, SKEW_MS } from "../state/clock.ts";
 import type { Archive } from "../state/home.ts";
 import { replacingInodes } from "../state/name_notes.ts";
 import { CHANGING, FOREVER, START } from "../state/queues.ts";
+import { isAccountedFor } from "../state/unread.ts";
 import { IndexError } from "../index/database.ts";
 import { KeptIndex } from "../index/open.ts";
 import { Baseline } from "./baseline.ts";
@@ -344,7 +345,9 @@ class PointWriter {
     const targets: [string, string][] = [];
     for (const name of this.archive.targets.keys()) {
       const id = await home.get(`target.${name}`);
-      if (id !== null) targets.push([name, id]);
+      if (id !== null && (fields.partial || await isAccountedFor(home, id))) {
+        targets.push([name, id]);
+      }
     }
     const era = (await home.get("era"))!, census = alive !== null;
     // Read after the records, so that it covers every stamp among them.

@@ -24,6 +24,7 @@ import { Condemned } from "../state/condemned.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
 import type { PackFacts } from "../state/pack_records.ts";
+import { requireMayMix } from "../state/unread.ts";
 import { tapesOf } from "../base/media.ts";
 import { writeFreshPoint } from "./fresh_point.ts";
 import { requireHeads, segmentsOf } from "../points/kept.ts";
@@ -107,6 +108,7 @@ export async function drain(
   using _lock = await archive.spool.lock("reclaim");
   const names = new Set([target, ...to, ...archive.policy.catalog.targets]);
   for (const name of names) await requireOwned(archive, name);
+  await requireMayMix(archive, target, names);
   const stock = await Stock.take(agent, await Copies.of(agent), names);
   const draining = new Drain(agent, stock, target, to, request.keep ?? false);
   announce(await draining.plan());

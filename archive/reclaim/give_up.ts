@@ -24,6 +24,7 @@ import {
 import { survivable, TargetError } from "../base/errors.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
+import { isRestoreDue } from "../state/unread.ts";
 import { mendCatalog } from "../verify/mend_catalog.ts";
 import { segmentsOf } from "../points/kept.ts";
 import { Gate } from "./gate.ts";
@@ -108,7 +109,7 @@ export async function giveUpPoints(
   announce: (lost: GivenUp) => void,
 ): Promise<void> {
   using _lock = await archive.spool.lock("reclaim");
-  if (await archive.home.get("partial") === true) {
+  if (await isRestoreDue(archive)) {
     const why = "this volume has only a part of the archive, so no restore point is given up";
     throw new FsError(EINVAL, `${why}: run \`scoutfs archive restore --all\` first`);
   }

@@ -36,6 +36,7 @@ import type { Archive } from "../state/home.ts";
 import { forgetLosses, lostTipsOn } from "../state/losses.ts";
 import { requireOwned } from "../state/ownership.ts";
 import type { Term } from "../state/term.ts";
+import { isRestoreDue } from "../state/unread.ts";
 import { unlessJustFailed } from "../verify/failed_passes.ts";
 import { type Unwritten, writeOrRehearsePoint } from "./fresh_point.ts";
 import { type Dead, type Death, type Deed, deedOf, heldBy, Judgement } from "./judge.ts";
@@ -180,7 +181,7 @@ class Pass implements Disposable {
   async requireReady(): Promise<void> {
     const { agent, options: { dryRun, trustsClock } } = this, now = this.#now;
     await this.#gate.requireTerm();
-    if (await agent.home.get("partial") === true) {
+    if (await isRestoreDue(agent)) {
       const advice = "run `scoutfs archive restore --all` first";
       throw new FsError(
         EINVAL,

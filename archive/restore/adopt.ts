@@ -7,6 +7,7 @@ import { isTargetFailure } from "../base/errors.ts";
 import { trustClock } from "../state/clock.ts";
 import { type Archive, Home } from "../state/home.ts";
 import { claim, requireDistinct, requireOwnedByListing } from "../state/ownership.ts";
+import { isRestoreDue, markUnread } from "../state/unread.ts";
 import { isCovered } from "./coverage.ts";
 import type { Adoption } from "./results.ts";
 import { attach, findSources, formatOf, type Source, type Sources } from "../state/sources.ts";
@@ -40,16 +41,13 @@ async function beginEra(env: ArchiveEnv, sources: Sources, isPartial: boolean): 
   return archive;
 }
 
-/** Whether the volume may lack what the targets have: it is new, or has gone back in time. */
-async function lacksFiles(
-  env: ArchiveEnv,
-  id: string,
-  foreign: readonly Source[],
-): Promise<boolean> {
-  const home = await Home.find(env.volume);
-  if (home === null || await home.get("partial") === true) return true;
-  for (const source of foreign) if (!await isCovered({ ...env, home, id }, source)) return true;
-  return false;
+/** Those that may have what the volume lacks: it is new, has gone back in time, or did not know them. */
+async function uncovered(env: ArchiveEnv, id: string, foreign: readonly Source[]) {
+  const home = await Home.find(env.volume), found: Source[] = [];
+  for (const source of foreign) {
+    if (home === null || !await isCovered({ ...env, home, id }, source)) found.push(source);
+  }
+  return found;
 }
 
 /** Can be repeated for a target that was away. */
@@ -63,7 +61,8 @@ export async function adopt(
     if (label !== null) requireDistinct(names, target, label.target);
   }
   const foreign = await foreignSources(env, sources), targets: Adoption["targets"][number][] = [];
-  const needsRestore = await lacksFiles(env, sources.archive, foreign);
+  const unread = await uncovered(env, sources.archive, foreign), home = await Home.find(env.volume);
+  const needsRestore = home === null || unread.length > 0 || await isRestoreDue({ ...env, home });
   const archive = dryRun || foreign.length === 0
     ? null
     : await beginEra(env, sources, needsRestore);
@@ -74,6 +73,9 @@ export async function adopt(
       continue;
     }
     try {
+      if (archive !== null && label !== null && unread.includes(source)) {
+        await markUnread(archive.home, label.target);
+      }
       if (archive !== null) await claim(archive, source.target, source.labelling);
       const what = `${dryRun ? "would be " : ""}adopted${
         label ? ` from volume ${label.volume}` : ""

@@ -103,6 +103,7 @@ export interface Reading {
 
 /** Made by load.ts. */
 export class Inventory implements Disposable {
+  readonly sources: Sources;
   readonly tables: Tables;
   readonly packs: KnownPacks;
   readonly history: History;
@@ -113,6 +114,7 @@ export class Inventory implements Disposable {
 
   constructor(private readonly index: CatalogIndex, findings: Findings, reading: Reading) {
     const { env, sources: { archive }, tell, mayThaw } = reading;
+    this.sources = reading.sources;
     this.history = new History(index, findings);
     this.tables = this.held.use(new Tables(env.spool));
     const packs = this.packs = new KnownPacks(index.packs, this.tables, tell);

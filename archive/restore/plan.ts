@@ -94,6 +94,11 @@ export class Plan {
     return row === undefined ? null : row.isDir ? "directory" : "other";
   }
 
+  /** Null also for a directory of which only the paths of files tell. */
+  itemAt(path: string): Item | null {
+    return JSON.parse(this.#find(path)?.item ?? "null");
+  }
+
   isProvisional(path: string): boolean {
     return this.#find(path)?.provisional === 1;
   }

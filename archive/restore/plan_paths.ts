@@ -4,6 +4,7 @@ import { gapText } from "../catalog/gaps.ts";
 import type { TimeZone } from "../policy/times.ts";
 import type { Point } from "./history.ts";
 import type { Reading } from "./inventory.ts";
+import { LateHistories } from "./late_history.ts";
 import { consult, type Consulted } from "./load.ts";
 import { Plan } from "./plan.ts";
 import { planInode, type Planning, planPath } from "./planner.ts";
@@ -60,8 +61,8 @@ export function planPaths(
     using phase = env.monitor.begin("planning the restore", "path");
     // Planning waits for nothing, and would keep signals and the progress line waiting.
     const pause = () => ++phase.count % STEPS_PER_PAUSE === 0 ? env.clock.sleep(0) : undefined;
-    const plan = new Plan(inventory.tables),
-      planning = { inventory, plan, at: request.at, tell, pause };
+    const plan = new Plan(inventory.tables), late = new LateHistories(inventory, tell);
+    const planning = { inventory, plan, late, at: request.at, tell, pause };
     return { plan, pointTime: await planAll(planning, paths, env.zone, request.lastStates) };
   });
 }

@@ -11,6 +11,7 @@ import { isInHome } from "../state/home.ts";
 import { isDirectory, isFile, millisecondsOf } from "../state/inodes.ts";
 import type { History, Point } from "./history.ts";
 import type { Inventory, Item } from "./inventory.ts";
+import { haveSameContents, type LateHistories, type LateHistory } from "./late_history.ts";
 import type { PackedVersion } from "./packed_files.ts";
 import { isWithin, join, nameOf, parentOf } from "./paths.ts";
 import type { Plan } from "./plan.ts";
@@ -22,6 +23,7 @@ const LOST = "lost+found";
 export interface Planning {
   readonly inventory: Inventory;
   readonly plan: Plan;
+  readonly late: LateHistories;
   readonly at: number | undefined;
   readonly tell: Tell;
   /** Called between small steps. */
@@ -39,7 +41,7 @@ export async function planPath(planning: Planning, path: string): Promise<Point[
 
 /** As `planPath`, for an inode of a point, whatever its path was there. */
 export async function planInode(planning: Planning, path: string, point: Point, ino: number) {
-  await new EraPlanner(planning, point.era, point, path, ino).run();
+  await new EraPlanner(planning, point.era, point, path, { ino }).run();
   return [point];
 }
 
@@ -47,8 +49,9 @@ async function planEras(planning: Planning, path: string): Promise<Point[]> {
   const { inventory, plan, at } = planning, used: Point[] = [];
   // Loading manifests can bring further eras to light.
   const before = (era: number) => inventory.eras.find((other) => other < era);
-  for (let era = before(Infinity); era !== undefined; era = before(era)) {
-    const { history } = inventory;
+  const { history } = inventory;
+  let era = before(Infinity);
+  for (; era !== undefined; era = before(era)) {
     const point = at === undefined
       ? lastWith(history, era, path) ?? history.points.eras.get(era)?.last
       : latestUpTo(history.points.ofEra(era), at);
@@ -60,6 +63,12 @@ async function planEras(planning: Planning, path: string): Promise<Point[]> {
       type === "other" && !plan.isProvisional(path) ||
       !point.partial && (type !== null || at !== undefined)
     ) break;
+  }
+  while (at === undefined && era !== undefined && (era = before(era)) !== undefined) {
+    const late = planning.late.of(era), point = history.points.eras.get(era)?.last;
+    if (late === null) continue;
+    await new EraPlanner(planning, era, point, path, { late }).run();
+    if (late.hasPoints) used.push(point!);
   }
   return used;
 }
@@ -87,6 +96,16 @@ function lastWith(history: History, era: number, path: string): Point | undefine
   return history.points.at(Math.min(until - 1, points.last.nr));
 }
 
+const lostPathOf = (path: string, { record }: Item): string =>
+  `${LOST}/#${record.ino}/${nameOf(path)}`;
+
+interface Choice {
+  /** What is planned at the path, in place of what had it at the point. */
+  readonly ino?: number;
+  /** A later era is planned already, and only this is added to it. */
+  readonly late?: LateHistory;
+}
+
 class EraPlanner {
   readonly #history: History;
   readonly #seen = new InodeSet();
@@ -97,8 +116,7 @@ class EraPlanner {
     private readonly era: number,
     private readonly point: Point | undefined,
     private readonly path: string,
-    /** What is planned at the path, in place of what had it at the point. */
-    private readonly ino?: number,
+    private readonly choice: Choice = {},
   ) {
     this.#history = planning.inventory.history;
     this.#mayHaveLater = planning.at === undefined && point !== undefined &&
@@ -106,7 +124,7 @@ class EraPlanner {
   }
 
   async run(): Promise<void> {
-    const { point, path, ino } = this, { plan, at, tell } = this.planning;
+    const { point, path, choice: { ino } } = this, { plan, at, tell } = this.planning;
     const named = ino === undefined ? null : this.#history.recordAt(point!, ino);
     const found = named === null ? this.#find(path) : { record: named, isFormer: false };
     const top = found?.record ?? null;
@@ -127,7 +145,11 @@ class EraPlanner {
     }
     if (top !== null && this.#mayHaveLater) this.#tellIfMoved(top);
     if (top !== null) await this.#addTree(point, top, path);
-    if (plan.typeAt(path) === null) return;
+    if (plan.typeAt(path) !== null) this.#addAbove(path);
+  }
+
+  #addAbove(path: string): void {
+    const { plan } = this.planning;
     for (let dir = parentOf(path); dir !== ""; dir = parentOf(dir)) {
       const record = this.#find(dir)?.record ??
         this.#history.sightings(this.era, dir).at(-1)?.record;
@@ -296,7 +318,7 @@ class EraPlanner {
 
   /** What was written to a file after it had lost the name must not come back under that name. */
   #livesOn({ ino }: InodeRecord): boolean {
-    if (this.ino === undefined || !this.#mayHaveLater) return false;
+    if (this.choice.ino === undefined || !this.#mayHaveLater) return false;
     return this.#history.recordAt(this.#history.points.at(this.point!.nr + 1)!, ino) !== null;
   }
 
@@ -310,13 +332,33 @@ class EraPlanner {
   }
 
   #place(path: string, item: Item, isProvisional: boolean): string | null {
-    const { plan, tell } = this.planning, lost = `${LOST}/#${item.record.ino}/${nameOf(path)}`;
+    const { late } = this.choice;
+    if (late !== undefined) {
+      if (late.has(item)) this.#placeLate(path, item, late);
+      return path;
+    }
+    const { plan, tell } = this.planning, lost = lostPathOf(path, item);
     const planned = isProvisional && isDirectory(item.record) ? null : item;
     if (plan.add(path, this.era, planned, isProvisional)) return path;
     const isKept = this.path === "" && plan.add(lost, this.era, planned, isProvisional);
     const outcome = isKept ? `goes to ${lost}` : "is left out";
     tell({ kind: "note", path, message: `something newer has taken its place: it ${outcome}` });
     return isKept ? lost : null;
+  }
+
+  /** What the later volume has under the path keeps it. */
+  #placeLate(path: string, item: Item, { targets }: LateHistory): void {
+    const { plan, tell } = this.planning, planned = plan.itemAt(path);
+    if (plan.typeAt(path) === null && plan.add(path, this.era, item, false)) {
+      return this.#addAbove(path);
+    }
+    if (isDirectory(item.record) || item.pieces === null) return;
+    if (planned !== null && haveSameContents(planned, item)) return;
+    const lost = lostPathOf(path, item),
+      isKept = this.path === "" && plan.add(lost, this.era, item, false);
+    const outcome = isKept ? `it goes to ${lost}` : "`restore --all` brings it back";
+    const what = `another version, which was never restored, is on ${targets.join(" and ")}`;
+    tell({ kind: "differs", path, message: `${what}: ${outcome}` });
   }
 
   /** What the root does not lead to, in a directory named after its parent's number. */

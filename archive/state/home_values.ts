@@ -28,7 +28,7 @@ export interface HomeValues {
   [key: `stored.${string}`]: string | null;
   /** By target id: the checksum of the configuration that was stored there last. */
   [key: `configuration.${string}`]: string;
-  /** By target id: a checksum of its listing when `restore --all` read it. */
+  /** By target id: its listing's checksum at the last `restore --all`; empty if one is due. */
   [key: `restored.${string}`]: string;
   /** By its number: the share of a `restore --all` that has ended last (restore/shares.ts). */
   [key: `share.${number}`]: { readonly plan: string; readonly isWhole: boolean };

@@ -7,6 +7,7 @@
  * - Each copy is an attribute of its own, so that processes do not undo each other's findings.
  */
 
+import { HOME_NAME } from "../../format/archive_names.ts";
 import { ENOENT, ENOSPC } from "../../format/errno.ts";
 import { errnoOf, FsError } from "../../fs/io/errors.ts";
 import { nullFor } from "../../fs/live/descriptor.ts";
@@ -101,6 +102,11 @@ export const factsOf = ({ id, size, seal, targets, pieces, repacked }: PackFacts
   { id, size, seal, targets, pieces, ...repacked && { repacked } }
 );
 
+const namesOf = (id: string): string[] => ["packs", id.slice(0, 2), id];
+
+/** From the volume's root. */
+export const recordPathOf = (id: string): string => [HOME_NAME, ...namesOf(id)].join("/");
+
 /** Remembers what it has read: make one for each batch of work. */
 export class PackRecords {
   readonly #volume: Volume;
@@ -121,7 +127,7 @@ export class PackRecords {
 
   async #read(id: string): Promise<PackRecord | null> {
     let ino: number | null = this.#home.ino;
-    for (const name of ["packs", id.slice(0, 2), id]) {
+    for (const name of namesOf(id)) {
       ino = await this.#volume.lookup({ parent: ino, name });
       if (ino === null) return null;
     }
