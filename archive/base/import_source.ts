@@ -16,6 +16,8 @@ export interface DirectoryAddress {
   readonly directory: string;
   /** Of that directory. Another one means that its filesystem is not mounted. */
   readonly ino: number;
+  /** When that directory was made, if its filesystem tells. */
+  readonly born?: string | undefined;
 }
 
 /** The keys of an S3 target. */
@@ -85,12 +87,14 @@ export interface SourceListing extends AsyncDisposable {
   readonly name: string;
   /** A path or URL that has all that is read. */
   readonly scope: string;
-  /** The same whenever this source is listed, and another for any other. */
+  /** The same whenever this source is listed. Others have it only if they take its place. */
   readonly key: string;
   readonly address: SourceAddress;
   /** The directories where a BagIt bag could begin. */
   readonly tops: readonly string[];
   /** Null unless that is a regular file. */
   find(path: string): Promise<SourceLocation | null>;
+  /** What stays the same of a file when its source is mounted again, with other inode numbers. */
+  traitsOf(location: SourceLocation): string;
   entries(): AsyncIterable<Listed>;
 }

@@ -18,12 +18,13 @@ import { ListedChecksums } from "../read/origins.ts";
 import { isUsersPath, isWithin, join, parentOf } from "../restore/paths.ts";
 import { Workshop } from "../restore/workshop.ts";
 import type { Archive } from "../state/home.ts";
-import { importNumber, Imports } from "../state/imports.ts";
+import { Imports } from "../state/imports.ts";
 import { isDirectory } from "../state/inodes.ts";
 import type { Origin } from "../state/origin.ts";
 import { type ChecksumList, ChecksumTable } from "./checksums.ts";
 import { Directories } from "./directories.ts";
 import { Files, type WantedFile } from "./files.ts";
+import { identify, Sampler } from "./identity.ts";
 import { type ImportCounts, type ImportEvent, Making } from "./making.ts";
 
 export interface ImportRequest {
@@ -62,21 +63,22 @@ class Importer {
   readonly checksums: ChecksumTable;
   readonly #directories: Directories;
   readonly #files: Files;
-  readonly #nr: number;
   readonly #droppedXattrs = new Set<string>();
 
   constructor(
     private readonly making: Making,
     tables: Tables,
     private readonly request: ImportRequest,
+    private readonly nr: number,
+    private readonly sampler: Sampler,
   ) {
     this.checksums = new ChecksumTable(tables, request.listing);
     this.#directories = new Directories(making, tables, request.umask);
     this.#files = new Files(making, tables);
-    this.#nr = importNumber(request.listing);
   }
 
-  async run(): Promise<void> {
+  /** `onSample` is called once, before the first regular file is made. */
+  async run(onSample: () => Promise<void>): Promise<void> {
     const { making, request: { listing, to } } = this, { monitor, signal } = making.archive;
     using phase = monitor.begin("importing", "path");
     // The mount makes one batch while the next is listed.
@@ -86,6 +88,7 @@ class Importer {
         await adding;
         signal.throwIfAborted();
         phase.count = making.counts.imported + making.counts.present;
+        if (this.#sample(batch)) await onSample();
         adding = this.#add(batch);
         adding.catch(() => {}); // Thrown where it is awaited.
       }
@@ -96,6 +99,15 @@ class Importer {
     for (const path of this.checksums.untaken()) {
       making.problem(join(to, path), "it has a listed checksum, but the source has no such file");
     }
+  }
+
+  /** Returns whether these are the sample's first files. */
+  #sample(batch: readonly Listed[]): boolean {
+    const { sampler } = this, wasEmpty = sampler.isEmpty;
+    for (const one of batch) {
+      if ("path" in one && one.location) sampler.offer(one.path, one.location);
+    }
+    return wasEmpty && !sampler.isEmpty;
   }
 
   async #add(batch: readonly Listed[]): Promise<void> {
@@ -154,7 +166,7 @@ class Importer {
       if (this.checksums.isPayload(path)) complain("no manifest of its bag lists it");
       making.counts.unchecked++;
     }
-    const origin = { import: this.#nr, ...location, checksums };
+    const origin = { import: this.nr, ...location, checksums };
     if (location.size > 0) return origin;
     try {
       new ListedChecksums(origin).finish();
@@ -179,20 +191,36 @@ export async function importTree(
     throw new FsError(EINVAL, "importing needs format 2 or later: run `scoutfs archive upgrade`");
   }
   using tables = new Tables(archive.spool);
-  const making = new Making(archive, dryRun ? null : await Workshop.open(archive), tell);
-  const importer = new Importer(making, tables, request), imports = new Imports(archive);
+  const imports = new Imports(archive), sampler = new Sampler(listing);
+  const { nr, earlier, hasOthers } = await identify(imports, listing);
+  const making = new Making(archive, dryRun ? null : await Workshop.open(archive), (event) => {
+    const { kind, path } = event;
+    if (kind === "problem" && path !== null) {
+      sampler.noteProblem(path.slice(to === "" ? 0 : to.length + 1));
+    }
+    tell(event);
+  });
+  if (hasOthers && earlier === null) {
+    const what = `${name} does not hold what was imported from there before`;
+    making.note(null, `${what}, and counts as another source: is the right one mounted?`);
+  }
+  const importer = new Importer(making, tables, request, nr, sampler);
   for (const list of request.lists) await importer.checksums.add(list);
   await using reader = archive.openSource(address);
   const manifests = await importer.checksums.addBags(reader);
   if (manifests.length > 0) making.note(null, `files are checked by ${manifests.join(", ")}`);
-  const record = { nr: importNumber(listing), name, scope, address, to, ended: null, problems: 0 };
+  const record = { nr, name, scope, address, to, ended: null, problems: 0, holds: earlier?.holds };
   if (!dryRun) await imports.put(record);
   await making.workshop?.sweep();
-  await importer.run();
+  // An interrupted run must be known again too.
+  await importer.run(async () => {
+    if (!dryRun && !record.holds) await imports.put({ ...record, holds: await sampler.holdings() });
+  });
   if (dryRun) return making.counts;
   // A restore point that begins after `ended` must find all files committed.
   await archive.volume.sync();
-  await imports.put({ ...record, ended: archive.clock.now(), problems: making.counts.problems });
+  const { problems } = making.counts, holds = await sampler.holdings();
+  await imports.put({ ...record, ended: archive.clock.now(), problems, holds });
   return making.counts;
 }
 

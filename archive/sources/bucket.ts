@@ -174,6 +174,10 @@ export class BucketListing implements SourceListing {
     return null;
   }
 
+  traitsOf({ identity }: SourceLocation): string {
+    return identity;
+  }
+
   async *entries(): AsyncIterable<Listed> {
     for await (const object of this.#objects("")) {
       if (object.path !== "") yield this.#entryOf(object);

@@ -57,6 +57,14 @@ const timeText = ({ sec, nsec }: Time): string => `${sec}.${`${nsec}`.padStart(9
 export const identityOf = ({ ino, size, mtime, ctime }: Stat): string =>
   `${ino} ${size} ${timeText(mtime)} ${timeText(ctime)}`;
 
+/** The size and the mtime. */
+export const lastingPartOf = (identity: string): string =>
+  identity.split(" ").slice(1, 3).join(" ");
+
+export const addressOf = (directory: string, { ino, crtime }: Stat): DirectoryAddress => (
+  { directory, ino, born: crtime.sec === 0 ? undefined : timeText(crtime) }
+);
+
 function callsWithDeadline(directory: string, { calls, deadlineMs }: Calling): SystemCalls {
   const silence = () =>
     new SourceAwayError(`source ${directory}: no reply for ${deadlineMs / 1000} s`);

@@ -28,7 +28,7 @@ import type {
   SourceListing,
   SourceLocation,
 } from "../base/import_source.ts";
-import { identityOf } from "./directory.ts";
+import { identityOf, lastingPartOf } from "./directory.ts";
 
 /** The kernel's limit for a value, and for a list of names. */
 const XATTR_BYTES = 65536;
@@ -55,6 +55,10 @@ export class DirectoryListing implements SourceListing {
   async find(path: string): Promise<SourceLocation | null> {
     const stat = await this.root.stat(path).catch(nullFor(ENOENT));
     return stat && locationOf(path, stat);
+  }
+
+  traitsOf({ identity }: SourceLocation): string {
+    return lastingPartOf(identity);
   }
 
   entries(): AsyncIterable<Listed> {

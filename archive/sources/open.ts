@@ -10,7 +10,7 @@ import { realPath } from "../../fs/sys/paths.ts";
 import type { ArchiveEnv } from "../base/env.ts";
 import type { BucketSourceAddress, OpenSource, SourceListing } from "../base/import_source.ts";
 import type { BucketReader } from "./bucket.ts";
-import { DirectoryReader, identityOf, TO_READ } from "./directory.ts";
+import { addressOf, DirectoryReader, identityOf, TO_READ } from "./directory.ts";
 import { DirectoryListing } from "./directory_listing.ts";
 import type { IdLookup } from "./tar_entries.ts";
 import { TarListing } from "./tar_listing.ts";
@@ -57,7 +57,7 @@ export async function listLocal(
   { volumeDevice, idOf }: LocalOptions,
 ): Promise<SourceListing> {
   for (const path of given) {
-    const { device, mode, ino } = await statOf(path), type = mode & S_IFMT;
+    const stat = await statOf(path), { device, mode } = stat, type = mode & S_IFMT;
     const refusal = (why: string) => new FsError(EINVAL, `${path}: ${why}`);
     if (device === volumeDevice) throw refusal("a source must lie outside the volume");
     if (type === S_IFREG) continue;
@@ -65,7 +65,7 @@ export async function listLocal(
     if (given.length > 1) throw refusal("give one directory, or only tar files");
     const directory = realPath(path);
     const root = await openFile(directory, { flags: O_PATH | O_DIRECTORY, blocking: true });
-    return new DirectoryListing(root, { directory, ino }, volumeDevice);
+    return new DirectoryListing(root, addressOf(directory, stat), volumeDevice);
   }
   return await listTarFiles(env, given.map((path) => realPath(path)), idOf);
 }
@@ -75,7 +75,7 @@ async function listTarFiles(env: ListingEnv, paths: readonly string[], idOf: IdL
   while (directory !== "/" && !paths.every((path) => path.startsWith(`${directory}/`))) {
     directory = dirname(directory);
   }
-  const others = paths.length - 1, address = { directory, ino: (await statOf(directory)).ino };
+  const others = paths.length - 1, address = addressOf(directory, await statOf(directory));
   const name = others === 0 ? paths[0] : `${paths[0]} and ${others} more`;
   const scope = others === 0 ? paths[0] : directory, key = paths.join("\0");
   await using stack = new AsyncDisposableStack();

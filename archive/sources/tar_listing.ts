@@ -20,6 +20,7 @@ import type {
 import { escaped, Tables, unescaped } from "../base/tables.ts";
 import { TAR_BLOCK } from "../pack/tar.ts";
 import { entryOf, type IdLookup, pathOf } from "./tar_entries.ts";
+import { lastingPartOf } from "./directory.ts";
 import { isHeader, readHeader, type ReadTar, type TarHeader } from "./tar_headers.ts";
 
 /** A tar file that is open. `path` and `identity` are those of its members' locations. */
@@ -173,6 +174,11 @@ export class TarListing implements SourceListing {
   find(path: string): Promise<SourceLocation | null> {
     const row = this.#named(path);
     return Promise.resolve(row === undefined ? null : entryOfRow(row).location);
+  }
+
+  /** Those of the tar file. */
+  traitsOf({ identity }: SourceLocation): string {
+    return lastingPartOf(identity);
   }
 
   async *entries(): AsyncIterable<Listed> {

@@ -12,6 +12,13 @@ import { type Archive, ensureRecordFile, PREFIX, PRIVATE_DIRECTORY } from "./hom
 import { changeOne, describeOne, ensure } from "./inodes.ts";
 import { IMPORT_TOTALS } from "./origin.ts";
 
+/** What a source is known by (import/identity.ts). Paths are from its root. */
+export interface Holdings {
+  readonly sample: readonly (readonly [path: string, traits: string])[];
+  /** Some of its files that could not be imported. */
+  readonly leftOut: readonly string[];
+}
+
 export interface ImportRecord extends Pick<SourceListing, "name" | "scope" | "address"> {
   readonly nr: number;
   /** Where its last run has put the tree, from the volume's root. */
@@ -20,13 +27,15 @@ export interface ImportRecord extends Pick<SourceListing, "name" | "scope" | "ad
   readonly ended: number | null;
   /** How many things of the source that run could not import. */
   readonly problems: number;
+  /** Absent before its first file was listed, and in the records of older versions. */
+  readonly holds?: Holdings | undefined;
 }
 
 const FOLDER = "imports", RECORD = `${PREFIX}import`;
 
-/** 48 bits, so that it is also a place in a queue. */
-export const importNumber = ({ key }: Pick<SourceListing, "key">): number =>
-  parseInt(sha256Of(bytesOfText(key)).slice(0, 12), 16);
+/** 48 bits, so that it is also a place in a queue. `others`: how many sources had the key before. */
+export const importNumber = ({ key }: Pick<SourceListing, "key">, others: number): number =>
+  parseInt(sha256Of(bytesOfText(others === 0 ? key : `${key}\0${others}`)).slice(0, 12), 16);
 
 const isRecord = (r: ImportRecord): boolean =>
   [r.nr, r.ended ?? 0, r.problems].every(isCount) && [r.name, r.scope, r.to].every(isText) &&
