@@ -4,15 +4,16 @@
  */
 
 import type { Random } from "../../../fs/io/env.ts";
+import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { newId } from "../../base/env.ts";
 import { DamageError, isColdFailure } from "../../base/errors.ts";
 import type { PointHead } from "../../catalog/documents.ts";
 import { isLost } from "../../catalog/objects.ts";
 import { parseRecords, readRecords } from "../../catalog/reader.ts";
 import { readShelf } from "../../catalog/shelf.ts";
-import type { Piece } from "../../pack/manifest.ts";
+import type { ManifestEntry, Piece } from "../../pack/manifest.ts";
 import { Chain } from "../../points/chain.ts";
-import { newestStamp, packsInUse } from "../../state/stamp.ts";
+import { newestStamp, packsInUse, packTag, stampForStaging } from "../../state/stamp.ts";
 import type { Trial } from "./trial.ts";
 
 /** A file as the target describes it. */
@@ -30,13 +31,13 @@ const LEAST_OBJECTS = 32, FILES_PER_OBJECT = 4;
 const MOST_PASSED = 256;
 
 /** A uniform sample of all that it is offered, in random order. */
-class Reservoir {
-  readonly kept: Candidate[] = [];
+class Reservoir<T> {
+  readonly kept: T[] = [];
   #offered = 0;
 
   constructor(private readonly size: number, private readonly random: Random) {}
 
-  offer(candidate: Candidate): void {
+  offer(candidate: T): void {
     const { kept } = this, at = this.random.below(++this.#offered);
     if (at >= this.size) return;
     if (kept.length < this.size) kept.push(kept[at]);
@@ -78,7 +79,7 @@ export async function fromCatalog(trial: Trial, chain: readonly PointHead[], fil
       return { head, nr, key, rank };
     })
   ).sort((a, b) => a.rank - b.rank).slice(0, objectsFor(files));
-  const reservoir = new Reservoir(CANDIDATES_PER_FILE * files, random);
+  const reservoir = new Reservoir<Candidate>(CANDIDATES_PER_FILE * files, random);
   for (const { head, nr, key } of drawn) {
     signal.throwIfAborted();
     await trial.attempt({ segment: key }, async () => {
@@ -114,19 +115,48 @@ async function drawPacks(trial: Trial, count: number): Promise<Set<string>> {
   return packs;
 }
 
+/** The file with the entry that has its data in the pack: the one that lists all its pieces, or any. */
+function candidateOf(
+  info: InodeInfo,
+  pack: string,
+  entries: ReadonlyMap<number, ManifestEntry>,
+  random: Random,
+): Candidate | null {
+  const stamp = stampForStaging(info);
+  if (!stamp?.size) return null;
+  const own = stamp.pieces.flatMap((piece) => piece.pack === pack && entries.get(piece.at) || []);
+  if (own.length === 0) return null;
+  const { piece, before = [] } = own.find(({ before }) => before) ?? own[random.below(own.length)];
+  return { ino: info.ino, size: stamp.size, pieces: [...before, piece] };
+}
+
+/** A file is found by its place in a pack: a restore has given it another inode than the manifest's. */
 export async function fromManifests(trial: Trial, files: number): Promise<Candidate[]> {
-  const { random, signal } = trial.archive;
-  const reservoir = new Reservoir(CANDIDATES_PER_FILE * files, random);
-  for (const pack of await drawPacks(trial, objectsFor(files))) {
-    signal.throwIfAborted();
-    await trial.attempt({ pack }, async () => {
-      // A pack that a lifecycle rule has made cold has its manifest only within itself.
-      const entries = await trial.manifestOf(pack)
-        .catch((e) => isColdFailure(e) ? [] : Promise.reject(e));
-      for (const { ino, size, piece, before = [] } of entries) {
-        if (size > 0) reservoir.offer({ ino, size, pieces: [...before, piece] });
-      }
-    });
+  const { volume, random, signal } = trial.archive,
+    packs = await drawPacks(trial, objectsFor(files));
+  const reservoir = new Reservoir<{ ino: number; pack: string }>(
+    CANDIDATES_PER_FILE * files,
+    random,
+  );
+  for (const pack of packs) {
+    for await (const inos of volume.search(packTag(pack))) {
+      signal.throwIfAborted();
+      for (const ino of inos) reservoir.offer({ ino, pack });
+    }
   }
-  return reservoir.kept;
+  const found = new Map<unknown, Candidate | null>();
+  for (const pack of packs) {
+    signal.throwIfAborted();
+    // A pack that a lifecycle rule has made cold has its manifest only within itself.
+    const entries = await trial.attempt(
+      { pack },
+      () => trial.manifestOf(pack).catch((e) => isColdFailure(e) ? [] : Promise.reject(e)),
+    );
+    const byPlace = new Map(entries?.map((entry) => [entry.piece.at, entry]));
+    const drawn = reservoir.kept.filter((one) => one.pack === pack);
+    for (const [i, info] of (await trial.describe(drawn.map(({ ino }) => ino))).entries()) {
+      found.set(drawn[i], info && candidateOf(info, pack, byPlace, random));
+    }
+  }
+  return reservoir.kept.flatMap((one) => found.get(one) ?? []);
 }

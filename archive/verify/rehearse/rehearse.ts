@@ -33,9 +33,11 @@ async function draw(trial: Trial, sample: Sample, files: number): Promise<number
   const retried = sample.files.size, hasCatalog = archive.policy.catalog.targets.includes(name);
   const chain = hasCatalog ? await newestChain(trial) : [];
   await sample.take(await fromCatalog(trial, chain, files));
-  if (sample.files.size > retried || retried >= files) return chain.at(0)?.time ?? null;
+  // An earlier volume's point has other inode numbers, and leads only to files that kept theirs.
+  const taken = sample.files.size, isOwn = chain.at(0)?.era === await archive.home.get("era");
+  if (taken > retried && isOwn || taken >= files) return chain.at(0)?.time ?? null;
   await sample.take(await fromManifests(trial, files));
-  return sample.files.size > retried ? null : chain.at(0)?.time ?? null;
+  return sample.files.size > taken ? null : chain.at(0)?.time ?? null;
 }
 
 /** Returns the reads that have passed. */

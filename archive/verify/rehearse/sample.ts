@@ -1,7 +1,5 @@
 /** Takes candidates into the sample of a rehearsal, until it has reached one of its limits. */
 
-import { ENOENT } from "../../../format/errno.ts";
-import { FsError } from "../../../fs/io/errors.ts";
 import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { isColdFailure } from "../../base/errors.ts";
 import { tapesOf } from "../../base/media.ts";
@@ -64,7 +62,7 @@ export class Sample {
   async takeFailed(): Promise<void> {
     const failed = this.trial.earlierFailures.flatMap(({ file }) => file ?? []);
     for (const [ino, all] of Map.groupBy(failed, ({ ino }) => ino)) {
-      const [info] = await this.#describe([ino]), stamp = info && stampForStaging(info);
+      const [info] = await this.trial.describe([ino]), stamp = info && stampForStaging(info);
       const pieces = stamp?.pieces.filter((p) => all.some(({ offset }) => offset === p.offset));
       if (!pieces?.length) continue;
       const wanted = await this.#wanted({ ino, size: stamp!.size, pieces }, info);
@@ -75,7 +73,7 @@ export class Sample {
 
   async take(candidates: readonly Candidate[]): Promise<void> {
     for (const batch of batchesOf(candidates, BATCH)) {
-      const infos = await this.#describe(batch.map(({ ino }) => ino));
+      const infos = await this.trial.describe(batch.map(({ ino }) => ino));
       for (const [i, candidate] of batch.entries()) {
         if (this.#isFull) return;
         const wanted = await this.#wanted(candidate, infos[i]);
@@ -87,13 +85,6 @@ export class Sample {
   get #isFull(): boolean {
     const { files, bytes } = this.limits;
     return this.files.size >= files || this.#bytes >= bytes || this.trial.hasGivenUp;
-  }
-
-  async #describe(inos: readonly number[]): Promise<(InodeInfo | null)[]> {
-    return (await this.trial.archive.volume.describe(inos)).map((info) => {
-      if (info instanceof FsError && info.errno !== ENOENT) throw info;
-      return info instanceof FsError ? null : info;
-    });
   }
 
   /** Null unless the file still has these contents, and they should be on the target. */

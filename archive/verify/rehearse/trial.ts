@@ -5,6 +5,9 @@
  * should have, since the rules may send a file elsewhere and reclaiming removes what is old.
  */
 
+import { ENOENT } from "../../../format/errno.ts";
+import { FsError } from "../../../fs/io/errors.ts";
+import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { DamageError } from "../../base/errors.ts";
 import { firstReadable, unreadable } from "../../base/first_readable.ts";
 import { readChecked } from "../../base/media.ts";
@@ -58,6 +61,14 @@ export class Trial {
   async isExpected(pack: string): Promise<boolean> {
     const { copies, target: { name } } = this, record = await copies.records.get(pack);
     return copies.on(name, record) !== undefined || copies.isUnread(name, record);
+  }
+
+  /** Null for an inode that is gone. */
+  async describe(inos: readonly number[]): Promise<(InodeInfo | null)[]> {
+    return (await this.archive.volume.describe(inos)).map((info) => {
+      if (info instanceof FsError && info.errno !== ENOENT) throw info;
+      return info instanceof FsError ? null : info;
+    });
   }
 
   async manifestOf(id: string): Promise<readonly ManifestEntry[]> {

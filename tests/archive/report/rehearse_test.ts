@@ -6,6 +6,8 @@ import { verdictOf } from "../../../archive/agent/verdict.ts";
 import { packKey } from "../../../archive/pack/manifest.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { reclaim } from "../../../archive/reclaim/reclaim.ts";
+import { adopt } from "../../../archive/restore/adopt.ts";
+import { restore } from "../../../archive/restore/restore.ts";
 import { type RehearsalRequest, rehearse } from "../../../archive/verify/rehearse/rehearse.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
 import { Rig } from "../agent/rig.ts";
@@ -35,6 +37,24 @@ Deno.test("a rehearsal reads one target alone, and takes no data from the volume
   assert.deepEqual([result, files, bytes, pointTime !== null], ["passed", 5, 5000, true]);
   assert.deepEqual(steps.filter((what) => /^(a:|open|read|b: (store|remove))/.test(what)), []);
   assert.equal(steps.filter((what) => what.startsWith("b: read packs/")).length, 5);
+});
+
+Deno.test("files from before a restore are rehearsed, whatever inodes they have now", async () => {
+  const rig = await Rig.make(["a", "b"]);
+  rig.set({ catalog: { ...rig.policy.catalog, targets: ["a"] } });
+  for (let i = 0; i < 50; i++) rig.file(`gone${i}`, 0);
+  for (let i = 0; i < 50; i++) rig.disk.remove(rig.disk.at(`gone${i}`));
+  const { key, piece } = await withFiles(5, rig);
+  rig.disk = rig.newDisk();
+  await restore(rig.env(), { all: true }, () => {});
+  await adopt(rig.env());
+  assert.equal((await rehearsed(rig, "a")).files, 5);
+  rig.file("later");
+  await rig.once();
+  assert.equal((await rehearsed(rig, "b")).files, 6);
+  rig.places.b.spoil(key, piece.at + 7);
+  const { result, failures } = await rehearsed(rig, "b");
+  assert.deepEqual([result, failures.map(({ path }) => path)], ["failed", ["d/0"]]);
 });
 
 type Made = Awaited<ReturnType<typeof withFiles>>;
