@@ -51,7 +51,7 @@ async function note(archive: Archive, entries: Position[], look: Moment): Promis
     if (isDue && !CHANGED.has(info)) changes.push({ ino: info.ino, set: [CHANGED.entry(since)] });
     // The name may have had other files since the look before.
     const isNew = currentStamp(info) === null && !awaitsItsImport(info);
-    if (isNew) waiting.push({ file, since: Math.min(since, look.at) });
+    if (isNew) waiting.push({ file, since: Math.max(0, Math.min(since, look.at)) });
   }
   await changeAll(archive.volume, changes);
   await noteNames(archive, waiting);
