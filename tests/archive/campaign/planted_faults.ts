@@ -23,8 +23,8 @@ export const PLANTED_FAULTS: Record<string, PlantedFault> = {
   },
   "restore-splits-hard-links": {
     file: "archive/restore/plan.ts",
-    right: "`${era} ${item.record.ino} ",
-    wrong: "`${escaped(path)} ${era} ${item.record.ino} ",
+    right: "item && inodeKeyOf(era, item)",
+    wrong: "item && `${escaped(path)} ${inodeKeyOf(era, item)}`",
     symptom: /is \{.*"inode":("[^"]*").*should be \{.*"inode":(?!\1)/,
   },
   "release-accepts-one-copy": {
