@@ -4,7 +4,7 @@
  * not, its files are led back to this pack, and copied anew from there.
  */
 
-import { DamageError, isColdFailure } from "../base/errors.ts";
+import { DamageError, isColdFailure, RefusedObjectError } from "../base/errors.ts";
 import { inFlight } from "../base/in_flight.ts";
 import { isAtHand } from "../base/target.ts";
 import { isLost, nullIfLost } from "../catalog/objects.ts";
@@ -39,7 +39,10 @@ async function entriesOf(stock: Stock, pack: Stocked): Promise<readonly Manifest
   }
 }
 
-/** A copy that would take a cartridge or a thaw is judged by its record and its size. */
+/**
+ * A copy that would take a cartridge or a thaw is judged by its record and its size. Throws while it
+ * cannot be told, as for an object that its target refuses.
+ */
 async function holds(stock: Stock, pack: Stocked, piece: Piece): Promise<boolean> {
   const { agent, copies } = stock, { id, record } = pack;
   const locations = pack.locations.filter(({ target }) => isAtHand(target));
@@ -51,7 +54,7 @@ async function holds(stock: Stock, pack: Stocked, piece: Piece): Promise<boolean
   } catch (e) {
     // A bucket's lifecycle rule can make any pack cold.
     if (isColdFailure(e)) others = stock.namesOf(pack);
-    else if (!isLost(e)) throw e;
+    else if (!isLost(e) || e instanceof RefusedObjectError) throw e;
   }
   for (const name of others.filter((name) => copies.isVerified(name, record))) {
     if (await stock.requireCopy(record, name, false).catch(nullIfLost) !== null) return true;

@@ -67,12 +67,13 @@ export class Proofs {
     };
     for (const piece of shared) {
       const record = (await copies.records.get(piece.pack))!;
+      const read = (copy: CopyLocation) =>
+        readPieceBack(copy, piece, agent.hashers, onData).catch((e: unknown) => {
+          // A bucket's lifecycle rule can make any pack cold.
+          if (!isColdFailure(e)) throw e;
+        });
       for (const name of verdict!.copies.filter((name) => isAtHand(agent.targets.get(name)!))) {
-        const doubt = await this.#check(
-          name,
-          record,
-          (copy) => readPieceBack(copy, piece, agent.hashers, onData),
-        );
+        const doubt = await this.#check(name, record, read);
         if (doubt !== null) return doubt;
       }
     }
@@ -89,8 +90,6 @@ export class Proofs {
       await new PackReader(agent, copies).readCopy(record, copy, check);
       return null;
     } catch (e) {
-      // A bucket's lifecycle rule can make any pack cold.
-      if (isColdFailure(e)) return null;
       return e instanceof DamageError ? `its copy on ${name} is bad` : survivable(e).message;
     }
   }
