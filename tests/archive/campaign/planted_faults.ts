@@ -29,12 +29,12 @@ export const PLANTED_FAULTS: Record<string, PlantedFault> = {
   },
   "release-accepts-one-copy": {
     file: "archive/space/release.ts",
-    right: "if (doubt !== null) return",
-    wrong: "if (doubt !== null && name === verdict.copies[0]) return",
+    right: "proofs.doubtOf(file)",
+    wrong: "proofs.doubtOf({ ...file, verdict: { ...verdict, copies: [verdict.copies[0]] } })",
     symptom: /was released with one copy/,
   },
   "stage-skips-checksum": {
-    file: "archive/read/fetch.ts",
+    file: "archive/read/piece.ts",
     right: " || (await hasher.finish()).sha256 !== sha256",
     wrong: "",
     symptom: /has wrong contents/,
