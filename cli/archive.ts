@@ -57,16 +57,6 @@ function agentCommands(c: Command, perform: Perform): void {
     .option("--format <number>", "of a new archive: 1 or 2 for older agents (default: 3)")
     .option(...DRY_RUN)
     .action((o) => perform(async (r) => (await import("./archive/init.ts")).init(r, o)));
-  c.command("recover-config").description("Print the configuration that a target has stored")
-    .option("--directory <path>", "of the target; default: the targets of the configuration")
-    .option("--s3 <url>", "of the target, if that is a bucket")
-    .option("--credentials <file>", "with --s3: the file with the bucket's keys")
-    .option("--encrypt <file>", "a secret key, if the target is encrypted")
-    .option("--compress", "the target is compressed")
-    .option("--number <number>", "an earlier configuration; default: the last")
-    .action((o) =>
-      perform(async (r) => (await import("./archive/recover_config.ts")).recoverConfig(r, o))
-    );
   c.command("upgrade").description("Bring the archive to format 3, which older agents refuse")
     .option(...DRY_RUN)
     .action((o) => perform(async (r) => (await import("./archive/upgrade.ts")).upgradeAll(r, o)));
@@ -199,6 +189,16 @@ function catalogCommands(c: Command, perform: Perform): void {
   c.command("adopt").description("Make this volume the owner of the targets, after a restore")
     .option(...DRY_RUN)
     .action((o) => perform(async (r) => (await catalog()).adoptTargets(r, o)));
+  c.command("recover-config").description("Print the configuration that a target has stored")
+    .option("--directory <path>", "of the target; default: the targets of the configuration")
+    .option("--s3 <url>", "of the target, if that is a bucket")
+    .option("--credentials <file>", "with --s3: the file with the bucket's keys")
+    .option("--encrypt <file>", "a secret key, if the target is encrypted")
+    .option("--compress", "the target is compressed")
+    .option("--number <number>", "an earlier configuration; default: the last")
+    .action((o) =>
+      perform(async (r) => (await import("./archive/recover_config.ts")).recoverConfig(r, o))
+    );
 }
 
 function importCommand(c: Command, perform: Perform): void {

@@ -53,9 +53,18 @@ export async function runOnce(archive: Archive): Promise<{ hasUnsettled: boolean
   await catchUp(agent);
   while (await attempt(agent, "applying changed rules", () => applyChangedRules(agent)));
   await mend(agent);
+  let extended = agent.monitor.extendedPacks;
+  /** Returns whether packs have got further targets since the last call. */
+  const copyExtended = async () => {
+    if (extended === agent.monitor.extendedPacks) return false;
+    extended = agent.monitor.extendedPacks;
+    await mend(agent);
+    return true;
+  };
   await tendPins(agent);
   const options = { settleMs: await release() ? 0 : agent.policy.settleMs, retriesAll: true };
   const hasUnsettled = await attempt(agent, "copying", () => copyPass(agent, options)) ?? false;
+  await copyExtended();
   const isStuck = await release() ?? false;
   await attempt(agent, "requests", () => new Stager(agent).serveRequests());
   await catchUp(agent);
@@ -65,7 +74,7 @@ export async function runOnce(archive: Archive): Promise<{ hasUnsettled: boolean
   // Its walk has found the files that came under other rules.
   const { copied } = agent.monitor.done, before = copied.files;
   await attempt(agent, "copying renamed files", () => copyQueued(agent, 0));
-  if (copied.files > before) {
+  if (await copyExtended() || copied.files > before) {
     await catchUp(agent);
     await follow(agent);
     await point(agent);

@@ -87,13 +87,13 @@ const command =
 async function copyNow(agent: Agent, roots: readonly number[], tell: Tell): Promise<void> {
   await catchUp(agent);
   await mendIncomplete(agent);
-  const committedSeq = await agent.volume.committedSeq();
+  const committedSeq = await agent.volume.committedSeq(), extended = agent.monitor.extendedPacks;
   await using copier = new Copier(agent, tell);
   for await (const files of filesOf(agent, roots, tell)) {
     await copier.add(files, await Copies.of(agent), committedSeq);
   }
   await copier.packs.finish();
-  if (copier.hasAddedTargets) await mendIncomplete(agent);
+  if (agent.monitor.extendedPacks > extended) await mendIncomplete(agent);
 }
 
 /** The files that have a stamp but not yet all of their copies. */

@@ -52,6 +52,8 @@ export class Monitor {
   };
   /** Of `done.copied.bytes`, those of files that have their stamp: the others may yet fail. */
   stampedBytes = 0;
+  /** Existing packs that have got further targets, to which repairing copies them. */
+  extendedPacks = 0;
   /** Of the shared pieces that were read before a release. */
   readBackBytes = 0;
   /** When the latest of the present waits for offline data began. */

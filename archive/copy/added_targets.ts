@@ -79,13 +79,15 @@ export async function packsToExtend(archive: Archive, copies: Copies, file: Subj
 }
 
 export async function addTargets(
-  copies: Copies,
+  { monitor }: Archive,
+  { records }: Copies,
   packs: readonly PackRecord[],
   names: readonly string[],
-) {
+): Promise<void> {
   for (const { id } of packs) {
-    const record = await copies.records.reread(id);
+    const record = await records.reread(id);
     if (record === null) continue;
-    await copies.records.add({ ...record, targets: [...new Set([...record.targets, ...names])] });
+    await records.add({ ...record, targets: [...new Set([...record.targets, ...names])] });
+    monitor.extendedPacks++;
   }
 }

@@ -64,8 +64,6 @@ export class Copier implements AsyncDisposable {
   readonly packs: OpenPacks;
   /** Why sources could not be read, by the numbers of their imports. They are not tried again. */
   readonly awaySources = new Map<number, string>();
-  /** Some existing pack has got a further target, and is yet to be copied there. */
-  hasAddedTargets = false;
   readonly #reader = new CutReader();
   readonly #pacer: Pacer;
   #changes: InodeChange[] = [];
@@ -122,8 +120,8 @@ export class Copier implements AsyncDisposable {
   async #addTargets(file: Subject, copies: Copies): Promise<boolean> {
     const packs = await packsToExtend(this.agent, copies, file);
     if (packs === null) return false;
-    await addTargets(copies, packs, file.verdict!.copies);
-    return this.hasAddedTargets = true;
+    await addTargets(this.agent, copies, packs, file.verdict!.copies);
+    return true;
   }
 
   /**

@@ -61,7 +61,7 @@ export async function requeue(
     } else if (isBefore({ seq: dataSeq, ino }, judged) && !isQueued(file.info)) await queue(file);
   }
   if (dryRun) return queued;
-  for (const [pack, names] of extended) await addTargets(copies, [pack], names);
+  for (const [pack, names] of extended) await addTargets(archive, copies, [pack], names);
   await notePlaces(archive, above);
   await changeAll(archive.volume, changes);
   return queued;

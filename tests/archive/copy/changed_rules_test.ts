@@ -81,3 +81,12 @@ Deno.test("nothing is thawed unasked, but online files are copied from the volum
   assert.ok(b.packs()[0].includes(online.stamp()!.pieces[0].pack));
   assert.equal((await archiveStatus(await rig.archive())).rules.held.files, 2);
 });
+
+Deno.test("one run also gives an added target the packs that only `copy` has made", async () => {
+  const rig = await Rig.make(["a", "b"], { rules: [rule("", ["a"])] }), { a, b } = rig.places;
+  rig.file("x");
+  await rig.copy();
+  rig.set({ rules: BOTH });
+  assert.equal(await rig.once(), "");
+  assert.deepEqual([a.packs().length, b.packs()], [1, a.packs()]);
+});
