@@ -5,8 +5,9 @@
  * Invariant: a pack gets no target from which a rule keeps one of its files away.
  */
 
+import { isColdFailure } from "../base/errors.ts";
 import { unreadable } from "../base/first_readable.ts";
-import { isAtHand } from "../base/target.ts";
+import { isAtHand, readRange } from "../base/target.ts";
 import type { Copies } from "../copies/copies.ts";
 import { PackReader } from "../copies/pack_reader.ts";
 import { type Subject, survey } from "../copies/survey.ts";
@@ -16,8 +17,28 @@ import type { Archive } from "../state/home.ts";
 import type { PackRecord } from "../state/pack_records.ts";
 import { packTag } from "../state/stamp.ts";
 
-/** By the names of the targets. A record lives as long as its `Copies`, which is for one batch. */
+/** By the question. A record lives as long as its `Copies`, which is for one batch. */
 const answers = new WeakMap<PackRecord, Map<string, boolean>>();
+
+async function once(record: PackRecord, question: string, ask: () => Promise<boolean>) {
+  const known = answers.get(record) ?? new Map<string, boolean>();
+  answers.set(record, known);
+  if (!known.has(question)) known.set(question, await ask());
+  return known.get(question)!;
+}
+
+/** A bucket's lifecycle rule can make any pack cold, and only a read tells. */
+async function hasBecomeCold(
+  { targets }: Archive,
+  copies: Copies,
+  record: PackRecord,
+  name: string,
+) {
+  const target = targets.get(name)!, { key } = copies.on(name, record)!;
+  const read = () => readRange(target, key, { offset: 0, length: 1 }).catch(unreadable);
+  return isAtHand(target) &&
+    await once(record, `cold ${name}`, async () => isColdFailure(await read()));
+}
 
 /** Its present files go by their rules, and the others by the names that they were copied under. */
 async function allWant(archive: Archive, copies: Copies, record: PackRecord, names: string[]) {
@@ -42,17 +63,8 @@ async function allWant(archive: Archive, copies: Copies, record: PackRecord, nam
     );
 }
 
-export async function mayGoTo(
-  archive: Archive,
-  copies: Copies,
-  record: PackRecord,
-  names: string[],
-) {
-  const known = answers.get(record) ?? new Map<string, boolean>(), key = names.join("\n");
-  answers.set(record, known);
-  if (!known.has(key)) known.set(key, await allWant(archive, copies, record, names));
-  return known.get(key)!;
-}
+export const mayGoTo = (archive: Archive, copies: Copies, record: PackRecord, names: string[]) =>
+  once(record, `to ${names.join("\n")}`, () => allWant(archive, copies, record, names));
 
 /** The file's packs that lack targets, if adding those is all that it needs. Otherwise null. */
 export async function packsToExtend(archive: Archive, copies: Copies, file: Subject) {
@@ -67,12 +79,17 @@ export async function packsToExtend(archive: Archive, copies: Copies, file: Subj
     if (record === null) return null;
     const has = copies.names.filter((name) => copies.belongs(name, record));
     const gained = verdict.copies.filter((name) => !has.includes(name));
-    if (!has.some((name) => copies.isVerified(name, record) && isSource(name))) return null;
+    const sources = has.filter((name) => copies.isVerified(name, record) && isSource(name));
+    if (sources.length === 0) return null;
     if (gained.length === 0) continue;
     // A file that is to leave a target must leave its pack too.
     if (has.some((name) => !verdict.copies.includes(name))) return null;
     if (!gained.every((name) => copies.ids.has(name))) return null;
     if (!await mayGoTo(archive, copies, record, gained)) return null;
+    const cold = await Promise.all(
+      sources.map((name) => hasBecomeCold(archive, copies, record, name)),
+    );
+    if (!cold.includes(false)) return null;
     lacking.push(record);
   }
   return lacking;

@@ -90,3 +90,11 @@ Deno.test("one run also gives an added target the packs that only `copy` has mad
   assert.equal(await rig.once(), "");
   assert.deepEqual([a.packs().length, b.packs()], [1, a.packs()]);
 });
+
+Deno.test("an online file whose pack has become cold is copied from the volume", async () => {
+  const { rig } = await changedTo(BOTH), { a, b } = rig.places;
+  await rig.stage();
+  a.aged.add(a.packs()[0]);
+  assert.equal(await rig.once(), "");
+  assert.deepEqual([a.thawed.size, b.packs().length, await reasonsOf(rig)], [0, 1, []]);
+});
