@@ -5,7 +5,8 @@
  * Invariants:
  * - After the mount's start it looks only because somebody writes, and at the free space only where there is a forecast.
  * - The keeper's silence is counted in answered looks, so a cluster that recovers uses up no lease.
- * - "No space is coming" is believed only from a search that began after the last write.
+ * - "No space is coming" is believed only from a search that began after the last write, and only
+ *   while it is fresh: files become free to release without this mount's knowledge.
  */
 
 import type { SpaceForecast, WriterReport } from "../../format/archive_space.ts";
@@ -13,6 +14,8 @@ import type { Timers } from "../io/env.ts";
 
 /** The most that one look adds to the silence. */
 const LOOK_MS = 1000;
+/** For so long a refusal is believed. Later writers wait for the keeper's next search. */
+const REFUSAL_MS = 1500;
 
 export interface SpaceSource {
   readonly clock: Timers;
@@ -47,6 +50,7 @@ export class SpaceWatch {
   #writes = 0;
   /** The keeper's count at the first look after the last write. */
   #refusals: number | null = null;
+  #refusedAt = -Infinity;
 
   constructor(private readonly source: SpaceSource) {}
 
@@ -80,6 +84,7 @@ export class SpaceWatch {
   /** Whether a writer without room has nothing to wait for. */
   get isHopeless(): boolean {
     if (!this.hasKeeper) return true;
+    if (this.source.clock.now() - this.#refusedAt > REFUSAL_MS) return false;
     const { isComing, refusals } = this.forecast!;
     // The next search may have begun before that write.
     return !isComing && refusals >= (this.#refusals ?? Infinity) + 2;
@@ -113,6 +118,7 @@ export class SpaceWatch {
     const now = this.source.clock.now();
     if (forecast?.beat !== this.forecast?.beat) this.#silentMs = 0;
     else if (this.isAsking) this.#silentMs += Math.min(now - this.readAt, LOOK_MS);
+    if (forecast?.refusals !== this.forecast?.refusals) this.#refusedAt = now;
     // Refusals count only in a row: in between, other mounts may have got what was freed.
     if (forecast?.isComing) this.#refusals = null;
     if (writes === this.#writes && this.isAsking) this.#refusals ??= forecast?.refusals ?? null;

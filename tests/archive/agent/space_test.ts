@@ -236,6 +236,29 @@ crowdTest("a write that finds the device full does not believe an old refusal", 
   await fresh.save().finally(() => fresh.node.crash());
 });
 
+crowdTest(
+  "a refusal expires: another node's crash has finished its file",
+  {},
+  async (crowd, rig) => {
+    const other = new Crowd(rig, crowd.monitor), ino = rig.disk.put("long", new Uint8Array(0));
+    other.node.open.add(ino);
+    void (async () => {
+      while (other.node.open.has(ino)) {
+        await other.node.append(ino, rig.bytes(FILE)).catch(() => rig.sleep(100));
+      }
+    })();
+    await crowd.until(() => rig.disk.usedBytes >= DEVICE - RESERVE);
+    await assert.rejects(crowd.save(), { errno: ENOSPC });
+    await assert.rejects(crowd.save(), { errno: ENOSPC });
+    other.node.crash();
+    const crashedAt = rig.now;
+    while (await crowd.save().then(() => false, () => true)) {
+      assert.ok(rig.now - crashedAt < 2500, `refused ${rig.now - crashedAt} ms later`);
+      await rig.sleep(500);
+    }
+  },
+);
+
 let film: ReturnType<Rig["file"]>;
 crowdTest("room is held for a reader who has had to make do with one chunk", {
   chunkBytes: FILE,
