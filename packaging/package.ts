@@ -1,6 +1,6 @@
 /**
- * `deno task package [DIRECTORY]` builds the Debian package, the RPM and npm's, and SHA256SUMS, in
- * `build/` or the directory. The first two hold the same tree, made here once: the program as
+ * `deno task package [DIRECTORY [deb|rpm|npm…]]` builds the Debian package, the RPM and npm's, or those
+ * named, and SHA256SUMS, in `build/` or the directory. The first two hold the same tree, made here once: the program as
  * JavaScript with its runtime and npm packages below /usr/lib/scoutfs, the command, the helpers of
  * mount(8), umount(8), fsck(8) and mkfs(8), the manual, manual pages, completions, systemd units.
  * DEBFULLNAME and DEBEMAIL name the maintainer.
@@ -206,11 +206,12 @@ async function buildAll(work: string, to: string): Promise<string[]> {
   Deno.chmodSync(root, 0o755);
   const bundled = completeLicences(`${root}${HOME}/node_modules`);
   const kinds = [
-    ["Debian package", "dpkg-deb", "dpkg", () => debian(root, to, bundled)],
-    ["RPM", "rpmbuild", "rpm-build, on Debian rpm", () => rpm(root, to, bundled)],
-    ["npm package", "npm", "npm", () => npm(`${work}/npm`, to)],
+    ["deb", "Debian package", "dpkg-deb", "dpkg", () => debian(root, to, bundled)],
+    ["rpm", "RPM", "rpmbuild", "rpm-build, on Debian rpm", () => rpm(root, to, bundled)],
+    ["npm", "npm package", "npm", "npm", () => npm(`${work}/npm`, to)],
   ] as const;
-  return kinds.flatMap(([kind, program, provider, build]) => {
+  return kinds.flatMap(([word, kind, program, provider, build]) => {
+    if (named.length > 0 && !named.includes(word)) return [];
     if (isAtHand(program)) return build();
     console.error(`no ${kind} is built: ${program} is missing (package ${provider})`);
     return [];
@@ -219,6 +220,11 @@ async function buildAll(work: string, to: string): Promise<string[]> {
 
 if (!isAtHand("npx")) {
   console.error("building packages needs npx, which comes with Node 20 or newer");
+  Deno.exit(1);
+}
+const named = Deno.args.slice(1), unknown = named.find((word) => !/^(deb|rpm|npm)$/.test(word));
+if (unknown !== undefined) {
+  console.error(`${unknown}: the kinds of package are deb, rpm and npm`);
   Deno.exit(1);
 }
 const to = resolve(Deno.args[0] ?? `${ROOT}build`);

@@ -71,6 +71,9 @@ const PACKAGES = {
   chromium: { name: "chromium", probes: program("chromium") },
   fincore: { name: "util-linux-extra", probes: program("fincore") },
   pngquant: { name: "pngquant", probes: program("pngquant") },
+  nspawn: { name: "systemd-container", probes: program("systemd-nspawn") },
+  debootstrap: { name: "debootstrap", probes: program("debootstrap") },
+  iproute: { name: "iproute2", probes: program("ip") },
   xz: { name: "xz-utils", probes: program("xz") },
 } satisfies Record<string, Package>;
 

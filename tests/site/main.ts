@@ -1,0 +1,51 @@
+/** `deno task site`: a site of three hosts to work with by hand. See README.md here. */
+
+import { Command } from "@commander-js/extra-typings";
+import { type Host, Site, type Way } from "./site.ts";
+
+const WAYS: readonly Way[] = ["unit", "fstab", "nofail"];
+const name = Deno.env.get("SCOUTFS_SITE") ?? "site";
+const program: Command = new Command("deno task site").enablePositionalOptions();
+
+/** All hosts, unless some are named. */
+function chosen(numbers: readonly string[]): Host[] {
+  const { hosts } = new Site(name);
+  if (hosts.length === 0) program.error(`there is no site named ${name}: make it with "up"`);
+  if (numbers.length === 0) return hosts;
+  return numbers.map((nr) => hosts[Number(nr) - 1] ?? program.error(`there is no host ${nr}`));
+}
+
+program.command("up").description("install and set up the hosts, and leave them running")
+  .argument("[ways...]", `how each host mounts: ${WAYS.join(", ")}`, WAYS)
+  .option("--deb <file>", "install this package, not that of the checkout")
+  .action(async (given, options) => {
+    const hosts = given.map((word) =>
+      WAYS.find((way) => way === word) ?? program.error(`${word}: not one of ${WAYS.join(", ")}`)
+    );
+    const site = await Site.create(name, { hosts, archive: true, ...options });
+    console.log(await site.hosts[0].sh("scoutfs status"));
+  });
+
+program.command("sh").description("run a command, or a shell, as root of a host")
+  .argument("<host>").argument("[command...]").passThroughOptions()
+  .action(async (nr, words) => {
+    const shell = words.length === 0 ? ["bash"] : ["bash", "-c", words.join(" ")];
+    const args = [...chosen([nr])[0].entering(), ...shell];
+    Deno.exit((await new Deno.Command("nsenter", { args }).spawn().status).code);
+  });
+
+const ACTS = [
+  ["boot", "switch hosts on", (host: Host) => host.boot()],
+  ["poweroff", "shut hosts down in good order", (host: Host) => host.poweroff()],
+  ["reboot", "shut hosts down and boot them again", (host: Host) => host.reboot()],
+  ["cut", "cut the power of hosts", (host: Host) => host.cutPower()],
+  ["kill", "kill the process of their mounts", (host: Host) => host.killMount()],
+] as const;
+for (const [verb, description, act] of ACTS) {
+  program.command(verb).description(description).argument("[hosts...]", "1, 2 or 3; or all")
+    .action(async (numbers) => void await Promise.all(chosen(numbers).map(act)));
+}
+
+program.command("down").description("remove the site").action(() => new Site(name).remove());
+
+await program.parseAsync(Deno.args, { from: "user" });

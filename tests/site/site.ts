@@ -1,0 +1,226 @@
+/**
+ * A site of hosts with real systemd, set up by the commands of the manual: one volume at /mnt/vol on
+ * shared disks, a cluster key, a fence command that switches hosts off, and an archive.
+ *
+ * All of its state is in its directory, so that one process can make it and another use it. The
+ * hosts share this machine's kernel: a power cut loses what processes held in memory, but nothing
+ * that was written to a disk.
+ */
+
+import { existsSync } from "node:fs";
+import { pause } from "../../fs/sys/pause.ts";
+import { ensurePackages } from "../setup.ts";
+import { bash, debianPackage, HOME, rootLayers } from "./systems.ts";
+
+const MACHINE = new URL("machine.sh", import.meta.url).pathname;
+/** What takes longer hangs. */
+const HANG_SECONDS = 300;
+
+export interface SiteOptions {
+  /** How each host mounts the volume at boot. Three or more hosts make three members. */
+  readonly hosts: readonly Way[];
+  /** The package; that of this checkout unless it is given. */
+  readonly deb?: string;
+  readonly archive?: boolean;
+}
+
+export type Way = "unit" | "fstab" | "nofail";
+
+export async function until(what: string, holds: () => boolean | Promise<boolean>): Promise<void> {
+  const end = performance.now() + HANG_SECONDS * 1000;
+  while (!await holds()) {
+    if (performance.now() > end) throw new Error(`waited in vain until ${what}`);
+    await pause(250);
+  }
+}
+
+/** Notes the request, and cuts the power of the host. */
+const FENCE = `#!/bin/sh
+power=/site/power/\${SCOUTFS_FENCED_REQ_IP##*.}
+echo "host\${power##*/} $SCOUTFS_FENCED_REQ_RID" >>/site/fenced
+: >$power.cut
+while [ -e $power.on ]; do sleep 0.1; done
+`;
+
+export class Host {
+  readonly name: string;
+  /** Its root disk, also while it is off. */
+  readonly root: string;
+  readonly #power: string;
+
+  constructor(private readonly site: string, readonly nr: number) {
+    this.name = `host${nr}`;
+    this.root = `${site}/${this.name}/root`;
+    this.#power = `${site}/shared/power/${nr}`;
+  }
+
+  get isOn(): boolean {
+    return existsSync(`${this.#power}.on`);
+  }
+
+  /** The arguments of nsenter(1) that run a program as its root. */
+  entering(): string[] {
+    const init = this.isOn ? Deno.readTextFileSync(`${this.#power}.on`).trim() : "";
+    if (init === "") throw new Error(`${this.name} is off`);
+    return ["-at", init, "env", "-i", "PATH=/usr/sbin:/usr/bin", "HOME=/root", "LC_ALL=C"];
+  }
+
+  /** Runs a script as its root, and returns what it prints. Throws if it fails. */
+  async sh(script: string, seconds = HANG_SECONDS): Promise<string> {
+    const limit = ["timeout", "-sKILL", `${seconds}`];
+    return await bash('exec nsenter "$@"', ...this.entering(), ...limit, "bash", "-ec", script);
+  }
+
+  succeeds(script: string): Promise<boolean> {
+    return this.sh(script, 20).then(() => true, () => false);
+  }
+
+  until(script: string): Promise<void> {
+    return until(`${this.name}: ${script}`, () => this.succeeds(script));
+  }
+
+  /** Returns when users can log in. */
+  async boot(): Promise<void> {
+    await bash('"$@"', MACHINE, "on", this.site, `${this.nr}`);
+    await this.until("systemctl is-active systemd-user-sessions");
+  }
+
+  mounted(): Promise<void> {
+    return this.until("findmnt -t fuseblk.scoutfs /mnt/vol && ls /mnt/vol");
+  }
+
+  async poweroff(): Promise<void> {
+    // The shutdown may end the command itself.
+    await this.succeeds("systemctl poweroff");
+    await until(`${this.name} is off`, () => !this.isOn);
+  }
+
+  async reboot(): Promise<void> {
+    const boot = "/proc/sys/kernel/random/boot_id", before = await this.sh(`cat ${boot}`);
+    await this.succeeds("systemctl reboot");
+    await this.until(`grep -v ${before} ${boot}; systemctl is-active systemd-user-sessions`);
+  }
+
+  async cutPower(): Promise<void> {
+    Deno.writeTextFileSync(`${this.#power}.cut`, "");
+    await until(`${this.name} is off`, () => !this.isOn);
+  }
+
+  /** `kill -9` of the mount's process. Returns when it is gone. */
+  async killMount(): Promise<void> {
+    await this.sh(`pid=$(grep -ho '"pid":[0-9]*' /run/scoutfs/mounts/*.json | cut -d: -f2)
+      kill -9 $pid; while [ -e /proc/$pid ]; do sleep 0.1; done`);
+  }
+
+  /** Its journal of all boots, also while it is off. */
+  journal(...args: string[]): Promise<string> {
+    return bash(
+      'journalctl -q --no-pager "$@"',
+      `--directory=${this.root}/var/log/journal`,
+      ...args,
+    );
+  }
+}
+
+export class Site implements AsyncDisposable {
+  readonly dir: string;
+  readonly hosts: Host[] = [];
+
+  /** The site of that name, as it is. */
+  constructor(name: string) {
+    this.dir = `${HOME}/${name}`;
+    for (let nr = 1; existsSync(`${this.dir}/host${nr}`); nr++) {
+      this.hosts.push(new Host(this.dir, nr));
+    }
+  }
+
+  /** Returns when all hosts have the volume mounted. */
+  static async create(name: string, options: SiteOptions): Promise<Site> {
+    ensurePackages(["nspawn", "debootstrap", "iproute"]);
+    const layers = await rootLayers(options.deb ?? await debianPackage());
+    const dir = `${HOME}/${name}`, count = options.hosts.length;
+    if (existsSync(dir)) throw new Error(`the site ${name} exists already`);
+    try {
+      await bash('"$@"', MACHINE, "build", dir, `${count}`, layers);
+      const site = new Site(name);
+      await site.each(prepare);
+      await site.each((host) => host.boot());
+      await site.#setUp(options);
+      return site;
+    } catch (e) {
+      await new Site(name).remove();
+      throw e;
+    }
+  }
+
+  async #setUp({ hosts: ways, archive }: SiteOptions): Promise<void> {
+    const [first] = this.hosts;
+    Deno.writeTextFileSync(`${this.dir}/shared/fence`, FENCE, { mode: 0o755 });
+    await first.sh(`(umask 077; head -c 32 /dev/urandom | base64 >/site/cluster.key)
+      scoutfs mkfs -A -Q ${ways.length < 3 ? 1 : 2} /dev/sdb /dev/sdc`);
+    for (const host of this.hosts) await host.sh(mounting(host, ways[host.nr - 1]));
+    if (!archive) return;
+    await first.sh(`scoutfs archive init --mount /mnt/vol --directory /site/archive
+      cp /etc/scoutfs/archive.toml /site`);
+    await this.each((host) =>
+      host.sh("cp /site/archive.toml /etc/scoutfs; systemctl enable --now scoutfs-archive")
+    );
+  }
+
+  /** Does the same with all hosts at once. */
+  each<T>(act: (host: Host) => Promise<T>): Promise<T[]> {
+    return Promise.all(this.hosts.map(act));
+  }
+
+  /** Boots what is off, and returns when all hosts have the volume mounted. */
+  async boot(): Promise<void> {
+    await this.each((host) => host.boot());
+    await this.each((host) => host.mounted());
+  }
+
+  /** The requests that the fence command has got, as "hostN RID". */
+  fenced(): string[] {
+    const path = `${this.dir}/shared/fenced`;
+    return existsSync(path) ? Deno.readTextFileSync(path).trim().split("\n") : [];
+  }
+
+  async remove(): Promise<void> {
+    await bash('"$@"', MACHINE, "remove", this.dir);
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.remove();
+  }
+}
+
+/** What installing the operating system would have done. */
+function prepare({ root, name, nr }: Host): Promise<string> {
+  return bash(`cd ${root}; mkdir -p mnt/vol srv/disks var/log/journal
+    echo ${name} >etc/hostname; rm -f etc/machine-id; systemd-id128 new >etc/machine-id
+    echo 'alice:x:1000:1000::/:/bin/sh' >>etc/passwd; : >etc/fstab
+    printf '[Match]\\nName=host0\\n[Network]\\nAddress=10.77.0.${nr}/24\\nLinkLocalAddressing=no\\n' \\
+      >etc/systemd/network/10-lan.network
+    systemctl -q --root=. enable systemd-networkd; systemctl -q --root=. disable nfs-server
+    systemctl -q --root=. mask {plocate-updatedb,apt-daily,apt-daily-upgrade,e2scrub_all}.timer
+    # In a container no udev makes nodes, and systemd leaves out lines of fstab that begin with /dev.
+    for i in $(seq 0 255); do echo "b /dev/loop$i 0600 - - - 7:$i"; done >etc/tmpfiles.d/loop.conf
+    ln -s /dev/sdb srv/disks/meta; ln -s /dev/sdc srv/disks/data`);
+}
+
+/** As docs/filesystem/cluster.md and mounting.md have it. */
+function mounting({ nr }: Host, way: Way): string {
+  const options = `server_addr=10.77.0.${nr},cluster_key=/etc/scoutfs/cluster.key,` +
+    "fence_run=/etc/scoutfs/fence";
+  const common = `mkdir -p /etc/scoutfs; cp -p /site/{cluster.key,fence} /etc/scoutfs
+    systemctl start network-online.target`;
+  if (way === "unit") {
+    return `${common}
+      printf '%s\\n' METADATA=/srv/disks/meta DATA=/srv/disks/data MOUNTPOINT=/mnt/vol \\
+        OPTIONS=${options} >/etc/scoutfs/v.conf
+      systemctl enable --now scoutfs@v`;
+  }
+  const generic = way === "nofail" ? "_netdev,nofail" : "_netdev";
+  return `${common}
+    echo /srv/disks/data /mnt/vol scoutfs metadev_path=/srv/disks/meta,${options},${generic} 0 0 >>/etc/fstab
+    systemctl daemon-reload; mount /mnt/vol`;
+}
