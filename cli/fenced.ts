@@ -6,6 +6,7 @@
 import { EINVAL, ENOENT } from "../format/errno.ts";
 import { FsError } from "../fs/io/errors.ts";
 import { exactCommand } from "../fs/sys/programs.ts";
+import { daemonLog, logsToJournal } from "./daemon/log.ts";
 import { scanRequests } from "./fenced/scan.ts";
 import { runtimeDir, stateDir } from "./mount/paths.ts";
 import { MODULE_ROOT } from "../fs/live/module_mounts.ts";
@@ -87,14 +88,14 @@ async function serveRequests(path: string, once: boolean): Promise<void> {
     scan.catch((e: Error) => {
       // Going on would run the fence command at every scan, and never answer.
       exitIfNotPermitted(e);
-      log(`a request was not served: ${e.message}`);
+      log(`error: a request was not served: ${e.message}`);
     });
     await pause(config.delayMs);
     if (!reload) continue;
     reload = false;
     log("caught SIGHUP, reading the configuration again");
     config = await readConfig(path).catch((e: Error) => {
-      log(`${e.message.replace(/, exiting$/, "")}; the previous configuration stays`);
+      log(`warning: ${e.message.replace(/, exiting$/, "")}; the previous configuration stays`);
       return config;
     });
   }
@@ -108,6 +109,7 @@ function runsHere(text: string): boolean {
 }
 
 function log(line: string): void {
+  if (logsToJournal()) return daemonLog()(line);
   printLine(`[${new Date().toISOString().replace("T", " ").replace("Z", "")}] ${printable(line)}`);
 }
 

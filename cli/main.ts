@@ -9,6 +9,7 @@ import config from "../deno.json" with { type: "json" };
 import { EIO, errnoName, strerror } from "../format/errno.ts";
 import { printable } from "../format/text.ts";
 import { COMMANDS } from "./commands.ts";
+import { ERROR, logsToJournal } from "./daemon/log.ts";
 import { COMMAND_GROUPS, type CommandEntry, UsageError } from "./terminal/command.ts";
 import { errnoOfFailure, printError, printLine, tryPrintError } from "./terminal/output.ts";
 import { Refusal } from "../fs/volume/refusal.ts";
@@ -141,12 +142,12 @@ function report(name: string, e: unknown, statuses: typeof STATUSES): number {
   exitIfNotPermitted(e);
   if (e instanceof CommanderError && e.exitCode === 0) return 0;
   if (Deno.env.get("SCOUTFS_DEBUG") === "1" && e instanceof Error) {
-    tryPrintError(e.stack ?? e.message);
+    complain(e.stack ?? e.message);
   }
   if (e instanceof CommanderError || e instanceof UsageError) {
     const lines = e.message.replace(/^error: /, "").split(/\n(?=\(Did you mean)/);
-    tryPrintError(`${name}: ${lines.map(printable).join("\n")}`);
-    tryPrintError(`Try \`${name} --help' or \`${name} --usage' for more information.`);
+    complain(`${name}: ${lines.map(printable).join("\n")}`);
+    complain(`Try \`${name} --help' or \`${name} --usage' for more information.`);
     return statuses.usage;
   }
   const known = errnoOfFailure(e);
@@ -154,8 +155,12 @@ function report(name: string, e: unknown, statuses: typeof STATUSES): number {
   // Paths and other text of users may stand anywhere in a message.
   const lines = e instanceof Refusal ? e.reasons : [e instanceof Error ? e.message : String(e)];
   const message = lines.map(printable).join("\n");
-  if (known === undefined) tryPrintError(`internal error: ${message}`);
-  else if (message !== errnoName(errno)) tryPrintError(message);
-  tryPrintError(`scoutfs: ${name} failed: ${strerror(errno)} (${errno})`);
+  if (known === undefined) complain(`internal error: ${message}`);
+  else if (message !== errnoName(errno)) complain(message);
+  complain(`scoutfs: ${name} failed: ${strerror(errno)} (${errno})`);
   return statuses.failure;
+}
+
+function complain(text: string): void {
+  tryPrintError(logsToJournal() ? text.replace(/^/gm, `<${ERROR}>`) : text);
 }

@@ -14,11 +14,13 @@ import { exactCommand, inheritedDescriptors, openDescriptors } from "../fs/sys/p
 import { findDevices } from "./mount/by_uuid.ts";
 import { completeLine, type MountLine } from "./mount/last_mounts.ts";
 import { requestTimeoutWarning } from "../fs/fuse/connection_limits.ts";
-import { logText } from "./daemon/log.ts";
+import { daemonLog, logsToJournal, logText } from "./daemon/log.ts";
+import { toSyslog } from "./daemon/syslog.ts";
 import { MountLog } from "./mount/log.ts";
 import { optionHelp } from "./mount/option_help.ts";
 import { runtimeDir, stateDir } from "./mount/paths.ts";
 import type { MountEvents, MountParams } from "./mount/running.ts";
+import { ForcedUnmount } from "./mount/umount_helper.ts";
 import { exactArguments } from "./terminal/arguments.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { errnoOfFailure, printError, printLine, tryPrintError } from "./terminal/output.ts";
@@ -27,6 +29,9 @@ import { protectFromMemoryPressure } from "./mount/host.ts";
 
 /** Set in the child's environment: it reports on standard output. */
 const CHILD = "SCOUTFS_MOUNT_CHILD";
+
+/** Of the child after `umount -f`: systemd does not mount a line of fstab again then. */
+const FORCED_STATUS = 2;
 
 export const command: CommandSpec = {
   setup(c) {
@@ -56,7 +61,7 @@ export const command: CommandSpec = {
         if (opts.foreground === true) {
           await runMount(params, {
             // A terminal or pipe that is gone must not end a mount.
-            log: (line) => tryPrintError(logText(line)),
+            log: logsToJournal() ? daemonLog() : (line) => tryPrintError(logText(line)),
             onReady: () => {},
           });
           Deno.exit(0);
@@ -82,7 +87,16 @@ function paramsOf(given: MountLine, mountpoint: string): MountParams {
     mountpoint,
     options: { ...options, metadevPath: meta, referenceIoctls },
     words,
+    cutOffMs: cutOffMs(),
   };
+}
+
+/** The unit sets it: systemd would kill a mount that its users keep. */
+function cutOffMs(): number | null {
+  const seconds = Deno.env.get("SCOUTFS_STOP_SECONDS");
+  if (seconds === undefined) return null;
+  if (/^\d+$/.test(seconds)) return Number(seconds) * 1000;
+  throw new UsageError(`SCOUTFS_STOP_SECONDS: '${seconds}' is no number of seconds`);
 }
 
 /** Called by mount(8), through the script of install/helpers.ts. */
@@ -180,11 +194,14 @@ async function serveInBackground(params: MountParams): Promise<never> {
   } catch (e) {
     const message = e instanceof Error ? e.message : String(e);
     const errno = errnoOfFailure(e) ?? EIO;
-    if (!told) printLine(`error ${errno} ${printable(message)}`);
+    if (!told) {
+      toSyslog(`error: cannot mount ${params.mountpoint}: ${message}`);
+      printLine(`error ${errno} ${printable(message)}`);
+    }
     if (errnoOfFailure(e) === undefined) {
       log?.write(`scoutfs error: ${(e as Error).stack ?? message}`);
     }
-    Deno.exit(1);
+    Deno.exit(e instanceof ForcedUnmount ? FORCED_STATUS : 1);
   }
   Deno.exit(0);
 }

@@ -23,6 +23,8 @@ import { transpile } from "./transpile.mjs";
 
 const ROOT = new URL("..", import.meta.url).pathname;
 const HOME = "/usr/lib/scoutfs";
+const SCRIPTS = `${HOME}/packaging/systemd`;
+const RELOAD = "[ ! -d /run/systemd/system ] || systemctl daemon-reload || true";
 const { version } = config;
 const ARCH = Deno.build.arch === "aarch64"
   ? { deb: "arm64", rpm: "aarch64" }
@@ -90,7 +92,12 @@ async function stage(root: string): Promise<void> {
   // Pages link to the alert rules, the dashboard and the fence agents.
   Deno.symlinkSync("../../../lib/scoutfs/packaging", `${root}${MANUAL_HOME}/packaging`);
   run("chmod", ["-R", "u=rwX,go=rX", share]);
-  for (const unit of shipped.packaging.filter((name) => name.endsWith(".service"))) {
+  Deno.mkdirSync(`${root}/usr/lib/systemd/system-generators`, { recursive: true });
+  Deno.symlinkSync(
+    "../../scoutfs/packaging/systemd/generator",
+    `${root}/usr/lib/systemd/system-generators/scoutfs-generator`,
+  );
+  for (const unit of shipped.packaging.filter((name) => /\.(service|target|timer)$/.test(name))) {
     write(
       `${root}/usr/lib/systemd/system/${unit}`,
       Deno.readTextFileSync(`${ROOT}packaging/${unit}`),
@@ -117,7 +124,7 @@ Version: ${version}
 Architecture: ${ARCH.deb}
 Maintainer: ${MAINTAINER}
 Installed-Size: ${kib}
-Depends: libc6 (>= 2.27), libgcc-s1
+Depends: libc6 (>= 2.27), libgcc-s1, e2fsprogs
 Recommends: libisal2, libssl3 | libssl1.1, kmod
 Suggests: fuse3
 Section: admin
@@ -126,6 +133,15 @@ Description: ${SUMMARY}
 ${DESCRIPTION.map((line) => ` ${line}`).join("\n")}
 `,
   );
+  const scripts = {
+    postinst: `${SCRIPTS}/install`,
+    prerm: `[ "$1" != remove ] || ${SCRIPTS}/remove`,
+    postrm: RELOAD,
+  };
+  for (const [name, line] of Object.entries(scripts)) {
+    write(`${root}/DEBIAN/${name}`, `#!/bin/sh\nset -e\n${line}\n`, 0o755);
+  }
+  write(`${root}/DEBIAN/triggers`, "interest-noawait /etc/updatedb.conf\n");
   const path = `${to}/scoutfs_${version}_${ARCH.deb}.deb`;
   run("dpkg-deb", ["--root-owner-group", "-Zxz", "-z1", "--build", root, path]);
   Deno.removeSync(`${root}/DEBIAN`, { recursive: true });
@@ -154,7 +170,7 @@ License: ${spdxExpression(bundled)}
 Packager: ${MAINTAINER}
 Group: System Environment/Base
 AutoReqProv: no
-Requires: glibc >= 2.27, util-linux
+Requires: glibc >= 2.27, util-linux, e2fsprogs
 %global debug_package %{nil}
 %global _build_id_links none
 %global __os_install_post %{nil}
@@ -165,6 +181,14 @@ mkdir -p %{buildroot}
 cp -a %{staged}/. %{buildroot}/
 rm -f %{buildroot}${MANUAL_HOME}/copyright %{buildroot}${MANUAL_HOME}/changelog.gz
 rm -rf %{buildroot}/usr/share/lintian
+%post
+${SCRIPTS}/install
+%triggerin -- plocate, mlocate
+${SCRIPTS}/install
+%preun
+[ "$1" != 0 ] || ${SCRIPTS}/remove
+%postun
+${RELOAD}
 %files
 ${HOME}
 %doc ${MANUAL_HOME}

@@ -1,19 +1,15 @@
 /** `scoutfs archive mount`: the process that serves the past as a folder. It needs no volume. */
 
-import { statfs } from "node:fs/promises";
-import { basename, dirname, join } from "node:path";
 import { Monitor } from "../../archive/base/monitor.ts";
 import { type PastOptions, PastTree } from "../../archive/past/past_tree.ts";
 import type { Config } from "../../archive/policy/config.ts";
 import { parseDuration } from "../../archive/policy/units.ts";
 import { isWithin } from "../../archive/restore/paths.ts";
-import { errnoOfCall } from "../../archive/targets/disk_file.ts";
-import { EBUSY, EINVAL, ENOTCONN } from "../../format/errno.ts";
-import { checkMountable, kernelMount, unmountPath } from "../../fs/fuse/mount.ts";
+import { EINVAL } from "../../format/errno.ts";
+import { checkMountable, kernelMount, removeDeadMount } from "../../fs/fuse/mount.ts";
 import { serveReadOnly } from "../../fs/fuse/read_only.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { returnLargeBuffers } from "../../fs/sys/allocator.ts";
-import { mountAt } from "../../fs/sys/mount_table.ts";
 import { realPath } from "../../fs/sys/paths.ts";
 import { daemonLog } from "../daemon/log.ts";
 import { onRequestToEnd } from "../daemon/signals.ts";
@@ -40,15 +36,6 @@ function requireApart({ mount, spool, index, targets }: Config, directory: strin
       throw new FsError(EINVAL, `mount point ${directory}: it would cover ${what}`);
     }
   }
-}
-
-/** A process that was killed leaves its mount behind. */
-async function removeDeadMount(directory: string): Promise<void> {
-  const path = join(realPath(dirname(directory)), basename(directory));
-  if (mountAt(path)?.type !== "fuse.scoutfs-past") return;
-  if (await statfs(path).then(() => 0, errnoOfCall) !== ENOTCONN) return;
-  const why = await unmountPath(path, { lazy: true });
-  if (why !== null) throw new FsError(EBUSY, `mount point ${directory}: ${why}`);
 }
 
 export async function mountPast(configPath: string, directory: string, options: MountOptions) {

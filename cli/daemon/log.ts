@@ -8,12 +8,29 @@ export const logText = (line: string): string => line.split("\n").map(printable)
 
 export const timed = (line: string): string => `${new Date().toISOString()} ${logText(line)}`;
 
-/** To standard error. systemd's journal adds the time itself, and takes `<3>` for an error. */
+/** The priorities of syslog(3). */
+export const ERROR = 3;
+const WARNING = 4, INFO = 6;
+
+/** By the word that a line begins with, or that follows the name of its mount. */
+export function priorityOf(line: string): number {
+  const word = /^(?:scoutfs (?:\S+ )?)?(error|warning): /.exec(line)?.[1];
+  return word === undefined ? INFO : word === "error" ? ERROR : WARNING;
+}
+
+/** Whether standard error is systemd's journal, which adds the time, and takes `<3>` for an error. */
+export function logsToJournal(): boolean {
+  const stream = Deno.env.get("JOURNAL_STREAM");
+  if (stream === undefined) return false;
+  const { dev, ino } = Deno.statSync("/proc/self/fd/2");
+  return stream === `${dev}:${ino}`;
+}
+
+/** To standard error. */
 export function daemonLog(): (line: string) => void {
-  const { dev, ino } = Deno.statSync("/proc/self/fd/2"),
-    isJournal = Deno.env.get("JOURNAL_STREAM") === `${dev}:${ino}`;
+  const isJournal = logsToJournal();
   return (line) => {
     const text = printable(line);
-    tryPrintError(isJournal ? `<${line.startsWith("error: ") ? 3 : 6}>${text}` : timed(text));
+    tryPrintError(isJournal ? `<${priorityOf(line)}>${text}` : timed(text));
   };
 }

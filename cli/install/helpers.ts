@@ -40,6 +40,13 @@ while getopts sfnvN:o:t: letter; do
   '?') exit 1 ;;
   esac
 done
+# Under systemd a line of fstab is mounted by a service.
+by_service=/usr/lib/scoutfs/packaging/systemd/mount
+if [ -z "$sloppy" ] && [ -d /run/systemd/system ] && [ -x $by_service ]; then
+  $by_service "$source" "$dir" "$options"
+  status=$?
+  [ $status = 100 ] || exit $status
+fi
 SCOUTFS_AS_HELPER=1 ${program} mount $sloppy -o "$options" -- "$source" "$dir"
 ${EXIT}
 `;

@@ -29,7 +29,7 @@ import { metaPolicy } from "../../net/store/reserve.ts";
 import { controlDir } from "./control_tree.ts";
 import { ownSlot } from "./own_slot.ts";
 import { counterValues, liveFiles } from "./live_files.ts";
-import type { SetOptions, ToFs, ToQuorum } from "./messages.ts";
+import type { Serve, SetOptions, ToFs, ToQuorum } from "./messages.ts";
 import { guardedNetwork } from "./network.ts";
 import { scrape } from "./state.ts";
 import { isForced } from "./umount_helper.ts";
@@ -121,6 +121,8 @@ class FsWorker {
   readonly #released = Promise.withResolvers<true>();
   #session: FuseSession | null = null;
   #device = "";
+  /** On a block device an orderly end begins with DESTROY. */
+  #expectsDestroy = false;
   #started = false;
   #leaving = false;
   /** What main was told last of the server's term. */
@@ -160,7 +162,12 @@ class FsWorker {
   receive(message: ToFs): void {
     switch (message.do) {
       case "serve":
-        return this.#serve(message.fd, message.device);
+        return this.#serve(message);
+      case "commit":
+        return void this.#commit();
+      case "expectCutOff":
+        this.#expectsDestroy = false;
+        return this.#context.tell({ is: "cutOffExpected" });
       case "measure":
         return void this.#measure();
       case "endWaits":
@@ -172,7 +179,7 @@ class FsWorker {
     }
   }
 
-  #serve(fd: number, device: string): void {
+  #serve({ fd, device, source, blockDevice }: Serve): void {
     const { init, reactor, log, tell } = this.#context, { fs, imageFile } = this.#parts;
     const tellOptions = (options: SetOptions["options"]): void => {
       if (init.options.quorumSlotNr < 0) return;
@@ -180,14 +187,15 @@ class FsWorker {
       for (const box of [init.quorumBox, init.serverBox]) post(box, message);
     };
     this.#device = device;
+    this.#expectsDestroy = blockDevice;
     this.#session = serve({
       fs,
       reactor,
       calls: new BlockingCalls(reactor, (start) => tell({ is: "shortOfThreads", start })),
       fd,
       device,
-      remounts: new Remounts(new MountWatch({ device, source: init.source }), init.options.vfs),
-      blockDevice: init.blockDevice,
+      remounts: new Remounts(new MountWatch({ device, source }), init.options.vfs),
+      blockDevice,
       imageFile,
       log,
       like: this.#like,
@@ -207,6 +215,15 @@ class FsWorker {
     this.#context.tell({ is: "measured", scrape: values });
   }
 
+  async #commit(): Promise<void> {
+    if (this.#leaving) return;
+    const { log } = this.#context;
+    await this.#parts.fs.trans.sync().then(
+      () => log("asked to end: all changes so far are committed"),
+      (e: Error) => log(`warning: asked to end, but cannot commit: ${e.message}`),
+    );
+  }
+
   /** With EIO: after EINTR programs ask again. */
   #endWaits(): void {
     const { waiters, throttle } = this.#parts.fs;
@@ -217,7 +234,7 @@ class FsWorker {
     if (count > 0) this.#context.log(`warning: waits for offline data ended to unmount: ${count}`);
     const writes = throttle.failAll(EIO);
     if (writes > 0) this.#context.log(`warning: waits for space ended to unmount: ${writes}`);
-    this.#context.tell({ is: "waitsEnded", count: count + writes });
+    this.#context.tell({ is: "waitsEnded" });
   }
 
   /** Until umount(8) may return: never longer than the last commit and a moment. */
@@ -254,8 +271,9 @@ class FsWorker {
   #sessionEnded(why: string): void {
     const { init, gate, tell } = this.#context;
     if (this.#leaving) return tell({ is: "ended" });
-    // On a block device an orderly end begins with DESTROY.
-    if (init.blockDevice || isForced(controlDir(init.runtimeDir, mountName(init.fsid, init.rid)))) {
+    if (
+      this.#expectsDestroy || isForced(controlDir(init.runtimeDir, mountName(init.fsid, init.rid)))
+    ) {
       // Callers were cut off, and whoever did it may give our blocks to others now.
       gate.close();
       return tell({ is: "aborted" });

@@ -11,7 +11,13 @@ import type { MountOptions } from "../../fs/engine/options.ts";
 import type { Ipv4Addr } from "../../fs/io/env.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { SystemClock, SystemRandom } from "../../fs/sys/clock.ts";
-import { type BlockDevice, openDevice } from "../../fs/sys/device.ts";
+import {
+  type BlockDevice,
+  isBlockDevice,
+  openDevice,
+  probeExclusive,
+} from "../../fs/sys/device.ts";
+import { deviceNumber } from "../../fs/sys/device_number.ts";
 import { closeFd } from "../../fs/sys/libc.ts";
 import { realPath } from "../../fs/sys/paths.ts";
 import { udpSocket } from "../../fs/sys/sockets.ts";
@@ -24,6 +30,7 @@ import { isRegistering } from "../../net/fencing/reservations.ts";
 import type { ClusterKey } from "../../net/keys/keyring.ts";
 import { claimSlot } from "../../net/quorum/claims.ts";
 import { rememberedMounts } from "../../net/store/mounted_clients.ts";
+import { keptByDeadMounts } from "./dead_mounts.ts";
 import { ownSlot } from "./own_slot.ts";
 import { runtimeDir } from "./paths.ts";
 import { pause } from "../../fs/sys/pause.ts";
@@ -134,10 +141,7 @@ export async function openGuarded(metaPath: string, dataPath: string): Promise<G
   try {
     const data = await openWhenFree(runtime, dataReal, () => {
       if (dataReal === metaReal) return openDevice(dataPath, { write: false });
-      const probe = openDevice(dataPath, { write: false, exclusive: true });
-      if (!probe.isBlockDevice) return probe;
-      probe.close();
-      return openDevice(dataPath, { write: false });
+      return openData(dataPath, keptByDeadMounts(metaReal));
     });
     try {
       const volume = openVolume(meta, data);
@@ -157,6 +161,21 @@ export async function openGuarded(metaPath: string, dataPath: string): Promise<G
     }
   } catch (e) {
     meta.close();
+    throw e;
+  }
+}
+
+/** `kept`: the block devices that dead mounts keep busy, which is no reason to refuse. */
+function openData(path: string, kept: readonly string[]): BlockDevice {
+  if (!isBlockDevice(path)) {
+    return openDevice(path, { write: false, exclusive: true, idleLoops: kept });
+  }
+  const data = openDevice(path, { write: false });
+  try {
+    if (!kept.includes(deviceNumber(data))) probeExclusive(path);
+    return data;
+  } catch (e) {
+    data.close();
     throw e;
   }
 }

@@ -6,7 +6,8 @@
 import { mountName } from "../../format/mount_name.ts";
 import { printable } from "../../format/text.ts";
 import { requireMetadev } from "../../fs/engine/options.ts";
-import { checkMountable } from "../../fs/fuse/mount.ts";
+import { checkFuse, checkMountable, isDead, ownMountAt } from "../../fs/fuse/mount.ts";
+import { recordAt } from "../../fs/live/mount_records.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { useFastCrc32c } from "../../fs/sys/crc.ts";
 import { readSuperBlock } from "../../fs/volume/open.ts";
@@ -31,7 +32,7 @@ export async function runMount(params: MountParams, events: MountEvents): Promis
   requireMetadev(options);
   checkOwnProc();
   const exposed = protectFromMemoryPressure();
-  checkMountable(params.mountpoint);
+  await checkMountPoint(params.mountpoint);
   checkNotCovered(params.mountpoint);
   if (options.clusterKey !== "") {
     options.clusterKey = keyFilePath(options.clusterKey, params.mountpoint);
@@ -77,4 +78,12 @@ export async function runMount(params: MountParams, events: MountEvents): Promis
       guarded.data.close();
     }
   }
+}
+
+/** A dead mount stays there until ours takes its place: so nobody sees the directory beneath. */
+async function checkMountPoint(mountpoint: string): Promise<void> {
+  const found = ownMountAt(mountpoint);
+  const isServed = found !== undefined && recordAt(runtimeDir(), found.target) !== undefined;
+  if (found !== undefined && !isServed && await isDead(found)) checkFuse();
+  else checkMountable(mountpoint);
 }

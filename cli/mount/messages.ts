@@ -38,9 +38,6 @@ export interface WorkerInit {
   /** Mailboxes to write to. */
   quorumBox: number;
   serverBox: number;
-  /** What the kernel mounts. */
-  source: string;
-  blockDevice: boolean;
 }
 
 /** The fs worker to the others: an administrator changed options of the running mount. */
@@ -55,10 +52,23 @@ export interface SetKeys {
   keys: readonly ClusterKey[];
 }
 
+/** Main to the fs worker: the kernel has mounted. */
+export interface Serve {
+  do: "serve";
+  fd: number;
+  /** The mount's number, MAJOR:MINOR. */
+  device: string;
+  source: string;
+  blockDevice: boolean;
+}
+
 /** Main to the fs worker. */
 export type ToFs =
-  /** `device`: the mount's number, MAJOR:MINOR. */
-  | { do: "serve"; fd: number; device: string }
+  | Serve
+  /** The mount is asked to end, and may be killed before it has. */
+  | { do: "commit" }
+  /** Main will abort the connection, and that is an orderly unmount. */
+  | { do: "expectCutOff" }
   /** For a scrape of the metrics. */
   | { do: "measure" }
   /** Calls that wait for offline data fail. */
@@ -105,7 +115,8 @@ export type ToMain =
   | { is: "serverFailed"; errno: number; message: string }
   | { is: "shortOfThreads"; start: ThreadStart }
   | { is: "measured"; scrape: Scrape }
-  | { is: "waitsEnded"; count: number }
+  | { is: "waitsEnded" }
+  | { is: "cutOffExpected" }
   /** fs: the kernel's handshake is answered. */
   | { is: "serving" }
   /** The mount cannot come about, with this kernel or this cluster: it is given up in order. */

@@ -9,7 +9,7 @@
  * mount is detached, the exit status is not zero.
  */
 
-import { EINTR, ENOLINK } from "../../format/errno.ts";
+import { EINTR } from "../../format/errno.ts";
 import { printable } from "../../format/text.ts";
 import { runningMounts } from "../../fs/check/in_use.ts";
 import { cacheSizes, defaultCacheBytes } from "../../fs/engine/cache_sizes.ts";
@@ -34,6 +34,7 @@ import { pause } from "../../fs/sys/pause.ts";
 import { Publication } from "./publication.ts";
 import type { Registration } from "./registration.ts";
 import { onRequestToEnd } from "../daemon/signals.ts";
+import { ForcedUnmount } from "./umount_helper.ts";
 import { type CommonInit, type WorkerName, Workers } from "./workers.ts";
 
 export interface MountParams {
@@ -42,6 +43,8 @@ export interface MountParams {
   options: MountOptions;
   /** The options as they were written. */
   words: readonly string[];
+  /** How long users may keep a mount that is asked to end; null: they are never cut off. */
+  cutOffMs: number | null;
 }
 
 interface PreparedParams extends MountParams {
@@ -67,8 +70,6 @@ const LAST_WAIT_MS = 10_000;
 /** How long a mount that was cut off waits for its writes in flight, and how often it looks. */
 const LAST_WRITES_MS = 2_000;
 const LOOK_MS = 10;
-
-const ABORTED = "unmounted by force: what was not committed is lost, nothing more is written";
 
 export class RunningMount {
   readonly #params: PreparedParams;
@@ -108,7 +109,9 @@ export class RunningMount {
     this.#attachment = new Attachment(guarded, {
       log: this.#log,
       onMoved: (mountpoint) => this.#publication.moved(mountpoint),
-      endWaits: async () => (await this.#workers.ask({ do: "endWaits" }, "waitsEnded")).count,
+      endWaits: () => this.#workers.ask({ do: "endWaits" }, "waitsEnded"),
+      commit: () => this.#workers.send("fs", { do: "commit" }),
+      expectCutOff: () => this.#workers.ask({ do: "expectCutOff" }, "cutOffExpected"),
     });
   }
 
@@ -192,7 +195,8 @@ export class RunningMount {
     this.#stage = "attached";
     const kernel = await this.#attachment.mount(mountpoint, options.vfs);
     this.#publication.mounted(kernel);
-    workers.send("fs", { do: "serve", fd: kernel.fd, device: kernel.device });
+    const { fd, device, source } = kernel, { blockDevice } = this.#attachment;
+    workers.send("fs", { do: "serve", fd, device, source, blockDevice });
     await this.#unlessGivenUp(workers.said("fs", "serving"));
     if (options.metrics !== "") {
       const measure = async () => (await workers.ask({ do: "measure" }, "measured")).scrape;
@@ -220,8 +224,6 @@ export class RunningMount {
         : [],
       stateDir: stateDir(),
       runtimeDir: runtimeDir(),
-      source: this.#attachment.source,
-      blockDevice: this.#attachment.blockDevice,
     };
   }
 
@@ -295,7 +297,8 @@ export class RunningMount {
         return this.#givenUp.reject(interrupted());
       case "attached":
         await this.#usable.promise;
-        return await this.#attachment.unmount();
+        // Not waited for: the next signal may concern the next stage.
+        return void this.#attachment.unmount(this.#params.cutOffMs);
       case "leaving":
         this.#log("asked to end: releases its quorum slot and devices");
         return this.#hurried.resolve();
@@ -316,7 +319,7 @@ export class RunningMount {
       case "aborted":
         if (this.#failed) return; // By ourselves.
         this.#forced = true;
-        return this.#fail(name, new FsError(ENOLINK, ABORTED));
+        return this.#fail(name, new ForcedUnmount());
       case "refused":
         return this.#givenUp.reject(new FsError(m.errno, m.message));
       case "serverFailed":

@@ -3,7 +3,9 @@
  * such a mount nor tells it of `umount -f`; umount(8) leaves both to a helper.
  */
 
+import { ENOLINK } from "../../format/errno.ts";
 import type { KernelMount } from "../../fs/fuse/mount.ts";
+import { FsError } from "../../fs/io/errors.ts";
 import { exists } from "../../fs/sys/paths.ts";
 import { runTool } from "../../fs/sys/programs.ts";
 
@@ -21,6 +23,12 @@ export async function announceToUmount(
   if (Deno.uid() !== 0) return "not root";
   const pretend = ["--fake", "--internal-only", "--no-canonicalize"];
   return await runTool("mount", [...pretend, "-tfuse.scoutfs", "-ox-scoutfs", source, mountpoint]);
+}
+
+export class ForcedUnmount extends FsError {
+  constructor() {
+    super(ENOLINK, "unmounted by force: what was not committed is lost, nothing more is written");
+  }
 }
 
 const forceFile = (controlDir: string): string => `${controlDir}/forced`;

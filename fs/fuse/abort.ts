@@ -37,6 +37,16 @@ export function openControlFile(device: string, name: string): number {
   }
 }
 
+/** Whether the kernel has a FUSE filesystem MAJOR:MINOR, alive or dead; false if we cannot tell. */
+export function hasConnection(device: string): boolean {
+  try {
+    closeFd(openControlFile(device, "abort"));
+    return true;
+  } catch {
+    return false;
+  }
+}
+
 /**
  * The descriptor of a `fusectl` that is mounted at no place, since containers have none at the
  * usual one. Negative for ordinary users, and before Linux 5.2.

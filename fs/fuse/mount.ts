@@ -6,6 +6,8 @@
  * either the kernel ends the session (umount), or `unmount` does.
  */
 
+import { statfs } from "node:fs/promises";
+import { basename, dirname, join } from "node:path";
 import { EBUSY, EIO, ENODEV, ENOENT, EPERM, strerror } from "../../format/errno.ts";
 import { mountFlags, securityOptions } from "../engine/generic_options.ts";
 import { FsError } from "../io/errors.ts";
@@ -28,7 +30,7 @@ import {
   type MountIdentity,
   MountWatch,
 } from "../sys/mount_table.ts";
-import { resolvePath } from "../sys/paths.ts";
+import { realPath, resolvePath, runtimePath } from "../sys/paths.ts";
 import { runTool } from "../sys/programs.ts";
 import { readLimitOptions } from "./init.ts";
 import { openLibfuse, sessionMount } from "./libfuse.ts";
@@ -56,6 +58,11 @@ export function checkMountable(mountpoint: string): void {
   if (isOurs(mountAt(real))) {
     throw new FsError(EBUSY, `mount point ${mountpoint}: something is mounted there already`);
   }
+  checkFuse();
+}
+
+/** The part of that which does not concern the mount point. */
+export function checkFuse(): void {
   const fd = libc.open(cString("/dev/fuse"), O_RDWR | O_CLOEXEC, 0);
   if (fd < 0) {
     const code = errno();
@@ -75,6 +82,25 @@ export function checkMountable(mountpoint: string): void {
       "not root: other users can mount only where /etc/fuse.conf has user_allow_other",
     );
   }
+}
+
+/** The mount of ours at `mountpoint`, without asking it for anything. */
+export function ownMountAt(mountpoint: string): MountEntry | undefined {
+  // The C library may fail to resolve the path of a dead mount.
+  const entry = mountAt(realPath(join(realPath(dirname(mountpoint)), basename(mountpoint))));
+  return isOurs(entry) ? entry : undefined;
+}
+
+/** Whether its process has ended, and left it behind. One that lives may keep the caller waiting. */
+export const isDead = ({ target }: MountEntry): Promise<boolean> =>
+  statfs(runtimePath(target)).then(() => false, (e: { code?: string }) => e.code === "ENOTCONN");
+
+/** Detaches a dead mount of ours from `mountpoint`, if there is one. Its users keep getting errors. */
+export async function removeDeadMount(mountpoint: string): Promise<void> {
+  const entry = ownMountAt(mountpoint);
+  if (entry === undefined || !await isDead(entry)) return;
+  const why = await unmountPath(entry.target, { lazy: true });
+  if (why !== null) throw new FsError(EBUSY, `mount point ${mountpoint}: ${why}`);
 }
 
 /** Does the administrator let ordinary users mount for everybody, as we always do? */

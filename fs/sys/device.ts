@@ -43,6 +43,8 @@ export interface OpenDeviceOptions {
   write: boolean;
   /** Refuse a device that anything else on this host uses, and keep others out. */
   exclusive?: boolean;
+  /** Loop devices, as MAJOR:MINOR, that may stand on an exclusive image: nobody writes through them. */
+  idleLoops?: readonly string[];
   /** Checked before every write and flush. */
   gate?: Gate;
   /** Fewer bytes than this are "too small". */
@@ -86,7 +88,7 @@ export function openDevice(path: string, options: OpenDeviceOptions): BlockDevic
         );
       }
     } else if (options.exclusive === true) {
-      lockImage(path, fd);
+      lockImage(path, fd, options.idleLoops ?? []);
     }
     const least = options.minBytes ?? PAGE;
     if (size < least) {
@@ -360,7 +362,7 @@ function sectorSize(path: string, fd: number): number {
   return words[0] ?? 0;
 }
 
-function lockImage(path: string, fd: number): void {
+function lockImage(path: string, fd: number, idleLoops: readonly string[]): void {
   if (libc.flock(fd, LOCK_EX | LOCK_NB) !== 0) {
     const code = errno();
     if (code === EAGAIN) {
@@ -368,14 +370,14 @@ function lockImage(path: string, fd: number): void {
     }
     throw new DeviceError(path, `cannot lock: ${strerror(code)}`, code);
   }
-  const loop = loopDeviceOver(fd);
+  const loop = loopDeviceOver(fd, idleLoops);
   if (loop !== null) {
     throw new DeviceError(path, `in use: ${loop} stands on this image file`, EBUSY);
   }
 }
 
 /** The loop device whose backing file is the file open as `fd`. */
-function loopDeviceOver(fd: number): string | null {
+function loopDeviceOver(fd: number, except: readonly string[]): string | null {
   const own = Deno.statSync(`/proc/self/fd/${fd}`);
   let blocks: Iterable<Deno.DirEntry>;
   try {
@@ -388,7 +390,9 @@ function loopDeviceOver(fd: number): string | null {
     try {
       const backing = Deno.readTextFileSync(`/sys/block/${name}/loop/backing_file`).trimEnd();
       const info = Deno.statSync(backing);
-      if (info.dev === own.dev && info.ino === own.ino) return `/dev/${name}`;
+      if (info.dev !== own.dev || info.ino !== own.ino) continue;
+      const number = Deno.readTextFileSync(`/sys/block/${name}/dev`).trimEnd();
+      if (!except.includes(number)) return `/dev/${name}`;
     } catch {
       continue; // Not bound, or its file is out of sight.
     }

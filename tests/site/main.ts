@@ -46,6 +46,13 @@ for (const [verb, description, act] of ACTS) {
     .action(async (numbers) => void await Promise.all(chosen(numbers).map(act)));
 }
 
+program.command("test").description("run the tests of steps.ts, each on a site of its own")
+  .argument("[word]", "only those with this in their name", "")
+  .action(async (word) => {
+    const args = ["test", "-A", `--filter=${word}`, new URL("steps.ts", import.meta.url).pathname];
+    Deno.exit((await new Deno.Command(Deno.execPath(), { args }).spawn().status).code);
+  });
+
 program.command("down").description("remove the site").action(() => new Site(name).remove());
 
 await program.parseAsync(Deno.args, { from: "user" });

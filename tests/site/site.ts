@@ -184,6 +184,14 @@ export class Site implements AsyncDisposable {
     return existsSync(path) ? Deno.readTextFileSync(path).trim().split("\n") : [];
   }
 
+  /** The end of each host's journal, for the report of a failure. */
+  async lastWords(): Promise<string> {
+    const journals = await this.each((host) => host.journal("-n2000", "-oshort-precise"));
+    const tail = (text: string) =>
+      text.split("\n").filter((line) => /scoutfs|mnt.vol|remote file/i.test(line)).slice(-60);
+    return journals.flatMap(tail).join("\n");
+  }
+
   async remove(): Promise<void> {
     await bash('"$@"', MACHINE, "remove", this.dir);
   }

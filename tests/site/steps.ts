@@ -1,0 +1,290 @@
+/** What hosts with systemd must do at boots, shutdowns and crashes: `deno task site test`. */
+
+import assert from "node:assert/strict";
+import { pause } from "../../fs/sys/pause.ts";
+import { type Host, Site, type SiteOptions, until, type Way } from "./site.ts";
+
+const ALL_WAYS: Way[] = ["unit", "fstab", "nofail"];
+/** What systemd says when it has given up waiting for something. */
+const GIVEN_UP = /timed out|with signal SIGKILL|ordering cycle/i;
+
+/** No test may have a host fenced, or systemd lose its patience. */
+function step(name: string, options: SiteOptions, body: (site: Site) => Promise<void>): void {
+  Deno.test(name, { sanitizeOps: false, sanitizeResources: false }, async () => {
+    await using site = await Site.create(`step${Deno.pid}`, options);
+    try {
+      await body(site);
+      assert.deepEqual(site.fenced(), []);
+      for (const host of site.hosts) {
+        const lines = (await host.journal("_PID=1")).split("\n");
+        assert.deepEqual(lines.filter((line) => GIVEN_UP.test(line)), []);
+      }
+    } catch (e) {
+      console.log(await site.lastWords());
+      throw e;
+    }
+  });
+}
+
+/** For what needs no cluster. */
+function stepAlone(name: string, ways: Way[], body: (host: Host, site: Site) => Promise<void>) {
+  for (const way of ways) {
+    step(`${name} (${way})`, { hosts: [way], archive: true }, (site) => body(site.hosts[0], site));
+  }
+}
+
+const closeFiles = (host: Host) =>
+  host.sh(
+    `mkdir /mnt/vol/${host.name}; for i in $(seq 20); do echo $i >/mnt/vol/${host.name}/$i; done`,
+  );
+
+async function findFiles(host: Host): Promise<void> {
+  assert.equal(await host.sh(`cat /mnt/vol/${host.name}/* | wc -l`), "20");
+}
+
+/** Appends numbers to a file, and to /var/answered those whose write has succeeded. */
+const APPENDER = `cat >/usr/local/bin/append <<'END'
+#!/bin/bash
+exec 3>>/mnt/vol/$HOSTNAME.log
+for ((i = 1; ; i++)); do echo $i >&3 || exit; echo $i >>/var/answered; sleep 0.1; done
+END
+chmod +x /usr/local/bin/append`;
+
+const findAnswered = (host: Host) =>
+  host.sh(
+    "test -s /var/answered; cmp -n $(stat -c %s /var/answered) /var/answered /mnt/vol/$HOSTNAME.log",
+  );
+
+for (const way of ["fstab", "unit"] as const) {
+  step(`1: all hosts power off, one slowly (${way})`, { hosts: [way, way, way] }, async (site) => {
+    const slow = site.hosts[2];
+    await slow.sh(
+      `${APPENDER}; systemd-run -p After=remote-fs.target -p ExecStop='/bin/sleep 12' append`,
+    );
+    await site.each(closeFiles);
+    await site.each((host) => host.poweroff());
+    await site.boot();
+    await site.each(findFiles);
+    await findAnswered(slow);
+  });
+}
+
+step("1: one host after another unmounts and powers off", { hosts: ALL_WAYS }, async (site) => {
+  for (const host of site.hosts) await closeFiles(host);
+  for (const host of site.hosts) {
+    await host.sh("scoutfs umount /mnt/vol");
+    await host.poweroff();
+  }
+  await site.boot();
+  await site.each(findFiles);
+});
+
+step("2: users, agent, mount and network stop in this order", {
+  hosts: ALL_WAYS,
+  archive: true,
+}, async (site) => {
+  for (const host of site.hosts) {
+    // So that systemd has mounted, and not a person.
+    await host.reboot();
+    await host.mounted();
+    await host.until("systemctl is-active scoutfs-order@scoutfs-archive.target");
+    await host.sh(
+      `systemd-run -u link -r -p Before=network.target -p ExecStop='/sbin/ip link set host0 down' true
+      systemd-run -u user -p After=remote-fs.target -p ExecStop='/bin/sleep 1' sleep 1d`,
+    );
+    await closeFiles(host);
+    await host.poweroff();
+    const said = await host.journal("-ocat");
+    const order = [
+      "Stopped user.",
+      "Stopping scoutfs-archive.",
+      ": unmounting",
+      ": unmounted\n",
+      "Stopping link.",
+    ];
+    const places = order.map((text) => said.lastIndexOf(text));
+    assert.deepEqual(places, places.filter((at) => at > 0).toSorted((a, b) => a - b));
+    assert.doesNotMatch(said, /Failed unmounting mnt-vol|asked to unmount, but/);
+    await site.boot();
+    await findFiles(host);
+  }
+});
+
+stepAlone("3: a crashed mount comes back although it is held", ["unit", "fstab"], async (host) => {
+  await host.sh(`mkdir -m 777 /mnt/vol/p; echo kept >/mnt/vol/p/f; sync /mnt/vol/p/f
+    systemd-run -u holder --uid alice -p WorkingDirectory=/mnt/vol/p sleep 1d`);
+  const held = "/proc/$(systemctl show -P MainPID holder)/cwd";
+  await host.until(`test ${held} -ef /mnt/vol/p`);
+  for (let crashes = 0; crashes < 2; crashes++) {
+    await host.killMount();
+    await host.mounted();
+    assert.equal(await host.sh("cat /mnt/vol/p/f; grep -c ' /mnt/vol ' /proc/mounts"), "kept\n1");
+    assert.match(await host.sh(`! touch ${held}/new 2>&1`), /not connected/);
+  }
+  await host.sh("scoutfs archive release --wait /mnt/vol/p/f; cat /mnt/vol/p/f");
+  await closeFiles(host);
+  await host.reboot();
+  await host.mounted();
+  await findFiles(host);
+});
+
+stepAlone("4: nothing is written beneath the mount point", ["unit", "fstab"], async (host) => {
+  await host.sh(`systemd-run -u writer bash -c 'for ((i = 0; ; i++)); do
+    mkdir -p /mnt/vol/in && echo >/mnt/vol/in/$i && sync /mnt/vol/in/$i && echo $i >>/var/answered; done 2>/dev/null'`);
+  await host.until("test -s /var/answered");
+  await host.killMount();
+  await host.mounted();
+  await host.sh(
+    "systemctl restart 'scoutfs@*' --job-mode=replace & systemctl stop scoutfs-archive; wait",
+  );
+  await host.mounted();
+  await host.sh("systemctl stop writer; cd /mnt/vol/in; xargs ls </var/answered");
+  assert.deepEqual([...Deno.readDirSync(`${host.root}/mnt/vol`)], []);
+});
+
+stepAlone("5a: stopping a busy unit loses no write", ["unit"], async (host) => {
+  await host.sh(`${APPENDER}; systemd-run -u writer append`);
+  await host.until("test -s /var/answered");
+  await host.sh(
+    "systemctl stop scoutfs@v; ! findmnt /mnt/vol || exit; ! systemctl is-failed scoutfs@v",
+  );
+  await host.until("systemctl is-failed writer");
+  await host.sh("systemctl start scoutfs@v");
+  await findAnswered(host);
+});
+
+stepAlone("5b: a mount ends when a late user has left", ["unit", "fstab"], async (host, site) => {
+  await host.sh("systemd-run -p WorkingDirectory=/mnt/vol -p ExecStop='/bin/sleep 8' sleep 1d");
+  await closeFiles(host);
+  await host.poweroff();
+  const said = await host.journal("-tscoutfs");
+  assert.match(said, /: unmounted$/m);
+  assert.doesNotMatch(said, /its users get errors/);
+  await site.boot();
+  await findFiles(host);
+});
+
+step("6: a member that boots alone lets users in, and mounts later", {
+  hosts: ALL_WAYS,
+  archive: true,
+}, async (site) => {
+  await site.each((host) => host.poweroff());
+  for (const host of site.hosts) {
+    await host.boot();
+    await host.until("systemctl is-active console-getty; test ! -e /run/nologin");
+    await host.sh("! touch /mnt/vol/beneath");
+    // Longer than systemd waits for a mount.
+    if (host.nr === 2) await pause(95_000);
+    if (host.nr === 2) {
+      await site.boot();
+      await site.each((each) => each.until("systemctl is-active scoutfs-archive"));
+      await site.each((each) => each.poweroff());
+    } else await host.poweroff();
+  }
+  await site.boot();
+});
+
+stepAlone("7: the agent serves users while they stop", ALL_WAYS, async (host, site) => {
+  await host.reboot();
+  await host.mounted();
+  await host.until("systemctl is-active scoutfs-order@scoutfs-archive.target");
+  await host.sh(`echo old >/mnt/vol/f; scoutfs archive release --wait /mnt/vol/f
+    systemd-run -p After=remote-fs.target -p ExecStop='/bin/sh -c "sleep 2; echo state >>/mnt/vol/f"' sleep 1d`);
+  await host.poweroff();
+  await site.boot();
+  assert.equal(await host.sh("cat /mnt/vol/f"), "old\nstate");
+});
+
+stepAlone("7: who waits for offline data after that gets an error", ["fstab"], async (host) => {
+  await host.sh(`echo old >/mnt/vol/f; scoutfs archive release --wait /mnt/vol/f
+    systemctl stop scoutfs-archive; systemd-run -u reader -p KillMode=none cat /mnt/vol/f`);
+  await host.until("scoutfs data-waiting -I 0 -B 0 /mnt/vol | grep ino");
+  await host.poweroff();
+  assert.match(await host.journal("-tscoutfs"), /waits for offline data ended[^]*: unmounted$/m);
+});
+
+stepAlone(
+  "9: a mount waits for its devices, and exports for it",
+  ["unit", "fstab"],
+  async (host) => {
+    // This kernel may have no NFS server: the unit stays, with a command that looks at the export.
+    await host.sh(`mkdir /mnt/vol/p /etc/systemd/system/nfs-server.service.d
+    printf '%s\\n' '[Service]' ExecStartPre= ExecStart= ExecStop= ExecStopPost= 'ExecStart=/bin/ls /mnt/vol/p' \\
+      >/etc/systemd/system/nfs-server.service.d/look.conf
+    for unit in proc-fs-nfsd.mount nfs-mountd.service; do
+      sed -i "/^Requires=/s/$unit//" /lib/systemd/system/nfs-server.service
+    done
+    systemctl enable nfs-server; rm /srv/disks/{meta,data}`);
+    await host.reboot();
+    for (const [link, disk] of [["meta", "sdb"], ["data", "sdc"]]) {
+      await host.until(`journalctl -b -p warning | grep 'waiting for /srv/disks/${link}'`);
+      assert.equal(await host.sh("systemctl is-active nfs-server || true"), "inactive");
+      await host.sh(`ln -s /dev/${disk} /srv/disks/${link}`);
+    }
+    await host.until("systemctl is-active nfs-server");
+  },
+);
+
+stepAlone(
+  "10: the journal has priorities, and outlasts a boot",
+  ["unit", "fstab"],
+  async (host) => {
+    await host.killMount();
+    await host.mounted();
+    await host.sh(`cd /mnt/vol; systemctl kill --kill-who=main 'scoutfs@*'
+    until grep -q 'asked to unmount' /run/scoutfs/mount.log; do sleep 0.1; done
+    echo nonsense >>/etc/scoutfs/archive.toml; systemctl restart scoutfs-archive`);
+    await host.until("journalctl -p err -u scoutfs-archive | grep archive.toml");
+    await host.reboot();
+    const before = (priority: string) => host.sh(`journalctl -b -1 -p ${priority}..${priority}`);
+    assert.match(await before("warning"), /scoutfs@.*Main process exited, code=killed/);
+    assert.match(await before("warning"), /warning: asked to unmount/);
+    assert.match(await before("info"), /: mounted$/m);
+  },
+);
+
+step("after a power cut the cluster returns by itself", { hosts: ALL_WAYS }, async (site) => {
+  await site.each(closeFiles);
+  await site.each((host) => host.sh("sync /mnt/vol"));
+  await site.each((host) => host.cutPower());
+  await site.boot();
+  await site.each(findFiles);
+});
+
+step("a mount that is killed in a cluster comes back", { hosts: ALL_WAYS }, async (site) => {
+  for (const host of site.hosts) {
+    await closeFiles(host);
+    await host.sh("sync /mnt/vol");
+    await host.killMount();
+    await host.mounted();
+    await site.each((other) => other.sh(`ls /mnt/vol/${host.name}/20`));
+  }
+});
+
+stepAlone("by hand, a line of fstab is mounted and refused as ever", ["fstab"], async (host) => {
+  const services = "systemctl list-units --no-legend 'scoutfs@*'";
+  await host.sh("systemctl stop scoutfs-archive");
+  assert.match(await host.sh("! mount /mnt/vol 2>&1"), /mounted there already/);
+  await host.sh("umount /mnt/vol");
+  assert.match(await host.sh("! mount -o nonsense /mnt/vol 2>&1"), /nonsense/);
+  assert.equal(await host.sh(services), "");
+  await host.sh(`mount -o ro,assume_fenced /mnt/vol; findmnt -O ro /mnt/vol
+    ! grep assume_fenced /run/scoutfs/units/*.conf`);
+  await host.sh("mount -o remount,rw /mnt/vol; touch /mnt/vol/f; umount -f /mnt/vol");
+  await host.until(`${services} | grep failed`);
+  await host.sh("systemctl start mnt-vol.mount; ls /mnt/vol; systemctl stop mnt-vol.mount");
+});
+
+stepAlone("the package: fenced, the past, updatedb and removal", ["unit"], async (host) => {
+  await host.sh(`echo SCOUTFS_FENCED_RUN=/etc/scoutfs/fence >/etc/scoutfs/scoutfs-fenced.conf
+    systemctl enable --now scoutfs-fenced scoutfs-past; systemctl enable scoutfs-archive@v
+    touch /mnt/vol/needle /srv/needle; updatedb`);
+  assert.equal(await host.sh("plocate -b needle"), "/srv/needle");
+  await host.until("journalctl -u scoutfs-fenced | grep FENCED_RUN; findmnt /mnt/past");
+  await host.sh("dpkg -r scoutfs; rmdir /mnt/vol");
+  const left =
+    `find /etc /run/systemd/generator* /usr/lib /var/cache -name '*scoutfs*' ! -path '/etc/scoutfs*'
+    grep -s scoutfs /etc/updatedb.conf /proc/mounts | grep -v /site || true`;
+  assert.equal(await host.sh(left), "");
+  await until("no process is left", async () => !await host.succeeds("pgrep -x deno"));
+});
