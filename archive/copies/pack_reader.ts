@@ -22,7 +22,7 @@ export interface PackToRead {
   readonly id: string;
   readonly record: PackRecord | null;
   /** The only copies to try, if the caller has listed them. */
-  readonly locations?: readonly CopyLocation[];
+  readonly locations?: readonly CopyLocation[] | undefined;
 }
 
 export class PackReader {

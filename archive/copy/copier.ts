@@ -33,7 +33,7 @@ import { IMPORTED, TO_COPY } from "../state/queues.ts";
 import { Copies } from "../copies/copies.ts";
 import { CutReader, cutsOf, wholeCut } from "../read/cuts.ts";
 import type { Agent } from "../copies/destinations.ts";
-import { Fetcher } from "../read/fetch.ts";
+import { fetcherOf } from "../read/recorded.ts";
 import { currentStamp, type Stamp } from "../state/stamp.ts";
 import { Origins } from "../read/origins.ts";
 import { addTargets, packsToExtend } from "./added_targets.ts";
@@ -294,7 +294,7 @@ export class Copier implements AsyncDisposable {
     if (old.some(({ length }) => length > this.agent.spool.freeBytes() / 2)) {
       throw new FsError(EFBIG, "the spool is too small for the pieces of its earlier copy");
     }
-    const fetcher = new Fetcher(this.agent, copies, names);
+    const fetcher = fetcherOf(this.agent, copies, file);
     const isOffline = info.onlineBlocks === 0 && info.offlineBlocks > 0;
     await using open = isOffline ? null : await this.agent.volume.open(info.ino);
     const online = open &&

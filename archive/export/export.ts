@@ -78,7 +78,7 @@ export async function exportPaths(
   env.monitor.expected = plan.amount(JOINT);
 
   const schedule = new Schedule(tables, (pack) => tapePositionOf(packs, pack));
-  await using reader = new PieceReader(reading, packs, schedule);
+  await using reader = new PieceReader(reading, consulted.inventory, schedule);
   const outcomes = new Outcomes(env.monitor, tell);
   const sums = request.sums === undefined ? null : new ChecksumList(request.sums);
   const pause = () => ++steps % STEPS_PER_PAUSE === 0 ? env.clock.sleep(0) : undefined;

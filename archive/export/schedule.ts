@@ -16,6 +16,7 @@ export interface Read {
   readonly id: number;
   /** The number that `add` gave to the file. */
   readonly file: number;
+  readonly ino: number;
   readonly piece: Piece;
   /** Its file, if that has no other piece. Most have none, and need no row of their own. */
   readonly whole: PlannedFile | null;
@@ -50,8 +51,8 @@ export class Schedule {
     tables.define(`
       CREATE TABLE export_files (id INTEGER PRIMARY KEY, unread INT, file TEXT);
       CREATE TABLE export_packs (pack TEXT PRIMARY KEY, cartridge TEXT, position INT) WITHOUT ROWID;
-      CREATE TABLE export_pieces (id INTEGER PRIMARY KEY, file INT, nr INT, pack TEXT, start INT,
-        end INT, piece TEXT, whole TEXT);
+      CREATE TABLE export_pieces (id INTEGER PRIMARY KEY, file INT, ino INT, nr INT, pack TEXT,
+        start INT, end INT, piece TEXT, whole TEXT);
       CREATE TABLE export_reads (id INTEGER PRIMARY KEY, piece INT, pack TEXT, start INT, end INT)`);
   }
 
@@ -66,11 +67,11 @@ export class Schedule {
     for (const [nr, piece] of pieces.entries()) {
       const { pack, at, length } = piece,
         texts = isWhole ? [null, text] : [JSON.stringify(piece), null];
-      const row = [id, nr, pack, startOf(piece), at + length, ...texts];
-      tables.run("INSERT INTO export_pieces VALUES (NULL, ?, ?, ?, ?, ?, ?, ?)", ...row);
+      const row = [id, file.item.record.ino, nr, pack, startOf(piece), at + length, ...texts];
+      tables.run("INSERT INTO export_pieces VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?)", ...row);
       if (pack === this.#lastPack) continue;
-      const { cartridge = null, file = null } = this.positionOf(this.#lastPack = pack) ?? {};
-      tables.run("INSERT OR IGNORE INTO export_packs VALUES (?, ?, ?)", pack, cartridge, file);
+      const { cartridge = null, file: place = null } = this.positionOf(this.#lastPack = pack) ?? {};
+      tables.run("INSERT OR IGNORE INTO export_packs VALUES (?, ?, ?)", pack, cartridge, place);
     }
   }
 
@@ -86,13 +87,13 @@ export class Schedule {
         JOIN export_pieces AS lead ON lead.id = ${lead}
         JOIN export_packs AS place ON place.pack = lead.pack
       ORDER BY place.cartridge, place.position, lead.pack, lead.start, own.id`);
-    const sql = `SELECT read.id, file, own.piece, whole FROM export_reads AS read
+    const sql = `SELECT read.id, file, ino, own.piece, whole FROM export_reads AS read
       JOIN export_pieces AS own ON own.id = read.piece WHERE true`;
-    type Row = { file: number; piece: string; whole: string | null };
-    for (const { id, file, ...row } of this.tables.paged<Row>(sql, "read.id")) {
+    type Row = { file: number; ino: number; piece: string; whole: string | null };
+    for (const { id, file, ino, ...row } of this.tables.paged<Row>(sql, "read.id")) {
       const whole: PlannedFile | null = row.whole === null ? null : JSON.parse(row.whole);
       const piece: Piece = whole === null ? JSON.parse(row.piece) : whole.item.pieces![0];
-      yield { id, file, piece, whole };
+      yield { id, file, ino, piece, whole };
     }
   }
 

@@ -196,8 +196,8 @@ export class TarWriter implements Disposable {
   /** All are asked, so that the file waits for all of its thaws at once. */
   async #requireAtHand(reads: readonly Read[]): Promise<void> {
     let failure: FsError | undefined;
-    for (const { piece } of reads) {
-      await this.job.reader.requireAtHand(piece).catch((e) => failure ??= unreadable(e));
+    for (const read of reads) {
+      await this.job.reader.requireAtHand(read).catch((e) => failure ??= unreadable(e));
     }
     if (failure !== undefined) throw failure;
   }
@@ -222,8 +222,8 @@ export class TarWriter implements Disposable {
       if (ranges.length > 0) end = endOf(ranges.at(-1)!);
       return this.#map.add(bytesOfText(ranges.map((r) => `${r.offset}\n${r.length}\n`).join("")));
     };
-    for (const [i, { piece }] of reads.entries()) {
-      const ranges = i === 0 ? first : await this.job.reader.rangesOf(piece);
+    for (const [i, read] of reads.entries()) {
+      const { piece } = read, ranges = i === 0 ? first : await this.job.reader.rangesOf(read);
       await add(ranges.map(({ offset, length }) => ({ offset: piece.offset + offset, length })));
     }
     // An empty range tells GNU tar of a last hole.

@@ -200,7 +200,7 @@ export class TreeWriter {
     await pause();
     // Its other packs are thawed all the same, so that the file waits for all of them at once.
     if (unread === null) {
-      return await reader.requireAtHand(read.piece).catch((e) => void survivable(e));
+      return await reader.requireAtHand(read).catch((e) => void survivable(e));
     }
     try {
       using handle = staging.file(name, "write");

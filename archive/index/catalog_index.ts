@@ -10,10 +10,12 @@
 import type { PointHead } from "../catalog/documents.ts";
 import type { Gap } from "../catalog/gaps.ts";
 import type { Order } from "../catalog/shelf.ts";
+import type { Piece } from "../pack/manifest.ts";
 import { type Database, Table } from "./database.ts";
 import { InodeTables, type Place } from "./inodes.ts";
 import { EntryTables } from "./loose_entries.ts";
 import { PackTables } from "./packs.ts";
+import { piecesIn } from "./record_codec.ts";
 
 /** Raise it when the tables or the meaning of their rows change. Other versions are built anew. */
 const INDEX_VERSION = 3;
@@ -133,6 +135,13 @@ export class CatalogIndex {
     throw this.reread()
       ? new IndexOvertaken()
       : this.db.damage("some of its restore points are missing");
+  }
+
+  /** The pieces in the stamps of all records with this inode number, of any era. */
+  piecesOf(ino: number): Piece[] {
+    const eras = Array.from({ length: (this.#state.last?.eraNr ?? 0) + 1 }, (_, nr) => nr);
+    return eras.flatMap((eraNr) => this.inodes.recordsOf(eraNr, ino))
+      .flatMap(({ record }) => piecesIn(record)).map(({ piece }) => piece);
   }
 
   putPoint(point: IndexedPoint): void {

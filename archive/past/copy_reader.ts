@@ -6,13 +6,15 @@
  */
 
 import type { ReadingEnv } from "../base/env.ts";
-import { ColdError, DamageError, TargetError } from "../base/errors.ts";
+import { TargetError } from "../base/errors.ts";
 import { FairSlots } from "../base/fair_slots.ts";
-import { firstReadable } from "../base/first_readable.ts";
-import { readChecked } from "../base/media.ts";
-import { byReadCost, type Target } from "../base/target.ts";
-import type { CopyLocation } from "../copies/listing.ts";
+import type { Target } from "../base/target.ts";
+import type { Piece } from "../pack/manifest.ts";
+import { Fetcher, type ReadCopy, type Via } from "../read/fetch.ts";
+import { dataSpan } from "../read/piece.ts";
 import { orderThaw } from "../read/thaw.ts";
+import { ListedCopies } from "../restore/listed_copies.ts";
+import type { Views } from "./views.ts";
 
 export interface Allowed {
   readonly tape?: boolean | undefined;
@@ -21,65 +23,43 @@ export interface Allowed {
 
 /** Of each target. One of them is kept for a user who has no other; so on tape each user has one. */
 const SLOTS = 6, TAPE_SLOTS = 2;
-/** For so long after a failure, a target is tried last. */
-const SHUNNED_MS = 60_000;
 
 export class CopyReader {
-  readonly #slots = new Map<Target, FairSlots>();
-  readonly #failedAt = new Map<Target, number>();
+  /** By the name of the target. */
+  readonly #slots = new Map<string, FairSlots>();
+  readonly #copies: ListedCopies;
 
-  constructor(private readonly env: ReadingEnv, private readonly allowed: Allowed) {
-    for (const target of env.targets.values()) {
-      this.#slots.set(target, new FairSlots(target.readCost === "cartridge" ? TAPE_SLOTS : SLOTS));
+  constructor(private readonly env: ReadingEnv, views: Views, private readonly allowed: Allowed) {
+    for (const { name, readCost } of env.targets.values()) {
+      this.#slots.set(name, new FairSlots(readCost === "cartridge" ? TAPE_SLOTS : SLOTS));
     }
+    this.#copies = new ListedCopies(
+      env,
+      views.current.inventory.sources.archive,
+      (work) => views.use(({ inventory }) => work(inventory)),
+      (damage) => env.monitor.log(`warning: ${damage}: run \`scoutfs archive verify\``),
+    );
   }
 
-  /** Why the copy is not read, if so. */
-  #refusalOf({ target }: CopyLocation): TargetError | null {
-    if (target.readCost !== "cartridge" || this.allowed.tape) return null;
-    return new TargetError(target.name, "unavailable", "the mount reads tapes only with --tape");
+  #requireAllowed({ name, readCost }: Target): void {
+    if (readCost !== "cartridge" || this.allowed.tape) return;
+    throw new TargetError(name, "unavailable", "the mount reads tapes only with --tape");
   }
 
-  /** Throws what `read` would, if that is known without a request. */
-  requireAllowed(copies: readonly CopyLocation[]): void {
-    if (copies.every((copy) => this.#refusalOf(copy) !== null)) throw this.#refusalOf(copies[0]);
+  /** Throws what `read` would, if that is known without reading. */
+  requireCopy(ino: number, piece: Piece): Promise<void> {
+    const fetcher = new Fetcher(this.env, this.#copies, ino);
+    const check = (target: Target) => Promise.try(() => this.#requireAllowed(target));
+    return fetcher.fromCopies(piece, dataSpan, check);
   }
 
-  /** Calls `read` with one copy after another until it returns. Fails as `firstReadable` does. */
-  async read<T>(
-    copies: readonly CopyLocation[],
-    uid: number,
-    read: (copy: CopyLocation) => Promise<T>,
-  ): Promise<T> {
-    const now = this.env.clock.now();
-    const rank = ({ target }: CopyLocation) =>
-      +(Math.abs(now - (this.#failedAt.get(target) ?? -Infinity)) < SHUNNED_MS);
-    const ranked = copies.toSorted((a, b) => rank(a) - rank(b) || byReadCost(a.target, b.target));
-    try {
-      return await firstReadable(ranked, (copy) => this.#readCopy(copy, uid, read));
-    } catch (e) {
-      if (!(e instanceof ColdError) || !this.allowed.thaw) throw e;
-      return await orderThaw(this.env, e);
-    }
-  }
-
-  async #readCopy<T>(copy: CopyLocation, uid: number, read: (copy: CopyLocation) => Promise<T>) {
-    const { target, key } = copy, { clock, monitor } = this.env, refusal = this.#refusalOf(copy);
-    if (refusal !== null) throw refusal;
-    try {
-      return await this.#slots.get(target)!.run(
-        () => readChecked(target, key, () => read(copy)),
-        uid,
-        true,
-      );
-    } catch (e) {
-      if (e instanceof TargetError && e.kind === "unavailable") {
-        this.#failedAt.set(target, clock.now());
-      }
-      if (!(e instanceof DamageError)) throw e;
-      const message = `target ${target.name}: ${key}: ${e.message}`;
-      monitor.log(`warning: ${message}: run \`scoutfs archive verify\``);
-      throw new DamageError(message);
-    }
+  /** As `Fetcher.fromCopies`. */
+  read<T>(ino: number, uid: number, piece: Piece, read: ReadCopy<T>): Promise<T> {
+    const via: Via = (target, _key, _span, work) => {
+      this.#requireAllowed(target);
+      return this.#slots.get(target.name)!.run(work, uid, true);
+    };
+    return new Fetcher(this.env, this.#copies, ino, via).fromCopies(piece, dataSpan, read)
+      .catch((e) => this.allowed.thaw ? orderThaw(this.env, e) : Promise.reject(e));
   }
 }

@@ -10,11 +10,10 @@ import { ENODATA } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { TreeFile } from "../../fs/io/read_only_tree.ts";
 import type { SpoolFile } from "../base/env.ts";
-import { DamageError, isColdFailure, survivable } from "../base/errors.ts";
+import { isColdFailure, survivable } from "../base/errors.ts";
 import type { Hashers } from "../base/hasher.ts";
 import { readRange } from "../base/target.ts";
 import type { InodeRecord } from "../catalog/record.ts";
-import type { CopyLocation } from "../copies/listing.ts";
 import { type Chunk, type ChunkPiece, chunksOf, decodeTable, tableRange } from "../pack/chunks.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { isChanging, newestStamp } from "../state/stamp.ts";
@@ -35,7 +34,7 @@ export interface FileParts {
 
 /** A piece as the targets have it now. */
 interface Layout {
-  readonly copies: readonly CopyLocation[];
+  readonly piece: Piece;
   /** They cover the piece. One without a table is a single chunk. */
   readonly chunks: readonly Chunk[];
 }
@@ -102,7 +101,9 @@ export class PastFile implements TreeFile {
   static async open(parts: FileParts, point: NamedPoint, record: InodeRecord, uid: number) {
     const file = new PastFile(parts, point, record, uid);
     await file.#attempt(async ([first]) => {
-      if (first !== undefined) parts.reader.requireAllowed((await file.#locate(first)).copies);
+      if (first !== undefined) {
+        await parts.reader.requireCopy(record.ino, await file.#locate(first));
+      }
     });
     return file;
   }
@@ -176,13 +177,13 @@ export class PastFile implements TreeFile {
     }
   }
 
-  #fetchOf({ copies }: Layout, chunk: ChunkPiece): Fetch {
+  #fetchOf({ piece }: Layout, chunk: ChunkPiece): Fetch {
+    const { reader, hashers } = this.parts;
     return (take) =>
-      this.parts.reader.read(
-        copies,
-        this.uid,
-        ({ target, key }) => take(dataOf(target, key, chunk, this.parts.hashers)),
-      );
+      reader.read(this.record.ino, this.uid, piece, (target, key, found) => {
+        const at = found.at + chunk.at - piece.at;
+        return take(dataOf(target, key, { ...chunk, at }, hashers));
+      });
   }
 
   #layoutOf(piece: Piece): Promise<Layout> {
@@ -195,31 +196,30 @@ export class PastFile implements TreeFile {
   }
 
   async #readLayout(stamped: Piece): Promise<Layout> {
-    const { piece, copies } = await this.#locate(stamped), { reader } = this.parts;
+    const piece = await this.#locate(stamped), { reader } = this.parts;
     // A piece of one chunk needs no table: its own checksum is that chunk's.
     const needsTable = piece.length > (piece.table?.chunkBytes ?? Infinity);
-    if (piece.length === 0) return { copies, chunks: [{ piece, ranges: [] }] };
+    if (piece.length === 0) return { piece, chunks: [{ piece, ranges: [] }] };
     if (!needsTable && piece.map === undefined) {
-      return { copies, chunks: [{ piece, ranges: [{ offset: 0, length: piece.length }] }] };
+      return { piece, chunks: [{ piece, ranges: [{ offset: 0, length: piece.length }] }] };
     }
-    const chunks = await reader.read(copies, this.uid, async ({ target, key }) => {
-      // The table lies before the map, and a tape reads forward.
-      const sums = needsTable &&
-        decodeTable(await readRange(target, key, tableRange(piece)), piece);
-      const mapped = { piece, ranges: await readRanges(target, key, piece) };
-      return sums ? chunksOf(mapped, sums) : [mapped];
-    });
-    return { copies, chunks };
+    const chunks = await reader.read(
+      this.record.ino,
+      this.uid,
+      piece,
+      async (target, key, found) => {
+        // The table lies before the map, and a tape reads forward.
+        const sums = needsTable &&
+          decodeTable(await readRange(target, key, tableRange(found)), found);
+        const mapped = { piece, ranges: await readRanges(target, key, found) };
+        return sums ? chunksOf(mapped, sums) : [mapped];
+      },
+    );
+    return { piece, chunks };
   }
 
-  #locate(stamped: Piece): Promise<{ piece: Piece; copies: readonly CopyLocation[] }> {
-    return this.parts.views.use(async ({ inventory }) => {
-      const piece = await inventory.inLatestEdition(stamped), { packs } = inventory;
-      const copies = packs.get(piece.pack).locations;
-      if (copies.length > 0) return { piece, copies };
-      const which = packs.isListComplete ? "no target" : "no target that answers";
-      throw new DamageError(`${which} has pack ${piece.pack}`);
-    });
+  #locate(stamped: Piece): Promise<Piece> {
+    return this.parts.views.use(({ inventory }) => inventory.inLatestEdition(stamped));
   }
 
   /** Searches later records and manifests too, as for a file that was copied after the point. */

@@ -73,7 +73,7 @@ export class PastTree implements ReadOnlyTree, Disposable {
     private readonly views: Views,
     allowed: Allowed,
   ) {
-    this.#reader = new CopyReader(env, allowed);
+    this.#reader = new CopyReader(env, views, allowed);
     this.#cache = new ChunkCache(env.spool);
     this.#openedAt = env.clock.now();
   }

@@ -1,16 +1,39 @@
-/** The copies of a piece as the volume knows them, in the order in which they are tried. */
+/**
+ * The one search for a piece's bytes, for staging, repairing, copying, exporting and the past. It tries
+ * the known copies of the piece's pack, then what the targets list of that pack and its other editions,
+ * then what `ignore_writes` hides, and last the surplus packs that had the same contents of the file.
+ *
+ * Invariant: only the checksum of the caller's piece decides, so no place has to be trusted.
+ */
 
 import type { Range } from "../../fs/live/volume.ts";
+import type { ReadingEnv } from "../base/env.ts";
 import { DamageError, damageFrom, TargetError } from "../base/errors.ts";
 import { firstReadable } from "../base/first_readable.ts";
 import { readChecked } from "../base/media.ts";
-import type { Piece } from "../pack/manifest.ts";
-import type { Archive } from "../state/home.ts";
 import type { Target } from "../base/target.ts";
-import type { Copies } from "../copies/copies.ts";
-import { type ListedPack, PackListing } from "../copies/listing.ts";
-import { PackReader, type PackToRead } from "../copies/pack_reader.ts";
+import type { Editions } from "../copies/editions.ts";
+import type { CopyLocation } from "../copies/listing.ts";
+import { contentsOf, memberOf, movedTo, stemOf } from "../pack/editions.ts";
+import type { Piece } from "../pack/manifest.ts";
 import { type Fetched, fetchPiece, type FromCopies } from "./piece.ts";
+
+/** What is known of packs: from the volume's records, or from the catalog. */
+export interface KnownCopies {
+  readonly editions: Editions;
+  /** Calls `read` with the pack's copies, or with `only`, the best first. Fails as `firstReadable`. */
+  read<T>(
+    pack: string,
+    read: (copy: CopyLocation) => Promise<T>,
+    only?: readonly CopyLocation[],
+  ): Promise<T>;
+  /** The copies that a target lists of the pack and its other editions. */
+  list(target: Target, pack: string): Promise<[pack: string, key: string][]>;
+  /** Whether the target should have the pack now. */
+  isExpected(target: Target, pack: string): Promise<boolean>;
+  /** The pieces that restore points name for the inode. */
+  piecesOf(ino: number): Promise<Piece[]>;
+}
 
 /** Decides when `read` may read from the copy at `key`, within the bytes `span`. */
 export type Via = <T>(
@@ -20,26 +43,29 @@ export type Via = <T>(
   read: () => Promise<T>,
 ) => Promise<T>;
 
-/** Reads from one copy. `piece` is as it lies there, which may be in another edition of its pack. */
-type ReadCopy<T> = (target: Target, key: string, piece: Piece) => Promise<T>;
+/** Reads from one copy. `piece` is as it lies there, which may be in another pack. */
+export type ReadCopy<T> = (target: Target, key: string, piece: Piece) => Promise<T>;
 
+/** It serves the pieces of one file. */
 export class Fetcher {
-  readonly #reader: PackReader;
+  #earlier: Promise<Piece[]> | undefined;
 
-  /** `preferred`: names of targets that are read first. */
   constructor(
-    private readonly archive: Archive,
-    private readonly copies: Copies,
-    preferred: readonly string[] = [],
+    private readonly env: Pick<ReadingEnv, "targets" | "hashers">,
+    private readonly known: KnownCopies,
+    private readonly ino: number,
     private readonly via: Via = (_target, _key, _span, read) => read(),
-  ) {
-    this.#reader = new PackReader(archive, copies, preferred);
-  }
+  ) {}
 
   /** As `fetchPiece`. */
   fetch<T>(piece: Piece, use: (fetched: Fetched) => Promise<T>): Promise<T> {
     const from: FromCopies = (spanOf, read) => this.fromCopies(piece, spanOf, read);
-    return fetchPiece(from, this.archive.hashers, piece, use);
+    return fetchPiece(from, this.env.hashers, piece, use);
+  }
+
+  /** Where the piece has data. It reads only the map. */
+  rangesOf(piece: Piece): Promise<readonly Range[]> {
+    return this.fetch(piece, ({ ranges }) => Promise.resolve(ranges));
   }
 
   /** As `fetch`, for a caller that reads and checks by itself, within the bytes of `spanOf`. */
@@ -48,15 +74,22 @@ export class Fetcher {
     spanOf: (piece: Piece) => Range,
     read: ReadCopy<T>,
   ): Promise<T> {
+    const tried: CopyLocation[] = [];
     const use: ReadCopy<T> = (target, key, found) => {
+      tried.push({ target, key });
       const checked = () => readChecked(target, key, () => read(target, key, found));
       return this.via(target, key, spanOf(found), checked);
     };
     try {
-      return await this.#fromRecorded(piece, use);
+      return await this.known.read(piece.pack, ({ target, key }) => use(target, key, piece));
     } catch (e) {
       if (!(e instanceof DamageError)) throw e;
-      const others = [() => this.#fromListed(piece, use), () => this.#fromIgnored(piece, use)];
+      const listed = (one: Piece) => this.#fromListed(one, tried, use);
+      const others = [
+        () => listed(piece),
+        () => this.#fromIgnored(piece, use),
+        async () => await firstReadable(await this.#duplicatesOf(piece), listed),
+      ];
       return await firstReadable(others, (read) => read()).catch((other: unknown) => {
         if (!(other instanceof DamageError)) throw other;
         throw damageFrom([e, other], `no good copy in pack ${piece.pack} (${e.message})`);
@@ -64,55 +97,55 @@ export class Fetcher {
     }
   }
 
-  /** Where the piece has data. It reads only the map. */
-  rangesOf(piece: Piece): Promise<readonly Range[]> {
-    return this.fetch(piece, ({ ranges }) => Promise.resolve(ranges));
-  }
-
-  async #fromRecorded<T>(piece: Piece, use: ReadCopy<T>): Promise<T> {
-    const record = await this.copies.records.get(piece.pack);
-    return await this.#read({ id: piece.pack, record }, piece, use);
-  }
-
-  /**
-   * Looks where the record does not lead. The pack may have been drained or repacked since its record
-   * and the stamp were read, or since the volume's snapshot was taken.
-   */
-  async #fromListed<T>(piece: Piece, use: ReadCopy<T>): Promise<T> {
-    const { records, editions } = this.copies, listing = new PackListing((pack) => pack);
-    const tried = this.#reader.targetsOf(await records.get(piece.pack));
-    const likely = this.#reader.targetsOf(await records.reread(piece.pack));
-    const obstacles: TargetError[] = [];
-    for (const target of this.archive.targets.values()) {
-      await listing.list(target, piece.pack).catch((e: unknown) => {
+  /** The pack may have been drained or repacked since the caller has learnt of it. */
+  async #fromListed<T>(piece: Piece, tried: readonly CopyLocation[], use: ReadCopy<T>): Promise<T> {
+    const { known } = this, obstacles: TargetError[] = [];
+    const untried: (CopyLocation & { id: string })[] = [];
+    for (const target of this.env.targets.values()) {
+      try {
+        for (const [id, key] of await known.list(target, piece.pack)) {
+          const isTried = tried.some((copy) => copy.target === target && copy.key === key);
+          if (!isTried) untried.push({ id, target, key });
+        }
+      } catch (e) {
         if (!(e instanceof TargetError)) throw e;
         // Any other target would make a reader wait for a copy that it has never had.
-        if (likely.includes(target)) obstacles.push(e);
-      });
+        if (await known.isExpected(target, piece.pack)) obstacles.push(e);
+      }
     }
-    const readFrom = async (pack: ListedPack) => {
-      const { id } = pack, isOwn = id === piece.pack;
-      const locations = pack.locations.filter(({ target }) => !isOwn || !tried.includes(target));
-      const found = isOwn ? piece : await editions.find(piece, [pack]);
+    const readFrom = async ([id, locations]: [string, CopyLocation[]]) => {
+      const found = id === piece.pack
+        ? piece
+        : await known.editions.find(piece, [{ id, facts: null, locations }]);
       if (found === null) throw new DamageError(`pack ${id} has other contents`);
-      return await this.#read({ id, record: await records.get(id), locations }, found, use);
+      return await known.read(id, ({ target, key }) => use(target, key, found), locations);
     };
-    return await firstReadable(listing.all(), readFrom).catch((e: unknown) => {
+    return await firstReadable(Map.groupBy(untried, ({ id }) => id), readFrom).catch((e) => {
       throw e instanceof DamageError ? obstacles.at(0) ?? e : e;
     });
   }
 
-  /** The stamp's checksum tells what the agent wrote from what an intruder did. */
-  async #fromIgnored<T>(piece: Piece, use: ReadCopy<T>): Promise<T> {
-    const record = await this.copies.records.get(piece.pack);
-    const locations = this.#reader.targetsOf(record).flatMap(({ name, unfiltered: target }) => {
-      const key = this.copies.on(name, record)?.key;
-      return target && key ? [{ target, key }] : [];
+  /** The checksum tells what the agent wrote from what an intruder did. */
+  #fromIgnored<T>(piece: Piece, use: ReadCopy<T>): Promise<T> {
+    const { known } = this;
+    return firstReadable(this.env.targets.values(), async (filtered) => {
+      const target = filtered.unfiltered;
+      const listed = target && await known.isExpected(filtered, piece.pack)
+        ? await known.list(target, piece.pack)
+        : [];
+      const copies = listed.flatMap(([id, key]) =>
+        id === piece.pack ? { target: target!, key } : []
+      );
+      return await known.read(piece.pack, ({ target, key }) => use(target, key, piece), copies);
     });
-    return await this.#read({ id: piece.pack, record: null, locations }, piece, use);
   }
 
-  #read<T>(pack: PackToRead, piece: Piece, use: ReadCopy<T>): Promise<T> {
-    return this.#reader.read(pack, ({ target, key }) => use(target, key, piece));
+  /** A file that was copied again under another rule has these until they are reclaimed. */
+  async #duplicatesOf(piece: Piece): Promise<Piece[]> {
+    const earlier = await (this.#earlier ??= this.known.piecesOf(this.ino));
+    const same = earlier.filter((other) => contentsOf(other) === contentsOf(piece));
+    const byStem = new Map(same.map((other) => [stemOf(other.pack), other]));
+    byStem.delete(stemOf(piece.pack));
+    return [...byStem.values()].map((other) => movedTo(piece, memberOf(other)));
   }
 }

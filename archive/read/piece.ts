@@ -1,6 +1,5 @@
 /**
- * Gets the bytes of a piece, checked, from wherever they still are. Its callers differ only in how they
- * know of the copies: from the volume's records (fetch.ts), or from the catalog and the listings.
+ * Gets the bytes of a piece, checked, from the copies that fetch.ts finds.
  *
  * Invariant: copies that are bad in different chunks give a whole piece.
  */
@@ -61,7 +60,7 @@ export type FromCopies = <T>(
   read: (target: Readable, key: string, found: Piece) => Promise<T>,
 ) => Promise<T>;
 
-const dataSpan = ({ at, length }: Piece): Range => ({ offset: at, length });
+export const dataSpan = ({ at, length }: Piece): Range => ({ offset: at, length });
 
 async function* chunkByChunk(from: FromCopies, hashers: Hashers, piece: Piece, ranges: Range[]) {
   const sums = await from(

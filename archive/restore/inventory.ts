@@ -112,7 +112,7 @@ export class Inventory implements Disposable {
   readonly held = new DisposableStack();
   readonly #editions: Editions;
 
-  constructor(private readonly index: CatalogIndex, findings: Findings, reading: Reading) {
+  constructor(readonly index: CatalogIndex, findings: Findings, reading: Reading) {
     const { env, sources: { archive }, tell, mayThaw } = reading;
     this.sources = reading.sources;
     this.history = new History(index, findings);

@@ -30,7 +30,8 @@ import { readChunks } from "../read/chunk_reader.ts";
 import { blocksOf, without } from "../read/compare.ts";
 import { Copies } from "../copies/copies.ts";
 import type { Agent } from "../copies/destinations.ts";
-import { Fetcher, type Via } from "../read/fetch.ts";
+import type { Fetcher, Via } from "../read/fetch.ts";
+import { fetcherOf } from "../read/recorded.ts";
 import { makeRoomAgain, type Room, roomFor } from "../space/room.ts";
 import { copyFirst, stageImported } from "./stage_imported.ts";
 import type { Subject } from "../copies/survey.ts";
@@ -90,7 +91,7 @@ interface Job extends StageOptions {
 async function jobOf(agent: Agent, file: Subject, copies: Copies, options: StageOptions) {
   const { info, verdict } = file, stamp = requireStamp(info);
   const preferred = verdict?.copies ?? [];
-  const fetcher = new Fetcher(agent, copies, preferred, options.via);
+  const fetcher = fetcherOf(agent, copies, file, options.via);
   // From tape each piece is a call of its own, and `info` is older than the earlier ones.
   const hasParts = stamp.pieces.length > 1 || stamp.pieces[0].table !== undefined;
   const current = hasParts ? await describeOne(agent.volume, info.ino) : info;
@@ -183,7 +184,7 @@ async function stageFromSource(
   { wanted = 0, onData }: StageOptions,
 ): Promise<void> {
   await using open = await agent.volume.open(info.ino);
-  const staging = new Staging(agent, open, info, new Fetcher(agent, copies));
+  const staging = new Staging(agent, open, info, fetcherOf(agent, copies, { info }));
   let isInQueue = false;
   await stageImported(agent, origin, {
     open,
@@ -307,8 +308,8 @@ async function withRoom(agent: Agent, bytes: () => number, stage: () => Promise<
 
 /** Gives a restored file its holes, which cannot be punched once it is under retention. */
 export async function punchHoles(archive: Archive, ino: number, stamp: Stamp): Promise<void> {
-  const copies = await Copies.of(archive), fetcher = new Fetcher(archive, copies);
-  const info = await describeOne(archive.volume, ino);
+  const copies = await Copies.of(archive), info = await describeOne(archive.volume, ino);
+  const fetcher = fetcherOf(archive, copies, { info });
   await using open = await archive.volume.open(ino);
   const staging = new Staging(archive, open, { ino, ...stamp }, fetcher);
   for (const piece of stamp.pieces.filter(({ map }) => map !== undefined)) {

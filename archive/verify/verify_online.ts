@@ -17,7 +17,8 @@ import { survivable } from "../base/errors.ts";
 import { blocksOf, compareOnline, type Comparison, PARTLY_OFFLINE } from "../read/compare.ts";
 import { Copies } from "../copies/copies.ts";
 import { type Agent, agentOf } from "../copies/destinations.ts";
-import { Fetcher } from "../read/fetch.ts";
+import type { Fetcher } from "../read/fetch.ts";
+import { fetcherOf } from "../read/recorded.ts";
 import { stageFile } from "../stage/stage_file.ts";
 import { nameOf, type Subject, survey, surveyTrees } from "../copies/survey.ts";
 import { orderThaw } from "../read/thaw.ts";
@@ -110,8 +111,7 @@ async function examine(
   file: Subject,
   { repair, dryRun }: OnlineOptions,
 ): Promise<Result> {
-  const { info, verdict } = file;
-  const fetcher = new Fetcher(agent, copies, verdict?.copies);
+  const { info } = file, fetcher = fetcherOf(agent, copies, file);
   const compare = (file: InodeInfo, pieces: readonly Piece[]) =>
     compareOnline(agent, file, pieces, (piece) => fetcher.rangesOf(piece));
   let reason: string | null = null;

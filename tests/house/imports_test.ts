@@ -14,7 +14,7 @@ const VOLUME = [...TREES, "fs/volume/"];
 const archive = (...folders: string[]) =>
   ["format/", "fs/io/", "fs/live/"].concat(folders.map((folder) => `archive/${folder}/`));
 const FORMATS = ["policy", "base", "pack", "catalog"];
-const DATA = [...FORMATS, "state", "copies", "read", "space", "stage"];
+const DATA = [...FORMATS, "state", "copies", "index", "read", "space", "stage"];
 const MAY_IMPORT: Record<string, string[]> = {
   "format/": [],
   "fs/io/": ["format/"],
@@ -39,23 +39,22 @@ const MAY_IMPORT: Record<string, string[]> = {
   "archive/catalog/": archive("policy", "base", "pack"),
   "archive/state/": archive(...FORMATS),
   "archive/copies/": archive(...FORMATS, "state"),
-  "archive/read/": archive(...FORMATS, "state", "copies"),
+  "archive/index/": archive(...FORMATS, "state", "copies"),
+  "archive/read/": archive(...FORMATS, "state", "copies", "index"),
   "archive/space/": archive(...FORMATS, "state", "copies", "read"),
   "archive/stage/": archive(...FORMATS, "state", "copies", "read", "space"),
-  "archive/index/": archive(...DATA),
   "archive/points/": archive(...FORMATS, "state", "index"),
   "archive/nodes/": archive(...DATA),
   "archive/copy/": archive(...DATA, "nodes"),
-  "archive/restore/": archive(...DATA, "index", "points"),
+  "archive/restore/": archive(...DATA, "points"),
   "archive/export/": [...archive(...DATA, "restore"), "fs/sys/"],
-  "archive/past/": archive(...DATA, "index", "restore"),
-  "archive/import/": archive(...DATA, "index", "restore"),
-  "archive/query/": archive(...DATA, "index", "restore"),
-  "archive/verify/": archive(...DATA, "index", "points", "copy", "restore"),
-  "archive/reclaim/": archive(...DATA, "index", "points", "copy", "restore", "verify"),
+  "archive/past/": archive(...DATA, "restore"),
+  "archive/import/": archive(...DATA, "restore"),
+  "archive/query/": archive(...DATA, "restore"),
+  "archive/verify/": archive(...DATA, "points", "copy", "restore"),
+  "archive/reclaim/": archive(...DATA, "points", "copy", "restore", "verify"),
   "archive/agent/": archive(
     ...DATA,
-    "index",
     "points",
     "nodes",
     "copy",

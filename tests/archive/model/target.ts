@@ -34,6 +34,9 @@ export class ModelPlace {
   /** Cold objects that were asked for; true once they can be read. */
   readonly thawed = new Map<string, boolean>();
 
+  /** What `ignore_writes` hides. */
+  hidden: ModelPlace | null = null;
+
   /** Called with what a process stores, before any fault changes it. */
   onStore: (key: string, bytes: Uint8Array) => void = () => {};
 
@@ -83,6 +86,7 @@ export function modelTarget(name: string, place: ModelPlace, step: Step): Remova
     name,
     isCold: place.isCold,
     readCost: place.isCold ? "thaw" : "request",
+    ...place.hidden && { unfiltered: modelTarget(name, place.hidden, step) },
     prepare: async () => void await objects("prepare"),
     async store(key, source) {
       const bytes = new Uint8Array(source.size);

@@ -3,12 +3,15 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { tableRange } from "../../../archive/pack/chunks.ts";
-import type { Piece } from "../../../archive/pack/manifest.ts";
+import { packKey, type Piece } from "../../../archive/pack/manifest.ts";
 import { PastTree } from "../../../archive/past/past_tree.ts";
+import { DAY_MS } from "../../../archive/policy/units.ts";
+import { reclaim } from "../../../archive/reclaim/reclaim.ts";
 import { Rig } from "../agent/rig.ts";
 import { Place } from "../export/place.ts";
 import { BLOCK } from "../model/disk.ts";
 import { rule } from "../model/site.ts";
+import { ModelPlace } from "../model/target.ts";
 
 const CHUNK = 2 * BLOCK, SIZE = 4 * CHUNK + 100;
 
@@ -16,6 +19,7 @@ const CHUNK = 2 * BLOCK, SIZE = 4 * CHUNK + 100;
 async function released() {
   const rig = await Rig.make(["a", "b", "c"], { chunkBytes: CHUNK, rules: [rule("", ["a", "b"])] });
   const file = rig.file("f", SIZE);
+  rig.file("waste", SIZE);
   await rig.once();
   await rig.release();
   const [key] = rig.places.a.packs(), [piece]: readonly Piece[] = file.stamp()!.pieces;
@@ -39,6 +43,40 @@ const DAMAGE: Record<string, (one: Case) => unknown> = {
     a.spoil(key, tableRange(piece).offset);
     rot("b", 3);
   },
+  async "both have rotted in one chunk, and a surplus pack has the file"({ rig, file, a, b, key }) {
+    const copies = [a, b].map((place) => place.objects.get(key)!);
+    // The file gets a second pack while the first seems lost.
+    await rig.stage();
+    for (const place of [a, b]) place.objects.delete(key);
+    await rig.verify();
+    for (const [i, place] of [a, b].entries()) place.objects.set(key, copies[i]);
+    await rig.verify();
+    await rig.once();
+    await rig.release();
+    const [{ pack, at }] = file.stamp()!.pieces;
+    assert.notEqual(packKey(pack), key);
+    for (const place of [a, b]) place.spoil(packKey(pack), at + CHUNK);
+  },
+  "both are hidden by ignore_writes"({ a, b, key }) {
+    for (const place of [a, b]) {
+      place.hidden = new ModelPlace();
+      for (const entry of place.objects) place.hidden.objects.set(...entry);
+      place.objects.delete(key);
+    }
+  },
+  async "a later edition has rotted in both, and the first is still there"({ rig, file, a, b }) {
+    const { pack } = file.stamp()!.pieces[0];
+    rig.disk.remove(rig.disk.at("waste"));
+    rig.set({ catalog: { ...rig.policy.catalog, keepMs: DAY_MS } });
+    while (file.stamp()!.pieces[0].pack === pack) {
+      rig.now += DAY_MS;
+      await rig.once();
+      await reclaim(await rig.archive(), {});
+    }
+    await rig.once();
+    const [later] = file.stamp()!.pieces;
+    for (const place of [a, b]) place.spoil(packKey(later.pack), later.at + CHUNK);
+  },
 };
 
 async function staged({ rig, file }: Case): Promise<Uint8Array | null> {
@@ -60,12 +98,16 @@ const READERS: Record<string, (one: Case) => Promise<Uint8Array | null>> = {
   async "copying under another rule"(one) {
     one.rig.set({ rules: [rule("", ["c"])] });
     await one.rig.copy();
-    for (const place of [one.a, one.b]) place.objects.delete(one.key);
+    for (const place of [one.a, one.b]) {
+      for (const key of place.packs()) place.objects.delete(key);
+      place.hidden = null;
+    }
     return await staged(one);
   },
   async verify(one) {
     await one.rig.verify();
     // It must not depend on a damaged copy any more.
+    one.a.hidden = one.b.hidden = null;
     one.a.objects.delete(one.key);
     if (/b (bad|replaced)/.test(await one.rig.verify(true))) one.b.objects.delete(one.key);
     return await staged(one);
@@ -84,12 +126,14 @@ const READERS: Record<string, (one: Case) => Promise<Uint8Array | null>> = {
 for (const [reader, read] of Object.entries(READERS)) {
   const ignore = reader.startsWith("export") && Deno.uid() !== 0;
   Deno.test(`${reader} gets all bytes that exist, and no wrong one`, { ignore }, async () => {
+    const failed: string[] = [];
     for (const [kind, damage] of Object.entries(DAMAGE)) {
       const one = await released();
-      damage(one);
+      await damage(one);
       const bytes = await read(one);
-      assert.ok(bytes !== null && Buffer.compare(bytes, one.file.data) === 0, kind);
+      if (bytes === null || Buffer.compare(bytes, one.file.data) !== 0) failed.push(kind);
     }
+    assert.deepEqual(failed, []);
     const one = await released();
     for (const name of ["a", "b"]) one.rot(name, 1);
     assert.equal(await read(one), null);

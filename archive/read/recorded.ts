@@ -1,0 +1,65 @@
+/** The copies of packs as the volume's records have them, for the search of fetch.ts. */
+
+import { survivable } from "../base/errors.ts";
+import type { Copies } from "../copies/copies.ts";
+import { packsOn } from "../copies/listing.ts";
+import { PackReader } from "../copies/pack_reader.ts";
+import type { Subject } from "../copies/survey.ts";
+import { KeptIndex } from "../index/open.ts";
+import type { Piece } from "../pack/manifest.ts";
+import type { Archive } from "../state/home.ts";
+import { findSources } from "../state/sources.ts";
+import { packTag } from "../state/stamp.ts";
+import { Fetcher, type Via } from "./fetch.ts";
+
+/** A reader waits for so many segments and points to be indexed. */
+const MOST_STEPS = 500;
+/** One for each batch of work, or each file of a lost pack would ask the targets for their points. */
+const updates = new WeakMap<Copies, Promise<unknown>>();
+
+/** A host whose index is far behind finds less. The keeper's is current, and it copies the file anew. */
+async function piecesInPoints(archive: Archive, batch: Copies, ino: number): Promise<Piece[]> {
+  using kept = new KeptIndex(archive, archive.id);
+  const warn = (e: unknown) => {
+    const { message } = survivable(e);
+    archive.monitor.log(`warning: earlier copies of inode ${ino} may be overlooked: ${message}`);
+    return [];
+  };
+  return await kept.repairing(async () => {
+    if (!updates.has(batch)) {
+      const update = findSources(archive).then((sources) => kept.tryUpdate(sources, MOST_STEPS));
+      updates.set(batch, update.catch(warn));
+    }
+    await updates.get(batch);
+    kept.freeze();
+    return kept.index.piecesOf(ino);
+  }).catch(warn);
+}
+
+/** The targets of the file's rule are read first. */
+export function fetcherOf(
+  archive: Archive,
+  copies: Copies,
+  { info, verdict }: Pick<Subject, "info"> & Partial<Pick<Subject, "verdict">>,
+  via?: Via,
+): Fetcher {
+  const { records, editions } = copies, reader = new PackReader(archive, copies, verdict?.copies);
+  const isOwn = (pack: string) => info.xattrs.has(packTag(pack));
+  return new Fetcher(
+    archive,
+    {
+      editions,
+      read: async (id, read, locations) =>
+        await reader.read({ id, record: await records.get(id), locations }, read),
+      list: (target, pack) => Array.fromAsync(packsOn(target, pack)),
+      async isExpected(target, pack) {
+        const record = await records.reread(pack);
+        // A surplus pack without a record was reclaimed.
+        return (record !== null || isOwn(pack)) && reader.targetsOf(record).includes(target);
+      },
+      piecesOf: (ino) => piecesInPoints(archive, copies, ino),
+    },
+    info.ino,
+    via,
+  );
+}
