@@ -29,12 +29,15 @@ interface Duplicate {
   readonly stems: readonly string[];
 }
 
-/** None where no manifest can be had: nothing could be found in such a pack either. */
+/**
+ * None where the manifest is damaged, since nothing could be led back to such a pack, or would take a
+ * thaw. Throws for one that its target refuses.
+ */
 async function entriesOf(stock: Stock, pack: Stocked): Promise<readonly ManifestEntry[]> {
   try {
     return (await stock.manifestOf(pack)).entries;
   } catch (e) {
-    if (isLost(e) || isColdFailure(e)) return [];
+    if (isColdFailure(e) || isLost(e) && !(e instanceof RefusedObjectError)) return [];
     throw e;
   }
 }

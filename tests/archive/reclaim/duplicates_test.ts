@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
+import { RefusedObjectError } from "../../../archive/base/errors.ts";
 import { drain } from "../../../archive/reclaim/drain.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
 import { Rig } from "../agent/rig.ts";
@@ -56,6 +57,18 @@ Deno.test("a surplus pack goes once the other was read, and not while that canno
   assert.ok(yard.has(first));
   await yard.reclaim();
   assert.deepEqual([yard.has(first), yard.alerts], [false, ""]);
+});
+
+Deno.test("a surplus pack stays while its target refuses its manifest", async () => {
+  const [yard, first, second] = await moved();
+  rot(yard, second, "b");
+  await yard.until(({ remove }) => remove.some(({ pack }) => pack === first));
+  await yard.reclaim({}, (what) => {
+    if (what.startsWith("a: read") && what.includes(first)) throw new RefusedObjectError("denied");
+  });
+  assert.ok(yard.has(first));
+  await yard.reclaim();
+  assert.deepEqual(await yard.texts(), { "done/x": textOf("x") });
 });
 
 Deno.test("a surplus pack that has rotted too is not kept", async () => {
