@@ -41,6 +41,8 @@ function may({ uid, gids }: Viewer, rights: Rights, wanted: number): boolean {
 /** As a system call fails for a path. */
 export const pathError = (errno: number): FsError => new FsError(errno, strerror(errno));
 
+export const mayRead = (viewer: Viewer, file: Rights): boolean => may(viewer, file, READ);
+
 /** Whether she may use a name in the directory that she knows. */
 export const maySearch = (viewer: Viewer, dir: Rights): boolean => may(viewer, dir, SEARCH);
 

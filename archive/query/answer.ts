@@ -1,4 +1,4 @@
-/** Answers a question of `find`, `du` or `quota`, for root or for an ordinary user. */
+/** Answers a question of `find`, `du`, `quota` or `status`, for root or for an ordinary user. */
 
 import { ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
@@ -13,6 +13,7 @@ import { find } from "./find.ts";
 import { Matcher } from "./matcher.ts";
 import { consultPast, findAt } from "./past.ts";
 import type { Question, Send } from "./question.ts";
+import { tellSafety } from "./safety.ts";
 import { du } from "./usage.ts";
 import { TreeView } from "./walk.ts";
 
@@ -67,6 +68,10 @@ async function ofQuotas(archive: Archive, { uid, gids }: Viewer, send: Send): Pr
 export async function answer(archive: Archive, viewer: Viewer, asked: Question, send: Send) {
   const path = namesOf(asked.path).filter(Boolean).join("/"), question = { ...asked, path };
   if (path !== "" && !isUsersPath(path)) throw new FsError(ENOENT, "it is not among users' files");
+  if (question.kind === "safety") {
+    await tellSafety(archive, viewer, question.inos, send);
+    return await send({ asOf: archive.clock.now() });
+  }
   const asOf = question.kind === "quota"
     ? await ofQuotas(archive, viewer, send)
     : question.kind === "find" || question.kind === "du"

@@ -1,6 +1,7 @@
-/** What `find`, `du` and `quota` ask, and what they are told. Both travel as JSON between users and the agent. */
+/** What `find`, `du`, `quota` and a user's `status` ask, and what they are told. Both travel as JSON between users and the agent. */
 
 import * as v from "valibot";
+import type { Safety } from "../copies/safety.ts";
 import type { QuotaState } from "./quota/enforce.ts";
 import type { Facts } from "./tree/entry.ts";
 
@@ -32,6 +33,8 @@ const FILTER = v.strictObject({
 
 const GROUPINGS = ["dir", "user", "group", "project", "age"] as const;
 
+export const MOST_INODES = 8192;
+
 /** `path` is from the volume's root. */
 export const QUESTION = v.variant("kind", [
   v.strictObject({ kind: v.literal("find"), path: text, filter: FILTER }),
@@ -39,6 +42,11 @@ export const QUESTION = v.variant("kind", [
   v.strictObject({ kind: v.literal("deleted"), path: text, filter: FILTER, since: whole }),
   v.strictObject({ kind: v.literal("du"), path: text, by: v.picklist(GROUPINGS) }),
   v.strictObject({ kind: v.literal("quota"), path: text }),
+  v.strictObject({
+    kind: v.literal("safety"),
+    path: text,
+    inos: v.pipe(v.array(v.pipe(whole, v.minValue(1))), v.maxLength(MOST_INODES)),
+  }),
 ]);
 
 export type Question = v.InferOutput<typeof QUESTION>;
@@ -73,6 +81,12 @@ export interface ShownQuota extends Omit<QuotaState, "used" | "allocatedBytes"> 
   readonly allocatedBytes?: number;
 }
 
+export interface ShownSafety {
+  readonly ino: number;
+  readonly safety: Safety["level"];
+  readonly copies: Safety["copies"];
+}
+
 /** An answer is a series of these. It ends with `asOf`, the time of the state that it tells of. */
 export type Reply =
   | { readonly found: readonly Found[] }
@@ -80,6 +94,7 @@ export type Reply =
   | { readonly key: string; readonly usage: Usage }
   | { readonly total: Usage; readonly unreadable: number }
   | { readonly quota: ShownQuota }
+  | ShownSafety
   | { readonly asOf: number };
 
 /** It returns when the reply is on its way, so that a slow reader slows the answer down. */

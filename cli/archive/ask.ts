@@ -34,7 +34,12 @@ function volumeOf(path: string): MountEntry | undefined {
 const checked = (path: string, question: PathlessQuestion): string =>
   isOfPast(question) && path !== "" ? physical(path) : resolvePath(path);
 
-async function asUser(report: Report, shown: string, question: PathlessQuestion, send: Send) {
+export async function asUser(
+  report: Report,
+  shown: string,
+  question: PathlessQuestion,
+  send: Send,
+) {
   const real = checked(shown, question), mount = volumeOf(real);
   if (mount === undefined) throw new FsError(EINVAL, `'${shown}' is not in a ScoutFS volume`);
   const path = `${mount.root}/${real.slice(mount.target.length)}`;

@@ -16,7 +16,7 @@ import { formatSize } from "../terminal/sizes.ts";
 import { agentRows } from "./agents.ts";
 import { envForLooking } from "./config_in_force.ts";
 import type { HostEnv } from "./env.ts";
-import { fileLines } from "./file_lines.ts";
+import { fileLines, safetyRows } from "./file_lines.ts";
 import { type ShownHolders, shownHolders } from "./holders.ts";
 import { namedInodes, shownPath } from "./paths.ts";
 import { pinJson, pinText } from "./pin.ts";
@@ -193,18 +193,11 @@ function printArchive(
   Deno.exitCode = LEVELS.indexOf(level);
 }
 
-const SAFETY = {
-  unknown: "not known",
-  short: "short of copies",
-  lost: "lost: no good copy is known",
-};
-
 function printFile(report: Report, env: HostEnv, file: FileStatus): void {
   const { pin } = file;
   const lines = fileLines(file, {
     rule: file.rules.join(", ") || "none",
-    copies: file.copies.map(({ target, state }) => `${target} (${state})`).join(", ") || "none",
-    safety: file.safety === "safe" ? null : SAFETY[file.safety],
+    ...safetyRows(file),
     source: file.source ?? null,
     pin: pin ? pinText(env, pin) : null,
     failure: file.failure?.reason ?? null,

@@ -21,7 +21,9 @@ import { type LiveFile, openFile, type StatMore } from "../../fs/live/file.ts";
 import { entriesOf } from "../../fs/live/names.ts";
 import type { Stat } from "../../fs/live/stat.ts";
 import { O_RDONLY } from "../../fs/sys/libc.ts";
-import { fileLines, type OwnStatus } from "./file_lines.ts";
+import { MOST_INODES, type ShownSafety } from "../../archive/query/question.ts";
+import { asUser } from "./ask.ts";
+import { fileLines, type OwnStatus, safetyRows } from "./file_lines.ts";
 import { type FileOptions, Outcomes } from "./outcomes.ts";
 import { stampOfOpen } from "./open_stamp.ts";
 import { type ListOption, withListed } from "./path_list.ts";
@@ -89,12 +91,35 @@ async function statusOf(file: LiveFile, info: Info): Promise<OwnStatus> {
   return { ino, path: file.path, size, data, sha256, pieces };
 }
 
-export function status(report: Report, paths: readonly string[]): Promise<void> {
-  const use: Walk["use"] = async (file, info) => {
-    const own = await statusOf(file, info);
-    report.result({ ...own, ...jsonText("path", own.path) }, ...fileLines(own));
+/** Only the agent knows the rules and the copies. Returns why it has not answered, or null. */
+async function printJudged(report: Report, files: readonly OwnStatus[]): Promise<string | null> {
+  const judged = new Map<number, ShownSafety>(), inos = files.map(({ ino }) => ino);
+  const failure = await asUser(report, files[0].path, { kind: "safety", inos }, (reply) => {
+    if ("safety" in reply) judged.set(reply.ino, reply);
+  }).catch(survivable);
+  for (const own of files) {
+    const known = judged.get(own.ino), json = { ...own, ...jsonText("path", own.path) };
+    const rows = known ? safetyRows(known) : { safety: "not known" };
+    report.result({ ...json, safety: "unknown", ...known }, ...fileLines(own, rows));
+  }
+  return failure?.message ?? null;
+}
+
+export async function status(report: Report, paths: readonly string[]): Promise<void> {
+  const waiting: OwnStatus[] = [], reasons = new Set<string | null>();
+  let device = 0;
+  const flush = async () => {
+    if (waiting.length > 0) reasons.add(await printJudged(report, waiting.splice(0)));
   };
-  return visitAll({ report, recursive: true, slots: new Slots(1), use }, paths);
+  const use: Walk["use"] = async (file, info) => {
+    // Each volume has its own agent, and its own inode numbers.
+    if (waiting.length === MOST_INODES || device !== info.device) await flush();
+    device = info.device;
+    waiting.push(await statusOf(file, info));
+  };
+  await visitAll({ report, recursive: true, slots: new Slots(1), use }, paths);
+  await flush();
+  for (const reason of reasons) if (reason !== null) report.note(`copies are not known: ${reason}`);
 }
 
 /** The first offline byte from `start` on. */

@@ -1,0 +1,47 @@
+/** Tells an ordinary user how safe the files are that she may read. */
+
+import { ROOT_INO } from "../../format/constants.ts";
+import type { InodeInfo } from "../../fs/live/volume.ts";
+import { batchesOf } from "../catalog/inode_set.ts";
+import { Copies } from "../copies/copies.ts";
+import { safetyOf } from "../copies/safety.ts";
+import { survey } from "../copies/survey.ts";
+import type { Archive } from "../state/home.ts";
+import { Coverage } from "../state/pins.ts";
+import { mayRead, maySearch, type Viewer } from "./access.ts";
+import type { Send } from "./question.ts";
+import { ACCESS_ACL, aclText, type Rights } from "./tree/entry.ts";
+
+const BATCH = 1024;
+
+const rightsOf = (info: InodeInfo): Rights => (
+  { ...info, acl: aclText(info.xattrs.get(ACCESS_ACL) ?? "") }
+);
+
+/** Other inodes are left out, as if they did not exist. */
+export async function tellSafety(
+  archive: Archive,
+  viewer: Viewer,
+  inos: readonly number[],
+  send: Send,
+): Promise<void> {
+  for (const batch of batchesOf(inos, BATCH)) {
+    const { files } = await survey(archive, batch.map((ino) => ({ ino })));
+    const { directories } = await Coverage.of(archive, files.map(({ info }) => info));
+    const open = new Map(
+      directories.filter((dir) => maySearch(viewer, rightsOf(dir))).map((dir) => [dir.ino, dir]),
+    );
+    // Directories that were read during a move can form a circle.
+    const isReached = ({ links }: InodeInfo, depth = 0): boolean =>
+      depth <= open.size &&
+      links.some(({ parent }) =>
+        open.has(parent) && (parent === ROOT_INO || isReached(open.get(parent)!, depth + 1))
+      );
+    const copies = await Copies.of(archive);
+    for (const file of files) {
+      if (!mayRead(viewer, rightsOf(file.info)) || !isReached(file.info)) continue;
+      const { level, copies: states } = await safetyOf(copies, file);
+      await send({ ino: file.info.ino, safety: level, copies: states });
+    }
+  }
+}
