@@ -28,8 +28,11 @@ export interface InodeRecord {
   readonly target?: string | undefined;
 }
 
-/** Entries of queues, and the tallies of packs. The agent makes both anew on a restored volume. */
-const DERIVED = /^scoutfs\.hide\.(indx|totl)\.archive\./;
+/**
+ * Entries of queues, and the tallies of packs. The agent makes both anew on a restored volume. Only the
+ * queue of pins says what an administrator wants.
+ */
+const DERIVED = /^scoutfs\.hide\.(indx\.archive\.(?!174\.)|totl\.archive\.)/;
 const { S_IFMT, S_IFREG, S_IFDIR, S_IFLNK, S_IFIFO, S_IFSOCK, S_IFCHR, S_IFBLK } = linux;
 const TYPES = [S_IFREG, S_IFDIR, S_IFLNK, S_IFIFO, S_IFSOCK, S_IFCHR, S_IFBLK];
 

@@ -13,7 +13,7 @@ import { AliveInodes } from "../index/inodes.ts";
 import { KeptIndex } from "../index/open.ts";
 import type { Archive } from "../state/home.ts";
 import type { AuditCursor } from "../state/home_values.ts";
-import { START } from "../state/queues.ts";
+import { FOREVER, PINS, START } from "../state/queues.ts";
 
 /** Each is about a tenth of a second. A page has the bits of 4,096 inodes. */
 const WALKED_PER_STEP = 100_000, PAGES_PER_STEP = 2;
@@ -60,25 +60,38 @@ async function findDeleted({ volume }: Archive, index: CatalogIndex, from: numbe
   return { suspects, next: last === null ? null : { ino: last + 1 } };
 }
 
+/** Older versions leave pins out of their records. */
+async function findUnrecordedPins({ volume }: Archive, index: CatalogIndex): Promise<Step> {
+  const suspects: number[] = [];
+  for await (const entries of PINS.walk(volume, FOREVER)) {
+    for (const { ino, seq } of entries) {
+      const xattrs = index.inodes.recordAt(index.state.last!, ino)?.record.xattrs;
+      if (xattrs?.every(([name]) => name !== PINS.entry(seq)[0])) suspects.push(ino);
+      if (suspects.length === BATCH) return { suspects, next: null };
+    }
+  }
+  return { suspects, next: START };
+}
+
 /** Takes one step if an audit is due or under way. Returns whether it did. */
 export async function auditCatalog(archive: Archive): Promise<boolean> {
   const { home, clock, policy } = archive, now = clock.now(), era = (await home.get("era"))!;
-  let cursor = await home.get("catalog.audit") ?? { began: era, next: null };
-  if (cursor.next === null) {
-    if (Math.abs(now - cursor.began) < policy.audit.everyMs) return false;
-    cursor = { began: now, next: START };
-  }
-  const suspects = await home.get("catalog.suspects") ?? [], from = cursor.next!;
+  const { began, next: from } = await home.get("catalog.audit") ?? { began: era, next: null };
+  if (from === null && Math.abs(now - began) < policy.audit.everyMs) return false;
+  const suspects = await home.get("catalog.suspects") ?? [];
   if (suspects.length > MOST_SUSPECTS - BATCH) return false;
   using kept = new KeptIndex(archive, archive.id);
   const step = await kept.repairing(async () => {
     if (!kept.freeze() || kept.index.state.last?.era !== era) return null;
+    if (from === null) return await findUnrecordedPins(archive, kept.index);
     return "seq" in from
       ? await findUnrecorded(archive, kept.index, from, kept.index.state.last.seq)
       : await findDeleted(archive, kept.index, from.ino);
   });
   if (step === null) return false;
   if (step.suspects.length > 0) await home.set("catalog.suspects", [...suspects, ...step.suspects]);
-  await home.set("catalog.audit", { began: cursor.began, next: step.next });
+  // The audit begins when few pins are left to record.
+  if (from === null && step.next === null) return false;
+  await home.set("catalog.audit", { began: from === null ? now : began, next: step.next });
   return true;
 }

@@ -13,7 +13,7 @@ import { type Subject, survey, type Tell, unreadableOutcome } from "../copies/su
 import { releaseBatch } from "../space/release.ts";
 import type { Archive } from "../state/home.ts";
 import { FOREVER, RELEASABLE } from "../state/queues.ts";
-import type { Account } from "./quota/limits.ts";
+import type { Account } from "../state/quotas.ts";
 import type { Entry } from "./tree/entry.ts";
 import { HOLDERS, IS_SPECULATIVE } from "./tree/holders.ts";
 import { withTree } from "./tree/open.ts";

@@ -62,7 +62,7 @@ export class Builder {
   }
 
   async #tree(dir: PlannedDirectory, share: number): Promise<void> {
-    const plan = this.#plan, { workshop } = this.orders;
+    const plan = this.#plan, { workshop, isNewVolume } = this.orders;
     for (const files of plan.takeFilesIn(dir, share)) await this.#build(files, dir);
     for (const batch of plan.directoriesIn(dir, share)) {
       await this.#directories(batch.filter(({ isTaken }) => !isTaken), dir.ino);
@@ -71,7 +71,7 @@ export class Builder {
       }
     }
     if (workshop === null || !dir.isUnfinished || dir.share !== share) return;
-    const finish = () => workshop.finishDirectory(dir.ino!, dir.item!.record);
+    const finish = () => workshop.finishDirectory(dir.ino!, dir.item!.record, isNewVolume);
     await this.#building.each([dir], ({ path }) => path, finish);
   }
 

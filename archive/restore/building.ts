@@ -23,7 +23,7 @@ export interface Orders {
   /** What was asked for. The plan also has the directories above. */
   readonly paths: readonly string[];
   readonly to: string;
-  /** Whether the root gets the archive's fields although it exists. */
+  /** Whether the root gets the archive's fields although it exists, and pins come back. */
   readonly isNewVolume: boolean;
   readonly tell: Tell;
 }

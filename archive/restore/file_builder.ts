@@ -81,10 +81,14 @@ export class FileBuilder {
 
   /** Returns those whose name somebody has taken since it was looked up, such as another node. */
   async #make(files: readonly PlacedFile[], isRetry: boolean): Promise<PlacedFile[]> {
-    const { building } = this, { workshop } = building.orders, taken: PlacedFile[] = [];
+    const { building } = this,
+      { workshop, isNewVolume } = building.orders,
+      taken: PlacedFile[] = [];
     const isFinished = ({ item, places }: PlacedFile) => !needsFinishing(item, places.length);
     const made = workshop === null ? files.map(() => IMAGINED) : await building.env.volume.make(
-      files.map((file) => newFile(linkOf(file.places[0]), file.item, isFinished(file))),
+      files.map((file) =>
+        newFile(linkOf(file.places[0]), file.item, isFinished(file), isNewVolume)
+      ),
     );
     await building.each(files.entries(), ([, file]) => pathOf(file), async ([i, file]) => {
       const { item, places: [first, ...others] } = file;
@@ -105,7 +109,7 @@ export class FileBuilder {
   async #makeInSteps({ item, places }: PlacedFile): Promise<number | FsError> {
     await this.building.pause();
     await this.#requirePacks(item.pieces!);
-    const inode = newFile(linkOf(places[0]), item, false);
+    const inode = newFile(linkOf(places[0]), item, false, this.building.orders.isNewVolume);
     return await this.building.orders.workshop!.makeInSteps(inode).catch(survivable);
   }
 

@@ -10,6 +10,7 @@ import { S_IFDIR } from "../../format/linux.ts";
 import { bytesOfText } from "../../format/text.ts";
 import type { Link, NewXattr, OwnFields, WholeInode } from "../../fs/live/volume.ts";
 import { type InodeRecord, timeOf } from "../catalog/record.ts";
+import { PINS } from "../state/queues.ts";
 import { isArchiveXattr, stampOfNewFile } from "../state/stamp.ts";
 import { UNFINISHED } from "../index/inodes.ts";
 import type { Item } from "./inventory.ts";
@@ -18,8 +19,10 @@ const MARK = [UNFINISHED, ""] as const;
 const ACCESS_ACL = "system.posix_acl_access";
 const GROUP_PASSES = 0o010, OTHERS_PASS = 0o001;
 
-export function usersXattrs({ xattrs }: InodeRecord): (readonly [string, string])[] {
-  return [...new Map(xattrs.filter(([name]) => !isArchiveXattr(name)))];
+/** Pins come back only on a new volume, or an old copy of a pinned tree would be staged at once. */
+export function keptXattrs({ xattrs }: InodeRecord, isNewVolume: boolean): [string, string][] {
+  const isKept = (name: string) => !isArchiveXattr(name) || isNewVolume && PINS.isEntry(name);
+  return [...new Map(xattrs.filter(([name]) => isKept(name)))];
 }
 
 export const fieldsOf = (record: InodeRecord): OwnFields => ({
@@ -76,10 +79,15 @@ export const needsFinishing = ({ record, pieces }: Item, names: number): boolean
   names > 1 || record.retention === true && pieces!.some(({ map }) => map !== undefined);
 
 /** Anything but a directory. A file is offline. Unless `isFinished`, retention is left for later. */
-export function newFile(link: Link, { record, pieces }: Item, isFinished: boolean): WholeInode {
+export function newFile(
+  link: Link,
+  { record, pieces }: Item,
+  isFinished: boolean,
+  isNewVolume = false,
+): WholeInode {
   const { size, rdev = 0, target } = record, isRetained = record.retention === true;
   const offline = pieces?.length ? { size, dataVersion: BigInt(record.version) || 1n } : undefined;
-  const xattrs: NewXattr[] = usersXattrs(record);
+  const xattrs: NewXattr[] = keptXattrs(record, isNewVolume);
   if (offline) {
     xattrs.push(...stampOfNewFile({ size, dataVersion: offline.dataVersion, pieces: pieces! }));
   }

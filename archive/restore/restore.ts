@@ -18,6 +18,7 @@ import { Pardon } from "./pardon.ts";
 import { normalized } from "./paths.ts";
 import { JOINT, type Plan } from "./plan.ts";
 import { planPaths } from "./plan_paths.ts";
+import { restoreQuotas } from "./quotas.ts";
 import type { RestoreRequest, RestoreResult, Tell } from "./results.ts";
 import { attach, findSources, learnTarget } from "../state/sources.ts";
 import { checkShare, endShare, forgetShares } from "./shares.ts";
@@ -146,6 +147,11 @@ export async function restore(
   if (shares?.unfinished) tell({ kind: "note", path: null, message: shares.unfinished });
   await pardon?.finish(tell);
   await workshop?.sweep();
+  // Last, or the files of a user who is over the limit would be refused.
+  if (archive !== null && isNewVolume && (shares?.haveEnded ?? true)) {
+    const count = await restoreQuotas(archive, inventory.history, request.at);
+    if (count > 0) tell({ kind: "note", path: null, message: `quotas set again: ${count}` });
+  }
   const left = leftOut(inventory, builder);
   if (isNewVolume && left !== null) {
     // What was left out would be taken for garbage.

@@ -27,7 +27,7 @@ import { type Archive, PRIVATE_DIRECTORY } from "../state/home.ts";
 import { changeOne, describeOne, ensure, unlessRetained } from "../state/inodes.ts";
 import { currentStamp } from "../state/stamp.ts";
 import { UNFINISHED } from "../index/inodes.ts";
-import { fieldsOf, usersXattrs } from "./new_inodes.ts";
+import { fieldsOf, keptXattrs } from "./new_inodes.ts";
 
 const DEFAULT_ACL = "system.posix_acl_default";
 /** Each restore sweeps once, so only a directory that is gone fails again and again. */
@@ -96,10 +96,10 @@ export class Workshop {
     return ino;
   }
 
-  async finishDirectory(ino: number, record: InodeRecord): Promise<void> {
+  async finishDirectory(ino: number, record: InodeRecord, isNewVolume = false): Promise<void> {
     const volume = this.#volume, fields = fieldsOf(record);
     // The ACL comes first: without it the mode would give the group what is meant as a mask.
-    const set = usersXattrs(record);
+    const set = keptXattrs(record, isNewVolume);
     if (set.length > 0) await changeOne(volume, { ino, set });
     // The root was there before the restore, and has no mark.
     if (ino !== ROOT_INO && await volume.finishDirectory(ino, UNFINISHED, fields)) return;

@@ -2,7 +2,7 @@
 
 import { parseBytes } from "../../archive/policy/units.ts";
 import type { ShownQuota } from "../../archive/query/question.ts";
-import type { Account, Limits } from "../../archive/query/quota/limits.ts";
+import type { Account, Limits } from "../../archive/state/quotas.ts";
 import { printable } from "../../format/text.ts";
 import { UsageError } from "../terminal/command.ts";
 import { formatSize } from "../terminal/sizes.ts";
@@ -93,7 +93,7 @@ export async function setQuota(report: Report, options: QuotaOptions): Promise<v
   const [{ envOf }, { openArchive }, { setLimits }, { enforceQuotas }] = await Promise.all([
     import("./env.ts"),
     import("../../archive/state/home.ts"),
-    import("../../archive/query/quota/limits.ts"),
+    import("../../archive/state/quotas.ts"),
     import("../../archive/query/quota/enforce.ts"),
   ]);
   await using env = await envOf(report);

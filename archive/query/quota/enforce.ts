@@ -35,7 +35,7 @@ import {
   MEASURES,
   type Quota,
   readQuotas,
-} from "./limits.ts";
+} from "../../state/quotas.ts";
 
 /** The first number of our totals (docs/spec/archive-format.md). */
 const TOTALS = 1095910219n;

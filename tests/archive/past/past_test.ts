@@ -210,7 +210,10 @@ Deno.test("a bad copy is passed over, and no bad byte is ever returned", async (
   for (const name of "ab") scene.places[name].spoil(key);
   using past = await Past.of(scene);
   await assert.rejects(past.text("latest/f"), { errno: EIO });
-  assert.match(scene.log.at(-1)!, /^error: 2027\S*Z\/f: target a: .* wrong checksum; target b/);
+  assert.match(
+    scene.log.at(-1)!,
+    /^error: 2027\S*Z\/f: no good copy .*target a: .* wrong checksum; target b/,
+  );
   scene.places.b.objects.set(key, good);
   assert.equal(await past.text("latest/f"), textOf("f"));
 });

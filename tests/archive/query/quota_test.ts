@@ -1,7 +1,7 @@
 /** Quotas: the keeper's counting on a model, and refusals on a real mount. */
 
 import assert from "node:assert/strict";
-import { setLimits } from "../../../archive/query/quota/limits.ts";
+import { setLimits } from "../../../archive/state/quotas.ts";
 import { formatRule, parseRule } from "../../../cli/terminal/quota.ts";
 import { adminTest } from "../../helpers/admin.ts";
 import { Rig } from "../agent/rig.ts";

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { spaceStatus } from "../../../archive/agent/space_status.ts";
 import { Database } from "../../../archive/index/database.ts";
 import { enforceQuotas } from "../../../archive/query/quota/enforce.ts";
-import { setLimits } from "../../../archive/query/quota/limits.ts";
+import { setLimits } from "../../../archive/state/quotas.ts";
 import { markingDamaged } from "../../../archive/state/damage.ts";
 import type { Archive } from "../../../archive/state/home.ts";
 import { FOREVER, PINS } from "../../../archive/state/queues.ts";

@@ -1,11 +1,11 @@
 /** The limits of users, groups and projects: one file each in the archive's directory `quotas`. */
 
-import { EINVAL, ENOENT } from "../../../format/errno.ts";
-import { S_IFREG } from "../../../format/linux.ts";
-import { FsError } from "../../../fs/io/errors.ts";
-import { nullFor } from "../../../fs/live/descriptor.ts";
-import { type Archive, PREFIX, PRIVATE_DIRECTORY } from "../../state/home.ts";
-import { changeOne, describeOne, ensure } from "../../state/inodes.ts";
+import { EINVAL, ENOENT } from "../../format/errno.ts";
+import { S_IFREG } from "../../format/linux.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { nullFor } from "../../fs/live/descriptor.ts";
+import { type Archive, PREFIX, PRIVATE_DIRECTORY } from "./home.ts";
+import { changeOne, describeOne, ensure } from "./inodes.ts";
 
 export const KINDS = ["user", "group", "project"] as const;
 export const MEASURES = ["files", "bytes"] as const;
@@ -27,23 +27,31 @@ export interface Quota extends Account {
   readonly xattrs: ReadonlyMap<string, string>;
 }
 
-const FOLDER = "quotas";
+export const QUOTAS_NAME = "quotas";
 const NAME = /^(user|group|project)\.(\d+)$/;
 const limitName = (measure: Measure): string => `${PREFIX}quota.${measure}`;
 
+/** Null for a file that is no quota. */
+export function quotaOf(
+  name: string,
+  { ino, xattrs }: Pick<Quota, "ino" | "xattrs">,
+): Quota | null {
+  const [, kind, id] = NAME.exec(name) ?? [];
+  if (id === undefined) return null;
+  const [files, bytes] = MEASURES.map((one) => xattrs.get(limitName(one)))
+    .map((text) => text === undefined ? null : Number(text));
+  return { kind: kind as Account["kind"], id, limits: { files, bytes }, ino, xattrs };
+}
+
 /** Null if no quota was ever set. */
 export async function readQuotas({ volume, home }: Archive): Promise<Quota[] | null> {
-  const folder = await volume.lookup({ parent: home.ino, name: FOLDER }), quotas: Quota[] = [];
+  const folder = await volume.lookup({ parent: home.ino, name: QUOTAS_NAME }), quotas: Quota[] = [];
   if (folder === null) return null;
   for await (const entries of volume.list(folder)) {
     for (const [i, info] of (await volume.describe(entries.map(({ ino }) => ino))).entries()) {
-      const [, kind, id] = NAME.exec(entries[i].name) ?? [];
       if (info instanceof FsError && info.errno !== ENOENT) throw info;
-      if (info instanceof FsError || id === undefined) continue;
-      const { ino, xattrs } = info;
-      const [files, bytes] = MEASURES.map((one) => xattrs.get(limitName(one)))
-        .map((text) => text === undefined ? null : Number(text));
-      quotas.push({ kind: kind as Account["kind"], id, limits: { files, bytes }, ino, xattrs });
+      const quota = info instanceof FsError ? null : quotaOf(entries[i].name, info);
+      if (quota !== null) quotas.push(quota);
     }
   }
   const rank = ({ kind }: Quota) => KINDS.indexOf(kind);
@@ -59,7 +67,7 @@ export async function setLimits(archive: Archive, { kind, id }: Account, limits:
       `${kind} 0 can have no quota: it would stop the archive's own records`,
     );
   }
-  const parent = await ensure(volume, { parent: home.ino, name: FOLDER }, PRIVATE_DIRECTORY);
+  const parent = await ensure(volume, { parent: home.ino, name: QUOTAS_NAME }, PRIVATE_DIRECTORY);
   const ino = await ensure(volume, { parent, name }, S_IFREG | 0o600);
   const set = MEASURES.filter((one) => typeof limits[one] === "number")
     .map((one) => [limitName(one), `${limits[one]}`] as const);
