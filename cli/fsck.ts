@@ -317,7 +317,9 @@ function mayUse(meta: BlockDevice, o: FsckOptions, show: Display, forced: string
   const { reasons, ended } = useOf(meta);
   if (reasons.length === 0) return true;
   if (ended) {
-    show.remark("the volume's last mounts ended in a crash; their processes on this host are gone");
+    show.remark(
+      "the volume's last mounts ended in a crash or without a leader; their processes are gone",
+    );
     return true;
   }
   if (o.force) {

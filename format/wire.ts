@@ -35,6 +35,8 @@ export const CMD_NR = 20;
 export const CMD_FILE_LOCK = 128;
 /** Ours, only to a server that has shown GREETING_FLAG_TRIM (cluster §32.6). */
 export const CMD_TRIM = 129;
+/** Ours, only to a client that has shown GREETING_FLAG_PAUSE (cluster §32.7). */
+export const CMD_PAUSE = 130;
 
 /** Command names by number, for messages. */
 export const CMD_NAMES: readonly string[] = [
@@ -76,6 +78,7 @@ export const GREETING_FLAG_QUORUM = 2;
 /** Ours; reserved to the reference, which ignores it (cluster §32). */
 export const GREETING_FLAG_FILE_LOCKS = 1 << 16;
 export const GREETING_FLAG_TRIM = 1 << 17;
+export const GREETING_FLAG_PAUSE = 1 << 18;
 
 // Lock modes, cluster §19.7
 export const LOCK_NULL = 0;

@@ -21,11 +21,13 @@ import {
   CMD_FILE_LOCK,
   CMD_GREETING,
   CMD_NAMES,
+  CMD_PAUSE,
   CMD_TRIM,
   commandName,
   Greeting,
   GREETING_FLAG_FAREWELL,
   GREETING_FLAG_FILE_LOCKS,
+  GREETING_FLAG_PAUSE,
   GREETING_FLAG_QUORUM,
   GREETING_FLAG_TRIM,
 } from "../format/wire.ts";
@@ -34,7 +36,7 @@ import type { Device } from "../fs/io/device.ts";
 import type { Random, Reactor, Stream, TimerId } from "../fs/io/env.ts";
 import { assert, errnoOf, FsError } from "../fs/io/errors.ts";
 import type { Gate } from "../fs/io/gate.ts";
-import type { FileLockLink, FileLockParty, ServerLink } from "../fs/io/link.ts";
+import type { FileLockLink, FileLockParty, Pausing, ServerLink } from "../fs/io/link.ts";
 import { type Completion, Connection } from "./connection.ts";
 import { encodeFrame, type FrameHeader, FrameReader, ProtocolError } from "./frame.ts";
 import { copyError } from "./quorum/introduction.ts";
@@ -94,6 +96,7 @@ export class ClientConnection implements ServerLink {
   readonly #connection: Connection;
   readonly #handlers = new Map<number, Handler>();
   #lockParty: FileLockParty | null = null;
+  #pausing: Pausing | null = null;
   #state: ClientState = "idle";
   /** Term of the last server that accepted a greeting; 0: none yet. */
   #serverTerm = 0;
@@ -199,6 +202,23 @@ export class ClientConnection implements ServerLink {
     this.#handlers.set(cmd, fn);
   }
 
+  /** Before the first greeting: this mount obeys PAUSE, once `mayPause` has resolved. */
+  obeyPauses(pausing: Pausing, mayPause = () => Promise.resolve()): void {
+    assert(!this.#known, "pauses are obeyed after the greeting");
+    this.#pausing = pausing;
+    this.setHandler(CMD_PAUSE, async (_payload, respond) => {
+      const term = this.#serverTerm;
+      await mayPause();
+      if (term !== this.#serverTerm || this.#state === "closed") return;
+      try {
+        await pausing.pause();
+        respond(new Uint8Array(0));
+      } catch (e) {
+        if (!(e instanceof FsError)) throw e; // The mount is ending.
+      }
+    });
+  }
+
   /**
    * Leaves the cluster (cluster §17.1): resolves when the server has given back everything this
    * mount held, however long that takes; at once if no server ever knew this mount. Then it is
@@ -295,6 +315,7 @@ export class ClientConnection implements ServerLink {
     greeting.rid = rid;
     greeting.flags = GREETING_FLAG_TRIM | (slot >= 0 ? GREETING_FLAG_QUORUM : 0) |
       (this.#lockParty !== null ? GREETING_FLAG_FILE_LOCKS : 0) |
+      (this.#pausing !== null ? GREETING_FLAG_PAUSE : 0) |
       (this.#farewell !== null ? GREETING_FLAG_FAREWELL : 0);
     this.#known = true;
     const { seq, id } = this.#connection.takeGreetingNumbers();
@@ -382,6 +403,7 @@ export class ClientConnection implements ServerLink {
       for (const complete of unknown) complete(EOPNOTSUPP, new Uint8Array(0));
       this.#connection.withdraw(CMD_FILE_LOCK);
       this.#lockParty?.newServer((g.flags & GREETING_FLAG_FILE_LOCKS) !== 0);
+      this.#pausing?.resume();
     }
     this.#serverTerm = g.serverTerm;
     this.#ownServer = leader.slot === this.#env.slot;

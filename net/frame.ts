@@ -9,6 +9,7 @@ import {
   CMD_FILE_LOCK,
   CMD_GREETING,
   CMD_NR,
+  CMD_PAUSE,
   CMD_TRIM,
   errnoToWire,
   wireToErrno,
@@ -17,6 +18,7 @@ import {
 export const HEADER_BYTES = 32;
 export const MAX_PAYLOAD = 1100;
 const FLAG_RESPONSE = 1;
+const OUR_COMMANDS = [CMD_FILE_LOCK, CMD_TRIM, CMD_PAUSE];
 const MAX_WIRE_ERROR = 6;
 const TWO32 = 0x1_0000_0000;
 /** High words from here on make a number beyond 2^53−1. */
@@ -218,7 +220,7 @@ export class FrameReader {
     const error = b[o + 28];
     h.response = (flags & FLAG_RESPONSE) !== 0;
     if (h.seq === 0 || h.id === 0) throw new ProtocolError("header with seq or id 0");
-    if (h.cmd >= CMD_NR && h.cmd !== CMD_FILE_LOCK && h.cmd !== CMD_TRIM) {
+    if (h.cmd >= CMD_NR && !OUR_COMMANDS.includes(h.cmd)) {
       throw new ProtocolError(`unknown command ${h.cmd}`);
     }
     if ((flags & ~FLAG_RESPONSE) !== 0) throw new ProtocolError(`unknown header flags ${flags}`);

@@ -13,6 +13,7 @@ import { SystemRandom } from "../../fs/sys/clock.ts";
 import { type BlockDevice, openDevice } from "../../fs/sys/device.ts";
 import { readRawSuper, readSuperBlock } from "../../fs/volume/open.ts";
 import { HostRecords } from "../../fs/sys/host_record.ts";
+import { readEnded } from "../../net/ended_mounts.ts";
 import { MountedClientsReader } from "../../net/store/mounted_clients.ts";
 import { stateDir } from "../mount/paths.ts";
 import { WrappedDevice } from "../../fs/io/wrapped_device.ts";
@@ -156,7 +157,7 @@ function superOf(dev: BlockDevice): SuperBlock | null {
 export interface Use {
   /** Why it may be mounted somewhere, a line each; none: it is not. */
   readonly reasons: readonly string[];
-  /** All mounts that the volume speaks of ran on this host, and their processes are gone. */
+  /** Each mount that the volume speaks of is listed as ended, or ran on this host and is gone. */
   readonly ended: boolean;
 }
 
@@ -173,7 +174,8 @@ function provablyUnused(meta: BlockDevice): boolean {
       ...new MountedClientsReader(meta, fsid, new SystemRandom()).rids(),
       ...runningMounts(meta),
     ];
-    return rids.every((rid) => records.provablyDead(rid));
+    const ended = readEnded(meta, fsid);
+    return rids.every((rid) => ended.has(rid) || records.provablyDead(rid));
   } catch (e) {
     if (e instanceof FsError) return false;
     throw e;

@@ -10,6 +10,7 @@ import "./any_cwd.ts";
 import { EINTR, EIO } from "../../format/errno.ts";
 import { procCredentials } from "../../fs/engine/caller.ts";
 import { type KernelOffer, offerOf } from "../../fs/fuse/kernels.ts";
+import { failWhilePaused } from "../../fs/fuse/paused_calls.ts";
 import { Remounts } from "../../fs/fuse/remounts.ts";
 import { serve } from "../../fs/fuse/serve.ts";
 import type { FuseSession } from "../../fs/fuse/session.ts";
@@ -24,13 +25,16 @@ import { MountWatch } from "../../fs/sys/mount_table.ts";
 import { PROCESSES } from "../../fs/sys/processes.ts";
 import { openVolume } from "../../fs/volume/open.ts";
 import { ClientConnection } from "../../net/client.ts";
+import { Departure } from "../../net/departure.ts";
 import { mountName } from "../../format/mount_name.ts";
 import { metaPolicy } from "../../net/store/reserve.ts";
 import { controlDir } from "./control_tree.ts";
 import { ownSlot } from "./own_slot.ts";
 import { counterValues, liveFiles } from "./live_files.ts";
-import type { Serve, SetOptions, ToFs, ToQuorum } from "./messages.ts";
+import type { Serve, SetOptions, ToFs, ToQuorum, ToServer } from "./messages.ts";
 import { guardedNetwork } from "./network.ts";
+import { Question } from "./question.ts";
+import { untilHostLetsPause } from "./host_shutdown.ts";
 import { scrape } from "./state.ts";
 import { isForced } from "./umount_helper.ts";
 import { failure, runWorker, type WorkerContext } from "./worker.ts";
@@ -102,6 +106,7 @@ function assemble(context: WorkerContext, device: () => string): Parts {
     reservedMetaBlocks: (total, mounts) => metaPolicy(total, mounts).reserved,
     onDefect: (e) => tell(failure(e)),
   });
+  link.obeyPauses(fs.trans, () => reactor.outside(untilHostLetsPause()));
   return { fs, link, imageFile: !data.isBlockDevice };
 }
 
@@ -119,6 +124,8 @@ class FsWorker {
   readonly #committed = Promise.withResolvers<void>();
   /** Main has ended everything else. */
   readonly #released = Promise.withResolvers<true>();
+  readonly #departure: Departure;
+  readonly #handOver: Question<void>;
   #session: FuseSession | null = null;
   #device = "";
   /** On a block device an orderly end begins with DESTROY. */
@@ -133,6 +140,14 @@ class FsWorker {
     this.#like = asKernel === undefined ? null : offerOf(asKernel);
     this.#context = context;
     this.#parts = assemble(context, () => this.#device);
+    const { init, reactor, log } = context, question: ToServer = { do: "handOver" };
+    this.#handOver = new Question(() => post(init.serverBox, question));
+    this.#departure = new Departure({
+      clock: reactor,
+      link: this.#parts.link,
+      handOver: () => init.options.quorumSlotNr < 0 ? Promise.resolve() : this.#handOver.ask(),
+      log,
+    });
   }
 
   async start(): Promise<void> {
@@ -174,6 +189,10 @@ class FsWorker {
         return this.#endWaits();
       case "released":
         return this.#released.resolve(true);
+      case "hurry":
+        return this.#departure.hurry(message.patience);
+      case "handedOver":
+        return this.#handOver.answered();
       case "leave":
         return void this.#leave();
     }
@@ -205,6 +224,7 @@ class FsWorker {
       onDestroy: () => this.#destroy(),
       onEnd: (why) => this.#sessionEnded(why),
     });
+    failWhilePaused(fs, this.#session);
   }
 
   async #measure(): Promise<void> {
@@ -287,19 +307,20 @@ class FsWorker {
   async #leave(): Promise<void> {
     if (this.#leaving) return;
     this.#leaving = true;
-    const { tell } = this.#context, { fs, link } = this.#parts;
+    const { tell } = this.#context, { fs } = this.#parts;
     try {
       if (this.#started) {
         // Nobody is left to be answered.
         fs.waiters.close(EINTR);
         // The kernel knows no inode any more: what was unlinked while open can be deleted.
         fs.refs.forgetAll();
-        await fs.stop();
+        await this.#departure.commit(fs);
       }
       this.#committed.resolve();
       tell({ is: "committed", lostWrites: fs.deferred.lost });
-      await link.farewell();
-      tell({ is: "stopped" });
+      tell({ is: "stopped", parting: await this.#departure.leave() });
+      await this.#departure.parted;
+      tell({ is: "parted" });
     } catch (e) {
       tell(failure(e));
     }

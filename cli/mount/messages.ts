@@ -7,6 +7,7 @@ import type { CacheSizes } from "../../fs/engine/cache_sizes.ts";
 import type { MountOptions } from "../../fs/engine/options.ts";
 import type { ThreadStart } from "../../fs/sys/blocking_calls.ts";
 import type { Scrape } from "./state.ts";
+import type { Parting, Patience } from "../../net/departure.ts";
 import type { ClusterKey } from "../../net/keys/keyring.ts";
 import type { Slots } from "../../net/quorum/blocks.ts";
 import type { Report } from "../../net/quorum/report.ts";
@@ -38,6 +39,7 @@ export interface WorkerInit {
   /** Mailboxes to write to. */
   quorumBox: number;
   serverBox: number;
+  fsBox: number;
 }
 
 /** The fs worker to the others: an administrator changed options of the running mount. */
@@ -62,7 +64,7 @@ export interface Serve {
   blockDevice: boolean;
 }
 
-/** Main to the fs worker. */
+/** Main and the server worker to the fs worker. */
 export type ToFs =
   | Serve
   /** The mount is asked to end, and may be killed before it has. */
@@ -75,6 +77,10 @@ export type ToFs =
   | { do: "endWaits" }
   /** Main has ended everything else: DESTROY need not wait any longer. */
   | { do: "released" }
+  /** The process is to end once the filesystem is unmounted. */
+  | { do: "hurry"; patience: Patience }
+  /** server: the answer to "handOver". */
+  | { do: "handedOver" }
   /** Leave the cluster without having been mounted. */
   | { do: "leave" };
 
@@ -92,10 +98,12 @@ export type ToQuorum =
   | { do: "stop" }
   | { do: "serverState"; state: ServerState };
 
-/** The quorum worker and main to the server worker. */
+/** The other isolates to the server worker. */
 export type ToServer =
   /** rids in hexadecimal, see ServerControl.start. */
-  | { do: "start"; term: number; inherited: string[] }
+  | { do: "start"; term: number; inherited: string[]; graceMs: number }
+  /** fs: see Server.handOver. */
+  | { do: "handOver" }
   /** The answer to "callRoll". */
   | { do: "rollCalled"; silent: number[] }
   /** For `scoutfs status`. */
@@ -129,7 +137,9 @@ export type ToMain =
   | { is: "committed"; lostWrites: number }
   /** fs: the kernel's connection was aborted (umount -f). */
   | { is: "aborted" }
-  /** fs: committed and left. */
-  | { is: "stopped" }
+  /** fs: committed, and the quorum service may stop. */
+  | { is: "stopped"; parting: Parting }
+  /** fs: the connection is closed for good. */
+  | { is: "parted" }
   /** quorum: ended. `accounted`: nobody has to fence this mount as a former leader. */
   | { is: "left"; accounted: boolean };

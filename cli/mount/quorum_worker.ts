@@ -12,7 +12,7 @@ import { mountName } from "../../format/mount_name.ts";
 import type { ServerState } from "../../net/quorum/election.ts";
 import { slotsOf } from "../../net/quorum/blocks.ts";
 import type { Report } from "../../net/quorum/report.ts";
-import { QuorumService, type ServerControl } from "../../net/quorum/service.ts";
+import { GRACE, QuorumService, type ServerControl } from "../../net/quorum/service.ts";
 import { writeQuorumFile } from "./control_tree.ts";
 import type { ToQuorum, ToServer } from "./messages.ts";
 import { FsError } from "../../fs/io/errors.ts";
@@ -32,9 +32,9 @@ class RemoteServer implements ServerControl {
 
   constructor(private readonly box: number) {}
 
-  start(term: number, inherited: readonly bigint[]): void {
+  start(term: number, inherited: readonly bigint[], graceMs = 0): void {
     this.state = "starting";
-    this.#send({ do: "start", term, inherited: inherited.map((rid) => rid.toString(16)) });
+    this.#send({ do: "start", term, inherited: inherited.map((rid) => rid.toString(16)), graceMs });
   }
 
   stop(): void {
@@ -74,6 +74,7 @@ runWorker<ToQuorum>((context) => {
     server,
     report: () => report.ask(),
     knownDead,
+    grace: GRACE,
     log,
     onFailure: (e) => tell(failure(e)),
     onRejected: ({ errno, message }) => tell({ is: "refused", errno, message }),

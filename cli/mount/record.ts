@@ -106,9 +106,10 @@ export async function stillInUse(record: MountRecord): Promise<string | null> {
   return holders === "" ? null : `unmounted here${holders}; served`;
 }
 
+/** At SIGTERM it would first give the other hosts time to shut down. */
 function askToEnd(pid: number): void {
   try {
-    Deno.kill(pid, "SIGTERM");
+    Deno.kill(pid, "SIGINT");
   } catch (e) {
     if (!(e instanceof Deno.errors.NotFound)) throw e; // It has ended meanwhile.
   }

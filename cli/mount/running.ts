@@ -22,6 +22,7 @@ import { startThread } from "../../fs/sys/blocking_calls.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import type { HostRecords } from "../../fs/sys/host_record.ts";
 import { mountName } from "../../format/mount_name.ts";
+import { AT_ONCE, AT_SHUTDOWN, type Parting } from "../../net/departure.ts";
 import type { ClusterKey } from "../../net/keys/keyring.ts";
 import { rememberedMounts } from "../../net/store/mounted_clients.ts";
 import { Attachment } from "./attachment.ts";
@@ -35,6 +36,7 @@ import { Publication } from "./publication.ts";
 import type { Registration } from "./registration.ts";
 import { onRequestToEnd } from "../daemon/signals.ts";
 import { ForcedUnmount } from "./umount_helper.ts";
+import { clusterAddress, vouchFor } from "./vouching.ts";
 import { type CommonInit, type WorkerName, Workers } from "./workers.ts";
 
 export interface MountParams {
@@ -63,8 +65,8 @@ export interface MountEvents {
 }
 
 /**
- * How long a mount that was asked to make room still waits for the answer to its farewell. A server
- * gives up a connection after 20 s: whoever takes this one's place has greeted it by then.
+ * How long a mount that was asked to make room still waits for the answer to its farewell, which a
+ * server that does not read the list of ended mounts gives when the next mount has greeted it.
  */
 const LAST_WAIT_MS = 10_000;
 /** How long a mount that was cut off waits for its writes in flight, and how often it looks. */
@@ -85,8 +87,8 @@ export class RunningMount {
   /** What a signal does: gives the mount up, unmounts it, ends the wait for the cluster. */
   #stage: "joining" | "attached" | "leaving" = "joining";
   readonly #usable = Promise.withResolvers<void>();
-  /** Resolves when this process is asked not to wait for the cluster any longer. */
-  readonly #hurried = Promise.withResolvers<void>();
+  /** Another mount of this host waits for the devices. */
+  #makesRoom = false;
   /** Rejects when a mount that is not usable yet will never be. */
   readonly #givenUp = alarm();
   /** Rejects when a worker failed. */
@@ -116,14 +118,16 @@ export class RunningMount {
   }
 
   async run(): Promise<void> {
-    const stopListening = onRequestToEnd(() => this.#askedToEnd());
+    const stopListening = onRequestToEnd((signal) => this.#askedToEnd(signal));
     const stopWatching = this.#watchKeys();
     const stopWatchingDisks = this.#params.registration?.watch((e) => this.#fail("fencing", e));
     try {
       this.#log(printable(`mounting ${this.#guarded.data.name} at ${this.#params.mountpoint}`));
       warnOfFenceCommand(this.#params.options.fenceRun, this.#log);
       pruneRecords(this.#guarded, this.#records, this.#log);
-      this.#records.record(this.#rid, Deno.pid);
+      await vouchFor(this.#guarded, this.#records.deadForCluster(), this.#log);
+      const address = clusterAddress(this.#guarded, this.#params.options);
+      this.#records.record(this.#rid, Deno.pid, address);
       this.#publication.joining(this.#params.mountpoint, this.#params.options);
       await this.#begin();
       this.#onReady();
@@ -166,12 +170,8 @@ export class RunningMount {
     } catch (e) {
       if (this.#failed) throw e;
       this.#log(`mount given up: ${e instanceof Error ? e.message : e}`);
-      if (this.#workers.has("fs")) {
-        this.#workers.send("fs", { do: "leave" });
-        await this.#unlessFailed(this.#workers.said("fs", "stopped"));
-      }
-      await this.#stopQuorum();
-      await this.#params.registration?.end();
+      this.#workers.send("fs", { do: "leave" });
+      await this.#leaveCluster();
       throw e;
     }
     this.#log("mounted");
@@ -236,15 +236,12 @@ export class RunningMount {
     if (lostWrites === 0) this.#publication.confirmCommit();
     this.#stage = "leaving";
     this.#publication.enter("committed");
-    const hasLeft = await this.#leavesBefore(this.#hurried.promise);
-    await this.#stopQuorum();
-    await this.#params.registration?.end();
+    const parting = await this.#leaveCluster();
     this.#guarded.meta.close();
     this.#guarded.data.close();
     this.#publication.devicesFreed();
-    if (!hasLeft && !await this.#leavesBefore(pause(LAST_WAIT_MS))) {
-      this.#log("warning: ended before the cluster took back its locks and space");
-      this.#leftUnfinished = true;
+    if (parting === "unanswered" && this.#makesRoom) {
+      await this.#unlessFailed(Promise.race([workers.said("fs", "parted"), pause(LAST_WAIT_MS)]));
     }
     if (!this.#leftUnfinished) this.#records.forget(this.#rid);
     // On a block device umount(8) waits a moment for this: then nothing of the mount is left.
@@ -252,10 +249,23 @@ export class RunningMount {
     await this.#unlessFailed(workers.said("fs", "ended"));
   }
 
-  /** Is the farewell answered before `end`? */
-  #leavesBefore(end: Promise<void>): Promise<boolean> {
-    const left = this.#workers.said("fs", "stopped").then(() => true);
-    return this.#unlessFailed(Promise.race([left, end.then(() => false)]));
+  /** Afterwards this mount writes nothing, and nobody has to fence it. */
+  async #leaveCluster(): Promise<Parting> {
+    const { parting } = this.#workers.has("fs")
+      ? await this.#unlessFailed(this.#workers.said("fs", "stopped"))
+      : { parting: "answered" as const };
+    await this.#stopQuorum();
+    if (parting !== "answered") {
+      // Merging may have been broken off with writes under way.
+      if (parting === "abandoned") this.#gate.close();
+      // Otherwise an earlier leader of its slot is still to be fenced, under this mount's name.
+      if (!this.#leftUnfinished && await this.#lastWritesEnded()) {
+        await vouchFor(this.#guarded, [this.#rid], this.#log);
+      }
+      this.#leftUnfinished = true;
+    }
+    await this.#params.registration?.end();
+    return parting;
   }
 
   async #stopQuorum(): Promise<void> {
@@ -291,7 +301,9 @@ export class RunningMount {
     return true;
   }
 
-  async #askedToEnd(): Promise<void> {
+  async #askedToEnd(signal: Deno.Signal): Promise<void> {
+    this.#makesRoom ||= this.#stage === "leaving" && signal === "SIGINT";
+    this.#workers.send("fs", { do: "hurry", patience: this.#makesRoom ? AT_ONCE : AT_SHUTDOWN });
     switch (this.#stage) {
       case "joining":
         return this.#givenUp.reject(interrupted());
@@ -300,8 +312,7 @@ export class RunningMount {
         // Not waited for: the next signal may concern the next stage.
         return void this.#attachment.unmount(this.#params.cutOffMs);
       case "leaving":
-        this.#log("asked to end: releases its quorum slot and devices");
-        return this.#hurried.resolve();
+        return this.#log("asked to end: releases its quorum slot and devices");
     }
   }
 

@@ -12,7 +12,7 @@ import { Server } from "../../net/server/server.ts";
 import { openServerStore } from "../../net/store/store.ts";
 import { writeQuorumFile } from "./control_tree.ts";
 import { fenceAgentsOf } from "./fence_agents.ts";
-import type { ToQuorum, ToServer } from "./messages.ts";
+import type { ToFs, ToQuorum, ToServer } from "./messages.ts";
 import { ownSlot } from "./own_slot.ts";
 import { guardedNetwork } from "./network.ts";
 import { Question } from "./question.ts";
@@ -81,7 +81,14 @@ runWorker<ToServer>((context) => {
   return (message) => {
     if (message.do === "start") {
       counters.add("quorum_elected");
-      server.start(message.term, message.inherited.map((rid) => BigInt(`0x${rid}`)));
+      server.start(
+        message.term,
+        message.inherited.map((rid) => BigInt(`0x${rid}`)),
+        message.graceMs,
+      );
+    } else if (message.do === "handOver") {
+      const answer: ToFs = { do: "handedOver" };
+      void server.handOver().then(() => post(init.fsBox, answer));
     } else if (message.do === "rollCalled") {
       rollCall.answered(message.silent);
     } else if (message.do === "report") {

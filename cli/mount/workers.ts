@@ -12,7 +12,7 @@ const FILES = {
 
 export type WorkerName = keyof typeof FILES;
 /** What is the same for all workers of a mount. */
-export type CommonInit = Omit<WorkerInit, "mailbox" | "thread" | "quorumBox" | "serverBox">;
+export type CommonInit = Omit<WorkerInit, "mailbox" | "thread" | `${WorkerName}Box`>;
 type Word = ToMain["is"];
 type Said<W extends Word> = Extract<ToMain, { is: W }>;
 
@@ -44,6 +44,7 @@ export class Workers {
       thread: Object.keys(FILES).indexOf(name),
       quorumBox: this.#boxes.quorum.writeFd,
       serverBox: this.#boxes.server.writeFd,
+      fsBox: this.#boxes.fs.writeFd,
     };
     worker.postMessage(init);
     this.#running.set(name, worker);

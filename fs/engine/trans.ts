@@ -23,7 +23,8 @@
  *   stopped, until it succeeds or the mount is aborted (ENOLINK). Where stored structures of its
  *   own (log tree, allocators) are damaged, which no repetition repairs, it is aborted: nothing of
  *   it is stable.
- * - A hold is only given with the space that it needs (trans_space.ts).
+ * - A hold is only given with the space that it needs (trans_space.ts), and not during a pause
+ *   (trans_pause.ts).
  */
 
 import { CMD_COMMIT_LOG_TREES, CMD_GET_LOG_TREES, CMD_SYNC_LOG_TREES } from "../../format/wire.ts";
@@ -55,6 +56,7 @@ import { PoolDiscards } from "./pool_discards.ts";
 import { Room } from "./trans_room.ts";
 import { DATA_REFILL_BLOCKS, type Opened, type SpaceEnv, TransSpace } from "./trans_space.ts";
 import { TransLock } from "./trans_lock.ts";
+import { TransPause } from "./trans_pause.ts";
 import type { LockClient } from "./lock_client.ts";
 import type { DeferredWrites } from "./deferred_writes.ts";
 
@@ -130,6 +132,7 @@ export class Trans implements Transactions {
   dataCommitted = 0;
   readonly lock: TransLock;
   readonly discards: PoolDiscards;
+  readonly pauses: TransPause;
   #state: State = "none";
   #open: Opened | null = null;
   #seq = 0;
@@ -168,6 +171,7 @@ export class Trans implements Transactions {
       isEmpty: () => this.#isEmpty,
       commit: () => this.commit(),
     });
+    this.pauses = new TransPause(env.clock, env.log);
     this.lock = new TransLock(env.locks, env.clock);
     env.locks.onLoseTransactions = (release) => this.#endForWalk(release);
     env.link.setHandler(CMD_SYNC_LOG_TREES, (_payload, respond) => {
@@ -239,6 +243,8 @@ export class Trans implements Transactions {
 
   /** @internal Op.hold. */
   hold(op: Op, options: HoldOptions): number {
+    const { ended } = this.pauses;
+    if (ended !== null && !op.passesDeferred) op.wait(ended);
     this.holds++;
     const seq = this.openSeq(op);
     if (options.dataBlocks && this.discards.inFlight !== null) {
@@ -281,9 +287,23 @@ export class Trans implements Transactions {
 
   // ---- commits ----
 
+  /** See Pausing. */
+  pause(): Promise<void> {
+    return this.pauses.begin(() => this.sync());
+  }
+
+  resume(): void {
+    this.pauses.end();
+  }
+
+  /** Everything is committed, and stays so. */
+  get isPaused(): boolean {
+    return this.pauses.isComplete;
+  }
+
   /** Nothing would be lost without a commit. */
   get nothingToCommit(): boolean {
-    return this.#isEmpty && this.env.deferred.applied === null;
+    return this.isPaused || (this.#isEmpty && this.env.deferred.applied === null);
   }
 
   get #isEmpty(): boolean {
@@ -301,9 +321,11 @@ export class Trans implements Transactions {
 
   #sync(): Promise<void> {
     if (this.#state === "dead") return Promise.reject(errnoError(ENOLINK));
+    // An empty commit may be waiting for a server.
+    if (this.isPaused) return Promise.resolve();
     if (this.#state === "draining") this.env.dirtyData.hurry();
     if (this.#cycle !== null) return this.#cycle.durable.promise;
-    if (this.#isEmpty) return Promise.resolve();
+    if (this.#isEmpty || this.#state === "none") return Promise.resolve();
     return this.#start().durable.promise;
   }
 

@@ -15,6 +15,14 @@ export interface FileLockParty {
   serve(payload: Uint8Array, respond: (payload: Uint8Array) => void): void;
 }
 
+/** What PAUSE (cluster §32.7) asks of a mount. */
+export interface Pausing {
+  /** Resolves when everything is committed and no change is taken; rejects after an abort. */
+  pause(): Promise<void>;
+  /** Another server has accepted this mount. */
+  resume(): void;
+}
+
 /** Requests to the server and requests of the server (cluster §11, §19). Payloads are copied. */
 export interface ServerLink {
   /**

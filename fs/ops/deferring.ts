@@ -8,7 +8,8 @@ import type { Placement } from "./payload.ts";
 
 /** Whether a write would have to wait for a slow device's commit, and has memory and space not to. */
 export function isTimeToDefer({ trans, dirtyData, deferred }: Fs, bytes: number): boolean {
-  return trans.isFrozen && !dirtyData.writesDirectly && deferred.hasRoom(bytes) &&
+  return trans.isFrozen && trans.pauses.ended === null && !dirtyData.writesDirectly &&
+    deferred.hasRoom(bytes) &&
     trans.expectsSpace(2 * (deferred.blocks + blocksOf(bytes)));
 }
 

@@ -3,7 +3,7 @@
  * directory; a later mount on the same host can then show that the process of an earlier rid is
  * gone and will never write again, so that nobody has to fence it by hand.
  *
- * What proves it: the record was made on this machine (machine id and hardware id equal), and
+ * What proves it: the record was made on this very machine (see `#isOwn`), and
  * either the machine, which has an id, has booted since (boot id differs), or the process it names is gone: no such
  * pid, the pid now belongs to a process started at another time, or it is a zombie without other
  * threads (its file descriptors, and with them all I/O, are gone). Pids are compared only within
@@ -11,6 +11,7 @@
  * "unknown", and the ordinary timeouts and fencing apply.
  */
 
+import { ipv4Text } from "../../format/block.ts";
 import { ridText } from "../../format/mount_name.ts";
 
 /** What identifies this host and boot. */
@@ -18,6 +19,8 @@ export interface HostIdentity {
   readonly machineId: string;
   /** Hardware or virtual machine uuid where readable: tells apart clones with one machine id. */
   readonly hardwareId: string;
+  /** The built-in addresses of its network cards, which a hypervisor draws anew for a clone. */
+  readonly cards?: readonly string[];
   readonly bootId: string;
   /** Inode of the pid namespace. */
   readonly pidNamespace: string;
@@ -29,6 +32,10 @@ export interface HostRecord extends HostIdentity {
   readonly pid: number;
   /** Field 22 of /proc/PID/stat: clock ticks between boot and the start of the process. */
   readonly startTime: string;
+  /** Of the directory of the record; a copy has another. Older versions do not say. */
+  readonly directoryId?: string;
+  /** By which the cluster knew the host. Older versions do not say, nor a host without a route. */
+  readonly address?: string;
 }
 
 export interface ProcessState {
@@ -41,6 +48,7 @@ export interface ProcessState {
 /** What is asked of /proc; tests supply their own. */
 export interface ProcessTable {
   identity(): HostIdentity | null;
+  hasAddress(address: string): boolean;
   /** What is known of a process; null when there certainly is none. */
   process(pid: number): ProcessState | null | "unknown";
 }
@@ -60,17 +68,19 @@ export class HostRecords {
    * Records that process `pid` (the one that does the I/O) carries mount `rid`; before BEGIN is
    * written. Durable when it returns. False when the host cannot be identified: nothing is recorded.
    */
-  record(rid: bigint, pid: number): boolean {
+  record(rid: bigint, pid: number, address: number | null = null): boolean {
     const identity = this.table.identity();
     const process = this.table.process(pid);
     if (identity === null || process === null || process === "unknown") return false;
+    Deno.mkdirSync(this.#dir, { recursive: true, mode: 0o700 });
     const record: HostRecord = {
       rid: ridText(rid),
       pid,
       startTime: process.startTime,
       ...identity,
+      directoryId: this.#directoryId(),
+      ...address === null ? {} : { address: ipv4Text(address) },
     };
-    Deno.mkdirSync(this.#dir, { recursive: true, mode: 0o700 });
     const making = `${this.#path(rid)}.new`;
     const file = Deno.openSync(making, { write: true, create: true, truncate: true, mode: 0o600 });
     try {
@@ -97,13 +107,33 @@ export class HostRecords {
     const record = this.#read(rid);
     const here = this.table.identity();
     if (record === null || here === null || record.rid !== ridText(rid)) return false;
-    if (record.machineId !== here.machineId || record.hardwareId !== here.hardwareId) return false;
+    if (!this.#isOwn(record, here)) return false;
     if (record.bootId !== here.bootId) return here.machineId !== "";
     if (record.pidNamespace !== here.pidNamespace) return false;
     const now = this.table.process(record.pid);
     if (now === "unknown") return false;
     if (now === null || now.startTime !== record.startTime) return true;
     return hasEnded(now);
+  }
+
+  /**
+   * A clone has the machine id and the records of its original, and another boot id. It differs in
+   * its hardware id, its network cards or its address; a copy of the files also in their directory.
+   */
+  #isOwn(record: HostRecord, here: HostIdentity): boolean {
+    const { cards = [], address, directoryId } = record;
+    if (record.machineId !== here.machineId || record.hardwareId !== here.hardwareId) return false;
+    if (directoryId !== undefined && directoryId !== this.#directoryId()) return false;
+    if (cards.length > 0 && !cards.some((card) => here.cards?.includes(card))) return false;
+    // Such a machine is known also while its network is down, or has given it another address.
+    if (cards.length > 0 && here.hardwareId !== "") return true;
+    return address === undefined || this.table.hasAddress(address);
+  }
+
+  /** No program can set a birth time. Inode numbers are not the same after each boot everywhere. */
+  #directoryId(): string {
+    const { birthtime, ino } = Deno.statSync(this.#dir);
+    return birthtime === null ? `inode ${ino}` : birthtime.toISOString();
   }
 
   /** The pid of mount `rid` if it is certain that this process still carries it. */
@@ -131,6 +161,15 @@ export class HostRecords {
       }
     }
     return dead;
+  }
+
+  /** Those for which this host vouches to others: without an address a record shows no reboot. */
+  deadForCluster(): bigint[] {
+    const bootId = this.table.identity()?.bootId;
+    return this.deadMounts().filter((rid) => {
+      const record = this.#read(rid);
+      return record !== null && (record.address !== undefined || record.bootId === bootId);
+    });
   }
 
   /** Removes the records of dead mounts that the volume does not remember either. */
@@ -177,7 +216,8 @@ function listDir(path: string): string[] {
 function isRecord(value: unknown): value is HostRecord {
   if (typeof value !== "object" || value === null) return false;
   const fields = value as Record<string, unknown>;
-  return typeof fields.pid === "number" &&
+  return typeof fields.pid === "number" && Array.isArray(fields.cards ?? []) &&
+    typeof (fields.address ?? "") === "string" &&
     ["rid", "startTime", "machineId", "hardwareId", "bootId", "pidNamespace"].every((name) =>
       typeof fields[name] === "string"
     );
@@ -209,6 +249,21 @@ export function isRunning(pid: number): boolean {
   return now === "unknown" || now !== null && !hasEnded(now);
 }
 
+/** Bridges, bonds and the like have addresses that were drawn or configured. */
+function builtInCards(): string[] {
+  return listDir("/sys/class/net").flatMap((name) => {
+    const read = (file: string): string | null => {
+      try {
+        return readFile(`/sys/class/net/${name}/${file}`);
+      } catch {
+        return null; // It is no interface, or is being removed.
+      }
+    };
+    const isBuiltIn = read("device/uevent") !== null && read("addr_assign_type") === "0";
+    return isBuiltIn && read("address") || [];
+  });
+}
+
 /** The real /proc. */
 export const linuxProcesses: ProcessTable = {
   identity(): HostIdentity | null {
@@ -219,9 +274,12 @@ export const linuxProcesses: ProcessTable = {
       bootId,
       machineId,
       hardwareId: readFile("/sys/class/dmi/id/product_uuid") ?? "",
+      cards: builtInCards(),
       pidNamespace: Deno.readLinkSync("/proc/self/ns/pid"),
     };
   },
+  hasAddress: (address) =>
+    address.startsWith("127.") || Deno.networkInterfaces().some((own) => own.address === address),
   process(pid: number): ProcessState | null | "unknown" {
     const stat = readFile(`/proc/${pid}/stat`);
     if (stat === null) {

@@ -87,7 +87,7 @@ export class FenceRequests {
       return;
     }
     if (knownDead(rid)) {
-      log(`fencing ${ridText(rid)} (${reason}): its mount is known to be dead`);
+      log(`mount ${ridText(rid)} is known to have ended: no need to fence it`);
       this.#settle(entry, "fenced");
       return;
     }

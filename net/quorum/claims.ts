@@ -31,9 +31,9 @@ import { type Slots, slotsOf, type SmallBlocks } from "./blocks.ts";
 
 /** Where the first member is found, and where later ones ask: small blocks before the super block. */
 const FIRST_BLKNO = 15;
-const ASK_BLKNO = 1, ASK_BLOCKS = 14;
-/** All that `SlotQuestions` reads. */
-export const ASK_BLKNOS = Array.from({ length: ASK_BLOCKS }, (_, i) => ASK_BLKNO + i);
+const ASK_BLKNO = 1, ASK_BLOCKS = 7;
+/** All that `SlotQuestions` reads: older versions also ask in those of ../ended_mounts.ts. */
+export const ASK_BLKNOS = Array.from({ length: 14 }, (_, i) => ASK_BLKNO + i);
 const MAGIC = 0x4d4c4353; // "SCLM"
 /** Of the server's answer in the place of a question; its count is the reason's place in REFUSALS. */
 const REFUSAL_MAGIC = 0x524c4353; // "SCLR"

@@ -82,13 +82,24 @@ export interface ServerControl {
   /**
    * Begins to start for this term. `inherited`: leaders whom our slot's block named when this mount
    * began and who are not known to be fenced; they must be, besides those on the device.
+   * `graceMs`: how long the host of an earlier leader gets to prove its death before it is fenced.
    */
-  start(term: number, inherited: readonly bigint[]): void;
+  start(term: number, inherited: readonly bigint[], graceMs?: number): void;
   /** Begins to stop; no effect when down or stopping. */
   stop(): void;
   /** Called after every change of `state`; the quorum service sets it. */
   onState: () => void;
 }
+
+/** How long a new leader waits for proof of its predecessor's death, where one can be expected. */
+export interface Grace {
+  /** The predecessor's host runs: it refuses connections. */
+  readonly processMs: number;
+  /** This host's last mount died too, and no leader was heard since: the others may be booting. */
+  readonly bootMs: number;
+}
+
+export const GRACE: Grace = { processMs: 10_000, bootMs: 30_000 };
 
 export interface QuorumEnv extends Access {
   readonly reactor: Reactor;
@@ -115,6 +126,8 @@ export interface QuorumEnv extends Access {
   readonly onFailure: (error: unknown) => void;
   /** The service has left right after its start: the other members use other devices. */
   readonly onRejected?: (why: FsError) => void;
+  /** Without it, an earlier leader is fenced at once. */
+  readonly grace?: Grace;
   /** How the server of this mount is, for `scoutfs status`. */
   readonly report?: () => Promise<Report>;
 }
@@ -160,6 +173,8 @@ export class QuorumService {
   /** The start of the server waits for ELECT to be durable. */
   #isStartPending = false;
   #serverEvent = 0;
+  /** What has become of the last leader, as far as that is known. */
+  #graceMs = 0;
   readonly #traffic = new QuorumTraffic();
   readonly #logRefusal: Log;
 
@@ -221,6 +236,8 @@ export class QuorumService {
       const term = startingTerm(records.readable);
       this.#inherited = previousLeaders(records.readable, Infinity, this.#env.rid)
         .filter((leader) => leader.slot === slot).map((leader) => leader.rid);
+      const hasDied = records.readable.some((r) => r.slot === slot && mayRun(r));
+      if (hasDied) this.#graceMs = this.#env.grace?.bootMs ?? 0;
       this.#quorum = new Quorum({
         slot,
         votesNeeded: votesNeeded(presentSlots(slots).length),
@@ -256,6 +273,7 @@ export class QuorumService {
     const quorum = this.#quorum;
     if (this.#phase !== "running" || quorum === null || quorum.role !== "follower") return;
     const now = this.#env.reactor.now();
+    this.#graceMs = Math.max(this.#graceMs, this.#env.grace?.processMs ?? 0);
     if (slot === this.#env.slot || now - this.#leaderHeard < MISSED_MS) return;
     if (quorum.deadline <= now || this.#canvass.open) return;
     quorum.deadline = now;
@@ -420,6 +438,7 @@ export class QuorumService {
     if (type === QUORUM_MSG_HEARTBEAT) {
       this.#leaderHeard = now;
       this.#leaderSlot = from;
+      this.#graceMs = 0;
       this.#canvass.cancel();
     } else if (type === QUORUM_MSG_RESIGNATION) this.#leaderSlot = -1;
   }
@@ -594,7 +613,8 @@ export class QuorumService {
     this.#isStartPending = false;
     if (this.#phase !== "running" || !gate.open) return;
     if (this.role !== "leader" || this.term !== term) return this.#turn(null);
-    server.start(term, this.#inherited);
+    server.start(term, this.#inherited, this.#graceMs);
+    this.#graceMs = 0;
     assert(server.state !== "down", "a starting server must say so");
   }
 

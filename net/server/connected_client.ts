@@ -13,6 +13,7 @@ import {
   CMD_LOCK,
   CMD_LOCK_RECOVER,
   CMD_OPEN_INO_MAP,
+  CMD_PAUSE,
   CMD_SYNC_LOG_TREES,
 } from "../../format/wire.ts";
 import type { Key } from "../../format/key.ts";
@@ -52,6 +53,8 @@ export class ServerClient implements LockHolder, OpenMapPeer, FileLockPeer {
   saidFarewell = false;
   /** A LOCK_RECOVER request is unanswered. */
   recovering = false;
+  /** `unknown`: it is of the reference or an older version, and is not asked. */
+  pause: "unknown" | "possible" | "asked" | "complete" = "unknown";
   readonly #keyBytes = new Uint8Array(32);
   readonly #keyView = new DataView(this.#keyBytes.buffer);
   readonly #invalidated: Completion;
@@ -119,6 +122,17 @@ export class ServerClient implements LockHolder, OpenMapPeer, FileLockPeer {
   /** Asks the client to commit soon (transactions-and-logs §16.2); it need not arrive. */
   syncLogTrees(): void {
     this.connection?.request(CMD_SYNC_LOG_TREES, null, () => {});
+  }
+
+  /** Asks the client to commit and take no further change (cluster §32.7), if it knows how. */
+  askToPause(paused: () => void): void {
+    if (this.pause !== "possible" || this.connection === null) return;
+    this.pause = "asked";
+    this.connection.request(CMD_PAUSE, null, (errno) => {
+      if (errno !== 0) throw new ProtocolError("PAUSE response with an error");
+      this.pause = "complete";
+      paused();
+    });
   }
 
   answerFarewell(id: number): void {

@@ -53,6 +53,8 @@ export interface FarewellEnv {
   /** Reclaims everything of `rid`, durably. */
   readonly reclaim: (rid: bigint) => Promise<void>;
   readonly respond: (request: FarewellRequest) => void;
+  /** A pass is over, also one that found nothing to do. */
+  readonly onPassed?: () => void;
   /** A failed reclaim stops the server. */
   readonly onError: (error: unknown) => void;
 }
@@ -79,6 +81,11 @@ export class FarewellWorker {
     return this.#requests.some((r) => r.rid === rid);
   }
 
+  /** Nobody waits for an answer. */
+  get isIdle(): boolean {
+    return this.#requests.length === 0;
+  }
+
   /** The client's connection was destroyed: nobody to answer. */
   discard(rid: bigint): void {
     this.#requests = this.#requests.filter((r) => r.rid !== rid);
@@ -102,6 +109,7 @@ export class FarewellWorker {
       while (this.#again && !this.#stopped) {
         this.#again = false;
         await this.#pass();
+        this.#env.onPassed?.();
       }
     } catch (e) {
       this.#stopped = true;

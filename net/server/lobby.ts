@@ -36,6 +36,10 @@ export class Lobby implements SocketEvents {
     this.#logRefusal = withoutRepeats(log);
   }
 
+  get isOpen(): boolean {
+    return this.#server !== null;
+  }
+
   /** The mounts that have a socket now. */
   connected(): Set<bigint> {
     return new Set([...this.#handed].flatMap(({ client }) => client === null ? [] : [client.rid]));

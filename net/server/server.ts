@@ -11,11 +11,14 @@ import { type QuorumConfig, SuperBlock } from "../../format/super.ts";
 import { ipv4Text } from "../../format/block.ts";
 import { EBUSY, EIO } from "../../format/errno.ts";
 import type { Device } from "../../fs/io/device.ts";
+import { DirectQueue } from "../../fs/io/device_queue.ts";
 import { type Listener, type Reactor, sleep } from "../../fs/io/env.ts";
 import { assert, FsError } from "../../fs/io/errors.ts";
 import type { Gate } from "../../fs/io/gate.ts";
 import { type Access, isAllowed } from "../access.ts";
+import { EndedMounts } from "../ended_mounts.ts";
 import { FENCE_LIMIT_MS, type FenceAgent, FenceRequests } from "../fencing/requests.ts";
+import { isRegistering } from "../fencing/reservations.ts";
 import { ridText } from "../../format/mount_name.ts";
 import { type Log, reasonOf } from "../log.ts";
 import { type ServerState, votesNeeded } from "../quorum/election.ts";
@@ -46,6 +49,8 @@ const NOTICE_MS = 150;
 const STOP_MS = 5_000;
 /** How often the blocks are read meanwhile. */
 const LOOK_MS = 20;
+/** How often a proof of its death is looked for while it is being fenced. */
+const PROOF_MS = 200;
 
 const FENCE_TROUBLES = { pending: "fencing", fenced: "fenced", error: "fencing failed" } as const;
 
@@ -89,13 +94,18 @@ export class Server implements ServerControl {
   #listener: Listener | null = null;
   #lobby: Lobby | null = null;
   #stopRequested = false;
+  /** See `handOver`. */
+  #isLeaving = false;
+  readonly #ended: EndedMounts;
+  readonly #knownDead = (rid: bigint): boolean => this.#env.knownDead(rid) || this.#ended.has(rid);
 
   constructor(env: ServerEnv) {
     this.#env = env;
+    this.#ended = new EndedMounts(env.queue ?? new DirectQueue(env.device), env.fsid, env.log);
     this.#fences = new FenceRequests({
       timers: env.reactor,
       agents: env.fenceAgents,
-      knownDead: env.knownDead,
+      knownDead: this.#knownDead,
       log: env.log,
     });
   }
@@ -130,11 +140,20 @@ export class Server implements ServerControl {
     };
   }
 
-  start(term: number, inherited: readonly bigint[]): void {
+  /**
+   * This mount is about to stop its quorum service. Resolves when no other mount needs this server
+   * for a commit; from now on no new term accepts a client.
+   */
+  handOver(): Promise<void> {
+    this.#isLeaving = true;
+    return this.#lobby?.isOpen ? this.#term!.handOver() : Promise.resolve();
+  }
+
+  start(term: number, inherited: readonly bigint[], graceMs = 0): void {
     assert(this.#state === "down", `server start while ${this.#state}`);
     this.#stopRequested = false;
     this.#enter("starting");
-    this.#start(term, inherited).catch((e) => {
+    this.#start(term, inherited, graceMs).catch((e) => {
       this.#env.log(`server of term ${term} failed to start: ${reasonOf(e)}`);
       if (!this.#stopRequested) this.onStartFailed(e);
       void this.#tearDown();
@@ -153,13 +172,13 @@ export class Server implements ServerControl {
   }
 
   /** cluster §15.2. */
-  async #start(term: number, inherited: readonly bigint[]): Promise<void> {
+  async #start(term: number, inherited: readonly bigint[], graceMs: number): Promise<void> {
     const { reactor, slots, slot, log, fsid, keepaliveMs } = this.#env;
     const addr = slots[slot]!;
     log(`server of term ${term} starting at ${ipv4Text(addr.addr)}:${addr.port}`);
     const blocks = new SmallBlocks(this.#env.device, fsid);
     this.#takeSlots(blocks.readSuper().qconf);
-    await this.#fencePreviousLeaders(blocks, term, inherited);
+    await this.#fencePreviousLeaders(blocks, term, inherited, graceMs);
     const lobby = this.#lobby = new Lobby(reactor, log);
     this.#listener = reactor.listenTcp(addr, { keepaliveMs }, (stream) => lobby.accept(stream));
     blocks.readSuper();
@@ -171,6 +190,7 @@ export class Server implements ServerControl {
     });
     this.#store = store;
     await store.start();
+    await this.#ended.refresh();
     this.#checkNotStopped();
     this.#term = new ServerTerm({
       reactor,
@@ -180,7 +200,9 @@ export class Server implements ServerControl {
       store,
       fences: this.#fences,
       allows: (peer) => isAllowed(this.#env, peer),
-      knownDead: this.#env.knownDead,
+      knownDead: this.#knownDead,
+      lookForProofs: () => this.#ended.refresh(),
+      rid: this.#env.rid,
       onReclaimed: (client) => this.#env.onReclaimed?.(client),
       get votesNeeded() {
         return votesNeeded(presentSlots(slots).length);
@@ -193,7 +215,7 @@ export class Server implements ServerControl {
     this.#enter("up");
     this.#term.begin();
     log(`server of term ${term} ready at ${ipv4Text(addr.addr)}:${addr.port}`);
-    lobby.open(this.#term);
+    if (!this.#isLeaving) lobby.open(this.#term);
     void giveSlots(this.#env, store, () => this.#store === store && this.#state === "up");
   }
 
@@ -224,15 +246,24 @@ export class Server implements ServerControl {
     blocks: SmallBlocks,
     term: number,
     inherited: readonly bigint[],
+    graceMs: number,
   ): Promise<void> {
-    const { slots, slot, log } = this.#env;
-    for (const old of await this.#unstopped(blocks, term)) {
+    const { reactor, slots, slot, log } = this.#env;
+    for (const old of await this.#unstopped(blocks, term, graceMs)) {
       log(`previous leader of term ${old.term} in slot ${old.slot} did not record its stop`);
       this.#fences.start(old.rid, slots[old.slot]!.addr, "quorum_block_leader");
     }
     for (const old of inherited) {
       this.#fences.start(old, slots[slot]!.addr, "quorum_block_leader");
     }
+    const lookForProofs = async (): Promise<void> => {
+      while (this.#state === "starting" && this.#fences.anyPending) {
+        await sleep(reactor, PROOF_MS);
+        await this.#ended.refresh();
+        this.#fences.recheck();
+      }
+    };
+    void lookForProofs();
     const fenced = await this.#fences.untilAllFenced(LEADER_FENCE_WAIT_MS);
     this.#checkNotStopped();
     if (!fenced) throw new FsError(EIO, "previous leaders could not be fenced");
@@ -240,20 +271,23 @@ export class Server implements ServerControl {
 
   /**
    * Earlier leaders that did not record their stop. One that only now learns that it was replaced is
-   * healthy: it gets the time to stop, and need not be fenced.
+   * healthy: it gets the time to stop, and need not be fenced. The host of one that is dead gets
+   * `graceMs` to prove that, unless fencing leaves that host alone.
    */
-  async #unstopped(blocks: SmallBlocks, term: number): Promise<PreviousLeader[]> {
-    const { reactor, slots, slot, rid, knownDead } = this.#env;
+  async #unstopped(blocks: SmallBlocks, term: number, graceMs: number): Promise<PreviousLeader[]> {
+    const { reactor, slots, slot, rid } = this.#env;
     const begun = reactor.now();
     for (;;) {
+      await this.#ended.refresh();
+      this.#checkNotStopped();
       const records = presentSlots(slots).map((nr) => blocks.readSlot(nr));
       const all = previousLeaders(records, term, rid);
-      const others = all.filter((old) => old.slot !== slot && !knownDead(old.rid));
+      const others = all.filter((old) => old.slot !== slot && !this.#knownDead(old.rid));
       const stopping = others.some((old) => followsTerm(records, old, term));
-      const patience = stopping ? STOP_MS : NOTICE_MS;
+      const mayLoseHost = others.some((old) => !isRegistering(old.rid));
+      const patience = Math.max(stopping ? STOP_MS : NOTICE_MS, mayLoseHost ? graceMs : 0);
       if (others.length === 0 || reactor.now() - begun >= patience) return all;
       await sleep(reactor, LOOK_MS);
-      this.#checkNotStopped();
     }
   }
 

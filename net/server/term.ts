@@ -21,6 +21,7 @@ import {
   Greeting,
   GREETING_FLAG_FAREWELL,
   GREETING_FLAG_FILE_LOCKS,
+  GREETING_FLAG_PAUSE,
   GREETING_FLAG_QUORUM,
   GREETING_FLAG_TRIM,
 } from "../../format/wire.ts";
@@ -64,7 +65,11 @@ export interface TermEnv {
   /** Whether a client may be at this address. */
   readonly allows: (addr: number) => boolean;
   readonly knownDead: (rid: bigint) => boolean;
+  /** Resolves when `knownDead` knows what other hosts have recorded. */
+  readonly lookForProofs: () => Promise<void>;
   readonly onReclaimed: (rid: bigint) => void;
+  /** Of the mount that runs this server. */
+  readonly rid: bigint;
   readonly votesNeeded: number;
   /** The server cannot go on: stop it. */
   readonly fatal: (error: unknown) => void;
@@ -77,6 +82,7 @@ interface GreetingRequest {
   readonly farewell: boolean;
   readonly quorum: boolean;
   readonly fileLocks: boolean;
+  readonly pauses: boolean;
   /** The flags of our own additions that it has set; the response repeats them. */
   readonly additions: number;
 }
@@ -100,6 +106,8 @@ export class ServerTerm implements ClientEvents, SocketEvents {
   readonly #logRefusal: Log;
   #drained: (() => void) | null = null;
   #recheckTimer: TimerId | null = null;
+  /** See `handOver`; null: this leader is not leaving. */
+  #handedOver: PromiseWithResolvers<void> | null = null;
 
   constructor(env: TermEnv) {
     this.#env = env;
@@ -117,6 +125,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     });
     this.fileLocks = new FileLockServer(() => this.recovery.locksPending);
     this.openMaps = new OpenMaps(() => this.recovery.greetingsPending);
+    const votesNeeded = () => this.#areAllPaused() ? 0 : env.votesNeeded;
     this.#farewells = new FarewellWorker({
       mounted: () =>
         store.mountedClients().map(({ rid, quorum }) => ({
@@ -125,11 +134,14 @@ export class ServerTerm implements ClientEvents, SocketEvents {
           missing: this.#isMissing(rid),
         })),
       get votesNeeded() {
-        return env.votesNeeded;
+        return votesNeeded();
       },
       locksPending: (rid) => this.recovery.hasLocksPending(rid),
       reclaim: (rid) => this.#reclaim(rid, false),
       respond: (r) => this.#answerFarewell(r.rid, r.id),
+      onPassed: () => {
+        if (this.#areAllPaused() && this.#farewells.isIdle) this.#handedOver?.resolve();
+      },
       onError: (e) => env.fatal(e),
     });
   }
@@ -158,6 +170,30 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     this.#armRecheck();
   }
 
+  /**
+   * This leader leaves although a majority needs it (cluster §32.7). Resolves when the other mounts
+   * are paused and all farewells answered, or when this term ends.
+   */
+  handOver(): Promise<void> {
+    this.#handedOver ??= Promise.withResolvers();
+    for (const client of this.#clients.values()) this.#askToPause(client);
+    this.#farewells.kick();
+    return this.#handedOver.promise;
+  }
+
+  #askToPause(client: ServerClient): void {
+    if (client.rid !== this.#env.rid) client.askToPause(() => this.#farewells.kick());
+  }
+
+  /** Whether no mount that can be paused has changes to commit: then nobody needs a majority. */
+  #areAllPaused(): boolean {
+    return this.#handedOver !== null && this.#env.store.mountedClients().every(({ rid }) => {
+      const pause = this.#clients.get(rid)?.pause;
+      return rid === this.#env.rid || this.#farewells.waits(rid) || pause === "complete" ||
+        pause === "unknown";
+    });
+  }
+
   /** cluster §15.3, steps 1 to 3: ends every connection, resolves when all handlers are done. */
   async stop(): Promise<void> {
     this.#stopping = true;
@@ -169,6 +205,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     if (this.#inFlight > 0) await new Promise<void>((resolve) => this.#drained = resolve);
     for (const client of this.#clients.values()) this.#destroy(client);
     this.recovery.stop();
+    this.#handedOver?.resolve();
   }
 
   // Sockets and greetings (cluster §12.3, §12.4, §13.3)
@@ -234,6 +271,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
         farewell: (flags & GREETING_FLAG_FAREWELL) !== 0,
         quorum: (flags & GREETING_FLAG_QUORUM) !== 0,
         fileLocks: (flags & GREETING_FLAG_FILE_LOCKS) !== 0,
+        pauses: (flags & GREETING_FLAG_PAUSE) !== 0,
         additions: flags & (GREETING_FLAG_FILE_LOCKS | GREETING_FLAG_TRIM),
       };
     } catch (e) {
@@ -261,6 +299,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     if (client === undefined) {
       client = new ServerClient(g.rid, this);
       client.unused = g.serverTerm === 0;
+      client.pause = g.pauses ? "possible" : "unknown";
       this.#clients.set(g.rid, client);
     }
     this.#rebind(client, socket, id, g.additions);
@@ -273,6 +312,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
       this.openMaps.addClient(client);
       this.openMaps.serveQueued();
     }
+    if (this.#handedOver !== null) this.#askToPause(client);
     log(`client ${ridText(g.rid)} connected from ${addrText(socket.stream.peer)}`);
     if (socket.closed) this.#awaitReconnect(client);
     else socket.bind(client);
@@ -339,6 +379,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     client.reconnectTimer = null;
     client.connection = null;
     client.recovering = false;
+    if (client.pause === "asked") client.pause = "possible";
     client.dropSocket("connection destroyed");
     this.#farewells.discard(client.rid);
     if (connection !== null) {
@@ -518,7 +559,9 @@ export class ServerTerm implements ClientEvents, SocketEvents {
     if (this.#recheckTimer !== null || this.#stopping || !this.#anyoneMissed()) return;
     this.#recheckTimer = this.#env.reactor.setTimer(RECHECK_MS, () => {
       this.#recheckTimer = null;
-      this.#guard(() => this.#recheck());
+      void this.#env.lookForProofs().then(() => {
+        if (!this.#stopping) this.#guard(() => this.#recheck());
+      });
       this.#armRecheck();
     });
   }

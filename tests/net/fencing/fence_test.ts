@@ -204,6 +204,7 @@ Deno.test("proof of death: only what is certain", () => {
     let identity: ReturnType<ProcessTable["identity"]> = state.identity;
     const records = new HostRecords(root, FSID, {
       identity: () => identity,
+      hasAddress: () => true,
       process: () => process,
     });
     assert.equal(records.provablyDead(DEAD), false, "no record");

@@ -1,0 +1,41 @@
+/** Telling the cluster which mounts of this host have ended (net/ended_mounts.ts). */
+
+import { FsError } from "../../fs/io/errors.ts";
+import { openDevice } from "../../fs/sys/device.ts";
+import { pause } from "../../fs/sys/pause.ts";
+import { sourceFor } from "../../fs/sys/sockets.ts";
+import { readSuperBlock } from "../../fs/volume/open.ts";
+import type { MountOptions } from "../../fs/engine/options.ts";
+import { recordEnded } from "../../net/ended_mounts.ts";
+import type { Log } from "../../net/log.ts";
+import { slotsOf } from "../../net/quorum/blocks.ts";
+import type { Guarded } from "./guard.ts";
+import { ownSlot } from "./own_slot.ts";
+
+/** None of `rids` can ever write again. A failure is logged: those mounts are then fenced. */
+export async function vouchFor(
+  { metaPath, volume }: Guarded,
+  rids: readonly bigint[],
+  log: Log,
+): Promise<void> {
+  if (rids.length === 0) return;
+  try {
+    const device = openDevice(metaPath, { write: true });
+    await recordEnded(device, volume.fsid, rids, pause).finally(() => device.close());
+  } catch (e) {
+    if (!(e instanceof FsError)) throw e;
+    log(`warning: this host may be fenced: the end of its mount is not recorded: ${e.message}`);
+  }
+}
+
+/** By which the cluster knows this host, and would fence it; null where there is no route yet. */
+export function clusterAddress({ meta }: Guarded, options: MountOptions): number | null {
+  const slots = slotsOf(readSuperBlock(meta).qconf, ownSlot(options));
+  const own = slots[options.quorumSlotNr], member = slots.find((slot) => slot !== null);
+  try {
+    return own?.addr ?? (member === undefined ? null : sourceFor(member));
+  } catch (e) {
+    if (e instanceof FsError) return null;
+    throw e;
+  }
+}

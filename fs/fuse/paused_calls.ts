@@ -1,0 +1,37 @@
+/**
+ * Calls on a mount whose pause lasts (fs/engine/trans_pause.ts). Those that have to wait fail with
+ * ENOLINK: their programs, umount(8) among them, would otherwise hold up the shutdown of the host.
+ */
+
+import { ENOLINK } from "../../format/errno.ts";
+import type { Fs } from "../engine/fs.ts";
+import { sleep } from "../io/env.ts";
+import type { FuseRequest } from "./request.ts";
+
+/** A call that waits at two looks does not merely wait for a device. */
+const LOOK_MS = 100;
+
+export function failWhilePaused(
+  { clock, trans, waiters }: Fs,
+  session: { forEachParked(visit: (req: FuseRequest) => void): void },
+): void {
+  let isLooking = false;
+  const look = async (): Promise<void> => {
+    if (isLooking) return;
+    isLooking = true;
+    for (let before = new Set<number>(); trans.isPaused; await sleep(clock, LOOK_MS)) {
+      if (!trans.pauses.isLasting) continue;
+      const waiting = new Set<number>();
+      session.forEachParked((req) => {
+        waiting.add(req.unique);
+        if (!before.has(req.unique)) return;
+        req.cancel.cancel(ENOLINK);
+        waiters.interrupt(req.unique, ENOLINK);
+      });
+      before = waiting;
+    }
+    isLooking = false;
+  };
+  trans.pauses.onComplete = () => void look();
+  void look();
+}
