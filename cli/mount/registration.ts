@@ -1,6 +1,6 @@
 /**
  * A mount's key on its disks under `fence=scsi`: it is there before the first write, it is watched
- * while the mount runs, and it goes after the last write. A mount that fails leaves its key, so that
+ * and given to new paths while the mount runs, and it goes after the last write. A mount that fails leaves its key, so that
  * whoever fences it also aborts what the disks still have of its writes.
  */
 
@@ -9,17 +9,21 @@ import { EBUSY, ENOLINK, EOPNOTSUPP } from "../../format/errno.ts";
 import { ridText } from "../../format/mount_name.ts";
 import type { Random } from "../../fs/io/env.ts";
 import { DeviceError, FsError } from "../../fs/io/errors.ts";
-import type { SharedDisk } from "../../fs/io/shared_disk.ts";
+import type { Gate } from "../../fs/io/gate.ts";
+import type { DiskPath, SharedDisk } from "../../fs/io/shared_disk.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import type { BlockDevice } from "../../fs/sys/device.ts";
 import type { HostRecords } from "../../fs/sys/host_record.ts";
+import { pause } from "../../fs/sys/pause.ts";
 import { scsiDiskOf } from "../../fs/sys/scsi.ts";
 import { takeCensus } from "../../net/census.ts";
 import { KEY_WATCH_MS } from "../../net/fencing/reservation_agent.ts";
 import {
+  hasKey,
   IDLE_KEY,
   isRegistering,
   type Joining,
+  keptKey,
   onAnyPath,
   register,
   unregister,
@@ -77,9 +81,21 @@ export function joining(
   };
 }
 
+/** How often a moment without writes is looked for, in which a path can be added. */
+const HOLD_MS = 1;
+
+interface Watch {
+  readonly gate: Gate;
+  readonly everyMs: number;
+  readonly fenced: (disk: SharedDisk) => void;
+  readonly warn: Log;
+}
+
 export class Registration {
   #isWatching = false;
   #isEnded = false;
+  /** The path that is being added. */
+  #adding: Promise<void> = Promise.resolve();
   /** The mount has failed: `end` does nothing. */
   isAbandoned = false;
 
@@ -91,31 +107,44 @@ export class Registration {
 
   /** Throws FsError, and then leaves no key behind. */
   async begin(joining: Joining): Promise<void> {
-    try {
-      await register(this.disks, this.rid, joining);
-    } catch (e) {
-      if (!(e instanceof FsError)) throw e;
-      throw new FsError(e.errno, `fence=scsi: ${e.message}`);
-    }
-    const paths = this.disks.flatMap((disk) => disk.paths().map(({ name }) => name));
+    const paths = await register(this.disks, this.rid, joining).catch((e: unknown) => {
+      throw e instanceof FsError ? new FsError(e.errno, `fence=scsi: ${e.message}`) : e;
+    });
     this.log(`fence=scsi: key ${ridText(this.rid)} is registered on ${paths.join(", ")}`);
   }
 
-  /** Calls `onFenced` once if a disk loses the key. Returns what ends the watch. */
-  watch(onFenced: (e: FsError) => void, everyMs = KEY_WATCH_MS): () => void {
+  /**
+   * Registers the paths that come later, and calls `onFenced` once if a disk loses the key. Returns
+   * what ends the watch.
+   */
+  watch(gate: Gate, onFenced: (e: FsError) => void, everyMs = KEY_WATCH_MS): () => void {
     this.#isWatching = true;
+    const fenced = (disk: SharedDisk): void => {
+      if (!this.#isWatching) return;
+      this.#isWatching = false;
+      const why = `this mount was fenced: ${disk.name} no longer has its key`;
+      onFenced(new FsError(ENOLINK, `${why}; what was not committed is lost; mount it again`));
+    };
     const timers = this.disks.map((disk) => {
-      const warn = withoutRepeats(this.log);
-      let isLooking = false;
-      return setInterval(async () => {
-        if (isLooking || !this.#isWatching) return;
-        isLooking = true;
-        const isLost = await this.#hasLostKey(disk, warn);
-        isLooking = false;
-        if (!isLost || !this.#isWatching) return;
-        this.#isWatching = false;
-        const why = `this mount was fenced: ${disk.name} no longer has its key`;
-        onFenced(new FsError(ENOLINK, `${why}; what was not committed is lost; mount it again`));
+      const watch = { gate, everyMs, fenced, warn: withoutRepeats(this.log) };
+      // One look at a time at the disk and at each path: a silent path holds up no other.
+      const busy = new Set<string | SharedDisk>();
+      const once = (what: string | SharedDisk, look: () => Promise<void>): void => {
+        if (busy.has(what) || !this.#isWatching) return;
+        busy.add(what);
+        void look().catch((e: unknown) => {
+          if (!(e instanceof FsError)) throw e;
+          if (what === disk) {
+            watch.warn(`warning: fence=scsi: the keys cannot be read: ${e.message}`);
+          }
+        }).finally(() => busy.delete(what));
+      };
+      return setInterval(() => {
+        once(disk, async () => {
+          const keys = await onAnyPath(disk, (path) => path.readKeys());
+          if (!keys.includes(this.rid)) return fenced(disk);
+          for (const path of disk.paths()) once(path.name, () => this.#keep(disk, path, watch));
+        });
       }, everyMs);
     });
     return () => {
@@ -124,23 +153,40 @@ export class Registration {
     };
   }
 
-  async #hasLostKey(disk: SharedDisk, warn: Log): Promise<boolean> {
-    try {
-      const keys = await onAnyPath(disk, (path) => path.readKeys());
-      const registered = keys.filter((key) => key === this.rid).length;
-      // Registering the new path could undo a preemption that came just before.
-      if (registered > 0 && registered < disk.paths().length) {
-        warn(
-          `warning: ${disk.name} has a path without this mount's key, on which writes fail: ` +
-            "take new paths out of the map until you have unmounted",
-        );
-      }
-      return registered === 0;
-    } catch (e) {
-      if (!(e instanceof FsError)) throw e;
-      warn(`warning: fence=scsi: the keys cannot be read: ${e.message}`);
-      return false;
+  /** Throws FsError for a path that is down. */
+  async #keep(disk: SharedDisk, path: DiskPath, watch: Watch): Promise<void> {
+    if (await hasKey(path, this.rid)) return;
+    if (!(await path.readKeys()).includes(this.rid)) return watch.fenced(disk);
+    for (; this.#isWatching; await pause(HOLD_MS)) {
+      if (!watch.gate.tryHold()) continue;
+      return await (this.#adding = this.#add(disk, path, watch).finally(() =>
+        watch.gate.release()
+      ));
     }
+  }
+
+  /** A preemption may come just before the REGISTER: nothing is written until that is ruled out. */
+  async #add(disk: SharedDisk, path: DiskPath, { gate, everyMs, ...watch }: Watch): Promise<void> {
+    const warn = (e: unknown): null => {
+      if (!(e instanceof FsError)) throw e;
+      watch.warn(`warning: fence=scsi: a path without the key cannot be added: ${e.message}`);
+      return null;
+    };
+    const isTaken = await path.register(this.rid).then(() => true, warn);
+    let isKept: boolean | null;
+    while (
+      (isKept = await keptKey(disk, path, this.rid).catch(warn)) === null && this.#isWatching
+    ) {
+      await pause(everyMs);
+    }
+    if (isKept) {
+      if (isTaken) this.log(`fence=scsi: key ${ridText(this.rid)} is registered on ${path.name}`);
+      return;
+    }
+    gate.close();
+    if (isKept === null) return;
+    await path.changeKey(this.rid, 0n).catch(warn);
+    watch.fenced(disk);
   }
 
   /** No write is under way, and none will come. */
@@ -148,6 +194,7 @@ export class Registration {
     if (this.#isEnded || this.isAbandoned) return;
     this.#isEnded = true;
     this.#isWatching = false;
+    await this.#adding;
     await Promise.all(this.disks.map((disk) =>
       unregister(disk, this.rid).catch((e) => {
         if (!(e instanceof FsError)) throw e;

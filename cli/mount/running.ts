@@ -120,7 +120,10 @@ export class RunningMount {
   async run(): Promise<void> {
     const stopListening = onRequestToEnd((signal) => this.#askedToEnd(signal));
     const stopWatching = this.#watchKeys();
-    const stopWatchingDisks = this.#params.registration?.watch((e) => this.#fail("fencing", e));
+    const stopWatchingDisks = this.#params.registration?.watch(
+      this.#gate,
+      (e) => this.#fail("fencing", e),
+    );
     try {
       this.#log(printable(`mounting ${this.#guarded.data.name} at ${this.#params.mountpoint}`));
       warnOfFenceCommand(this.#params.options.fenceRun, this.#log);

@@ -24,7 +24,9 @@ const CLOSED = 0;
 const LEASE = 1;
 /** Writes that a device has and has not ended. */
 const WRITES = 2;
-const SHARED_BYTES = 12;
+/** 1: writes wait. */
+const HELD = 3;
+const SHARED_BYTES = 16;
 
 /** After a look that found nothing, the next one is due so much later. */
 const LOOK_SECONDS = 1;
@@ -60,9 +62,30 @@ export class Gate {
   beginWrite(): void {
     // Counted first: whoever closes the gate and then finds no write knows that none will come.
     Atomics.add(this.#words, WRITES, 1);
+    while (Atomics.load(this.#words, HELD) !== 0) {
+      this.endWrite();
+      Atomics.wait(this.#words, HELD, 1);
+      Atomics.add(this.#words, WRITES, 1);
+    }
     if (this.open) return;
     this.endWrite();
     this.check();
+  }
+
+  /**
+   * Until `release`, other threads stop before their next write. False while one is in flight, whose
+   * thread has to run to end it, or while the gate is held already.
+   */
+  tryHold(): boolean {
+    if (Atomics.compareExchange(this.#words, HELD, 0, 1) !== 0) return false;
+    if (!this.hasWritesInFlight) return true;
+    this.release();
+    return false;
+  }
+
+  release(): void {
+    Atomics.store(this.#words, HELD, 0);
+    Atomics.notify(this.#words, HELD);
   }
 
   endWrite(): void {

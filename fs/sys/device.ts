@@ -187,7 +187,7 @@ export class BlockDevice implements Device {
 
   write(buf: Uint8Array, off: number): void {
     this.#checkWrite(buf.length, off);
-    this.#writeAll(buf, off);
+    this.#inFlight(() => this.#writeAll(buf, off));
   }
 
   writev(bufs: readonly Uint8Array[], off: number): void {
@@ -195,6 +195,20 @@ export class BlockDevice implements Device {
     for (const b of bufs) total += b.length;
     if (total === 0) return;
     this.#checkWrite(total, off);
+    this.#inFlight(() => this.#writeVectors(bufs, off));
+  }
+
+  /** The gate counts the write, and can hold it back. */
+  #inFlight<T>(write: () => T): T {
+    this.gate?.beginWrite();
+    try {
+      return write();
+    } finally {
+      this.gate?.endWrite();
+    }
+  }
+
+  #writeVectors(bufs: readonly Uint8Array[], off: number): void {
     let at = off;
     for (let first = 0; first < bufs.length; first += MAX_IOVECS) {
       const count = Math.min(MAX_IOVECS, bufs.length - first);
@@ -229,10 +243,11 @@ export class BlockDevice implements Device {
     if (this.#batch === undefined) {
       this.#batch = this.direct ? Aio.open(this.fd, BATCH_WRITES, null) : null;
     }
+    const batch = this.#batch;
     for (let first = 0; first < pieces.length; first += BATCH_WRITES) {
       const some = pieces.slice(first, first + BATCH_WRITES);
       for (const { buf, off } of some) this.#checkWrite(buf.length, off);
-      if (this.#batch !== null && writeBatch(this.#batch, some)) continue;
+      if (batch !== null && this.#inFlight(() => writeBatch(batch, some))) continue;
       // One by one, which also finds the reason of a failure.
       for (const { buf, off } of some) this.write(buf, off);
     }

@@ -4,9 +4,10 @@
  * fenced by preempting that key.
  *
  * Invariants:
- * - A mount whose rid carries the mark registers before its first write, and never again. So once
- *   its key is missing from a reserved disk, it cannot write there. Of any other mount a missing key
- *   proves nothing: it may be writing under a key that an earlier mount left on its host.
+ * - A mount whose rid carries the mark registers before its first write. It adds a path later only
+ *   while it writes nothing, and goes on only if an earlier path still has the key. So once its key
+ *   was missing from a reserved disk, it cannot write there. Of any other mount
+ *   a missing key proves nothing: it may be writing under a key that an earlier mount left on its host.
  * - The reservation ends with the last key, and a fenced host may wake up at any time. So the last
  *   mount to leave keeps its paths registered with IDLE_KEY. Mounting and fencing remove that key.
  */
@@ -99,15 +100,15 @@ export interface Joining {
 }
 
 /**
- * Registers mount `rid` on all paths, and reserves the disks. Reserving comes last, so that a disk
- * which lacks a command is left as it was found.
+ * Registers mount `rid` on all paths that work, and reserves the disks. Reserving comes last, so that a
+ * disk which lacks a command is left as it was found. Returns the names of those paths.
  */
 export async function register(
   disks: readonly SharedDisk[],
   rid: bigint,
   { knownDead, mounted }: Joining,
-): Promise<void> {
-  const found: DiskState[] = [];
+): Promise<string[]> {
+  const found: DiskState[] = [], registered: SharedDisk[] = [];
   for (const disk of disks) {
     const state = await stateOf(disk);
     if (state.foreign !== null) {
@@ -127,18 +128,26 @@ export async function register(
   }
   try {
     for (const [i, disk] of disks.entries()) {
-      await registerPaths(disk, rid);
+      const paths = await registerWorkingPaths(disk, rid);
+      const unknown = found[i].mounts.find((key) => !mounted.includes(key) && !knownDead(key));
+      // Under such a key this mount could write after it was fenced, when that path is back.
+      if (paths.length < disk.paths().length && unknown !== undefined) {
+        const why = `has a path that is down, which may have the key ${ridText(unknown)}`;
+        throw new DeviceError(disk.name, `${why} of a mount that the volume does not know`, EBUSY);
+      }
+      registered.push({ name: disk.name, paths: () => paths });
       // IDLE_KEY also where it is absent: that shows now whether the disk knows the command.
       for (const stale of [IDLE_KEY, ...found[i].mounts.filter(knownDead)]) {
-        await removeKey(disk, rid, stale);
+        await removeKey(registered[i], rid, stale);
       }
     }
-    for (const disk of disks) {
+    for (const disk of registered) {
       await onAnyPath(disk, async (path) => {
         await path.reserve(rid);
         await requireReservation(path, rid);
       });
     }
+    return registered.flatMap((disk) => disk.paths().map(({ name }) => name));
   } catch (e) {
     // The first failure is the one to report. A key that stays is replaced by the next mount here.
     await Promise.allSettled(disks.map((disk) => unregister(disk, rid)));
@@ -158,8 +167,33 @@ function removeKey(disk: SharedDisk, own: bigint, stale: bigint): Promise<void> 
   });
 }
 
-async function registerPaths(disk: SharedDisk, key: bigint): Promise<void> {
-  for (const path of disk.paths()) await path.register(key);
+/** A silent path gets no REGISTER, which could arrive after the mount was fenced. */
+async function registerWorkingPaths(disk: SharedDisk, key: bigint): Promise<DiskPath[]> {
+  const paths = disk.paths(), answering = new Set<DiskPath>();
+  const asked = paths.map((path) => path.readKeys().then(() => answering.add(path)));
+  await settledOrSilent(Promise.allSettled(asked));
+  const working = paths.filter((path) => answering.has(path));
+  if (working.length === 0) throw new DeviceError(disk.name, "no path answers");
+  for (const path of working) await path.register(key);
+  return working;
+}
+
+/** Whether a path has the key of mount `rid`; on a disk that is reserved, asking changes nothing. */
+export const hasKey = (path: DiskPath, rid: bigint): Promise<boolean> => path.reserve(rid);
+
+/**
+ * After `added` was sent a REGISTER: whether the key stands on another path too. A preemption takes it
+ * from all paths at once, so false means that the mount was fenced before. Throws while that is unknown.
+ */
+export function keptKey(disk: SharedDisk, added: DiskPath, rid: bigint): Promise<boolean> {
+  return onAnyPath(disk, async (path) => {
+    const isOnPath = await hasKey(path, rid);
+    if (isOnPath && path.name !== added.name) return true;
+    const count = (await path.readKeys()).filter((key) => key === rid).length;
+    if (count !== 1) return count > 1;
+    if (path.name === added.name) return !isOnPath;
+    throw new DeviceError(added.name, "does not say whether it has taken the key");
+  });
 }
 
 /** Returns the keys of a disk that is reserved and has the key `own`; throws for any other. */
@@ -222,7 +256,7 @@ export async function preempt(
  * caller has the device exclusively, so no mount runs on this host.
  */
 export async function admitHost(disk: SharedDisk, dead: readonly bigint[]): Promise<void> {
-  await registerPaths(disk, IDLE_KEY);
+  for (const path of disk.paths()) await path.register(IDLE_KEY);
   for (const rid of dead) await removeKey(disk, IDLE_KEY, rid);
 }
 

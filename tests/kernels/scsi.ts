@@ -50,7 +50,7 @@ async function refused(guest: Guest, command: string, why: RegExp): Promise<void
 /** Writes to a block that the volume does not use, on each path; gives how many took it. */
 async function writesTaken(guest: Guest, text: string): Promise<number> {
   const output = await guest.sh(`for path in $(cat /tmp/paths); do
-    echo ${text} | dd of=$path bs=4096 seek=8 conv=sync oflag=direct status=none && echo taken
+    echo ${text} | dd of=$path bs=4096 seek=7 conv=sync oflag=direct status=none && echo taken
   done; true`);
   const lines = output.split("\n");
   for (const line of lines) assert.match(line, /^taken$|Invalid exchange$/);
@@ -76,6 +76,20 @@ async function refuseWithoutReservations(a: Guest, array: LioArray): Promise<voi
   assert.deepEqual(await array.keys(), []);
 }
 
+async function mountWithPathDown(guest: Guest): Promise<void> {
+  const setSecondPaths = (state: string) =>
+    guest.sh(`while read first second; do
+      echo ${state} >/sys/block/\${second#/dev/}/device/state
+    done </tmp/paths`);
+  await setSecondPaths("offline");
+  await mount(guest);
+  await setSecondPaths("running");
+  const registered = () => guest.sh("grep -c 'is registered on' /run/scoutfs/mount.log");
+  await until("the keys of the second paths", async () => await registered() === "3");
+  assert.equal(await writesTaken(guest, "early"), 2 * PATHS[guest.nr]);
+  say("it had a path down, which has got its key since");
+}
+
 async function freezeLeader(guests: readonly Guest[], array: LioArray): Promise<void> {
   const leader = await leaderOf(guests), others = guests.filter((guest) => guest !== leader);
   const rids = await Promise.all(guests.map(ridOf)), writers = new Writers("frozen");
@@ -91,7 +105,7 @@ async function freezeLeader(guests: readonly Guest[], array: LioArray): Promise<
   leader.thaw();
   assert.equal(await writesTaken(leader, "after"), 0);
   for (const disk of ["meta", "data"]) {
-    const read = `dd if=/dev/${disk} bs=4096 skip=8 count=1 iflag=direct status=none | head -n 1`;
+    const read = `dd if=/dev/${disk} bs=4096 skip=7 count=1 iflag=direct status=none | head -n 1`;
     assert.equal(await others[0].sh(read), "before");
   }
   say(`it runs again, and the disks refuse its writes on all ${2 * PATHS[leader.nr]} paths`);
@@ -142,7 +156,7 @@ async function trial(dir: string): Promise<void> {
     say("the array and its three hosts run");
     await guests[0].sh("scoutfs mkfs -A -Q 2 /dev/meta /dev/data");
     await refuseWithoutReservations(guests[0], array);
-    await mount(guests[0]);
+    await mountWithPathDown(guests[0]);
     await Promise.all(guests.slice(1).map(mount));
     await freezeLeader(guests, array);
     await rehearseAndLeave(guests, array);

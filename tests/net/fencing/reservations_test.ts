@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { newRid, Registration } from "../../../cli/mount/registration.ts";
 import { FsError } from "../../../fs/io/errors.ts";
+import { Gate } from "../../../fs/io/gate.ts";
 import { SystemRandom } from "../../../fs/sys/clock.ts";
 import { pathsBelow } from "../../../fs/sys/scsi.ts";
 import {
@@ -39,9 +40,9 @@ class Host {
     this.disks = models.map((model) => model.through(this.paths));
   }
 
-  mount(joining: Partial<Joining> = {}): Promise<void> {
+  async mount(joining: Partial<Joining> = {}): Promise<void> {
     this.rid = newRid(new SystemRandom(), true);
-    return register(this.disks, this.rid, { ...ALONE, ...joining });
+    await register(this.disks, this.rid, { ...ALONE, ...joining });
   }
 
   async unmount(): Promise<void> {
@@ -155,7 +156,11 @@ Deno.test("a mount that is refused leaves the disks as they were", async () => {
   const cases: [RegExp, (s: ReturnType<typeof san>) => unknown, Partial<Joining>?][] = [
     [/rejects readKeys/, ({ data }) => data.rejects.add("readKeys")],
     [/rejects preempt/, ({ data }) => data.rejects.add("preempt")],
-    [/a2: is down/, ({ data }) => data.paths.set("a2", "down")],
+    [/a1: is down/, ({ data }) => data.paths.set("a1", "down").set("a2", "down")],
+    [/path that is down, which may have the key/, ({ data }) => {
+      data.paths.set("a2", "down");
+      data.keys.set("a2", withMark(7n << 40n));
+    }],
     [/is not reserved/, ({ meta }) => meta.ignores.add("reserve")],
     [/has the key 0000000000000007 of another/, ({ data }) => data.keys.set("x", 7n)],
     [/has a reservation of type 5 of another/, ({ data }) => data.type = 5],
@@ -198,19 +203,92 @@ Deno.test("a mount ends when its key is gone, and not when it cannot look", asyn
   const registration = new Registration(b.disks, b.rid, (line) => log.push(line));
   await registration.begin(ALONE);
   await a.mount();
-  const stop = registration.watch((e) => ends.push(e), 1);
+  const stop = registration.watch(new Gate(), (e) => ends.push(e), 1);
   const logged = (text: string) => until(() => log.some((line) => line.includes(text)), text);
   data.rejects.add("readKeys");
   await logged("the keys cannot be read");
   data.rejects.clear();
   b.paths.push("b3");
-  await logged("has a path without this mount's key");
+  await until(() => b.writes === 6, "the new path to get the key");
   assert.equal(ends.length, 0);
   await a.fence(b);
   await until(() => ends.length > 0, "the end of the mount");
   stop();
   assert.match(ends.map((e) => e.message).join("|"), /^this mount was fenced: [^|]*again$/);
   assert.equal(b.writes, 0);
+});
+
+/** A mount of host b that watches its key; its path b2 was down when it began. */
+async function withPathDown(how: "down" | "silent") {
+  const s = san(), { a, b } = s, gate = new Gate(), ends: FsError[] = [];
+  await a.mount();
+  s.meta.paths.set("b2", "down");
+  s.data.paths.set("b2", how);
+  b.rid = withMark(1n << 40n);
+  const registration = new Registration(b.disks, b.rid, () => {});
+  await registration.begin({ ...ALONE, mounted: [a.rid] });
+  assert.equal(b.writes, 2);
+  const watch = () => registration.watch(gate, (e) => ends.push(e), 1);
+  return { ...s, gate, ends, watch };
+}
+
+Deno.test("a path that was down at mounting gets the key, also when the first is down then", async () => {
+  for (const how of ["down", "silent"] as const) {
+    const { b, models, gate, ends, watch } = await withPathDown(how);
+    for (const model of models) model.paths.set("b1", "down").delete("b2");
+    const stop = watch();
+    await until(() => b.writes === 4 && gate.tryHold(), "the key on the second path");
+    stop();
+    assert.deepEqual([ends, gate.open], [[], true]);
+  }
+});
+
+Deno.test("a mount that is fenced while it adds a path never writes again", async () => {
+  let undone = 0;
+  for (let commands = 1; commands <= 16; commands++) {
+    const { b, meta, gate, ends, watch } = await withPathDown("down");
+    let seen = 0, hasWritten = false, wasUndone = false;
+    meta.paths.clear();
+    meta.delay = () => {
+      if (++seen === commands) ["b1", "b2"].forEach((path) => meta.keys.delete(path));
+      if (seen <= commands || !meta.takesWritesOf("b2")) return Promise.resolve();
+      wasUndone = true;
+      hasWritten ||= gate.open && gate.tryHold();
+      return Promise.resolve();
+    };
+    const stop = watch();
+    await until(() => ends.length > 0 && !meta.takesWritesOf("b2"), "the end of the mount");
+    stop();
+    assert.equal(hasWritten, false, `fenced before command ${commands}`);
+    assert.equal(b.writes, 1, "only the first path to the data disk is left");
+    undone += Number(wasUndone);
+  }
+  assert.ok(undone > 0, "no REGISTER came after the preemption");
+});
+
+Deno.test("a held gate stops the write of another thread, which fails if it closes", async () => {
+  const gate = new Gate(), module = new URL("../../../fs/io/gate.ts", import.meta.url);
+  gate.beginWrite();
+  assert.equal(gate.tryHold(), false);
+  gate.endWrite();
+  assert.ok(gate.tryHold());
+  const code = `import { Gate } from "${module}";
+    onmessage = ({ data }) => {
+      postMessage("begins");
+      try { new Gate(data).beginWrite(); postMessage("writes"); } catch { postMessage("fails"); }
+    };`;
+  const url = `data:text/javascript,${encodeURIComponent(code)}`, said: string[] = [];
+  const worker = new Worker(url, { type: "module" });
+  worker.onmessage = ({ data }) => said.push(data);
+  worker.postMessage(gate.shared);
+  // `notify` counts the threads that wait.
+  const words = new Int32Array(gate.shared);
+  await until(() => said.length > 1 || Atomics.notify(words, 3) > 0, "the thread to wait");
+  gate.close();
+  gate.release();
+  await until(() => said.length > 1, "the thread to go on");
+  worker.terminate();
+  assert.deepEqual(said, ["begins", "fails"]);
 });
 
 Deno.test("the server tries again, and runs the fence command only after a failure", async () => {
