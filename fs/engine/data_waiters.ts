@@ -107,6 +107,10 @@ export class DataWaiters {
     return this.#byId.size;
   }
 
+  get(id: RequestId): Waiter | undefined {
+    return this.#byId.get(id);
+  }
+
   isAwaited(ino: number): boolean {
     return this.#groups.get(groupOf(ino))?.byIno.has(ino) ?? false;
   }

@@ -189,7 +189,9 @@ export class WriteThrottle {
     };
     this.#noteScarcity(turn);
     if (!this.#passes(turn)) {
-      turn.timer = clock.setTimer(UNLISTED_MS, () => void this.#list(turn));
+      // At once behind a long wait: an NFS server's retries must not each hold a thread for so long.
+      const unlistedMs = this.waiters.isAwaited(ino) ? 0 : UNLISTED_MS;
+      turn.timer = clock.setTimer(unlistedMs, () => void this.#list(turn));
       this.#queue.add(turn);
       if (!this.#isServing) void this.#serve();
       await done.promise;

@@ -23,6 +23,7 @@ import { KernelSizes } from "./kernel_sizes.ts";
 import { Listers } from "./listers.ts";
 import { LockHandlers, type LockParts } from "./lock_handlers.ts";
 import { LeaseExpiries } from "./name_leases.ts";
+import { NfsDelays } from "./nfs_delays.ts";
 import { PageFills } from "./page_fills.ts";
 import type { Remounts } from "./remounts.ts";
 import type { FuseRequest } from "./request.ts";
@@ -122,7 +123,7 @@ function withoutPages({ cache }: ServeContext, ioctl: Handler): Handler {
 function watchWaiters(parts: FrontParts, fills: PageFills): WaitingCallers {
   const { fs: { waiters, clock }, threads, parked } = parts;
   const callers = new WaitingCallers({ waiters, fills, clock, threads, parked });
-  const budget = new WaitBudget();
+  const budget = new WaitBudget(), nfs = new NfsDelays(parts.fs, threads);
   const began = (id: RequestId): void => {
     const req = parked(Number(id));
     if (req === undefined) return;
@@ -130,11 +131,16 @@ function watchWaiters(parts: FrontParts, fills: PageFills): WaitingCallers {
     if (!fills.has(id) && !budget.admit(id, req.pid, bytes)) waiters.interrupt(id, EAGAIN);
     callers.watch(req, false);
     fills.waits(id);
+    void nfs.waits(req);
+  };
+  const ended = (id: RequestId): void => {
+    budget.release(id);
+    nfs.ended(Number(id));
   };
   waiters.onChange = (id, waits) => {
     parts.onWaiters(waiters.size);
     // Its handler may not have returned yet.
-    void Promise.resolve().then(() => waits ? began(id) : budget.release(id));
+    void Promise.resolve().then(() => waits ? began(id) : ended(id));
   };
   return callers;
 }

@@ -3,22 +3,36 @@
 import { SM_SIZE } from "../../format/constants.ts";
 import { LOCK_READ } from "../../format/wire.ts";
 import type { Fs } from "../engine/fs.ts";
-import { blocksOf, getFile, offlineIn, retryAfterWait } from "../ops/file.ts";
+import type { Op } from "../engine/op.ts";
+import { blocksOf, getFile, offlineIn, type OfflineWait, retryAfterWait } from "../ops/file.ts";
 import { run } from "./handler.ts";
 import type { FuseRequest } from "./request.ts";
 
-/** Lists `req` as a waiter until the bytes of a file are online, by default all of them. */
+/** Bytes of a file, by default all of them. */
+interface FileRange {
+  readonly ino: number;
+  readonly from?: number;
+  readonly to?: number;
+}
+
+/** A whole operation; null if the range is online. */
+export function firstOfflineIn(
+  op: Op,
+  fs: Fs,
+  { ino, from = 0, to }: FileRange,
+): OfflineWait | null {
+  const h = getFile(op, fs, ino, LOCK_READ);
+  return offlineIn(op, fs, h, Math.floor(from / SM_SIZE), blocksOf(to ?? h.inode.size));
+}
+
+/** Lists `req` as a waiter until the range is online. */
 export async function untilOnline(
   fs: Fs,
   req: FuseRequest,
   waitOp: number,
-  { ino, from = 0, to }: { ino: number; from?: number; to?: number },
+  range: FileRange,
 ): Promise<void> {
-  const look = () =>
-    run(fs, req, (op) => {
-      const h = getFile(op, fs, ino, LOCK_READ);
-      return offlineIn(op, fs, h, Math.floor(from / SM_SIZE), blocksOf(to ?? h.inode.size));
-    });
+  const { ino } = range, look = () => run(fs, req, (op) => firstOfflineIn(op, fs, range));
   const wait = await look();
   if (wait !== null) {
     await retryAfterWait(fs, { ino, id: req.unique, caller: req }, waitOp, wait, look);

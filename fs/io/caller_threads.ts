@@ -15,6 +15,8 @@ export type Purpose =
   | { readonly call: "truncate" | "change" | "other" | "unsettled" }
   | { readonly call: "process lock" | "description lock" };
 
+export type NfsServer = "kernel" | "ganesha";
+
 export interface CallerThreads {
   /** The process of a thread; 0 when it has ended. */
   processOf(thread: number): number;
@@ -23,6 +25,8 @@ export interface CallerThreads {
   activityOf(thread: number): Promise<Activity>;
   /** Of a thread whose request is unanswered. */
   purposeOf(thread: number): Promise<Purpose>;
+  /** The NFS server whose thread it is, if any. */
+  nfsServerOf(thread: number): Promise<NfsServer | null>;
   /** Does the kernel keep a lease or an advisory lock on an inode of the mount? */
   isLocked(ino: number): Promise<boolean>;
   /** False only if the process is known to have no descriptor of an inode with this number. */

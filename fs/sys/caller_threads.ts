@@ -6,7 +6,7 @@
  */
 
 import { ENOENT, ESRCH } from "../../format/errno.ts";
-import type { Activity, CallerThreads, Fate, Purpose } from "../io/caller_threads.ts";
+import type { Activity, CallerThreads, Fate, NfsServer, Purpose } from "../io/caller_threads.ts";
 import { type BlockingCalls, SYS } from "./blocking_calls.ts";
 import { closeFd, cString, errno, libc, O_CLOEXEC, O_RDONLY } from "./libc.ts";
 
@@ -18,6 +18,9 @@ const HARMLESS = signals(17, 18, 19, 20, 21, 22, 23, 28);
 /** HUP, INT, QUIT, ALRM, TERM. Whether a handler has SA_RESTART is not shown anywhere. */
 const ENDING = signals(1, 2, 3, 14, 15);
 const STOP = signals(19);
+
+/** Among the flags in /proc/TID/stat. */
+const PF_KTHREAD = 0x20_0000;
 
 /** F_OFD_GETLK; the commands for locks of processes are below. */
 const FIRST_OFD_COMMAND = 36;
@@ -128,6 +131,14 @@ export class ProcThreads implements CallerThreads {
     const at = CALLS.opens.get(Number(nr));
     if (at !== undefined) return { call: "open", flags: Number(BigInt(args[at]) & 0x7fff_ffffn) };
     return { call: CALLS.changes.includes(Number(nr)) ? "change" : "other" };
+  }
+
+  async nfsServerOf(thread: number): Promise<NfsServer | null> {
+    if (threadName(thread) !== "nfsd") {
+      return threadName(this.processOf(thread)) === "ganesha.nfsd" ? "ganesha" : null;
+    }
+    const flags = Number((await this.#read(`/proc/${thread}/stat`))?.split(" ")[8]);
+    return (flags & PF_KTHREAD) !== 0 ? "kernel" : null;
   }
 
   async isLocked(ino: number): Promise<boolean> {

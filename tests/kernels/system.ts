@@ -76,12 +76,38 @@ export class GuestSystem {
     this.#addLibrariesOf(path);
   }
 
+  /**
+   * Files of Debian's packages, with their libraries. Nothing is installed on this machine, which would
+   * start servers. Programs become /usr/bin/NAME, and other files keep their paths.
+   */
+  addFromPackages(packages: readonly string[], paths: readonly string[]): void {
+    const from = Deno.makeTempDirSync({ dir: this.dir });
+    sh(`cd ${from}
+      missing=$(apt-get -s --no-install-recommends install ${
+      packages.join(" ")
+    } | awk '/^Inst/ { print $2 }')
+      [ -z "$missing" ] || { apt-get -qq download $missing >&2; for deb in *.deb; do dpkg -x $deb .; done; }
+      export LD_LIBRARY_PATH=$(echo ${from}{,/usr}/lib/{x86_64-linux-gnu{,/ganesha},ganesha} | tr ' ' :)
+      for path in ${paths.join(" ")}; do
+        [ -e .$path ] && file=.$path || file=$path
+        [[ $path = *bin/* ]] && to=/usr/bin/ || to=$(dirname $path)/
+        mkdir -p ${this.#root}$to; cp -L $file ${this.#root}$to
+        for library in $({ ldd $file || true; } | awk '$2 == "=>" { print $3 }'); do
+          install -D $library ${this.#root}\${library#${from}}
+        done
+      done`);
+  }
+
   /** Debian's Python, with its compiled modules. */
   addPython(): void {
     this.addProgram("/usr/bin/python3");
     const library = sh(`/usr/bin/python3 -c 'import os; print(os.path.dirname(os.__file__))'`);
     sh(`tar -c --exclude={test,'config-*'} ${library.trim()} | tar -x -C ${this.#root}`);
     this.#addLibrariesOf(`${library.trim()}/lib-dynload/_ctypes.*`);
+  }
+
+  addCopies(paths: readonly string[], dir: string): void {
+    sh(`mkdir -p ${this.#root}${dir}; cp -a ${paths.join(" ")} ${this.#root}${dir}/`);
   }
 
   addScript(path: string, text: string): void {

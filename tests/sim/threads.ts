@@ -1,7 +1,13 @@
 /** The threads of a simulated host, as its mount sees them. */
 
 import type { MemoryCopy } from "../../fs/io/caller_memory.ts";
-import type { Activity, CallerThreads, Fate, Purpose } from "../../fs/io/caller_threads.ts";
+import type {
+  Activity,
+  CallerThreads,
+  Fate,
+  NfsServer,
+  Purpose,
+} from "../../fs/io/caller_threads.ts";
 
 /** A thread that is killed when it waits for offline data. */
 export const DOOMED = 1;
@@ -24,6 +30,9 @@ export class Threads implements CallerThreads {
   }
   purposeOf(thread: number): Promise<Purpose> {
     return Promise.resolve({ call: thread === CHANGER ? "change" : "other" });
+  }
+  nfsServerOf(): Promise<NfsServer | null> {
+    return Promise.resolve(null);
   }
   isLocked(): Promise<boolean> {
     return Promise.resolve(false);
