@@ -29,12 +29,14 @@ import { useFastCrc32c } from "../fs/sys/crc.ts";
 import type { BlockDevice } from "../fs/sys/device.ts";
 import { QueuedReader } from "../fs/sys/queue/reader.ts";
 import { type CommandSpec, UsageError } from "./terminal/command.ts";
+import { Recheck } from "./fsck/damage_record.ts";
 import { Constancy, NotedWrites, reasonAgainstPair, useOf, withDevices } from "./fsck/devices.ts";
 import { Display, type Mode, takeBack } from "./fsck/display.ts";
 import { type DevicePair, devicesOf } from "./fsck/fstab.ts";
 import { REPAIRED } from "./fsck/interrupt_state.ts";
 import { Interrupt } from "./fsck/interrupt.ts";
-import { recordAt } from "../fs/live/mount_records.ts";
+import { liveRecords, recordAt } from "../fs/live/mount_records.ts";
+import { controlDir, serverState } from "./mount/control_tree.ts";
 import { runtimeDir } from "./mount/paths.ts";
 import { printLine } from "./terminal/output.ts";
 import { parseQuorumSlot, parseSize } from "./terminal/parse.ts";
@@ -101,7 +103,10 @@ export const command: CommandSpec = {
         `threads for large volumes (default: one for each processor, up to ${MAX_DEFAULT_WORKERS})`,
       )
       .option("--temp-dir <dir>", "directory for temporary files")
-      .option("--online <mountpoint>", "check the committed state of a mounted volume, read-only")
+      .option(
+        "--online [mountpoint]",
+        "check the committed state of a mounted volume, and repair nothing (default: those whose leader is on this host)",
+      )
       .option("--explain [code]", "explain a problem code, or list all of them, and exit")
       .addHelpText("after", STATUS_HELP)
       .action(async (metaPath, dataPath, o) => {
@@ -127,7 +132,7 @@ interface Arguments {
   readonly memory: string;
   readonly workers?: string | undefined;
   readonly tempDir?: string | undefined;
-  readonly online?: string | undefined;
+  readonly online?: string | true | undefined;
 }
 
 /** What the options ask for; throws UsageError for what cannot be combined. */
@@ -180,7 +185,9 @@ async function run(
     // A directory that was named, and is of no use, is better known before hours of work.
     if (options.tempDir !== undefined) new TempFile(options.tempDir).close();
     await useFastCrc32c();
-    Deno.exitCode = online !== undefined
+    Deno.exitCode = online === true
+      ? await checkLed(options, show)
+      : online !== undefined
       ? await checkMounted(online, options, show)
       : await checkUnmounted(
         metaPath ?? "",
@@ -354,6 +361,23 @@ function check(
   return status;
 }
 
+/** For a timer on all hosts: each volume is checked once. One that fails does not stop the others. */
+async function checkLed(o: FsckOptions, show: Display): Promise<number> {
+  const led = liveRecords(runtimeDir()).filter(({ name, phase = "serving" }) =>
+    phase === "serving" && serverState(controlDir(runtimeDir(), name)).leads
+  );
+  if (led.length === 0) show.remark("no volume has its leader on this host: nothing is checked");
+  let status = 0;
+  for (const { mountpoint } of led) {
+    status |= await checkMounted(mountpoint, o, new Display(o)).catch((e) => {
+      if (!(e instanceof FsError)) throw e;
+      show.failure(`${mountpoint}: ${e.message}`);
+      return EXIT_FAILED;
+    });
+  }
+  return status;
+}
+
 /** Checks what a mount of this host serves; the mount goes on. */
 async function checkMounted(mountpoint: string, o: FsckOptions, show: Display): Promise<number> {
   const path = resolvePath(mountpoint);
@@ -367,13 +391,15 @@ async function checkMounted(mountpoint: string, o: FsckOptions, show: Display): 
   const devices = { meta, data, write: false, exclusive: false };
   const run = (metaDev: BlockDevice, dataDev: BlockDevice, help: Help): number => {
     show.begin(new PathFinder(metaDev, new SystemRandom()));
+    const recheck = new Recheck(metaDev, dataDev);
     const { report, attempts, settled } = checkOnline(
       metaDev,
       dataDev,
-      checkOptions(o, show, help),
+      { ...checkOptions(o, show, help), ...recheck.options },
     );
     const status = !settled ? EXIT_FAILED : isSound(report) ? 0 : EXIT_PROBLEMS_LEFT;
-    if (!settled) {
+    if (settled) updateRecord(recheck, show, () => recheck.tellMount(path, report));
+    else {
       show.failure(
         `${mountpoint}: the volume changed during each of ${attempts} attempts: what was ` +
           "found may be wrong; check it again at a quieter time, or unmounted",
@@ -393,6 +419,19 @@ async function checkMounted(mountpoint: string, o: FsckOptions, show: Display): 
     devices,
     (metaDev, dataDev) => withHelp(metaDev, o, (help) => run(metaDev, dataDev, help)),
   );
+}
+
+/** A failure of `update` changes nothing of what was found or repaired. */
+function updateRecord(recheck: Recheck, show: Display, update: () => void): void {
+  for (const ino of recheck.unreadableInodes) {
+    show.remark(`inode ${ino} has data that the device cannot read: restore or remove that file`);
+  }
+  try {
+    update();
+  } catch (e) {
+    if (!(e instanceof FsError)) throw e;
+    show.remark(`\`scoutfs status\` will not show this result: ${e.message}`);
+  }
 }
 
 /** Undo files, by names that need not be UTF-8. */
@@ -418,12 +457,15 @@ function repair(
   const undoable = (index: 0 | 1): Device =>
     file === null ? noted[index] : new UndoDevice(noted[index], file, index);
   const modified = () => noted.some((dev) => dev.written);
+  const recheck = new Recheck(meta, data);
   try {
     const { after: report, commits, lossy, stopped, failed } = repairVolume(
       undoable(0),
       undoable(1),
       {
         ...checkOptions(o, show, help),
+        ...recheck.options,
+        beforeLoss: (device) => recheck.noteLossyRepair(device),
         mode: o.mode === "safe" ? "safe" : "all",
         random: new SystemRandom(),
         now: new SystemClock().realtime(),
@@ -438,6 +480,7 @@ function repair(
         ...(o.mode === "ask" ? { ask: (code, count) => show.ask(code, count) } : {}),
       },
     );
+    if (!failed) updateRecord(recheck, show, () => recheck.tellDevice(undoable(1), report));
     const repaired = commits > 0 || modified() ? REPAIRED : 0;
     const left = isSound(report) ? 0 : EXIT_PROBLEMS_LEFT;
     const status = repaired | (failed ? EXIT_FAILED : left);

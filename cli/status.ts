@@ -2,7 +2,9 @@
 
 import { jsonText, printable } from "../format/text.ts";
 import { FsError } from "../fs/io/errors.ts";
+import { fingerprintOf } from "../net/keys/keyring.ts";
 import { answerParent, isChild, statusByChild } from "./status/child.ts";
+import { damageRows } from "./status/damage.ts";
 import { localMounts } from "./status/gather.ts";
 import { type BlindStatus, HEALTHS, type Status } from "./status/verdict.ts";
 import type { CommandSpec } from "./terminal/command.ts";
@@ -17,8 +19,8 @@ export const command: CommandSpec = {
       .option("--json", "print one JSON object for each mount")
       .addHelpText(
         "after",
-        "\nExit status: 0 all is well, 1 warning, 2 critical: this host cannot use the volume,\n" +
-          `${UNKNOWN} the status is unknown.`,
+        "\nExit status: 0 all is well, 1 warning, 2 critical: the volume is damaged or this host\n" +
+          `cannot use it, ${UNKNOWN} the status is unknown.`,
       )
       .action(async (mountpoint, options) => {
         if (isChild()) return await answerParent();
@@ -47,14 +49,16 @@ function linesOf(status: Status | BlindStatus): string[] {
   const heading = `${printable(status.mountpoint)}  fsid ${status.fsid}`;
   if (status.quorum === null) return [heading];
   const { leader, quorum, fencing, merge } = status;
+  const hasKeys = status.keys.some((key) => key !== fingerprintOf(null));
   const nodes = [...status.members, ...status.clients].map((
-    { role, slot, address, rid, state },
+    { role, slot, address, rid, state, key },
   ) => [
     role,
     `${slot ?? "-"}`,
     address,
     rid ?? "-",
     rid === status.rid ? `${state} (this mount)` : state,
+    ...hasKeys ? [key ?? "-"] : [],
   ]);
   const requests = fencing.map(({ rid, address, state }) => `${rid} at ${address}: ${state}`);
   const unasked = leader?.answers === false ? "unknown: only the leader's host shows it" : "none";
@@ -70,10 +74,17 @@ function linesOf(status: Status | BlindStatus): string[] {
       "merging:",
       `${merge.running ? "running" : "idle"}; log trees that wait: ${merge.finalized_log_trees}`,
     ],
+    ...hasKeys
+      ? [[
+        "keys:",
+        `this mount sends with ${status.keys[0]}, and accepts ${status.keys.join(", ")}`,
+      ]]
+      : [],
+    ...status.damage === null ? [] : damageRows(status.damage),
   ];
   return [
     heading,
-    ...columns([["ROLE", "SLOT", "ADDRESS", "RID", "STATE"], ...nodes]),
+    ...columns([["ROLE", "SLOT", "ADDRESS", "RID", "STATE", ...hasKeys ? ["KEY"] : []], ...nodes]),
     ...columns(facts),
   ];
 }

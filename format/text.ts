@@ -82,3 +82,14 @@ export function jsonText(key: string, text: string): Record<string, string> {
   const hex = Array.from(bytesOfText(text), (b) => b.toString(16).padStart(2, "0")).join("");
   return { [key]: text.toWellFormed(), [`${key}_hex`]: hex };
 }
+
+/** A name for messages: printable ASCII as it is, other bytes as \xNN. */
+export function nameText(name: Uint8Array): string {
+  let s = "";
+  for (const c of name) {
+    s += c >= 0x20 && c < 0x7f && c !== 0x5c
+      ? String.fromCharCode(c)
+      : `\\x${c.toString(16).padStart(2, "0")}`;
+  }
+  return s;
+}

@@ -65,6 +65,7 @@ export class MountedFs extends Fs {
     await Promise.all(background.map((work) => work.stop()));
     this.locks.fail(errnoError(ENOLINK));
     await this.trans.close();
+    await this.damage.settled();
     this.locks.stop();
   }
 }

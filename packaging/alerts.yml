@@ -20,10 +20,22 @@ groups:
         annotations:
           summary: "{{ $labels.mountpoint }}: {{ $value }} dead mounts wait to be fenced"
       - alert: ScoutfsCorruption
-        expr: increase(scoutfs_corruptions_total[10m]) > 0
+        expr: scoutfs_damage > 0 or increase(scoutfs_corruptions_total[10m]) > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.mountpoint }}: damaged metadata was met; run fsck"
+          summary: "{{ $labels.mountpoint }}: the volume is damaged; scoutfs status says where, and what to do"
+      - alert: ScoutfsDamageUnknown
+        expr: scoutfs_damage_unknown > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: the data device does not answer, so damage may go unseen"
+      - alert: ScoutfsMergingBehind
+        expr: scoutfs_log_trees_waiting >= 64 and scoutfs_log_trees_waiting >= 8 * scoutfs_log_trees_open
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: {{ $value }} log trees wait to be merged; run scoutfs status"
       - alert: ScoutfsSpaceLow
         expr: scoutfs_device_free_bytes / scoutfs_device_bytes < 0.1
         for: 10m
@@ -141,6 +153,16 @@ groups:
         labels: { severity: critical, reason: file_damaged }
         annotations:
           summary: "{{ $labels.mountpoint }}: online files do not have their checksums; run scoutfs archive status"
+      - alert: ScoutfsArchiveVolumeDamaged
+        expr: scoutfs_archive_problem{reason="volume_damaged"} > 0
+        labels: { severity: critical, reason: volume_damaged }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: the volume is damaged; run scoutfs status"
+      - alert: ScoutfsArchiveFilesDropped
+        expr: scoutfs_archive_problem{reason="files_dropped"} > 0
+        labels: { severity: critical, reason: files_dropped }
+        annotations:
+          summary: "{{ $labels.mountpoint }}: fsck has dropped archived files; run scoutfs archive status"
       - alert: ScoutfsArchiveTargetWentBack
         expr: scoutfs_archive_problem{reason="target_went_back"} > 0
         labels: { severity: critical, reason: target_went_back }

@@ -29,6 +29,7 @@ import { Departure } from "../../net/departure.ts";
 import { mountName } from "../../format/mount_name.ts";
 import { metaPolicy } from "../../net/store/reserve.ts";
 import { controlDir } from "./control_tree.ts";
+import { recordFatalDamage } from "./fatal_damage.ts";
 import { ownSlot } from "./own_slot.ts";
 import { counterValues, liveFiles } from "./live_files.ts";
 import type { Serve, SetOptions, ToFs, ToQuorum, ToServer } from "./messages.ts";
@@ -104,7 +105,10 @@ function assemble(context: WorkerContext, device: () => string): Parts {
     credentials: procCredentials(PROCESSES),
     callerFiles: processFiles(reactor, device),
     reservedMetaBlocks: (total, mounts) => metaPolicy(total, mounts).reserved,
-    onDefect: (e) => tell(failure(e)),
+    onDefect: (e) => {
+      recordFatalDamage(context, data, e);
+      tell(failure(e));
+    },
   });
   link.obeyPauses(fs.trans, () => reactor.outside(untilHostLetsPause()));
   return { fs, link, imageFile: !data.isBlockDevice };
@@ -159,6 +163,7 @@ class FsWorker {
       this.#tellLink();
       this.#context.tell({ is: "ready" });
     } catch (e) {
+      recordFatalDamage(this.#context, this.#parts.fs.data, e);
       if (!this.#leaving) this.#context.tell(failure(e));
     }
   }

@@ -4,7 +4,8 @@
  * with the reference's errno and leaves the old value.
  */
 
-import { EINVAL, ERANGE } from "../../format/errno.ts";
+import { DAMAGE_FILE, parseDamage } from "../../format/damage_record.ts";
+import { EINVAL, ERANGE, ETIMEDOUT } from "../../format/errno.ts";
 import { mountState, type SessionState, STATE_HELP, type StateName } from "./state.ts";
 import { VolumeOptions } from "../../format/super.ts";
 import { CMD_CLEAR_VOLOPT, CMD_GET_VOLOPT, CMD_SET_VOLOPT } from "../../format/wire.ts";
@@ -17,6 +18,7 @@ import {
 } from "../../fs/engine/options.ts";
 import type { HiddenDirectory, HiddenFile } from "../../fs/fuse/hidden_tree.ts";
 import { COUNTERS } from "../../fs/io/counters.ts";
+import { waitAtMost } from "../../fs/io/env.ts";
 import { errnoError, FsError } from "../../fs/io/errors.ts";
 import type { MountedFs } from "../../fs/mounted.ts";
 import { parseU64 } from "../terminal/parse.ts";
@@ -24,6 +26,8 @@ import { parseU64 } from "../terminal/parse.ts";
 const EMPTY = new Uint8Array(0);
 /** Bytes of a number that the reference reads. */
 const MAX_NUMBER_BYTES = 31;
+/** Those who ask for the record of damage monitor the volume, and must not hang with its data device. */
+const SILENT_DEVICE_MS = 5_000;
 
 export interface LiveParts {
   readonly fs: MountedFs;
@@ -35,13 +39,33 @@ export interface LiveParts {
 }
 
 export function liveFiles(parts: LiveParts): HiddenDirectory {
-  return new Map<string, HiddenDirectory>([
+  return new Map<string, HiddenDirectory | HiddenFile>([
     ["mount_options", mountOptions(parts)],
     ["volume_options", new Map([["data_alloc_zone_blocks", zoneBlocks(parts.fs)]])],
     ["srch", new Map([["compact_delay_ms", compactDelay(parts.fs)]])],
     ["counters", counterFiles(parts)],
     ["state", stateFiles(parts)],
+    [DAMAGE_FILE, damageFile(parts.fs)],
   ]);
+}
+
+/** The volume's record of damage, as JSON. `fsck --online` writes what it has found. */
+function damageFile({ damage, clock }: MountedFs): HiddenFile {
+  return {
+    isPrivate: true,
+    read: async () => {
+      let text = "";
+      const read = damage.read().then((record) => void (text = `${JSON.stringify(record)}\n`));
+      await waitAtMost(clock, SILENT_DEVICE_MS, read);
+      if (text === "") throw errnoError(ETIMEDOUT);
+      return text;
+    },
+    write: (text) => {
+      const outcome = parseDamage(text);
+      if (outcome === null) throw errnoError(EINVAL);
+      return damage.checked(outcome);
+    },
+  };
 }
 
 function mountOptions({ fs, tellOptions, log }: LiveParts): HiddenDirectory {

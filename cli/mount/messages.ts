@@ -8,7 +8,7 @@ import type { MountOptions } from "../../fs/engine/options.ts";
 import type { ThreadStart } from "../../fs/sys/blocking_calls.ts";
 import type { Scrape } from "./state.ts";
 import type { Parting, Patience } from "../../net/departure.ts";
-import type { ClusterKey } from "../../net/keys/keyring.ts";
+import type { ClusterKey, KeyRefusal } from "../../net/keys/keyring.ts";
 import type { Slots } from "../../net/quorum/blocks.ts";
 import type { Report } from "../../net/quorum/report.ts";
 import type { ServerState } from "../../net/quorum/election.ts";
@@ -121,6 +121,7 @@ export type ToMain =
   | { is: "linked"; term: number }
   /** server: a term could not begin. */
   | { is: "serverFailed"; errno: number; message: string }
+  | { is: "keyRefused"; refusal: KeyRefusal }
   | { is: "shortOfThreads"; start: ThreadStart }
   | { is: "measured"; scrape: Scrape }
   | { is: "waitsEnded" }

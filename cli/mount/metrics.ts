@@ -5,6 +5,7 @@
  */
 
 import { Counter, Gauge, Registry } from "prom-client";
+import { DAMAGE_KINDS } from "../../format/damage_record.ts";
 import { listenForScrapes } from "../daemon/metrics.ts";
 import { type Scrape, STATE_HELP, type StateName } from "./state.ts";
 
@@ -28,7 +29,7 @@ export async function metricsText(parts: MetricsParts): Promise<string> {
   const counter = (name: string, help: string, value: number): void =>
     new Counter({ name: `scoutfs_${name}`, help, registers }).inc(value);
 
-  const { state, counters, latencies, space } = await parts.ask();
+  const { state, counters, latencies, space, logTrees, damage } = await parts.ask();
   for (const [name, help] of Object.entries(STATE_HELP) as [StateName, string][]) {
     if (GROWING.has(name)) counter(`${name}_total`, help, state[name]);
     else gauge(name, help, state[name]);
@@ -40,6 +41,22 @@ export async function metricsText(parts: MetricsParts): Promise<string> {
   gauge("server_leads", "1 while the volume's server runs in this mount", leads ? 1 : 0);
   gauge("fence_requests", "Mounts that wait to be fenced by this server", fenceRequests);
   gauge("server_answers", "1 if the volume's server answered this scrape", space === null ? 0 : 1);
+  if (logTrees !== null) {
+    gauge("log_trees_open", "Log trees that mounts write to", logTrees.open);
+    gauge("log_trees_waiting", "Log trees that wait to be merged", logTrees.waiting);
+  }
+  const damaged = new Gauge({
+    name: "scoutfs_damage",
+    help: "1 while the volume has damage of this kind that any node or check has found",
+    labelNames: ["kind"],
+    registers,
+  });
+  for (const kind of DAMAGE_KINDS) damaged.set({ kind }, damage?.includes(kind) ? 1 : 0);
+  gauge(
+    "damage_unknown",
+    "1 if the data device did not give this scrape its record of damage",
+    damage === null ? 1 : 0,
+  );
   if (space !== null) {
     const help = "Bytes of a device";
     const total = new Gauge({

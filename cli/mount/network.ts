@@ -5,7 +5,7 @@ import type { FsError } from "../../fs/io/errors.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { OwnUsersOnly } from "../../fs/sys/peers/own_users.ts";
 import type { SystemReactor } from "../../fs/sys/reactor.ts";
-import type { Keyring } from "../../net/keys/keyring.ts";
+import type { KeyRefusal, Keyring } from "../../net/keys/keyring.ts";
 import { KeyedReactor } from "../../net/keys/reactor.ts";
 import { type Log, withoutRepeats } from "../../net/log.ts";
 import type { Slots } from "../../net/quorum/blocks.ts";
@@ -14,6 +14,7 @@ export interface NetworkParts {
   readonly reactor: SystemReactor;
   readonly keyring: Keyring;
   readonly log: Log;
+  readonly onKeyRefusal?: (refusal: KeyRefusal) => void;
 }
 
 export interface NetworkUse {
@@ -26,7 +27,7 @@ export interface NetworkUse {
 }
 
 export function guardedNetwork(
-  { reactor, keyring, log }: NetworkParts,
+  { reactor, keyring, log, onKeyRefusal }: NetworkParts,
   { slots = [], onRefused = () => {}, onStranger }: NetworkUse = {},
 ): Reactor {
   const env = { log: withoutRepeats(log), onRefused };
@@ -34,5 +35,11 @@ export function guardedNetwork(
     ...env,
     isMember: ({ addr, port }) => slots.some((slot) => slot?.addr === addr && slot.port === port),
   });
-  return new KeyedReactor(ownUsers, { ...env, onStranger, keyring, random: new SystemRandom() });
+  return new KeyedReactor(ownUsers, {
+    ...env,
+    onStranger,
+    onKeyRefusal,
+    keyring,
+    random: new SystemRandom(),
+  });
 }

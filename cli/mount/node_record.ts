@@ -7,6 +7,7 @@ import { pidNamespace } from "../../fs/live/mount_records.ts";
 import { readJsonFiles, removeIfThere, writeJsonFile } from "../../fs/sys/json_files.ts";
 import type { FenceCommand } from "../../net/fencing/command.ts";
 import type { OwnSlot } from "../../net/quorum/blocks.ts";
+import type { TimedRefusal } from "./key_refusals.ts";
 
 export interface NodeRecord {
   readonly name: string;
@@ -21,6 +22,7 @@ export interface NodeRecord {
   readonly ownSlot: OwnSlot | null;
   /** Of the server that it is connected to; 0: there is none. */
   readonly serverTerm: number;
+  readonly keyRefusals?: readonly TimedRefusal[];
   /** How it fences others, for `scoutfs fenced --test`. Older versions do not say. */
   readonly fencing?: {
     readonly disks: readonly string[] | null;

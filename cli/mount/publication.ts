@@ -19,6 +19,8 @@ import { removeControlTree, removeRecord, safeguardsOf, writeRecord } from "./re
 import { type MountRecord, type Phase, pidNamespace } from "../../fs/live/mount_records.ts";
 import type { Scrape } from "./state.ts";
 import { writeReceipt } from "./receipt.ts";
+import type { KeyRefusal } from "../../net/keys/keyring.ts";
+import { withRefusal } from "./key_refusals.ts";
 
 export class Publication {
   readonly #guarded: Guarded;
@@ -68,6 +70,13 @@ export class Publication {
   linked(serverTerm: number): void {
     if (this.#node === null) return;
     const node = this.#node = { ...this.#node, serverTerm };
+    this.#tryTo(() => writeNodeRecord(runtimeDir(), node));
+  }
+
+  keyRefused(refusal: KeyRefusal): void {
+    if (this.#node === null) return;
+    const keyRefusals = withRefusal(this.#node.keyRefusals, refusal);
+    const node = this.#node = { ...this.#node, keyRefusals };
     this.#tryTo(() => writeNodeRecord(runtimeDir(), node));
   }
 

@@ -326,6 +326,8 @@ export class RunningMount {
         return this.#log(m.line);
       case "linked":
         return this.#publication.linked(m.term);
+      case "keyRefused":
+        return this.#publication.keyRefused(m.refusal);
       case "shortOfThreads":
         return startThread(m.start);
       case "failed":

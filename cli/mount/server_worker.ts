@@ -1,7 +1,7 @@
 /** The server of a quorum member, while this node leads, in its own isolate. */
 
 import "./any_cwd.ts";
-import { errnoOf, FsError } from "../../fs/io/errors.ts";
+import { errnoOf, FsError, StaleError } from "../../fs/io/errors.ts";
 import { SystemRandom } from "../../fs/sys/clock.ts";
 import { type BlockDevice, openDevice } from "../../fs/sys/device.ts";
 import { post } from "../../fs/sys/mailbox.ts";
@@ -11,6 +11,7 @@ import { slotsOf } from "../../net/quorum/blocks.ts";
 import { Server } from "../../net/server/server.ts";
 import { openServerStore } from "../../net/store/store.ts";
 import { writeQuorumFile } from "./control_tree.ts";
+import { recordFatalDamage } from "./fatal_damage.ts";
 import { fenceAgentsOf } from "./fence_agents.ts";
 import type { ToFs, ToQuorum, ToServer } from "./messages.ts";
 import { ownSlot } from "./own_slot.ts";
@@ -51,7 +52,10 @@ runWorker<ToServer>((context) => {
         log,
         counters,
         // Whoever leads next finds the same: no commit would ever be answered.
-        onDamage: (e) => tell(failure(new FsError(e.errno, `${e.message}; run fsck`))),
+        onDamage: (e) => {
+          recordFatalDamage(context, data, e instanceof StaleError ? e.asDamage : e);
+          tell(failure(new FsError(e.errno, `${e.message}; run fsck`)));
+        },
         // By a timer, so that sockets are read between the turns of long work.
         schedule: (turn) => reactor.setTimer(0, turn),
         discards: { clock: reactor, dataQueue },

@@ -9,6 +9,8 @@ import { waitAtMost } from "../../fs/io/env.ts";
 import { type Latencies, LATENCY_BOUNDS } from "../../fs/fuse/latencies.ts";
 import type { MountedFs } from "../../fs/mounted.ts";
 import { reservedMetaBlocks } from "../../fs/ops/statfs.ts";
+import { whenLoaded } from "../../fs/trees/block_miss.ts";
+import { forEachLogTree } from "../../fs/trees/forest.ts";
 
 /** Numbers of the filesystem's own thread, and what each says. */
 export const STATE_HELP = {
@@ -25,7 +27,7 @@ export const STATE_HELP = {
   block_cache_bytes: "Memory of cached metadata blocks",
   data_cache_bytes: "Memory of cached file data",
   inodes_in_use: "Inodes that the kernel knows",
-  corruptions: "Contradictions found in stored structures",
+  corruptions: "How often this mount has met a bad block, an unreadable sector or a contradiction",
 } as const;
 export type StateName = keyof typeof STATE_HELP;
 export type MountState = Readonly<Record<StateName, number>>;
@@ -38,8 +40,6 @@ export interface SessionState {
 }
 
 export function mountState(fs: MountedFs, session: SessionState | null): MountState {
-  let corruptions = 0;
-  for (const count of fs.corruptions.values()) corruptions += count;
   return {
     requests: session?.served ?? 0,
     requests_waiting: session?.parkedCount ?? 0,
@@ -54,7 +54,7 @@ export function mountState(fs: MountedFs, session: SessionState | null): MountSt
     block_cache_bytes: fs.cache.memoryBytes,
     data_cache_bytes: fs.dataCache.blocks * SM_SIZE,
     inodes_in_use: fs.refs.size,
-    corruptions,
+    corruptions: fs.damage.count,
   };
 }
 
@@ -65,6 +65,10 @@ export interface Scrape {
   readonly latencies: { bounds: readonly number[]; classes: number[]; count: number; sum: number };
   /** Bytes, as the server has them; null while there is none that answers. */
   readonly space: Readonly<Record<"meta" | "data", { total: number; free: number }>> | null;
+  /** Likewise. Those that wait are to be merged. */
+  readonly logTrees: { readonly open: number; readonly waiting: number } | null;
+  /** The kinds of findings in the volume's record of damage; null while that cannot be read. */
+  readonly damage: readonly string[] | null;
 }
 
 /** The server is asked for space, and given this long. */
@@ -92,7 +96,22 @@ export async function scrape(
       data: size(st.totalDataBlocks, st.freeDataBlocks, SM_SIZE),
     };
   }).catch(() => {}); // No server: the next scrape may find one.
-  await waitAtMost(fs.clock, SPACE_MS, asked);
+  let logTrees: Scrape["logTrees"] = null, damage: Scrape["damage"] = null;
+  // What is left out shows as unknown.
+  const others = Promise.allSettled([
+    countLogTrees(fs).then((counts) => logTrees = counts),
+    fs.damage.read().then(({ findings }) => damage = findings.map(({ kind }) => kind)),
+  ]);
+  await waitAtMost(fs.clock, SPACE_MS, asked.then(() => others).then(() => {}));
   const latencies = { bounds: LATENCY_BOUNDS, classes: [...classes], count, sum };
-  return { state: mountState(fs, session), counters, latencies, space };
+  return { state: mountState(fs, session), counters, latencies, space, logTrees, damage };
+}
+
+async function countLogTrees({ roots, cache }: MountedFs): Promise<Scrape["logTrees"]> {
+  const { logsRoot } = await roots.fresh();
+  return await whenLoaded(cache, () => {
+    const counts = { open: 0, waiting: 0 };
+    forEachLogTree({ cache }, logsRoot, (lt) => void counts[lt.isFinalized ? "waiting" : "open"]++);
+    return counts;
+  });
 }

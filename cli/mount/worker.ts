@@ -10,9 +10,10 @@ import { listen } from "../../fs/sys/mailbox.ts";
 import { lastingPath } from "../../fs/sys/paths.ts";
 import { SystemReactor } from "../../fs/sys/reactor.ts";
 import { HostRecords } from "../../fs/sys/host_record.ts";
-import { Keyring } from "../../net/keys/keyring.ts";
+import { type KeyRefusal, Keyring } from "../../net/keys/keyring.ts";
 import { isReplaced, presentSlots, slotsOf, SmallBlocks } from "../../net/quorum/blocks.ts";
 import { ownSlot } from "./own_slot.ts";
+import { nowAndThen } from "./key_refusals.ts";
 import type { SetKeys, SetOptions, ToMain, WorkerInit } from "./messages.ts";
 
 export interface WorkerContext {
@@ -23,6 +24,7 @@ export interface WorkerContext {
   readonly counters: Counters;
   readonly tell: (message: ToMain) => void;
   readonly log: (line: string) => void;
+  readonly onKeyRefusal: (refusal: KeyRefusal) => void;
   /** True only if that mount can certainly never write again. */
   readonly knownDead: (rid: bigint) => boolean;
 }
@@ -67,6 +69,7 @@ export function runWorker<M>(
       counters: new Counters(init.counters, init.thread),
       tell,
       log: (line) => tell({ is: "log", line }),
+      onKeyRefusal: nowAndThen(reactor, (refusal) => tell({ is: "keyRefused", refusal })),
       knownDead: (rid) => assumed.has(rid) || records.provablyDead(rid),
     };
     try {

@@ -2,7 +2,8 @@
  * Finds the status of a mount in a child process. A process cannot exit while one of its threads
  * waits for a silent device, not even when it is killed; a child can be left behind.
  *
- * The child writes a dot when it begins and after each read of the device, then its `Answer` as JSON.
+ * The child writes lines: a dot when it begins and after each read of the metadata device, and `Answer`s
+ * as JSON. The last of these counts; one is there before it turns to the data device, which may be silent.
  * It shares no output with its parent's caller, who would otherwise wait for it.
  */
 
@@ -11,8 +12,8 @@ import { printable } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { printLine } from "../terminal/output.ts";
 import { selfArgs } from "../terminal/self.ts";
-import { type Found, gather } from "./gather.ts";
-import { type BlindStatus, blindStatus, type Status, statusOf } from "./verdict.ts";
+import { damageOf, type Found, gather } from "./gather.ts";
+import { type BlindStatus, blindStatus, type Facts, type Status, statusOf } from "./verdict.ts";
 
 /** Holds the mount, as JSON, in the child's environment. */
 const MOUNT_VARIABLE = "SCOUTFS_STATUS_OF";
@@ -31,29 +32,29 @@ export async function statusByChild(mount: Found): Promise<Status | BlindStatus>
     stderr: "piped",
   }).spawn();
   const [output, complaint] = [textUnlessSilent(child.stdout), child.stderr.text()];
-  const text = await output;
-  if (text === null) {
-    child.kill("SIGKILL");
+  const { text, isWhole } = await output;
+  const last = text.split("\n").slice(0, -1).findLast((line) => line.startsWith("{"));
+  if (!isWhole) child.kill("SIGKILL");
+  if (!isWhole && last === undefined) {
     const device = `the metadata device ${printable(mount.meta)}`;
     return blindStatus(mount, `${device} has not answered this host for ${SILENT_SECS} seconds`);
   }
-  const { success, code } = await child.status;
+  const { success, code } = isWhole ? await child.status : { success: true, code: 0 };
   if (!success) throw new FsError(EIO, (await complaint).split("\n")[0] || `exit status ${code}`);
-  const answer: Answer = JSON.parse(text.slice(text.indexOf("{")));
+  const answer: Answer = JSON.parse(last!);
   if ("status" in answer) return answer.status;
   throw new FsError(answer.errno, answer.message);
 }
 
-/** All of `stream`; null when it pauses for too long after its first bytes. */
-async function textUnlessSilent(stream: ReadableStream<Uint8Array>): Promise<string | null> {
+/** All of `stream`, or what has come when it pauses for too long after its first bytes. */
+async function textUnlessSilent(stream: ReadableStream<Uint8Array>) {
   const reader = stream.getReader(), decoder = new TextDecoder();
   const silence = Promise.withResolvers<null>();
   let text = "", timer: ReturnType<typeof setTimeout> | undefined;
   for (;;) {
     const read = await Promise.race([reader.read(), silence.promise]);
     clearTimeout(timer);
-    if (read === null) return null;
-    if (read.done) return text;
+    if (read === null || read.done) return { text, isWhole: read !== null };
     text += decoder.decode(read.value, { stream: true });
     timer = setTimeout(() => silence.resolve(null), SILENT_SECS * 1000);
   }
@@ -64,13 +65,17 @@ export const isChild = (): boolean => Deno.env.has(MOUNT_VARIABLE);
 export async function answerParent(): Promise<void> {
   const mount: Found = JSON.parse(Deno.env.get(MOUNT_VARIABLE)!);
   const showProgress = () => printLine(".");
-  let answer: Answer;
+  const tell = (answer: Answer) => printLine(JSON.stringify(answer));
   showProgress();
+  let facts: Facts | null = null;
   try {
-    answer = { status: statusOf(await gather(mount, showProgress)) };
+    facts = await gather(mount, showProgress);
+    const silence = `the data device has not answered this host for ${SILENT_SECS} seconds`;
+    tell({ status: statusOf({ ...facts, whyNoDamage: silence }) });
+    tell({ status: statusOf({ ...facts, damage: damageOf(mount) }) });
   } catch (e) {
     if (!(e instanceof FsError)) throw e;
-    answer = { errno: e.errno, message: e.message };
+    if (facts === null) tell({ errno: e.errno, message: e.message });
+    else tell({ status: statusOf({ ...facts, whyNoDamage: e.message }) });
   }
-  printLine(JSON.stringify(answer));
 }

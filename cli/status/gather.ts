@@ -13,22 +13,24 @@ import { realPath } from "../../fs/sys/paths.ts";
 import { SystemReactor } from "../../fs/sys/reactor.ts";
 import { sourceFor } from "../../fs/sys/sockets.ts";
 import { type Census, takeCensus } from "../../net/census.ts";
-import { Keyring } from "../../net/keys/keyring.ts";
+import { fingerprintOf, Keyring } from "../../net/keys/keyring.ts";
 import type { Leader } from "../../net/quorum/leader.ts";
 import { askLeader, type Report } from "../../net/quorum/report.ts";
 import { controlDir } from "../mount/control_tree.ts";
 import { readKeys } from "../mount/key_file.ts";
+import { recentRefusals } from "../mount/key_refusals.ts";
 import { guardedNetwork } from "../mount/network.ts";
 import { type NodeRecord, nodeRecords } from "../mount/node_record.ts";
 import { runtimeDir } from "../mount/paths.ts";
+import { type KnownDamage, knownDamage } from "./damage.ts";
 import type { Facts, LocalMount } from "./verdict.ts";
 
 /** One of an older version, or of the kernel module, has no record as a node. */
 export type Found =
   & LocalMount
   & Pick<NodeRecord, "meta">
-  & Partial<Pick<NodeRecord, "clusterKey" | "ownSlot" | "fencing">>
-  & Partial<Pick<ModuleMount, "controlDir">>;
+  & Partial<Pick<NodeRecord, "clusterKey" | "ownSlot" | "fencing" | "keyRefusals">>
+  & Partial<Pick<ModuleMount, "controlDir" | "data">>;
 
 /** The mounts of this host, or the one at `mountpoint`; ENOENT when there is none. */
 export function localMounts(mountpoint: string | undefined): Found[] {
@@ -62,7 +64,8 @@ export function localMounts(mountpoint: string | undefined): Found[] {
 /** `onRead`: the device has answered. Throws FsError when it cannot be read. */
 export async function gather(mount: Found, onRead: () => void): Promise<Facts> {
   const { leader } = censusOf(mount, onRead);
-  const report = leader === null ? null : await reportOf(mount, leader);
+  const keys = await readKeys(mount.clusterKey ?? "", BigInt(`0x${mount.fsid}`));
+  const report = leader === null ? null : await reportOf(mount, leader, new Keyring(keys));
   // Again, since an answer that does not come takes its time.
   const census = censusOf(mount, onRead);
   const dir = mount.controlDir ?? controlDir(runtimeDir(), mount.name);
@@ -71,7 +74,25 @@ export async function gather(mount: Found, onRead: () => void): Promise<Facts> {
     census,
     report: census.leader?.term === leader?.term ? report ?? publishedReport(dir) : null,
     leaderSilentSecs: census.leader === null ? null : silenceOf(dir, census.leader.slot),
+    keys: keys.map(fingerprintOf),
+    keyRefusals: recentRefusals(mount.keyRefusals),
   };
+}
+
+/** Null for a mount that is still joining. Throws FsError when a device cannot be read. */
+export function damageOf({ meta, data, fsid }: Found): KnownDamage | null {
+  if (data === undefined) return null;
+  const metaDev = openDevice(meta, { write: false });
+  try {
+    const dataDev = openDevice(data, { write: false });
+    try {
+      return knownDamage(metaDev, dataDev, BigInt(`0x${fsid}`));
+    } finally {
+      dataDev.close();
+    }
+  } finally {
+    metaDev.close();
+  }
 }
 
 function censusOf({ meta, fsid, ownSlot }: Found, onRead: () => void): Census {
@@ -88,9 +109,8 @@ function censusOf({ meta, fsid, ownSlot }: Found, onRead: () => void): Census {
   }
 }
 
-async function reportOf(mount: Found, leader: Leader): Promise<Report | null> {
+async function reportOf(mount: Found, leader: Leader, keyring: Keyring): Promise<Report | null> {
   const fsid = BigInt(`0x${mount.fsid}`), reactor = new SystemReactor();
-  const keyring = new Keyring(await readKeys(mount.clusterKey ?? "", fsid));
   const network = guardedNetwork({ reactor, keyring, log: () => {} });
   try {
     return await reactor.runUntil(askLeader(network, sourceFor(leader.addr), fsid, leader));

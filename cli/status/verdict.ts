@@ -2,7 +2,7 @@
  * From the facts about a cluster to its status: what `scoutfs status --json` prints.
  *
  * Invariant: "ok" needs a leader whose server has started, this host's mount connected to it, and
- * every member mounted. What could not be learnt is said, in `leader.answers`.
+ * every member mounted, and no known damage. What could not be learnt is said, in `leader.answers`.
  */
 
 import { ipv4Text } from "../../format/block.ts";
@@ -10,9 +10,11 @@ import { QUORUM_EVENT_BEGIN, QUORUM_EVENT_FENCE } from "../../format/constants.t
 import { ridText } from "../../format/mount_name.ts";
 import { formatAddr } from "../../fs/sys/sockets.ts";
 import type { Census } from "../../net/census.ts";
+import type { KeyRefusal } from "../../net/keys/keyring.ts";
 import { mayRun, previousLeaders } from "../../net/quorum/blocks.ts";
 import { votesNeeded } from "../../net/quorum/election.ts";
-import type { Report, Trouble } from "../../net/quorum/report.ts";
+import { OTHER_MOUNTS, type Report, type Trouble } from "../../net/quorum/report.ts";
+import { damageProblems, type KnownDamage } from "./damage.ts";
 
 /** A leader sends ten heartbeats a second. */
 const SILENT_SECS = 2;
@@ -36,6 +38,12 @@ export interface Facts {
   readonly census: Census;
   readonly report: Report | null;
   readonly leaderSilentSecs: number | null;
+  /** Fingerprints of the keys in this mount's file. */
+  readonly keys?: readonly string[];
+  readonly keyRefusals?: readonly KeyRefusal[];
+  readonly damage?: KnownDamage | null;
+  /** Why the record of damage could not be read. */
+  readonly whyNoDamage?: string;
 }
 
 /** By their exit status, as monitoring plugins have it. */
@@ -47,6 +55,8 @@ export interface Node {
   readonly address: string;
   readonly rid: string | null;
   readonly state: "mounted" | "joining" | "not mounted" | Trouble;
+  /** The fingerprint of the key by which it is connected to the leader; null: that is not known. */
+  readonly key: string | null;
 }
 
 export interface Status {
@@ -64,6 +74,10 @@ export interface Status {
   readonly clients: readonly Node[];
   readonly fencing: readonly { rid: string; address: string; state: Trouble }[];
   readonly merge: { finalized_log_trees: number; running: boolean };
+  /** Fingerprints of this mount's keys. It sends with the first. */
+  readonly keys: readonly string[];
+  /** Null: it is not known. */
+  readonly damage: KnownDamage | null;
 }
 
 /** Of a mount whose metadata device does not answer: nothing is known of its cluster. */
@@ -80,6 +94,8 @@ export function blindStatus({ mountpoint, fsid, rid }: LocalMount, problem: stri
     clients: [],
     fencing: [],
     merge: null,
+    keys: [],
+    damage: null,
   };
   return { mountpoint, fsid, rid, ...unknown, health: "critical", problems: [problem] };
 }
@@ -88,7 +104,11 @@ type Findings = Omit<Status, "health" | "problems">;
 
 export function statusOf(facts: Facts): Status {
   const findings = findingsOf(facts);
-  const critical = criticalProblems(facts, findings), warnings = warningsOf(facts, findings);
+  const unusable = criticalProblems(facts, findings), refusals = keyProblems(facts, findings);
+  const damage = findings.damage === null ? [] : damageProblems(findings.damage);
+  // A cause stands before what follows from it.
+  const critical = [...unusable.length > 0 ? refusals : [], ...unusable, ...damage];
+  const warnings = [...unusable.length > 0 ? [] : refusals, ...warningsOf(facts, findings)];
   const health = critical.length > 0 ? "critical" : warnings.length > 0 ? "warning" : "ok";
   return { ...findings, health, problems: [...critical, ...warnings] };
 }
@@ -103,12 +123,16 @@ function findingsOf(facts: Facts): Findings {
         : mounted.has(rid)
         ? "mounted"
         : "joining");
+  const keyOf = (rid: string | null): string | null => {
+    const isConnected = rid !== null && ["mounted", "recovering"].includes(stateOf(rid));
+    return isConnected ? report?.keys?.[rid] ?? report?.keys?.[OTHER_MOUNTS] ?? null : null;
+  };
   const members = slots.map((record): Node => {
     const { slot, addr, events } = record;
     const rid = mayRun(record) ? ridText(events[QUORUM_EVENT_BEGIN].rid) : null;
     const role = leader !== null && rid === ridText(leader.rid) ? "leader" : "member";
     const state = rid === null ? "not mounted" : stateOf(rid);
-    return { role, slot, address: formatAddr(addr), rid, state };
+    return { role, slot, address: formatAddr(addr), rid, state, key: keyOf(rid) };
   });
   const clients = census.mounts.map(({ rid, addr }) => ({ rid: ridText(rid), addr }))
     .filter(({ rid }) => !members.some((member) => member.rid === rid))
@@ -119,6 +143,7 @@ function findingsOf(facts: Facts): Findings {
       address: ipv4Text(addr),
       rid,
       state: stateOf(rid),
+      key: keyOf(rid),
     }));
   return {
     mountpoint: mount.mountpoint,
@@ -143,6 +168,8 @@ function findingsOf(facts: Facts): Findings {
     fencing: troubled.filter(({ trouble }) => trouble.startsWith("fenc"))
       .map(({ rid, addr, trouble }) => ({ rid, address: ipv4Text(addr), state: trouble })),
     merge: { finalized_log_trees: census.finalizedLogTrees, running: census.isMerging },
+    keys: facts.keys ?? [],
+    damage: facts.damage ?? null,
   };
 }
 
@@ -174,6 +201,16 @@ function criticalProblems(facts: Facts, { quorum, fencing }: Findings): string[]
   return problems;
 }
 
+/** Only of the cluster's own hosts: what strangers send is no trouble of the cluster's. */
+function keyProblems({ keyRefusals = [] }: Facts, { members, clients, keys }: Findings): string[] {
+  const hosts = new Set([...members, ...clients].map(({ address }) => address.split(":")[0]));
+  return keyRefusals.filter(({ addr }) => hosts.has(ipv4Text(addr))).map(({ addr, why }) =>
+    why === null
+      ? `the leader at ${ipv4Text(addr)} refuses the cluster key ${keys[0]} of this mount`
+      : `this mount refuses the node at ${ipv4Text(addr)}: ${why}`
+  );
+}
+
 function leaderProblem(facts: Facts, leader: NonNullable<Census["leader"]>): string | null {
   const { mount, census, report, leaderSilentSecs } = facts;
   const { events } = census.slots.find(({ slot }) => slot === leader.slot)!;
@@ -189,7 +226,8 @@ function leaderProblem(facts: Facts, leader: NonNullable<Census["leader"]>): str
   return isSilent || mount.serverTerm === 0 ? `${name} does not answer` : null;
 }
 
-function warningsOf({ mount, census, report }: Facts, { members, clients }: Findings): string[] {
+function warningsOf(facts: Facts, { members, clients }: Findings): string[] {
+  const { mount, census, report, whyNoDamage } = facts;
   const words: Partial<Record<Node["state"], string>> = { fencing: "being fenced" };
   const warnings = [...members, ...clients]
     .filter(({ state }) => state !== "mounted" && state !== "fencing failed")
@@ -204,6 +242,7 @@ function warningsOf({ mount, census, report }: Facts, { members, clients }: Find
   if (census.finalizedLogTrees >= Math.max(LEAST_BACKLOG, BACKLOG_ROUNDS * census.mounts.length)) {
     warnings.push(`${census.finalizedLogTrees} log trees wait to be merged`);
   }
+  if (whyNoDamage !== undefined) warnings.push(`damage may go unseen: ${whyNoDamage}`);
   const { total, free } = census.meta;
   if (free === 0) warnings.push("the metadata device is full");
   else if (free < LOW_SHARE * total) warnings.push("the metadata device is almost full");

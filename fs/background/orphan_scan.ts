@@ -74,6 +74,7 @@ export class OrphanScan {
         this.fs.counters.add("orphan_scan_error");
         const e = asCorrupt(failure, "orphan item");
         if (!(e instanceof FsError)) throw e;
+        this.fs.damage.note(e);
         const line = `the scan for orphans stopped: ${e.message}`;
         if (line !== this.#lastStop) this.fs.log(line);
         this.#lastStop = line;

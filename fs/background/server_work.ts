@@ -25,6 +25,8 @@ const SLICE_MS = 1;
 const PAUSE_MS = 1;
 /** Dirty blocks that are written at once: some 2 ms. */
 const WRITE_AT = 24;
+/** Each piece of work comes with new roots: a reference that fails so often is no old one. */
+const STALE_TRIES = 3, MAX_STALE = 256;
 /** Clean blocks kept. */
 const CACHE_BYTES = 8 << 20;
 
@@ -109,6 +111,8 @@ export class Worker {
   #timer: TimerId | null = null;
   #working: Promise<void> | null = null;
   #lastError = "";
+  /** How often each wrong block was met, by its message. */
+  readonly #stale = new Map<string, number>();
 
   /** `piece` does one piece of work; false: there was none. */
   constructor(
@@ -149,11 +153,19 @@ export class Worker {
 
   /** Logs why a piece of work was not done, once until it changes. Throws defects. */
   report(failure: unknown): void {
-    const e = asCorrupt(failure, this.what);
+    const e = failure instanceof StaleError ? this.#judged(failure) : asCorrupt(failure, this.what);
     if (!(e instanceof FsError)) throw e;
+    this.bench.fs.damage.note(e, "merging");
     // Blocks that were reused meanwhile, and the end of the mount, are ordinary.
     if (e instanceof StaleError || errnoOf(e) === ENOLINK || e.message === this.#lastError) return;
     this.#lastError = e.message;
     this.bench.fs.log(`${this.what}: ${e.message}; trying again`);
+  }
+
+  #judged(e: StaleError): FsError {
+    if (this.#stale.size >= MAX_STALE) this.#stale.clear();
+    const tries = (this.#stale.get(e.message) ?? 0) + 1;
+    this.#stale.set(e.message, tries);
+    return tries < STALE_TRIES ? e : e.asDamage;
   }
 }

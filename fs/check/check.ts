@@ -52,6 +52,8 @@ export interface CheckOptions {
    */
   readonly unitLeaves?: number;
   readonly unitWords?: number;
+  /** Blocks of the data device. The check sets the inode that has each, or null. */
+  readonly dataOwners?: Map<number, number | null>;
   /** Called for each problem as it is found. */
   readonly onProblem?: (problem: Problem) => void;
   /** Called now and then, at most every few MiB of reading. */
@@ -111,7 +113,7 @@ export function runCheck(meta: Device, data: Device, options: CheckOptions = {})
   checkSearch(cx, items, { entry: (e) => srchFact(facts, e) });
 
   progress.phase("items");
-  const space = new SpaceMap(cx.memory / 2, cx.tempDir);
+  const space = new SpaceMap(cx.memory / 2, cx.tempDir, options.dataOwners);
   const totals = checkItems(cx, items, facts, space);
   Object.assign(stats, totals);
   checkInodeCount(cx, items, totals.inodes);

@@ -6,7 +6,7 @@
 
 import { ROOT_INO } from "../../format/constants.ts";
 import { FormatError } from "../../format/bytes.ts";
-import { backrefKey, Dirent } from "../../format/items.ts";
+import { backrefKey, Dirent, readdirKey } from "../../format/items.ts";
 import { Key } from "../../format/key.ts";
 import { SuperBlock } from "../../format/super.ts";
 import { BlockCache } from "../trees/block_cache.ts";
@@ -15,7 +15,7 @@ import type { Random } from "../io/env.ts";
 import { FsError } from "../io/errors.ts";
 import { ItemTrees } from "../trees/resolve.ts";
 import { readRawSuper } from "../volume/open.ts";
-import { nameText } from "./text.ts";
+import { nameText } from "../../format/text.ts";
 
 const CACHE_BYTES = 16 << 20;
 /** Directories whose paths are remembered. */
@@ -47,6 +47,12 @@ export class PathFinder {
     if (ino === ROOT_INO) return "/";
     const link = this.#firstLink(ino);
     return link === null ? null : `${this.#directory(link.dir, 0)}/${link.name}`;
+  }
+
+  /** The name at a position of a directory, written as in paths; null if it cannot be read. */
+  nameAt(dir: number, pos: number): string | null {
+    const val = tolerant(() => this.#trees?.item(readdirKey(dir, pos))?.val);
+    return !val || val.length <= Dirent.SIZE ? null : nameText(val.subarray(Dirent.SIZE));
   }
 
   #directory(ino: number, depth: number): string {

@@ -607,6 +607,12 @@ export const PROBLEMS = {
     "safe",
     "The count is corrected; an inode without a name gets one in lost+found.",
   ),
+  "inode-leftover": kind(
+    "info",
+    "inode {ino} was left by the reference, when another mount had just created the same name",
+    "none",
+    "Nothing needs to be done: it is empty, and nothing refers to it.",
+  ),
   "inode-blocks": kind(
     "error",
     "inode {ino}: {field} is {value}, its extents have {found}",

@@ -1,4 +1,4 @@
-/** Keys and names of items as messages show them. */
+/** Keys of items, and counts, as messages show them. */
 
 import { KEY } from "../../format/btree_block.ts";
 
@@ -12,14 +12,3 @@ export function keyText(v: DataView, item: number): string {
 
 /** "1 block", "2 blocks". */
 export const plural = (n: number, what: string): string => `${n} ${what}${n === 1 ? "" : "s"}`;
-
-/** A name for messages: printable ASCII as it is, other bytes as \xNN. */
-export function nameText(name: Uint8Array): string {
-  let s = "";
-  for (const c of name) {
-    s += c >= 0x20 && c < 0x7f && c !== 0x5c
-      ? String.fromCharCode(c)
-      : `\\x${c.toString(16).padStart(2, "0")}`;
-  }
-  return s;
-}

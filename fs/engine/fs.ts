@@ -17,6 +17,7 @@ import { type CallerFiles, noCallerFiles } from "../io/caller_files.ts";
 import { type CallerMemory, noCallerMemory } from "../io/caller_memory.ts";
 import { type Caller, type Credentials, plainCredentials } from "./caller.ts";
 import { Claims } from "./claims.ts";
+import { DamageLog } from "./damage_log.ts";
 import { DataCache } from "./data_cache.ts";
 import { Counters } from "../io/counters.ts";
 import type { Device } from "../io/device.ts";
@@ -61,7 +62,7 @@ export interface FsParts {
   readonly superBlock: SuperBlock;
   /** Random identity of this mount. */
   readonly rid: bigint;
-  /** By which the archive shows this mount's waiting writers. */
+  /** By which this mount's waiting writers, and the damage that it meets, are shown. */
   readonly host?: string;
   readonly link: ServerLink;
   readonly clock: Timers;
@@ -124,6 +125,7 @@ export abstract class Fs {
   readonly dirtyData: DirtyData;
   readonly deferred: DeferredWrites;
   readonly dataCache: DataCache;
+  readonly damage: DamageLog;
   readonly readStreams: ReadStreams;
   readonly readMemos = new ReadMemos();
   readonly refs = new InodeRefs();
@@ -181,6 +183,8 @@ export abstract class Fs {
 
     const dataQueue = parts.dataQueue ?? new DirectQueue(data);
     const { dataCacheBytes, writeBehindBytes } = this.limits;
+    const { fsid, clock, log } = this;
+    this.damage = new DamageLog({ dataQueue, fsid, host: parts.host ?? "localhost", clock, log });
     this.dataCache = new DataCache(dataQueue, dataCacheBytes);
     this.readStreams = new ReadStreams(this.dataCache.capacity / 4);
     this.dirtyData = new DirtyData(dataQueue, this.dataCache, writeBehindBytes / 2);
@@ -274,6 +278,7 @@ export abstract class Fs {
   /** What made a request fail with EIO: one line for each, as long as there are not too many. */
   reportIoError(e: FsError): void {
     if (e instanceof CorruptError && e.reported) return;
+    this.damage.note(e);
     if (this.#ioErrors.size >= MAX_IO_ERRORS || this.#ioErrors.has(e.message)) return;
     this.#ioErrors.add(e.message);
     this.log(`I/O error: ${e.message}`);
@@ -287,6 +292,7 @@ export abstract class Fs {
   reportCorruption(source: string, details: string): void {
     const seen = this.#corruptions.get(source) ?? 0;
     this.#corruptions.set(source, seen + 1);
+    this.damage.note(new CorruptError(`${source}: ${details}`));
     if (seen === 0) this.log(`corruption, ${source}: ${details}`);
   }
 

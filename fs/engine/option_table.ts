@@ -57,6 +57,8 @@ export interface MountOptions {
   /** This host's address, to find or claim its quorum slot by; null: `quorumSlotNr` says it. */
   serverAddr: { addr: number; port: number } | null;
   tcpKeepaliveTimeoutMs: number;
+  /** `fstrim` also discards the free blocks of the metadata device. */
+  trimMetadata: boolean;
   /** The administrator vouches that every former mount is dead. */
   assumeFenced: boolean;
   /** "scsi": the mount registers with its disks, and fences by their reservations. */
@@ -93,6 +95,7 @@ export const DEFAULT_MOUNT_OPTIONS: Readonly<MountOptions> = {
   referenceIoctls: false,
   serverAddr: null,
   tcpKeepaliveTimeoutMs: 24000,
+  trimMetadata: false,
   assumeFenced: false,
   fence: "",
   fenceRun: "",
@@ -299,4 +302,7 @@ export const OPTION_TABLE: readonly OptionRow[] = [
     [3001, 2 ** 31 - 1],
     "silence after which a connection counts as lost",
   ),
+  flag("trim_metadata", "fstrim also discards the free metadata blocks, from which fsck repairs", {
+    trimMetadata: true,
+  }),
 ];

@@ -43,6 +43,8 @@ export interface HiddenFile {
   readonly read: () => string | Promise<string>;
   /** Takes what one write(2) brings; throws FsError for what cannot be. Absent: read-only. */
   readonly write?: (text: string) => void | Promise<void>;
+  /** Only root may open it. */
+  readonly isPrivate?: true;
 }
 export type HiddenDirectory = ReadonlyMap<string, HiddenFile | HiddenDirectory>;
 
@@ -139,7 +141,7 @@ class HiddenTree {
     directoryMode = 0o755,
   ): Node {
     const isFile = !(content instanceof Map);
-    const mode = isFile ? S_IFREG | ("write" in content ? 0o644 : 0o444) : S_IFDIR | directoryMode;
+    const mode = isFile ? S_IFREG | permissionsOf(content as HiddenFile) : S_IFDIR | directoryMode;
     const id = FIRST_FIXED + this.#nodes.length;
     const node = {
       id,
@@ -316,6 +318,9 @@ class HiddenTree {
     return at;
   }
 }
+
+const permissionsOf = ({ write, isPrivate }: HiddenFile): number =>
+  (write === undefined ? 0o444 : 0o644) & (isPrivate ? 0o700 : 0o777);
 
 function attributes(mode: number, size: number): Inode {
   const inode = Inode.alloc();

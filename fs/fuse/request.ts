@@ -74,6 +74,8 @@ export class FuseRequest implements Caller {
   cancel = new Cancel();
   /** Undoes what an answer that finds nobody (ENOENT) told the kernel about. */
   undo: (() => void) | null = null;
+  /** What `name` has returned last. */
+  lastName: Uint8Array | null = null;
 
   readonly #names = Array.from({ length: KEPT_NAMES }, () => new KeptName());
   /** Names of this request so far. */
@@ -96,7 +98,7 @@ export class FuseRequest implements Caller {
     this.gid = v.getUint32(28, true);
     this.pid = v.getUint32(32, true);
     this.umask = 0;
-    this.undo = null;
+    this.undo = this.lastName = null;
     this.#named = 0;
     if (this.length !== received) throw errnoError(EINVAL);
   }
@@ -158,11 +160,13 @@ export class FuseRequest implements Caller {
     while (end < this.length && bytes[end] !== 0) end++;
     if (end >= this.length) throw errnoError(EINVAL);
     const length = end - start;
-    if (length > KEPT_BYTES || this.#named === KEPT_NAMES) return bytes.slice(start, end);
+    if (length > KEPT_BYTES || this.#named === KEPT_NAMES) {
+      return this.lastName = bytes.slice(start, end);
+    }
     const kept = this.#names[this.#named++]!, to = kept.bytes;
     // Names are short: a loop beats the calls that copying otherwise makes.
     for (let i = 0; i < length; i++) to[i] = bytes[start + i]!;
-    return kept.window(length);
+    return this.lastName = kept.window(length);
   }
 
   /** Whether the last of the names that begin at `o` of the arguments is this one. */

@@ -1,5 +1,6 @@
 /** A volume served through FUSE: session and handlers put together, the handshake, the end. */
 
+import { nameText } from "../../format/text.ts";
 import type { Fs } from "../engine/fs.ts";
 import { FsError } from "../io/errors.ts";
 import type { BlockingCalls } from "../sys/blocking_calls.ts";
@@ -10,7 +11,7 @@ import { leaseHost } from "../sys/reply_watch.ts";
 import * as abi from "./abi.ts";
 import { backgroundLimit, requestTimeoutWarning } from "./connection_limits.ts";
 import { assembleFront } from "./front.ts";
-import type { HiddenDirectory } from "./hidden_tree.ts";
+import { type HiddenDirectory, isHiddenNode } from "./hidden_tree.ts";
 import { answerInit, type KernelFeatures, newestKernel } from "./init.ts";
 import type { KernelOffer } from "./kernels.ts";
 import { NameLeases } from "./name_leases.ts";
@@ -18,6 +19,7 @@ import { Notifier } from "./notify.ts";
 import { systemRefresher } from "./refresher.ts";
 import type { Remounts } from "./remounts.ts";
 import { RequestLog } from "./request_log.ts";
+import type { FuseRequest } from "./request.ts";
 import { FuseSession, type Handler } from "./session.ts";
 
 export interface ServeOptions {
@@ -81,8 +83,16 @@ export function serve(options: ServeOptions): FuseSession {
     requestLog,
     onEnd,
     onInterrupt,
+    onIoError: (req, e) => noteFailedFile(fs, req, e),
   });
   return session;
+}
+
+function noteFailedFile({ damage }: Fs, { opcode, ino, lastName }: FuseRequest, e: FsError): void {
+  // Most ioctls are about other files than the one that is open.
+  if (opcode === abi.IOCTL || isHiddenNode(ino)) return;
+  const isEntry = opcode === abi.LOOKUP && lastName !== null;
+  damage.noteFile(e, isEntry ? { ino, name: nameText(lastName) } : { ino });
 }
 
 function initHandler(options: ServeOptions, kernel: KernelFeatures): Handler {

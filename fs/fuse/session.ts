@@ -52,6 +52,8 @@ export interface SessionOptions {
   handlers: readonly (Handler | undefined)[];
   /** A request's wait should end: `req` is parked. */
   onInterrupt: (req: FuseRequest) => void;
+  /** A request is about to be answered with EIO. */
+  onIoError?: (req: FuseRequest, e: FsError) => void;
   /** Defects and protocol surprises, one line each. */
   log: (line: string) => void;
   requestLog?: RequestLog;
@@ -230,6 +232,7 @@ export class FuseSession {
     let code = EIO;
     if (e instanceof FsError) {
       code = e.errno;
+      if (code === EIO) this.options.onIoError?.(req, e);
     } else if (e instanceof FormatError) {
       const line = `error: request ${req.opcode} on inode ${req.ino}: ${e.message}`;
       if (line !== this.#lastLine) this.options.log(line);

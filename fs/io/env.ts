@@ -37,6 +37,8 @@ export interface Stream {
   readonly peer: Ipv4Addr;
   /** Of an accepted one: why its peer must not be served. Settled before the first `onData`. */
   readonly distrust?: string | undefined;
+  /** The cluster key that its peer has proved, if any. */
+  readonly key?: string | null | undefined;
   /** Bytes as they arrive; the buffer is only valid during the call. */
   onData: (bytes: Uint8Array) => void;
   /** Once, for end of stream, error, or after `close`. */

@@ -4,7 +4,16 @@
  */
 
 import { FormatError } from "../../format/bytes.ts";
-import { EINVAL, EIO, ENOENT, ENOSPC, errnoName, ESTALE } from "../../format/errno.ts";
+import {
+  EILSEQ,
+  EINVAL,
+  EIO,
+  ENODATA,
+  ENOENT,
+  ENOSPC,
+  errnoName,
+  ESTALE,
+} from "../../format/errno.ts";
 
 /** A failure with a Linux errno, e.g. `new FsError(ENOENT, "no entry 'a' in directory 1")`. */
 export class FsError extends Error {
@@ -29,6 +38,36 @@ export class DeviceError extends FsError {
   }
 }
 
+/** A read of a device has failed. */
+export class UnreadableError extends DeviceError {
+  constructor(
+    device: string,
+    message: string,
+    errno: number,
+    readonly offset: number,
+    readonly bytes: number,
+  ) {
+    // Linux's errors for a bad sector. To a program ENODATA would say that an attribute does not exist.
+    super(device, message, errno === ENODATA || errno === EILSEQ ? EIO : errno);
+  }
+}
+
+/** The failure of a "read", a "write" or the like. */
+export function transferError(
+  device: string,
+  { what, bytes, off }: { what: string; bytes: number; off: number },
+  why: string,
+  errno: number = EIO,
+): DeviceError {
+  const message = `${what} of ${bytes} bytes at offset ${off}: ${why}`;
+  return what === "read"
+    ? new UnreadableError(device, message, errno, off, bytes)
+    : new DeviceError(device, message, errno);
+}
+
+/** A block is not the one that the newest roots lead to. */
+class BadBlockError extends FsError {}
+
 /**
  * A block did not match the reference that led to it (disk-format §5.2). Not corruption by itself:
  * the reference may be older than a reuse of the block; who retries how is transactions-and-logs
@@ -42,7 +81,7 @@ export class StaleError extends FsError {
 
   /** What it is when newer roots lead to the same block: no stale root but damage. */
   get asDamage(): FsError {
-    return new FsError(EIO, `${this.message} (also with new roots)`);
+    return new BadBlockError(EIO, `${this.message} (also with new roots)`);
   }
 }
 
@@ -63,6 +102,12 @@ export function asCorrupt(e: unknown, where: string): unknown {
 /** Is it damage of what is stored, rather than a device that may answer again? */
 export function isDamage(e: unknown): e is CorruptError | StaleError {
   return e instanceof CorruptError || e instanceof StaleError;
+}
+
+/** Does it show damage that the administrator has to know of? A `StaleError` by itself does not. */
+export function showsDamage(e: unknown): e is FsError {
+  return e instanceof CorruptError || e instanceof BadBlockError ||
+    e instanceof UnreadableError && e.errno === EIO;
 }
 
 /** A broken invariant of our own code. Never an answer to bad input. */

@@ -8,7 +8,7 @@
  */
 
 import { type Device, writePieces } from "./device.ts";
-import { assert, DeviceError } from "./errors.ts";
+import { assert, DeviceError, transferError } from "./errors.ts";
 
 /** The unit of offsets and lengths, and of what a crash keeps or loses. */
 export const MEM_PAGE = 4096;
@@ -262,7 +262,7 @@ export class MemDevice implements Device {
   }
 
   #error(what: string, len: number, off: number, why: string): DeviceError {
-    return new DeviceError(this.name, `${what} of ${len} bytes at offset ${off}: ${why}`);
+    return transferError(this.name, { what, bytes: len, off }, why);
   }
 
   #strike(op: Fault["op"], off: number, len: number): Fault["kind"] | null {

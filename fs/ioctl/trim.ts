@@ -2,6 +2,9 @@
  * FITRIM, the ioctl of fstrim(8). Its range counts the bytes of the data device, followed by those
  * of the metadata device. The server discards what it holds (net/store/discards.ts), then this mount
  * its own pools (fs/engine/pool_discards.ts); the pools of other mounts are left to them.
+ *
+ * Free metadata blocks hold the older copies from which fsck takes what a damaged block has lost. So
+ * they are discarded only when that is asked for, and never while damage is known.
  */
 
 import {
@@ -60,6 +63,7 @@ export async function trim(fs: Fs, asked: TrimRequest, cancel?: Cancel): Promise
   const volume = NetStatfs.at(await fs.link.request(CMD_STATFS, new Uint8Array(0)));
   const dataBytes = volume.totalDataBlocks * SM_SIZE, metaBytes = volume.totalMetaBlocks * LG_SIZE;
   if (asked.length < SM_SIZE || asked.start >= dataBytes + metaBytes) throw errnoError(EINVAL);
+  const wantsMeta = fs.options.trimMetadata || asked.start >= dataBytes;
   const devices = [
     {
       isMeta: false,
@@ -75,8 +79,13 @@ export async function trim(fs: Fs, asked: TrimRequest, cancel?: Cancel): Promise
       first: META_DEV_START_BLKNO,
       blocks: volume.totalMetaBlocks,
     },
-  ].filter(({ isMeta }) => fs.trans.discards.canDiscard(isMeta));
-  if (devices.length === 0) throw new FsError(EOPNOTSUPP, "neither device can discard");
+  ].filter(({ isMeta }) => (!isMeta || wantsMeta) && fs.trans.discards.canDiscard(isMeta));
+  if (devices.length === 0) {
+    const why = wantsMeta
+      ? "neither device can discard"
+      : "the data device cannot discard, and trim_metadata is not set";
+    throw new FsError(EOPNOTSUPP, why);
+  }
   await returnFreedBlocks(fs, cancel);
   let discarded = 0;
   for (const { isMeta, at, blockBytes, first, blocks } of devices) {
@@ -89,6 +98,7 @@ export async function trim(fs: Fs, asked: TrimRequest, cancel?: Cancel): Promise
     for (const batch of [byServer, ofOwnPools]) {
       for (let { start } = range; start < range.end;) {
         if (cancel?.error) throw cancel.error;
+        if (isMeta && await isDamaged(fs)) return discarded;
         const { next, discardedBlocks } = await batch(fs, isMeta, { ...range, start });
         discarded += discardedBlocks * blockBytes;
         start = next;
@@ -96,6 +106,14 @@ export async function trim(fs: Fs, asked: TrimRequest, cancel?: Cancel): Promise
     }
   }
   return discarded;
+}
+
+async function isDamaged({ damage, log }: Fs): Promise<boolean> {
+  if ((await damage.read()).findings.length === 0) return false;
+  log(
+    "warning: fstrim leaves the metadata device alone: fsck needs its free blocks to repair the damage",
+  );
+  return true;
 }
 
 /** The server gets what a transaction has freed when it opens the next one. */

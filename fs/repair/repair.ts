@@ -58,6 +58,8 @@ export interface RepairOptions extends CheckOptions {
   readonly trustData?: boolean;
   /** The fixed blocks as they were when the volume was found unused; default: as they are now. */
   readonly fixed?: FixedArea;
+  /** Called once, with the data device, before the first write that may lose something. */
+  readonly beforeLoss?: (data: Device) => void;
   /** One line about something that was done. */
   readonly log?: (line: string) => void;
   /** Before the check of round 1, 2, …, whose problems `onProblem` is then told. */
@@ -98,6 +100,7 @@ class Repair {
   #commits = 0;
   #recovered = false;
   #lossy = false;
+  #isLossTold = false;
   #stopped: string | null = null;
   #failed = false;
   /**
@@ -129,6 +132,7 @@ class Repair {
       now,
       slots,
       log: (line) => log?.(line),
+      beforeLoss: () => this.#beforeLoss(),
     };
   }
 
@@ -198,6 +202,8 @@ class Repair {
       may: (code) => consent.may(code, report.counts.get(code) ?? 1),
     });
     if (done.written) {
+      // Only now are the two devices known to be a pair.
+      if (done.lossy) this.#beforeLoss();
       this.#lossy ||= done.lossy;
       lost.fsRootLost ||= done.fsRootLost;
       return "again";
@@ -207,6 +213,11 @@ class Repair {
     this.#stopped = done.refused;
     this.#failed = done.wrongDevices;
     return "end";
+  }
+
+  #beforeLoss(): void {
+    if (!this.#isLossTold) this.#options.beforeLoss?.(this.#data);
+    this.#isLossTold = true;
   }
 
   #closeSlots(): void {

@@ -62,6 +62,8 @@ export interface Repairing {
   readonly now: { readonly sec: number; readonly nsec: number };
   readonly slots: readonly QuorumSlotSetting[] | undefined;
   readonly log: (line: string) => void;
+  /** A round that may lose something is about to take effect. */
+  readonly beforeLoss: () => void;
 }
 
 /** What a check found, for one round. */
@@ -360,6 +362,7 @@ export class RepairRound implements Damaged {
     const codes = [...this.allowed.map((p) => p.code), ...this.findings.queue.codes];
     const lossy = this.#climbed || consent.maySacrifice(codes);
     const freeWasKnown = lost.isFreeKnown(this);
+    if (lossy) this.#r.beforeLoss();
     servers.write();
     round.commit();
     for (const note of this.#notes) log(note);

@@ -18,7 +18,7 @@ import {
   strerror,
 } from "../../format/errno.ts";
 import { type Device, type Piece, reaches } from "../io/device.ts";
-import { assert, DeviceError } from "../io/errors.ts";
+import { assert, DeviceError, transferError } from "../io/errors.ts";
 import type { Gate } from "../io/gate.ts";
 import {
   addressOf,
@@ -322,7 +322,7 @@ export class BlockDevice implements Device {
     why: string,
     code?: number,
   ): DeviceError {
-    return new DeviceError(this.name, `${what} of ${length} bytes at offset ${off}: ${why}`, code);
+    return transferError(this.name, { what, bytes: length, off }, why, code);
   }
 }
 

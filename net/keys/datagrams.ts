@@ -19,6 +19,7 @@ import type { Receiver } from "../../fs/io/wrapped_reactor.ts";
 import type { Log } from "../log.ts";
 import {
   addrBytes,
+  type KeyRefusal,
   type Keyring,
   newNonce,
   NONCE_BYTES,
@@ -42,6 +43,8 @@ export interface DatagramEnv {
   readonly log: Log;
   /** A datagram was refused for its key, or for having none. */
   readonly onStranger?: ((from: Ipv4Addr) => void) | undefined;
+  /** Told of each refusal, of streams too. */
+  readonly onKeyRefusal?: ((refusal: KeyRefusal) => void) | undefined;
 }
 
 interface Peer {
@@ -104,6 +107,7 @@ export class KeyedDatagrams implements UdpSocket {
     const refuse = (why: string) => {
       log(`refused an election message from ${ipv4Text(from.addr)}: ${why}`);
       this.#env.onStranger?.(from);
+      this.#env.onKeyRefusal?.({ addr: from.addr, why });
     };
     if (bytes.length < MESSAGE_AT + TAG_BYTES || !MAGIC.equals(bytes.subarray(0, SENDER_AT))) {
       const why = keyring.withoutKey;

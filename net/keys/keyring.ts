@@ -22,12 +22,30 @@ export function deriveKey(secret: string, fsid: bigint): string {
 }
 
 /** What a cluster key is used for: no sum of one use is good for another. */
-export type Use = "hello" | "welcome" | "to server" | "to client" | "datagram" | "slot";
+export type Use =
+  | "hello"
+  | "welcome"
+  | "to server"
+  | "to client"
+  | "datagram"
+  | "slot"
+  | "fingerprint";
 
 export function sumFor(key: string, use: Use, ...parts: readonly Uint8Array[]): Uint8Array {
   const sum = createHmac("sha256", Buffer.from(key, "hex")).update(`${use}\0`);
   for (const part of parts) sum.update(part);
   return sum.digest();
+}
+
+/** Eight hexadecimal digits by which people tell keys apart; "none" for no key. */
+export const fingerprintOf = (key: ClusterKey): string =>
+  key === null ? "none" : Buffer.from(sumFor(key, "fingerprint")).toString("hex", 0, 4);
+
+/** A peer and this mount do not agree on a key. */
+export interface KeyRefusal {
+  readonly addr: number;
+  /** Why this mount refuses the peer; null: the peer refuses this mount. */
+  readonly why: string | null;
 }
 
 export const tagOf = (sum: Uint8Array): Uint8Array => sum.subarray(0, TAG_BYTES);

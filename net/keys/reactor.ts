@@ -40,7 +40,8 @@ export class KeyedReactor extends WrappedReactor {
   listenTcp(at: Ipv4Addr, options: TcpOptions, accept: (s: Stream) => void): Listener {
     return this.inner.listenTcp(at, options, (inner) => {
       const stream = this.#wrap(inner);
-      stream.accept(this.#env.keyring, this.#env.random, at);
+      const { keyring, random, onKeyRefusal } = this.#env;
+      stream.accept(keyring, random, at, (why) => onKeyRefusal?.({ addr: inner.peer.addr, why }));
       accept(stream);
     });
   }
@@ -76,6 +77,7 @@ export class KeyedReactor extends WrappedReactor {
         `the server at ${ipv4Text(addr)}:${port} refuses this mount: it has another cluster key ` +
           "or none, or does not trust this user; its log says which",
       );
+      this.#env.onKeyRefusal?.({ addr, why: null });
       this.#env.onRefused(refusal);
       throw refusal;
     } finally {

@@ -90,11 +90,18 @@ export class KeyedStream implements Stream {
   }
 
   /** The server's side, which listens at `server`. */
-  accept(keyring: Keyring, random: Random, server: Ipv4Addr): void {
+  accept(
+    keyring: Keyring,
+    random: Random,
+    server: Ipv4Addr,
+    onRefusal: (why: string) => void,
+  ): void {
     this.#awaitOpening(HELLO, (opening) => {
       const { nonce, tag, rest } = partsOf(opening), isHello = mayBe(HELLO, opening);
       const key = isHello ? keyring.find(tag, "hello", nonce) : undefined;
-      if (key === undefined) this.distrust ??= isHello ? keyring.wrongKey : keyring.withoutKey;
+      const why = key !== undefined ? undefined : isHello ? keyring.wrongKey : keyring.withoutKey;
+      if (why !== undefined) onRefusal(why);
+      this.distrust ??= why;
       if (key === undefined || this.distrust !== undefined) {
         this.goWithoutKey();
         return this.#receive(opening);

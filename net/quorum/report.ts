@@ -5,24 +5,34 @@
  *      0 le32   STATUS
  *      4 u8     the server's state, by its place in SERVER_STATES
  *      5        for each mount: le64 rid, le32 address, u8 by its place in TROUBLES
+ *
+ * Who asks with WITH_KEYS also gets entries of the kinds KEY and NO_KEY, with a fingerprint in place of
+ * the address. That of rid 0 is for all connected mounts that have no entry of their own.
  */
 
 import { ridText } from "../../format/mount_name.ts";
 import { QUORUM_MSG_VOTE, QuorumMessage } from "../../format/quorum.ts";
 import { type Reactor, type TimerId, type Timers, waitAtMost } from "../../fs/io/env.ts";
 import { CorruptError, FsError } from "../../fs/io/errors.ts";
+import { type ClusterKey, fingerprintOf } from "../keys/keyring.ts";
+import { tagged } from "./introduction.ts";
 import type { Leader } from "./leader.ts";
 import type { QueuedBlocks } from "./queued_blocks.ts";
 
 /** What `version` says in the question. */
 export const STATUS = 0x5343_0006;
+/** In the bits above STATUS. Older versions ignore it, and would not understand the longer answer. */
+export const WITH_KEYS = 1;
 /** More are not reported: a datagram, and a message between threads, have an end. */
 export const MAX_TROUBLED = 48;
+const MAX_KEYS = 16;
 /** A server is "busy" unless it says how it is, and its metadata device answers, within so long. */
 const BUSY_MS = 1_000;
 
 const SERVER_STATES = ["down", "starting", "up", "stopping", "busy"] as const;
 const TROUBLES = ["disconnected", "recovering", "fencing", "fenced", "fencing failed"] as const;
+const KEY = 128, NO_KEY = 129;
+export const OTHER_MOUNTS = ridText(0n);
 const HEAD_BYTES = 5, ENTRY_BYTES = 13;
 const ASK_MS = 250, ASKS = 8;
 
@@ -32,6 +42,20 @@ export interface Report {
   readonly server: typeof SERVER_STATES[number];
   /** `rid` in 16 hexadecimal digits. */
   readonly troubled: readonly { rid: string; addr: number; trouble: Trouble }[];
+  /** Fingerprints of the keys by which mounts are connected, by rid or for OTHER_MOUNTS. */
+  readonly keys?: Readonly<Record<string, string>>;
+}
+
+/** The commonest key is told once. If too many mounts have others, it is not told for whom. */
+export function keysReport(mounts: readonly [bigint, ClusterKey][]): Record<string, string> {
+  const groups = [...Map.groupBy(mounts, ([, key]) => key)].sort((a, b) =>
+    a[1].length - b[1].length
+  );
+  const usual = groups.pop(), others = groups.flatMap(([, group]) => group);
+  if (usual !== undefined && others.length < MAX_KEYS) others.push([0n, usual[0]]);
+  return Object.fromEntries(
+    others.slice(0, MAX_KEYS).map(([rid, key]) => [ridText(rid), fingerprintOf(key)]),
+  );
 }
 
 /** The leader's side. An idle server does not notice a silent device, so a block is read as well. */
@@ -65,15 +89,30 @@ export class Reporter {
   }
 }
 
-export function encodeReport({ server, troubled }: Report): Uint8Array {
-  const v = new DataView(new ArrayBuffer(HEAD_BYTES + troubled.length * ENTRY_BYTES));
+export function encodeReport(
+  { server, troubled, keys = {} }: Report,
+  withKeys: boolean,
+): Uint8Array {
+  const entries = [
+    ...troubled.map(({ rid, addr, trouble }) => ({
+      rid,
+      value: addr,
+      kind: TROUBLES.indexOf(trouble),
+    })),
+    ...Object.entries(withKeys ? keys : {}).map(([rid, key]) =>
+      key === fingerprintOf(null)
+        ? { rid, value: 0, kind: NO_KEY }
+        : { rid, value: parseInt(key, 16), kind: KEY }
+    ),
+  ];
+  const v = new DataView(new ArrayBuffer(HEAD_BYTES + entries.length * ENTRY_BYTES));
   v.setUint32(0, STATUS, true);
   v.setUint8(4, SERVER_STATES.indexOf(server));
-  troubled.forEach(({ rid, addr, trouble }, i) => {
+  entries.forEach(({ rid, value, kind }, i) => {
     const at = HEAD_BYTES + i * ENTRY_BYTES;
     v.setBigUint64(at, BigInt(`0x${rid}`), true);
-    v.setUint32(at + 8, addr, true);
-    v.setUint8(at + 12, TROUBLES.indexOf(trouble));
+    v.setUint32(at + 8, value, true);
+    v.setUint8(at + 12, kind);
   });
   return new Uint8Array(v.buffer);
 }
@@ -82,14 +121,16 @@ export function encodeReport({ server, troubled }: Report): Uint8Array {
 function decodeReport(bytes: Uint8Array): Report | null {
   const v = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
   if (bytes.length % ENTRY_BYTES !== HEAD_BYTES || v.getUint32(0, true) !== STATUS) return null;
-  const server = SERVER_STATES.at(v.getUint8(4)), troubled = [];
+  const server = SERVER_STATES.at(v.getUint8(4)), troubled = [], keys: Record<string, string> = {};
   for (let at = HEAD_BYTES; at < bytes.length; at += ENTRY_BYTES) {
-    const trouble = TROUBLES.at(v.getUint8(at + 12));
-    if (trouble === undefined) return null;
-    const rid = ridText(v.getBigUint64(at, true));
-    troubled.push({ rid, addr: v.getUint32(at + 8, true), trouble });
+    const rid = ridText(v.getBigUint64(at, true)), value = v.getUint32(at + 8, true);
+    const kind = v.getUint8(at + 12), trouble = TROUBLES.at(kind);
+    if (kind === KEY) keys[rid] = value.toString(16).padStart(8, "0");
+    else if (kind === NO_KEY) keys[rid] = fingerprintOf(null);
+    else if (trouble === undefined) return null;
+    else troubled.push({ rid, addr: value, trouble });
   }
-  return server === undefined ? null : { server, troubled };
+  return server === undefined ? null : { server, troubled, keys };
 }
 
 /** Asks from the address `source` of this host; null: no answer came. */
@@ -100,7 +141,12 @@ export async function askLeader(
   leader: Leader,
 ): Promise<Report | null> {
   const question = QuorumMessage.alloc(), answer = Promise.withResolvers<Report | null>();
-  Object.assign(question, { fsid, version: STATUS, type: QUORUM_MSG_VOTE, from: leader.slot });
+  Object.assign(question, {
+    fsid,
+    version: tagged(STATUS, WITH_KEYS),
+    type: QUORUM_MSG_VOTE,
+    from: leader.slot,
+  });
   question.seal();
   const socket = reactor.bindUdp({ addr: source, port: 0 }, (bytes, { addr, port }) => {
     const isLeader = addr === leader.addr.addr && port === leader.addr.port;

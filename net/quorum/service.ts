@@ -56,7 +56,7 @@ import {
 } from "./election.ts";
 import { Canvass, CANVASS_ASK, CANVASS_MS, CANVASS_NO, CANVASS_YES, MISSED_MS } from "./canvass.ts";
 import { copyError, HELLO, Newcomers, STRANGER, tagged, tagOf, untagged } from "./introduction.ts";
-import { encodeReport, type Report, Reporter, STATUS } from "./report.ts";
+import { encodeReport, type Report, Reporter, STATUS, WITH_KEYS } from "./report.ts";
 import { RollCall } from "./roll_call.ts";
 import { SlotWatch } from "./slot_watch.ts";
 import { QuorumTraffic } from "./status.ts";
@@ -455,7 +455,7 @@ export class QuorumService {
         if (tag === tagOf(this.#env.rid)) this.#leaveAsStranger(from);
         return true;
       case STATUS:
-        void this.#answerStatus(source);
+        void this.#answerStatus(source, (tag & WITH_KEYS) !== 0);
         return true;
       case CANVASS_ASK: {
         const missed = this.#env.reactor.now() - this.#leaderHeard >= MISSED_MS;
@@ -475,11 +475,11 @@ export class QuorumService {
     return true;
   }
 
-  async #answerStatus(to: Ipv4Addr): Promise<void> {
+  async #answerStatus(to: Ipv4Addr, withKeys: boolean): Promise<void> {
     if (this.#reporter === null) return;
     const report = await this.#reporter.report();
     if (this.#phase !== "ended" && this.#env.gate.open) {
-      this.#socket!.send(encodeReport(report), to);
+      this.#socket!.send(encodeReport(report, withKeys), to);
     }
   }
 

@@ -45,6 +45,13 @@ export class Lobby implements SocketEvents {
     return new Set([...this.#handed].flatMap(({ client }) => client === null ? [] : [client.rid]));
   }
 
+  /** The cluster keys by which those are connected. */
+  keys(): [rid: bigint, key: string | null][] {
+    return [...this.#handed].flatMap(({ client, stream }) =>
+      client === null ? [] : [[client.rid, stream.key ?? null]]
+    );
+  }
+
   accept(stream: Stream): void {
     if (this.#waiting.size === MAX_WAITING) {
       const [oldest] = this.#waiting.keys();

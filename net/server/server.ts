@@ -31,7 +31,7 @@ import {
   SmallBlocks,
 } from "../quorum/blocks.ts";
 import { holdsFirstClaim, takeSlots } from "../quorum/claims.ts";
-import { MAX_TROUBLED, type Report, type Trouble } from "../quorum/report.ts";
+import { keysReport, MAX_TROUBLED, type Report, type Trouble } from "../quorum/report.ts";
 import type { ServerControl } from "../quorum/service.ts";
 import { Lobby } from "./lobby.ts";
 import { type GiverEnv, giveSlots } from "./slot_giver.ts";
@@ -137,6 +137,7 @@ export class Server implements ServerControl {
     return {
       server: this.#state,
       troubled: listed.map(([rid, t]) => ({ rid: ridText(rid), ...t })),
+      keys: keysReport(this.#lobby?.keys() ?? []),
     };
   }
 

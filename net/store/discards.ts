@@ -20,6 +20,7 @@ import {
   SM_SIZE,
 } from "../../format/constants.ts";
 import { NetTrim } from "../../format/wire.ts";
+import { fetchDamage } from "../../fs/io/damage_block.ts";
 import {
   discardBatch,
   findFreeBatch,
@@ -60,6 +61,12 @@ export class Discards {
     answer.copyFrom(asked);
     if (env === undefined || !(isMeta ? cache.queue : env.dataQueue).canDiscard) {
       answer.isUnsupported = true;
+      return answer.bytes;
+    }
+    // Mounts of older versions ask although the volume is damaged (fs/ioctl/trim.ts).
+    if (isMeta && (await fetchDamage(env.dataQueue, cache.fsid)).findings.length > 0) {
+      answer.start = asked.end;
+      answer.discardedBlocks = 0;
       return answer.bytes;
     }
     const range = {

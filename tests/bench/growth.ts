@@ -44,7 +44,7 @@ class Site implements AsyncDisposable {
     this.sh(
       `rm -f meta data; mkdir -p mnt; ${SCOUTFS} mkfs -Q 0,127.0.0.1,${freePort()} ${sizes} meta data`,
     );
-    const options = `metadev_path=${this.dir}/meta,quorum_slot_nr=0`;
+    const options = `metadev_path=${this.dir}/meta,quorum_slot_nr=0,trim_metadata`;
     const mount = [...PROGRAM, "mount", "-f", "-o", options, `${this.dir}/data`, mnt];
     this.#unmount = await serve(Deno.execPath(), mount, mnt, false);
   }

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
+import type { Status } from "../../cli/status/verdict.ts";
 import { SM_SIZE, SUPER_BLKNO } from "../../format/constants.ts";
 import { QUORUM_MSG_HEARTBEAT, QuorumMessage } from "../../format/quorum.ts";
 import { SuperBlock } from "../../format/super.ts";
@@ -54,6 +55,12 @@ hostsTest("mounts without the key are refused; keys change while mounted", {
     assert.equal(count(await a.log(), `refused a greeting from 127.0.0.1: ${why}`), 1);
   }
 
+  // Those greetings came from the first member's address, so they are the cluster's concern.
+  const refused = (await a.scoutfs("status")).out;
+  assert.match(refused, /^warning: this mount refuses the node at 127.0.0.1: it/m);
+  const [, first] = /sends with ([0-9a-f]{8}), and accepts \1$/m.exec(refused)!;
+  assert.equal(count(refused, ` ${first}\n`), 3, refused);
+
   keys(a, "short");
   await until(() => a.logged("the keys stay as they are"), "the warning");
   for (const [i, lines] of [[KEY, NEXT], [NEXT, KEY], [NEXT]].entries()) {
@@ -67,6 +74,18 @@ hostsTest("mounts without the key are refused; keys change while mounted", {
   await c.mount(`${member(c)},${keys(c, NEXT)}`);
   assert.equal(await c.sh("cat file"), "x\n".repeat(6));
   assert.match(await c.control("quorum/status"), /^term 1$/m);
+  const { members, clients, keys: [next] }: Status = JSON.parse(
+    (await c.scoutfs("status", "--json")).out,
+  );
+  assert.deepEqual([...members, ...clients].map(({ key }) => key), [next, next, next]);
+  assert.notEqual(next, first);
+
+  keys(c, KEY);
+  await until(() => c.logged("refuses this mount"), "the refusal");
+  const cause =
+    `^critical: .*the leader at 127.0.0.1 refuses the cluster key ${first} of this mount`;
+  assert.match((await c.scoutfs("status")).out, new RegExp(cause, "m"));
+  keys(c, NEXT);
   await leaveClean(hosts);
   const found = await run("grep", [
     "-rlF",

@@ -128,6 +128,7 @@ async function record(seed: number, scenario: Scenario, steps: number): Promise<
     if (i % TRIM_EVERY === 0) {
       const { fs } = mounted[random.below(mounts)]!,
         all = { start: 0, length: Infinity, minLength: 0 };
+      fs.options.trimMetadata = true;
       trimming++;
       trims.push(trim(fs, all).finally(() => trimming--));
     }

@@ -68,6 +68,7 @@ async function run(
       await cluster.timers.advance(3000);
     }
     if (i === STEPS >> 2) {
+      m.fs.options.trimMetadata = true;
       const failed = await ended(cluster, trim(m.fs, { start: 0, length: Infinity, minLength: 0 }));
       if (failed instanceof FsError) errors.push(failed);
     }

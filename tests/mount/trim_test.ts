@@ -13,7 +13,7 @@ adminTest(
     [ $(used $DATA) -ge 35 -a $(used $META) -ge 12 ]
   }
   is_small() { is $(used $DATA) 6; has $(used $META) '^[1-4]$'; }
-  up; head -c 5M /dev/urandom >kept; cp kept "$MNT/kept"
+  up trim_metadata; head -c 5M /dev/urandom >kept; cp kept "$MNT/kept"
   fill "$MNT/a"; rm "$MNT/a"
   has "$(fstrim -v "$MNT")" 'bytes\\) trimmed'
   is_small
@@ -24,7 +24,7 @@ adminTest(
   # A client on loop devices trims its own pool; the leader does the rest.
   attach() { printf -v $1 %s "$(losetup -f --show --direct-io=on $2)"; exec {held}<\${!1}; losetup -d \${!1}; }
   attach META2 $META; attach DATA2 $DATA; mkdir second
-  scoutfs mount -o metadev_path=$META2 $DATA2 second
+  scoutfs mount -o metadev_path=$META2,trim_metadata $DATA2 second
   fill second/b; rm second/b; fstrim second; fstrim "$MNT"
   is_small
   cmp kept second/kept

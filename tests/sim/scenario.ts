@@ -287,6 +287,7 @@ class Run {
       await sleep(reactor, random.below(this.plan.pauseMs));
       if (!random.oneIn(TRIM_ONE_IN)) continue;
       this.trimming.add(host);
+      host.fs.options.trimMetadata = true;
       const trimmed = await trim(host.fs, { start: 0, length: Infinity, minLength: 0 }).catch(
         (e) => {
           if (!(e instanceof FsError)) throw e;

@@ -67,11 +67,18 @@ function store(
 export class SpaceMap {
   readonly #sorter: Sorter;
   readonly #names: string[] = [];
+  readonly #owners: Map<number, number | null>;
   used = 0;
   free = 0;
   leaked = 0;
 
-  constructor(memory: number, tempDir: string | undefined) {
+  /** `owners`: blocks of which the sweep sets the inode, or null. */
+  constructor(
+    memory: number,
+    tempDir: string | undefined,
+    owners = new Map<number, number | null>(),
+  ) {
+    this.#owners = owners;
     this.#sorter = new Sorter({ words: WORDS, keyWords: 4, memory, tempDir });
   }
 
@@ -100,11 +107,17 @@ export class SpaceMap {
   ): void {
     let end = DATA_DEV_START_BLKNO, records = 0;
     const holder = new Uint32Array(WORDS);
+    const asked = [...this.#owners.keys()].sort((a, b) => b - a);
+    for (const blkno of asked) this.#owners.set(blkno, null);
     this.#sorter.forEach((w, at) => {
       const start = joinWords(w[at] as number, w[at + 1] as number);
       const len = joinWords(w[at + 2] as number, w[at + 3] as number);
       const free = w[at + 4] === FREE_OWNER;
       if (++records % RECORDS_BETWEEN === 0) done(records / this.#sorter.count);
+      while (asked.length > 0 && asked.at(-1)! < start + len) {
+        const blkno = asked.pop()!;
+        if (!free && blkno >= start) this.#owners.set(blkno, joinWords(w[at + 4], w[at + 5]));
+      }
       if (start > end) this.#gap(end, start - end, report);
       if (start < end) {
         const overlap = Math.min(end, start + len) - start;

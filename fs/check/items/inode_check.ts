@@ -43,6 +43,7 @@ import {
   XATTR_PART_SIZE,
 } from "../../../format/constants.ts";
 import { nameFingerprint } from "../../../format/hash.ts";
+import { dataSeqKey, metaSeqKey } from "../../../format/item_keys.ts";
 import { Inode, INODE_COUNT_LIMIT } from "../../../format/items.ts";
 import type { WalkContext } from "../blocks/walk_context.ts";
 import {
@@ -56,10 +57,12 @@ import {
   SIDE_SOURCE,
 } from "../collect/facts.ts";
 import type { Directories } from "../collect/parents.ts";
-import { isZero, joinWords, rawU64 } from "../../../format/raw.ts";
+import { hiWord, isZero, joinWords, loWord, rawU64 } from "../../../format/raw.ts";
 import type { RawBlock } from "../blocks/source.ts";
 import type { ExtentSink } from "../collect/space.ts";
-import { keyText, nameText } from "../text.ts";
+import { nameText } from "../../../format/text.ts";
+import { keyText } from "../text.ts";
+import type { IndexProbe } from "./index_probe.ts";
 import { XattrCheck } from "./xattr_check.ts";
 import { S_IFBLK, S_IFCHR, S_IFDIR, S_IFLNK, S_IFMT, S_IFREG } from "../../../format/linux.ts";
 
@@ -83,6 +86,8 @@ const FNV_INIT = 0x811c9dc5;
 const FNV_PRIME = 0x01000193;
 
 const DIRENT_BYTES = 32;
+/** The two ACLs. */
+const INHERITED_XATTRS = 2;
 
 export class InodeCheck {
   // The inode.
@@ -98,6 +103,8 @@ export class InodeCheck {
   #storedOffline = 0;
   #nextPos = 0;
   #nextXattr = 0;
+  #metaSeq = 0;
+  #dataSeq = 0;
   // What its items add up to.
   #backrefs = 0;
   #entries = 0;
@@ -137,6 +144,7 @@ export class InodeCheck {
   readonly #parents: Directories;
   readonly #nextIno: number;
   readonly #maxSeq: number;
+  readonly #index: IndexProbe;
 
   constructor(
     cx: WalkContext,
@@ -145,7 +153,9 @@ export class InodeCheck {
     parents: Directories,
     nextIno: number,
     maxSeq: number,
+    index: IndexProbe,
   ) {
+    this.#index = index;
     this.#cx = cx;
     this.#facts = facts;
     this.#space = space;
@@ -214,8 +224,32 @@ export class InodeCheck {
     }
     this.#xattrs.end(this.#present ? this.#nextXattr : -1, this.#nlink === 0);
     if (!this.#present) return;
+    if (this.#backrefs === 0 && this.#isLeftover()) return this.#passOverLeftover();
     this.inodes++;
     this.#finish();
+  }
+
+  /** What the reference leaves of a creation that lost the race for its name (items-and-operations §5.2). */
+  #isLeftover(): boolean {
+    const ino = this.#ino,
+      isNew = this.#nlink === 1 || this.#nlink === 2 && this.#format === S_IFDIR;
+    const isEmpty = this.#extentEnd < 0 && this.#nextXattr <= INHERITED_XATTRS &&
+      this.#size + this.#entries + this.#symlinkParts + this.#storedOnline + this.#storedOffline ===
+        0;
+    const isSane = ino !== ROOT_INO && ino < this.#nextIno &&
+      [ino, this.#metaSeq, this.#dataSeq].every(Number.isSafeInteger);
+    return isNew && isEmpty && isSane && !this.#index.mayHave(metaSeqKey(this.#metaSeq, ino)) &&
+      !this.#index.mayHave(dataSeqKey(this.#dataSeq, ino));
+  }
+
+  /** It is in no count and no index, so what `#takeInode` has told of it is balanced. */
+  #passOverLeftover(): void {
+    this.#cx.report.add("inode-leftover", { ino: this.#ino });
+    const balance = (cls: number, seq: number) =>
+      this.#facts.addShort(cls, SIDE_ITEM, hiWord(seq), loWord(seq), this.#inoHi, this.#inoLo);
+    balance(FACT_META_INDEX, this.#metaSeq);
+    if (this.#format === S_IFREG) balance(FACT_DATA_INDEX, this.#dataSeq);
+    if (this.#format === S_IFDIR) this.directories--;
   }
 
   #takeInode(b: RawBlock, off: number, len: number): void {
@@ -260,6 +294,8 @@ export class InodeCheck {
     if (this.#nextPos >= INODE_COUNT_LIMIT) this.#badField("next_readdir_pos", this.#nextPos);
     if (this.#nextXattr >= INODE_COUNT_LIMIT) this.#badField("next_xattr_id", this.#nextXattr);
     const metaSeq = rawU64(v, off + 8), dataSeq = rawU64(v, off + 16);
+    this.#metaSeq = metaSeq;
+    this.#dataSeq = dataSeq;
     if (metaSeq > this.#maxSeq) this.#badField("meta_seq", metaSeq);
     if (dataSeq > this.#maxSeq) this.#badField("data_seq", dataSeq);
     this.#facts.addShort(

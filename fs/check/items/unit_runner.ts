@@ -15,6 +15,7 @@ import { SuperBlock } from "../../../format/super.ts";
 import type { WalkContext } from "../blocks/walk_context.ts";
 import type { BadBlock } from "../blocks/source.ts";
 import { FactBook } from "../collect/facts.ts";
+import { IndexProbe } from "./index_probe.ts";
 import { InodeCheck } from "./inode_check.ts";
 import {
   type ItemJob,
@@ -53,6 +54,7 @@ export class UnitRunner {
   readonly #extents: FileExtents;
   readonly #directories = new Directories();
   readonly #fmtVers: number;
+  readonly #index: IndexProbe;
   #unit = -1;
 
   /** Without `overflow` everything is kept. */
@@ -66,6 +68,7 @@ export class UnitRunner {
     this.#extents = new FileExtents(job.keptWords, over("extents"));
     this.#job = job;
     this.#source = source;
+    this.#index = new IndexProbe(source.dev, job);
     this.#owners = BlockOwners.from(job.owners);
     this.#bounds = job.bounds.map(keyOfWords);
     this.#unmerged = job.unmerged?.map(({ start, end }) => ({
@@ -126,6 +129,7 @@ export class UnitRunner {
       this.#directories,
       job.nextIno,
       job.maxSeq,
+      this.#index,
     );
     const sink = new VisibleItems(cx, this.#facts, inodes);
     const onParent = (p: Parent) => void (p.level === 1 && lastParents.push(p));

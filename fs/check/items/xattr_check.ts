@@ -24,7 +24,7 @@ import {
 import type { WalkContext } from "../blocks/walk_context.ts";
 import { FACT_INDX, FACT_SRCH, type FactBook, SIDE_SOURCE } from "../collect/facts.ts";
 import { isZero, joinWords, rawU64 } from "../../../format/raw.ts";
-import { nameText } from "../text.ts";
+import { nameText } from "../../../format/text.ts";
 import { isAclValue } from "./xattr_rules.ts";
 
 const HEADER = 8;

@@ -33,7 +33,7 @@ import {
 import { Key } from "../../../format/key.ts";
 import { assert } from "../../io/errors.ts";
 import { isExact, rawU64, viewOf } from "../../../format/raw.ts";
-import { nameText } from "../../check/text.ts";
+import { nameText } from "../../../format/text.ts";
 import { DirentIndex, type IndexSpace, posOf } from "./dirent_index.ts";
 import type { ItemPatch } from "../trees/item_patch.ts";
 import { S_IFDIR, S_IFMT } from "../../../format/linux.ts";

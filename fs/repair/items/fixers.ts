@@ -181,6 +181,7 @@ const FIXERS: Readonly<Record<ProblemCode, Fixer | Elsewhere>> = {
   "meta-free-twice": "free space",
   "meta-leak": "free space",
   "meta-leak-parent": "nowhere",
+  "inode-leftover": "nowhere",
   "data-block-twice": "shared data",
   "data-free-in-use": "free space",
   "data-free-twice": "free space",

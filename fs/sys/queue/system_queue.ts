@@ -11,7 +11,7 @@
 import { strerror } from "../../../format/errno.ts";
 import { type Piece, writePieces } from "../../io/device.ts";
 import { type DeviceQueue, type IoMethod, writeAndFlush } from "../../io/device_queue.ts";
-import { DeviceError } from "../../io/errors.ts";
+import { DeviceError, transferError } from "../../io/errors.ts";
 import type { BlockDevice } from "../device.ts";
 import { POLLIN } from "../libc.ts";
 import type { SystemReactor } from "../reactor.ts";
@@ -236,12 +236,11 @@ function settleIfOver({ runs, underWay, failure, result }: Request): void {
 }
 
 function failureOf(dev: BlockDevice, kind: TransferKind, run: Run, result: number): DeviceError {
-  const what = kind === "flush"
-    ? "flush failed"
-    : `${kind} of ${run.bytes} bytes at offset ${run.off}`;
-  return result < 0
-    ? new DeviceError(dev.name, `${what}: ${strerror(-result)}`, -result)
-    : new DeviceError(dev.name, `${what}: short ${kind} of ${result} bytes`);
+  const why = result < 0 ? strerror(-result) : `short ${kind} of ${result} bytes`;
+  const errno = result < 0 ? -result : undefined;
+  return kind === "flush"
+    ? new DeviceError(dev.name, `flush failed: ${why}`, errno)
+    : transferError(dev.name, { what: kind, bytes: run.bytes, off: run.off }, why, errno);
 }
 
 const bytesOf = (pieces: readonly Piece[]): number => pieces.reduce((n, p) => n + p.buf.length, 0);

@@ -5,7 +5,8 @@ import { type Facts, statusOf } from "../../../cli/status/verdict.ts";
 import { ridText } from "../../../format/mount_name.ts";
 import { DeviceError } from "../../../fs/io/errors.ts";
 import { takeCensus } from "../../../net/census.ts";
-import { askLeader, type Report } from "../../../net/quorum/report.ts";
+import { fingerprintOf } from "../../../net/keys/keyring.ts";
+import { askLeader, encodeReport, keysReport, type Report } from "../../../net/quorum/report.ts";
 import { FSID, SimCluster, type SimNode } from "../../helpers/sim_cluster.ts";
 
 async function cluster(): Promise<{ c: SimCluster; clients: SimNode[] }> {
@@ -82,4 +83,31 @@ Deno.test("a leader whose metadata device fails is a warning", async () => {
   const { c, clients: [own] } = await cluster();
   c.leader!.quorumQueue.read = () => Promise.reject(new DeviceError("meta", "no path"));
   assert.match(verdict(await factsOf(c, own)), /^warning; .*cannot read its metadata device$/);
+});
+
+Deno.test("each node's key is told, unless too many differ; older versions get no keys", async () => {
+  const { c, clients: [own, other] } = await cluster(), facts = await factsOf(c, own);
+  const keysOf = (report: Report | null) =>
+    statusOf({ ...facts, report }).clients.map(({ key }) => key);
+  assert.deepEqual([keysOf(facts.report), keysOf(null)], [["none", "none"], [null, null]]);
+  const [usual, odd] = ["aa", "bb"],
+    mounts = (key: string, count: number, from: number) =>
+      Array.from({ length: count }, (_, i): [bigint, string] => [BigInt(from + i), key]);
+  const withOdd = (more: number): Report => ({
+    ...facts.report!,
+    keys: keysReport([[other.rid, odd], ...mounts(odd, more, 1), ...mounts(usual, 50, 100)]),
+  });
+  assert.deepEqual(keysOf(withOdd(0)), [usual, odd].map(fingerprintOf));
+  assert.deepEqual(keysOf(withOdd(20)), [null, fingerprintOf(odd)]);
+  assert.equal(encodeReport(withOdd(0), false).length, 5);
+});
+
+Deno.test("refused keys of strangers are no problem; a record of damage that cannot be read is", async () => {
+  const { c, clients: [own, other] } = await cluster(), facts = await factsOf(c, own);
+  const refusing = (addr: number) => verdict({ ...facts, keyRefusals: [{ addr, why: "why" }] });
+  assert.deepEqual([0x0b000001, other.addr].map(refusing), [
+    "ok",
+    "warning; this mount refuses the node at 10.0.1.2: why",
+  ]);
+  assert.equal(verdict({ ...facts, whyNoDamage: "why" }), "warning; damage may go unseen: why");
 });

@@ -53,9 +53,9 @@ async function assertKept(cluster: LocalCluster, ino: number, bytes: number): Pr
   }
 }
 
-async function mounted() {
+async function mounted(options = { trimMetadata: true }) {
   const cluster = await LocalCluster.make({ queued: true, dataBytes: DATA_BYTES });
-  return { cluster, m: await LocalFs.mount(cluster) };
+  return { cluster, m: await LocalFs.mount(cluster, { options }) };
 }
 
 /** Begins fstrim, and returns when its first discard on `queue` is in flight and stays so. */
@@ -87,6 +87,44 @@ Deno.test("after removing and trimming, the devices hold what is in use", async 
     `${cluster.meta.mappedBytes / LG_SIZE} for ${inUse}`,
   );
   await assertKept(cluster, kept, MIB);
+  cluster.stop();
+});
+
+/** Leaves older copies in free metadata blocks. */
+async function churn(m: LocalFs): Promise<void> {
+  for (let i = 0; i < 30; i++) {
+    await newFile(m, `${i}`, 0);
+    await m.sync();
+  }
+}
+
+Deno.test("metadata is discarded only when the option or the range asks for it", async () => {
+  const { cluster, m } = await mounted({ trimMetadata: false });
+  cluster.runClock();
+  await churn(m);
+  const before = cluster.meta.mappedBytes;
+  assert.ok(await trim(m.fs, ALL) > 0);
+  assert.ok(cluster.meta.mappedBytes >= before);
+  assert.ok(await trim(m.fs, META) > 0);
+  assert.ok(cluster.meta.mappedBytes < before / 2);
+  cluster.stop();
+});
+
+Deno.test("no metadata is discarded while any mount knows of damage, whoever asks", async () => {
+  const { cluster, m } = await mounted(), other = await LocalFs.mount(cluster);
+  cluster.runClock();
+  await churn(m);
+  other.fs.reportCorruption("a source", "its details");
+  await other.fs.damage.settled();
+  const before = cluster.meta.mappedBytes;
+  assert.ok(await trim(m.fs, ALL) > 0);
+  assert.equal(await trim(m.fs, META), 0);
+  assert.match(m.log.join("\n"), /fstrim leaves the metadata device alone/);
+  // As a mount of an older version would.
+  const asked = Object.assign(NetTrim.alloc(), { start: 0, end: 2 ** 40, isMeta: true });
+  const answer = NetTrim.at(await m.link.request(CMD_TRIM, asked.bytes));
+  assert.deepEqual([answer.start, answer.discardedBlocks], [2 ** 40, 0]);
+  assert.ok(cluster.meta.mappedBytes >= before);
   cluster.stop();
 });
 

@@ -27,6 +27,7 @@ import {
   Dirent,
   direntKey,
   extentKey,
+  Inode,
   inodeKey,
   orphanKey,
   readdirKey,
@@ -163,6 +164,16 @@ function moveExtent({ meta }: Pair): void {
   new Surgeon(meta).editItem(extentKey(3001, 7, 8), (val) => DataExtentVal.at(val).blkno++);
 }
 
+function addLeftover({ meta }: Pair): void {
+  const inode = Object.assign(Inode.read(new Uint8Array(Inode.SIZE), 2), {
+    mode: 0o100644,
+    nlink: 1,
+    metaSeq: 1,
+    dataSeq: 1,
+  });
+  new Surgeon(meta).insertItem(inodeKey(1999), inode.bytes);
+}
+
 function addOrphan({ meta }: Pair): void {
   const s = new Surgeon(meta), key = orphanKey(2010), root = s.superBlock().fsRoot;
   s.editBlock(s.leafOf(root, key) as number, (b) => void insertItem(b, key, 1, 0, NONE));
@@ -260,6 +271,7 @@ export const CAUSES: { readonly [code in ProblemCode]: Cause } = {
   "inode-field": /^fs_root 16\.4 inode\.data_seq top bit/,
   "inode-size": /^fs_root 16\.4 inode\.size \+1/,
   "inode-nlink": /^fs_root 16\.4 inode\.nlink \+1/,
+  "inode-leftover": addLeftover,
   "inode-blocks": ({ meta }) => new Surgeon(meta).editInode(3001, (i) => i.onlineBlocks--),
   "extents-missing": /^fs_root 16\.28 item .*: missing/,
   "orphan-missing": /^fs_root 8\.4 item .*: missing/,

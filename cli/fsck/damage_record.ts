@@ -1,0 +1,143 @@
+/**
+ * What fsck has to do with the volume's record of damage (format/damage_record.ts): a check of a
+ * mounted volume puts its outcome there, and a repair clears what it has repaired.
+ *
+ * Invariants:
+ * - A finding goes only when a whole check has not met it. A check reads no file data, so the sectors
+ *   of the findings are read again, and count for as long as a file has them.
+ * - While the volume is mounted only the mount writes, which fencing can stop.
+ */
+
+import { SM_SIZE } from "../../format/constants.ts";
+import {
+  afterCheck,
+  type CheckOutcome,
+  DAMAGE_FILE,
+  type DamageRecord,
+  type FailedFile,
+  type Finding,
+  NO_DAMAGE,
+  withDamage,
+} from "../../format/damage_record.ts";
+import { EIO, strerror } from "../../format/errno.ts";
+import type { CheckOptions, Problem, Report } from "../../fs/check/check.ts";
+import { PathFinder } from "../../fs/check/paths.ts";
+import { findingOf } from "../../fs/engine/damage_log.ts";
+import { HIDDEN_NAME } from "../../fs/fuse/hidden_tree.ts";
+import { changeDamage, readDamage } from "../../fs/io/damage_block.ts";
+import type { Device } from "../../fs/io/device.ts";
+import { FsError } from "../../fs/io/errors.ts";
+import { SystemClock, SystemRandom } from "../../fs/sys/clock.ts";
+import { runtimePath } from "../../fs/sys/paths.ts";
+import { readSuperBlock } from "../../fs/volume/open.ts";
+import { errnoOfFailure } from "../terminal/output.ts";
+
+/** More than the record has room for. */
+const MOST_FILES = 64;
+
+/** One run of fsck, from before its first check. */
+export class Recheck {
+  readonly #fsid: bigint | null;
+  readonly #before: DamageRecord;
+  /** Blocks of the data device that cannot be read now, and the files that have them. */
+  readonly #owners = new Map<number, number | null>();
+
+  constructor(private readonly meta: Device, data: Device) {
+    this.#fsid = unlessFailing(() => readSuperBlock(meta).hdr.fsid) ??
+      unlessFailing(() => readSuperBlock(data).hdr.fsid);
+    const fsid = this.#fsid;
+    this.#before = (fsid === null ? null : unlessFailing(() => readDamage(data, fsid))) ??
+      NO_DAMAGE;
+    const buffer = data.allocBuffer(SM_SIZE);
+    for (const blkno of this.#before.findings.flatMap(blocksOf)) {
+      if (unlessFailing(() => data.read(buffer, blkno * SM_SIZE)) === null) {
+        this.#owners.set(blkno, null);
+      }
+    }
+  }
+
+  /** For the check. */
+  get options(): Pick<CheckOptions, "dataOwners"> {
+    return this.#owners.size === 0 ? {} : { dataOwners: this.#owners };
+  }
+
+  /** The inodes that have a sector which still cannot be read. */
+  get unreadableInodes(): number[] {
+    return [...new Set(this.#owners.values().filter((ino) => ino !== null))];
+  }
+
+  /** Throws FsError, as with a mount of an older version. */
+  tellMount(mountpoint: string, report: Report): void {
+    const outcome = this.#outcome(report);
+    if (this.#before.findings.length + outcome.findings.length === 0) return;
+    const path = `${mountpoint}/${HIDDEN_NAME}/${DAMAGE_FILE}`;
+    try {
+      using file = Deno.openSync(runtimePath(path), { write: true });
+      file.writeSync(new TextEncoder().encode(JSON.stringify(outcome)));
+    } catch (e) {
+      const errno = errnoOfFailure(e) ?? EIO;
+      throw new FsError(errno, `${path}: ${strerror(errno)}`);
+    }
+  }
+
+  /** After a repair, to `data` or a wrapper of it. Throws DeviceError. */
+  tellDevice(data: Device, report: Report): void {
+    if (this.#before.findings.length === 0) return;
+    changeDamage(data, this.#fsid!, (record) => afterCheck(record, this.#outcome(report)));
+  }
+
+  /** Before a repair writes anything that may lose files. Throws DeviceError. */
+  noteLossyRepair(data: Device): void {
+    if (this.#fsid === null) return;
+    changeDamage(data, this.#fsid, (record) => (
+      { ...record, lossyRepairAt: Math.max(Date.now(), record.lossyRepairAt + 1) }
+    ));
+  }
+
+  /** Warnings are contradictions that nothing depends on, and no damage. */
+  #outcome({ problems }: Report): CheckOutcome {
+    const errors = problems.filter(({ severity }) => severity === "error");
+    const clock = new SystemClock(), host = Deno.hostname();
+    const isOwned = (blkno: number) => (this.#owners.get(blkno) ?? null) !== null;
+    const firstOfKinds = Map.groupBy(errors, ({ code, values }) => values["blkno"] ?? code).values()
+      .map(([first]) => first);
+    const found = withDamage(NO_DAMAGE, {
+      findings: [
+        ...this.#before.findings.filter((finding) => blocksOf(finding).some(isOwned)),
+        ...firstOfKinds.map(({ message, code }) =>
+          findingOf("metadata", `${message} [${code}]`, host, clock)
+        ),
+      ],
+      files: [
+        ...this.unreadableInodes.map((ino) => ({ ino })),
+        ...filesOf(errors, new PathFinder(this.meta, new SystemRandom())).take(MOST_FILES),
+      ],
+    });
+    return { ...found, serial: this.#before.serial };
+  }
+}
+
+function blocksOf({ blocks: [first, count] = [0, 0] }: Finding): number[] {
+  return Array.from({ length: count }, (_, i) => first + i);
+}
+
+/** Those that have a path. The entries of a directory outlast the inodes that they lead to. */
+function* filesOf(errors: readonly Problem[], paths: PathFinder): Generator<FailedFile> {
+  for (const { values: { ino, dir, pos } } of errors) {
+    const name = isNumber(dir) && isNumber(pos) ? paths.nameAt(dir, pos) : null;
+    if (name !== null) yield { ino: Number(dir), name };
+    else if (isNumber(ino) && paths.pathOf(ino) !== null) yield { ino };
+  }
+}
+
+const isNumber = (value: unknown): value is number => Number.isSafeInteger(value);
+
+/** The check says what is wrong with a device or a super block. */
+function unlessFailing<T>(read: () => T): T | null {
+  try {
+    return read();
+  } catch (e) {
+    if (e instanceof FsError) return null;
+    throw e;
+  }
+}

@@ -1,0 +1,142 @@
+/**
+ * What is known to be wrong with a volume (cluster §32.7), in a small block of the data device that
+ * the format leaves unused. There any node can read and write it, whatever has become of the metadata.
+ *
+ *      0 le32   crc
+ *      4 le32   magic
+ *      8 le64   fsid
+ *     16        JSON, then zeros
+ *
+ * Invariant: writers do not exclude each other. One can undo what another has just added, which is
+ * added again when it is met again; but only a check that found nothing leaves no finding.
+ */
+
+import { SM_SIZE } from "./constants.ts";
+import { blockCrcOk, sealBlock } from "./crc32c.ts";
+
+export const DAMAGE_OFFSET = 17 * SM_SIZE;
+/** The record as a file of a mount, below `.scoutfs`. */
+export const DAMAGE_FILE = "damage";
+
+const MAGIC = 0x474d4453; // "SDMG"
+const JSON_AT = 16;
+const MAX_FINDINGS = 6, MAX_TEXT = 240, MAX_FILES = 32;
+/** Leaves room for the fields that a repair or a check sets. */
+const MAX_JSON_BYTES = SM_SIZE - JSON_AT - 128;
+
+/** "merging": metadata that a merge or a compaction cannot get past. "data": an unreadable sector. */
+export const DAMAGE_KINDS = ["metadata", "merging", "data"] as const;
+
+export interface Finding {
+  readonly kind: typeof DAMAGE_KINDS[number];
+  readonly text: string;
+  /** Who met it first, and when, in milliseconds since 1970. */
+  readonly host: string;
+  readonly at: number;
+  /** Of "data": the first block of the read that failed, and their number. */
+  readonly blocks?: readonly [number, number];
+}
+
+/** An inode, or with `name` an entry of that directory. Bytes that are not printable are \xNN. */
+export interface FailedFile {
+  readonly ino: number;
+  readonly name?: string;
+}
+
+export interface Damage {
+  readonly findings: readonly Finding[];
+  /** The first on which calls have failed. */
+  readonly files: readonly FailedFile[];
+}
+
+export interface DamageRecord extends Damage {
+  /** Changes with each finding, also with one for which there is no room. */
+  readonly serial: number;
+  /** When the last repair that may have lost files began; 0: there was none. */
+  readonly lossyRepairAt: number;
+}
+
+/** What a check has found that began when the record had this serial. */
+export interface CheckOutcome extends Damage {
+  readonly serial: number;
+}
+
+export const NO_DAMAGE: DamageRecord = { serial: 0, findings: [], files: [], lossyRepairAt: 0 };
+
+const isCount = (n: unknown): boolean => Number.isSafeInteger(n) && (n as number) >= 0;
+
+const isFinding = ({ kind, text, host, at, blocks = [0, 0] }: Finding): boolean =>
+  [kind, text, host].every((field) => typeof field === "string") && isCount(at) &&
+  Array.isArray(blocks) && blocks.length === 2 && blocks.every(isCount);
+
+const isFile = ({ ino, name = "" }: FailedFile): boolean =>
+  isCount(ino) && typeof name === "string";
+
+/** Null if it is malformed. An outcome is a record without `lossyRepairAt`. */
+export function parseDamage(text: string): DamageRecord | null {
+  let all: DamageRecord;
+  try {
+    all = { lossyRepairAt: 0, ...JSON.parse(text) };
+  } catch (e) {
+    if (e instanceof SyntaxError) return null;
+    throw e;
+  }
+  const each = <T>(list: readonly T[], isValid: (one: T) => boolean) =>
+    Array.isArray(list) && list.every((one) => isValid(Object(one)));
+  const isValid = isCount(all.serial) && isCount(all.lossyRepairAt) &&
+    each(all.findings, isFinding) && each(all.files, isFile);
+  return isValid ? all : null;
+}
+
+/** A block that was never written, or holds that of another volume, knows of no damage. */
+export function decodeDamage(block: Uint8Array, fsid: bigint): DamageRecord {
+  const v = new DataView(block.buffer, block.byteOffset, SM_SIZE);
+  if (v.getUint32(4, true) !== MAGIC || v.getBigUint64(8, true) !== fsid) return NO_DAMAGE;
+  const json = new TextDecoder().decode(block.subarray(JSON_AT)).replace(/\0+$/, "");
+  const text = "the record of damage is damaged itself";
+  return (blockCrcOk(block) ? parseDamage(json) : null) ??
+    { ...NO_DAMAGE, findings: [{ kind: "metadata", text, host: "", at: 0 }] };
+}
+
+const bytesOf = (record: Damage): Uint8Array => new TextEncoder().encode(JSON.stringify(record));
+
+export function encodeDamage(block: Uint8Array, fsid: bigint, record: DamageRecord): void {
+  const v = new DataView(block.buffer, block.byteOffset, SM_SIZE);
+  block.fill(0);
+  v.setUint32(4, MAGIC, true);
+  v.setBigUint64(8, fsid, true);
+  block.set(bytesOf(record), JSON_AT);
+  sealBlock(block);
+}
+
+/** With as much of `more` as is new and fits. `record` itself if nothing is new. */
+export function withDamage(record: DamageRecord, more: Damage): DamageRecord {
+  const findings = [...record.findings], files = [...record.files];
+  const add = <T>(list: T[], one: T): void => {
+    list.push(one);
+    if (bytesOf({ ...record, findings, files }).length > MAX_JSON_BYTES) list.pop();
+  };
+  let serial = record.serial;
+  for (const { text: whole, host, ...rest } of more.findings) {
+    const text = whole.slice(0, MAX_TEXT), same = findings.filter(({ kind }) => kind === rest.kind);
+    if (same.some((known) => known.text === text)) continue;
+    serial = record.serial + 1;
+    if (same.length > 0 && findings.length >= MAX_FINDINGS) continue;
+    add(findings, { ...rest, text, host: host.slice(0, 64) });
+  }
+  for (const file of findings.length === 0 ? [] : more.files) {
+    const isKnown = files.some(({ ino, name }) => ino === file.ino && name === file.name);
+    if (!isKnown && files.length < MAX_FILES) add(files, file);
+  }
+  const isSame = serial === record.serial && files.length === record.files.length;
+  return isSame ? record : { ...record, serial, findings, files };
+}
+
+/** A check speaks for all that was known when it began, and not for what was met since. */
+export function afterCheck(record: DamageRecord, outcome: CheckOutcome): DamageRecord {
+  if (outcome.serial !== record.serial) return withDamage(record, outcome);
+  if (record.findings.length + outcome.findings.length === 0) return record;
+  const files = [...record.files, ...outcome.files];
+  const emptied = { ...record, serial: record.serial + 1, findings: [], files: [] };
+  return withDamage(emptied, { findings: outcome.findings, files });
+}

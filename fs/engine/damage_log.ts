@@ -1,0 +1,133 @@
+/**
+ * Puts the damage that this mount meets into the volume's record (format/damage_record.ts), where all
+ * nodes see it, and where it outlasts the mount.
+ *
+ * Invariants:
+ * - Nobody waits for the record to be written, and what fails again and again costs few writes.
+ * - What could not be written is kept, and is part of what `read` returns.
+ */
+
+import { SM_SIZE } from "../../format/constants.ts";
+import {
+  afterCheck,
+  type CheckOutcome,
+  type DamageRecord,
+  type FailedFile,
+  type Finding,
+  NO_DAMAGE,
+  withDamage,
+} from "../../format/damage_record.ts";
+import { type DamageChange, fetchDamage, storeDamage } from "../io/damage_block.ts";
+import type { DeviceQueue } from "../io/device_queue.ts";
+import type { Clock } from "../io/env.ts";
+import { FsError, showsDamage, UnreadableError } from "../io/errors.ts";
+
+/** What is met again after so long is looked for in the record again: a check may have cleared it. */
+const REMEMBERED_MS = 10_000;
+/** So many findings and files are passed on in that time, which is more than the record holds. */
+const MAX_REMEMBERED = 128;
+
+export interface DamageLogEnv {
+  readonly dataQueue: DeviceQueue;
+  readonly fsid: bigint;
+  readonly host: string;
+  readonly clock: Clock;
+  readonly log: (line: string) => void;
+}
+
+export function findingOf(
+  kind: Finding["kind"],
+  text: string,
+  host: string,
+  clock: Clock,
+): Finding {
+  return { kind, text, host, at: 1000 * clock.realtime().sec };
+}
+
+export class DamageLog {
+  /** How often this mount has met damage. */
+  count = 0;
+  #unwritten = NO_DAMAGE;
+  readonly #recent = new Set<string>();
+  #recentSince = -Infinity;
+  /** Changes of the record, one at a time. It never rejects. */
+  #last: Promise<void> = Promise.resolve();
+  #isDue = false;
+
+  constructor(private readonly env: DamageLogEnv) {}
+
+  /** Takes any error, and ignores those that show no damage. */
+  note(e: unknown, kind: Finding["kind"] = "metadata"): void {
+    if (!showsDamage(e)) return;
+    this.count++;
+    if (this.#isNews(`${kind} ${e.message}`)) this.#add([this.#findingOf(e, kind)], []);
+  }
+
+  /** A call on this file has failed with `e`. */
+  noteFile(e: unknown, file: FailedFile): void {
+    if (!showsDamage(e) || !this.#isNews(`${file.ino} ${file.name}`)) return;
+    this.#add([this.#findingOf(e, "metadata")], [file]);
+  }
+
+  /** Throws DeviceError. */
+  async read(): Promise<DamageRecord> {
+    if (this.#unwritten !== NO_DAMAGE) this.#add([], []);
+    await this.#last;
+    return withDamage(await fetchDamage(this.env.dataQueue, this.env.fsid), this.#unwritten);
+  }
+
+  /** Throws DeviceError. */
+  async checked(outcome: CheckOutcome): Promise<void> {
+    await this.#change((record) => afterCheck(record, outcome));
+    this.#recent.clear();
+  }
+
+  /** Resolves when all that was noted is written, or has failed to be. */
+  settled(): Promise<void> {
+    return this.#last;
+  }
+
+  #findingOf(e: FsError, kind: Finding["kind"]): Finding {
+    const { host, clock, dataQueue } = this.env;
+    if (!(e instanceof UnreadableError) || e.device !== dataQueue.dev.name) {
+      return findingOf(kind, e.message, host, clock);
+    }
+    const blocks = [Math.floor(e.offset / SM_SIZE), Math.ceil(e.bytes / SM_SIZE)] as const;
+    return { ...findingOf("data", e.message, host, clock), blocks };
+  }
+
+  #isNews(key: string): boolean {
+    const now = this.env.clock.now();
+    if (now - this.#recentSince > REMEMBERED_MS) {
+      this.#recent.clear();
+      this.#recentSince = now;
+    }
+    if (this.#recent.has(key) || this.#recent.size >= MAX_REMEMBERED) return false;
+    this.#recent.add(key);
+    return true;
+  }
+
+  #add(findings: Finding[], files: FailedFile[]): void {
+    this.#unwritten = withDamage(this.#unwritten, { findings, files });
+    if (this.#isDue) return;
+    this.#isDue = true;
+    let written: DamageRecord | null = null;
+    this.#change((record) => {
+      this.#isDue = false;
+      return withDamage(record, written = this.#unwritten);
+    }).then(() => {
+      if (this.#unwritten === written) this.#unwritten = NO_DAMAGE;
+    }, (e) => {
+      if (!(e instanceof FsError)) throw e;
+      if (written === null) this.#isDue = false;
+      const line = `warning: other nodes cannot be told of the damage: ${e.message}`;
+      if (this.#isNews(line)) this.env.log(line);
+    });
+  }
+
+  #change(change: DamageChange): Promise<void> {
+    const done = this.#last.then(() => storeDamage(this.env.dataQueue, this.env.fsid, change));
+    this.#last = done.catch(() => {}); // Its caller has the failure.
+    return done;
+  }
+}
