@@ -163,6 +163,7 @@ function catalogCommands(c: Command, perform: Perform): void {
     .option("--all", "the whole volume")
     .option(...FILES_FROM)
     .option("--deleted", "also all that was deleted below the paths, each as it was last")
+    .option("--dropped", "the files that fsck has dropped")
     .option("--since <time>", "with --deleted: only what was deleted after that time")
     .option("--at <time>", 'as it was then: "2026-03-01 14:00", "2h ago"')
     .option("--to <directory>", "a directory of the volume that takes the place of its root")
@@ -177,7 +178,11 @@ function catalogCommands(c: Command, perform: Perform): void {
     .option(...DRY_RUN)
     .action((paths, o) => {
       if (o.share !== undefined && !o.all) throw new UsageError("--share needs --all");
-      if (!o.all === (paths.length === 0 && o.filesFrom === undefined)) {
+      const hasPaths = paths.length > 0 || o.filesFrom !== undefined;
+      if (o.dropped && (hasPaths || o.all || o.deleted || (o.at ?? o.from) !== undefined)) {
+        throw new UsageError("--dropped excludes paths, --all, --deleted, --at and --from");
+      }
+      if (!o.dropped && !o.all === !hasPaths) {
         throw new UsageError("give either paths or --all");
       }
       if (o.since !== undefined && !o.deleted) throw new UsageError("--since needs --deleted");
@@ -298,6 +303,7 @@ function reclaimCommands(c: Command, perform: Perform): void {
       "--give-up-points",
       "drop restore points that cannot be read or repaired, and those that depend on them",
     )
+    .option("--give-up-dropped", "let the files that fsck has dropped expire like deleted ones")
     .option(...DRY_RUN)
     .action((o) => perform(async (r) => (await reclaim()).reclaimAll(r, o)));
   c.command("drain").description("Move all packs off a target or a cartridge, without staging")

@@ -28,6 +28,7 @@ import {
   countQuotas,
   extendLocks,
   follow,
+  lookForDropped,
   mend,
   point,
   recordGrowth,
@@ -50,6 +51,7 @@ const MOVER_REST_MS = 60_000;
 export async function runOnce(archive: Archive): Promise<{ hasUnsettled: boolean }> {
   const agent = agentOf(archive),
     release = () => attempt(agent, "releasing", () => releasePass(agent));
+  await lookForDropped.run(agent);
   await catchUp(agent);
   while (await attempt(agent, "applying changed rules", () => applyChangedRules(agent)));
   await mend(agent);

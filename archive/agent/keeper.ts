@@ -24,6 +24,7 @@ import {
   CHORES_MS,
   countQuotas,
   extendLocks,
+  lookForDropped,
   mend,
   point,
   recordGrowth,
@@ -140,6 +141,12 @@ class Keeper {
       // Packs that cannot be repaired now are no failure of the job, and are read again each time.
       { name: "repairing", run: mend, pauseMs: (_, took) => CHORES_MS + FAILURE_REST * took },
       { name: "repairing the catalog", run: watchPoints, pauseMs: CHORES_MS },
+      // A repair needs the volume unmounted, so it is the first look that counts.
+      {
+        ...lookForDropped,
+        pauseMs: UPKEEP_MS,
+        retryMs: (_, took) => CHORES_MS + FAILURE_REST * took,
+      },
       { name: "checking offline files", run: watchFiles, pauseMs: CHORES_MS },
       { ...step("storing the configuration", storeConfiguration), pauseMs: CHORES_MS },
       { name: "extending locks", run: extendLocks, pauseMs: lockPauseOf },

@@ -15,6 +15,7 @@ import type { Archive } from "../state/home.ts";
 import type { Agent } from "../copies/destinations.ts";
 import { followPins } from "../stage/pinned.ts";
 import { requeueChanged } from "../copy/requeue.ts";
+import { noteDropped } from "../restore/dropped.ts";
 
 /** Between two looks at the targets, the incomplete packs and the requests to stage. */
 export const CHORES_MS = 10_000;
@@ -109,3 +110,5 @@ export const recordGrowth = (agent: Agent): Promise<unknown> =>
 
 export const watchPoints = (agent: Agent): Promise<unknown> =>
   attempt(agent, "repairing the catalog", () => watchCatalog(agent));
+
+export const lookForDropped = step("looking for dropped files", (agent) => noteDropped(agent));

@@ -9,6 +9,7 @@
  */
 
 import { writersRoom } from "../space/release.ts";
+import { DROPPED_ADVICE, droppedText } from "../state/dropped.ts";
 import type { ArchiveStatus } from "./status.ts";
 
 /** By their exit status, as monitoring plugins have it. */
@@ -54,6 +55,20 @@ export const REASONS: readonly Reason[] = [
     level: "critical",
     text: ({ damaged: { files } }) =>
       files > 0 && `the data device has damaged ${count(files, "file")}`,
+  },
+  {
+    id: "volume_damaged",
+    level: "critical",
+    text: ({ isVolumeDamaged }) =>
+      isVolumeDamaged === true && "the volume is damaged: run `scoutfs status`",
+  },
+  {
+    id: "files_dropped",
+    level: "critical",
+    text: ({ dropped: { files, isPartial } }) =>
+      files > 0
+        ? `${droppedText(files)}: ${DROPPED_ADVICE}`
+        : isPartial && "fsck may have dropped archived files: run `scoutfs archive verify`",
   },
   {
     id: "target_went_back",
@@ -248,10 +263,13 @@ export const REASONS: readonly Reason[] = [
   {
     id: "unchecked",
     level: "warning",
-    text: ({ offline, targets, rules, unreadPacks }) =>
+    text: ({ offline, targets, rules, unreadPacks, isVolumeDamaged }) =>
       joined([
         ...offline.isPartial || targets.some(({ state }) => state === "unknown")
           ? ["the keeper has yet to check that all offline files have a copy"]
+          : [],
+        ...isVolumeDamaged === null
+          ? ["the data device does not tell whether the volume is damaged"]
           : [],
         ...rules.areApplied ? [] : ["the keeper has yet to apply these rules to all files"],
         ...unreadPacks > 0 ? [`the keeper has yet to read ${count(unreadPacks, "pack")} back`] : [],

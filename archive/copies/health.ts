@@ -11,6 +11,8 @@ import { isRestoreDue } from "../state/unread.ts";
 import { type DamagedFiles, damagedFiles } from "./damaged_files.ts";
 import type { GroupSum, Kind, Medium } from "./media.ts";
 import { lossText } from "../catalog/advice.ts";
+import { survivable } from "../base/errors.ts";
+import { droppedState } from "../state/dropped.ts";
 
 const MAX_COUNTED = 100_000;
 const MAX_NAMED = 100;
@@ -54,6 +56,10 @@ export interface Health {
   readonly damaged: DamagedFiles;
   /** The volume has adopted the archive, and `restore --all` is outstanding. */
   readonly isRestoreDue: boolean;
+  /** Files that fsck has dropped. `isPartial`: a repair has yet to be looked at. */
+  readonly dropped: { files: number; named: readonly string[]; isPartial: boolean };
+  /** Whether the volume has known damage; null: its record of that cannot be read now. */
+  readonly isVolumeDamaged: boolean | null;
   /** Why reclaiming does not believe the clock. */
   readonly clockProblem: string | null;
   /** A line for each target on which a kept point was found unreadable. */
@@ -108,6 +114,21 @@ async function endangeredIn(archive: Archive, copies: Copies, weak: readonly Kin
   return found;
 }
 
+async function volumeHealth(
+  archive: Archive,
+): Promise<Pick<Health, "dropped" | "isVolumeDamaged">> {
+  const record = await archive.volume.damage().catch(survivable),
+    isKnown = !(record instanceof Error);
+  const { dropped: { files, named }, unseen } = await droppedState(
+    archive,
+    isKnown ? record : null,
+  );
+  return {
+    dropped: { files, named, isPartial: unseen !== null },
+    isVolumeDamaged: isKnown ? (record?.findings.length ?? 0) > 0 : null,
+  };
+}
+
 /** `weak`: the kinds of records that are so by `isWeak`. */
 export async function healthOf(
   archive: Archive,
@@ -125,6 +146,7 @@ export async function healthOf(
     endangered: await endangeredIn(archive, copies, weak),
     damaged: await damagedFiles(archive),
     isRestoreDue: await isRestoreDue(archive),
+    ...await volumeHealth(archive),
     clockProblem: await clockJump(archive, archive.clock.now()),
   };
 }

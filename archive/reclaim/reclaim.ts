@@ -36,6 +36,8 @@ import type { Archive } from "../state/home.ts";
 import { forgetLosses, lostTipsOn } from "../state/losses.ts";
 import { requireOwned } from "../state/ownership.ts";
 import type { Term } from "../state/term.ts";
+import { noteDropped } from "../restore/dropped.ts";
+import { requireNoneDropped } from "../state/dropped.ts";
 import { isRestoreDue } from "../state/unread.ts";
 import { unlessJustFailed } from "../verify/failed_passes.ts";
 import { type Unwritten, writeOrRehearsePoint } from "./fresh_point.ts";
@@ -188,6 +190,7 @@ class Pass implements Disposable {
         `this volume has only a part of the archive, so nothing is removed: ${advice}`,
       );
     }
+    requireNoneDropped(await noteDropped(agent, { dryRun }), "nothing is removed");
     if (!trustsClock) await requireSteadyClock(agent, now);
     else if (!dryRun) await trustClock(agent, now);
     await this.#requireTargets();

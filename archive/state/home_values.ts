@@ -15,6 +15,7 @@ export interface HomeValues {
   "format": number;
   /** The volume has adopted the archive, and may lack files of it. */
   "partial": boolean;
+  "dropped": Dropped;
   /** Set only to learn whether the volume takes changes. */
   "probe": number;
 
@@ -230,4 +231,17 @@ export interface Entry {
   readonly waitingSince?: number | null;
   /** The most that one of its readers needs of the data device, and cannot get. */
   readonly lacksBytes?: number;
+}
+
+/** Files that repairs have dropped, and that are neither restored nor given up (dropped.ts). */
+export interface Dropped {
+  /** The time of the last repair that was looked at. */
+  readonly seen: number;
+  /** The times of the repairs that dropped them. */
+  readonly repairs: readonly number[];
+  /** The first and last of each run of their numbers. A run may have other numbers too. */
+  readonly inodes: readonly (readonly [number, number])[];
+  readonly files: number;
+  /** The first of their paths. */
+  readonly named: readonly string[];
 }

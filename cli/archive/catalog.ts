@@ -4,10 +4,12 @@ import { suggestion } from "../../archive/policy/document.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { deletedPaths } from "../../archive/query/missing.ts";
 import { adopt } from "../../archive/restore/adopt.ts";
+import { droppedPaths } from "../../archive/restore/dropped.ts";
 import { restore } from "../../archive/restore/restore.ts";
 import type { Share, Tell, Version } from "../../archive/restore/results.ts";
 import { checkShare } from "../../archive/restore/shares.ts";
 import { versionsOf } from "../../archive/restore/versions.ts";
+import { settleDropped } from "../../archive/state/dropped.ts";
 import { openArchive } from "../../archive/state/home.ts";
 import { jsonText, printable } from "../../format/text.ts";
 import { invalidValue, UsageError } from "../terminal/command.ts";
@@ -20,6 +22,7 @@ import { timeOption } from "./times.ts";
 
 interface RestoreOptions extends DryRun, ListOption {
   readonly deleted?: boolean;
+  readonly dropped?: boolean;
   readonly since?: string;
   readonly all?: boolean;
   readonly at?: string;
@@ -79,16 +82,23 @@ export async function restorePaths(
   const share = options.share === undefined ? undefined : shareOf(options.share);
   const since = options.since === undefined ? 0 : timeOption("since", options.since);
   const listed = await withListed(given, options);
-  if (listed.length === 0 && !all) return report.note("the list is empty: nothing is restored");
+  if (listed.length === 0 && !all && !options.dropped) {
+    return report.note("the list is empty: nothing is restored");
+  }
   // A directory takes dozens of short calls, and handing each to a thread costs more than the call.
   await using env = await openEnv(report.options.config, report.monitor, { blocking: true });
   if (from !== undefined && !env.targets.has(from)) {
     throw invalidValue(`unknown target '${from}'; ${suggestion(from, [...env.targets.keys()])}`);
   }
-  const named = listed.map((path) => volumePath(env, path)), warn = warner(report, env);
+  const dropped = options.dropped ? await droppedPaths(await openArchive(env), { dryRun }) : null;
+  if (dropped?.paths.length === 0) {
+    return report.note("no file that fsck has dropped is outstanding");
+  }
+  const named = dropped?.paths ?? listed.map((path) => volumePath(env, path)),
+    warn = warner(report, env);
   const lastStates = options.deleted
     ? await deletedPaths(await openArchive(env), named, since)
-    : undefined;
+    : dropped?.lastStates;
   // The named paths themselves bring back what was deleted after the newest restore point.
   const paths = lastStates ? [...new Set([...named, ...lastStates.keys()])] : named;
   const to = options.to === undefined
@@ -114,6 +124,12 @@ export async function restorePaths(
   if (uncompared > 0) parts.push(`${uncompared} there but not compared`);
   if (problems > 0) parts.push(counted(problems, "problem"));
   report.result({ kind: "summary", at: at ?? null, ...result }, parts.join(", "));
+  if (dropped !== null && !dryRun) {
+    if (problems === 0) await settleDropped(await openArchive(env), dropped.seen);
+    else {report.note(
+        "nothing is reclaimed until the rest is restored too, or given up with `scoutfs archive reclaim --give-up-dropped`",
+      );}
+  }
   if (result.needsAdopt && !result.awaitsShares && !dryRun) {
     report.note(
       "this volume can only read the targets: if it replaces the old one, run `scoutfs archive adopt`",

@@ -4,6 +4,7 @@ import { suggestion } from "../../archive/policy/document.ts";
 import { drain } from "../../archive/reclaim/drain.ts";
 import { giveUpPoints } from "../../archive/reclaim/give_up.ts";
 import { reclaim, type Reclaiming } from "../../archive/reclaim/reclaim.ts";
+import { droppedState, settleDropped } from "../../archive/state/dropped.ts";
 import { type Archive, openArchive } from "../../archive/state/home.ts";
 import { requireOwned } from "../../archive/state/ownership.ts";
 import { invalidValue } from "../terminal/command.ts";
@@ -16,6 +17,7 @@ interface ReclaimOptions extends DryRun {
   readonly trustClock?: boolean;
   readonly audit?: boolean;
   readonly giveUpPoints?: boolean;
+  readonly giveUpDropped?: boolean;
 }
 
 interface DrainOptions extends DryRun {
@@ -68,6 +70,7 @@ export async function reclaimAll(report: Report, options: ReclaimOptions) {
   await using env = await envOf(report);
   const { dryRun, trustClock: trustsClock, audit: audits } = options,
     archive = await openArchive(env);
+  if (options.giveUpDropped && await giveUpDropped(report, archive, dryRun) && dryRun) return;
   // There is no plan while those points count.
   if (options.giveUpPoints && await giveUp(report, archive, dryRun) && dryRun) return;
   report.showProgress();
@@ -146,4 +149,20 @@ export async function drainTarget(report: Report, target: string, options: Drain
       : "once the errors are resolved: `scoutfs archive verify` repairs what it can";
     report.problem(`not all is done: keep target ${target}, and run this again ${when}`);
   }
+}
+
+/** Returns whether there were any. It needs no target: one that is lost must not hold this up. */
+async function giveUpDropped(report: Report, archive: Archive, dryRun = false): Promise<boolean> {
+  const { dropped: { files, seen }, unseen } = await droppedState(
+    archive,
+    await archive.volume.damage(),
+  );
+  if (files === 0 && unseen === null) return false;
+  const what = unseen === null ? counted(files, "file") : "all";
+  report.result(
+    { kind: "gave_up_dropped", files },
+    `${dryRun ? "would give" : "giving"} up ${what} that fsck has dropped`,
+  );
+  if (!dryRun) await settleDropped(archive, unseen ?? seen);
+  return true;
 }

@@ -131,6 +131,10 @@ function rowsOf(env: HostEnv, status: ArchiveStatus, holders: ShownHolders): str
     ...offline.named.map((path) => ["", shownPath(env, path)]),
     ["damaged", counted(status.damaged.files, "online file")],
     ...status.damaged.named.map((path) => ["", shownPath(env, path)]),
+    ...status.dropped.files === 0
+      ? []
+      : [["dropped by fsck", counted(status.dropped.files, "file")]],
+    ...status.dropped.named.map((path) => ["", shownPath(env, path)]),
     ["stage requests", counted(status.stageRequests, "file")],
     ["waited for", counted(waiters.length, "file")],
     ...waiters.map((path) => ["", shownPath(env, path)]),
@@ -168,6 +172,7 @@ function printArchive(
       endangered,
       offline,
       damaged,
+      dropped: { ...status.dropped, named: status.dropped.named.map(named) },
       waiters,
       writers: writersJson(env, status.writers),
       rehearsals: status.rehearsals.map((one) => rehearsalJson(env, one)),

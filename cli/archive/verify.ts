@@ -10,6 +10,8 @@ import { jsonText } from "../../format/text.ts";
 import { envOf, type HostEnv } from "./env.ts";
 import { namedInodes, shownPath } from "./paths.ts";
 import type { DryRun, Report } from "./report.ts";
+import { noteDropped } from "../../archive/restore/dropped.ts";
+import { DROPPED_ADVICE, droppedText } from "../../archive/state/dropped.ts";
 
 interface VerifyOptions extends DryRun {
   readonly online?: boolean;
@@ -41,7 +43,10 @@ export async function verifyPaths(
   const archive = await openArchive(env);
   const roots = paths.length === 0 ? undefined : await namedInodes(report, env, paths, true);
   if (roots?.length === 0) return;
-  if (!online) return await verifyCopies(report, env, archive, { roots, dryRun });
+  if (!online) {
+    await verifyCopies(report, env, archive, { roots, dryRun });
+    return roots === undefined ? await reportDropped(report, env, archive, dryRun) : undefined;
+  }
   const counts = new Map([["good", 0]]);
   report.showProgress("compared");
   await verifyOnline(archive, roots ?? [ROOT_INO], { repair, dryRun }, (finding) => {
@@ -50,6 +55,14 @@ export async function verifyPaths(
   });
   if (counts.has("damaged") && !repair) report.note(REPAIR_ADVICE);
   report.result(null, `online files: ${countsText(counts)}`);
+}
+
+async function reportDropped(report: Report, env: HostEnv, archive: Archive, dryRun: boolean) {
+  const { files, named } = await noteDropped(archive, { dryRun });
+  if (files === 0) return;
+  report.result({ kind: "dropped", files });
+  for (const path of named) report.note(`${shownPath(env, path)}: dropped by fsck`);
+  report.problem(`${droppedText(files)}: ${DROPPED_ADVICE}`);
 }
 
 async function verifyCopies(

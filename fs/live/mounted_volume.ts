@@ -1,7 +1,8 @@
 /** The `Volume` of a running mount: ours, or the kernel module's. It keeps the mount busy. */
 
 import { LG_SIZE, ROOT_INO, SM_SIZE } from "../../format/constants.ts";
-import { EINVAL, EOPNOTSUPP, EPERM, ESTALE, EXDEV } from "../../format/errno.ts";
+import { DAMAGE_FILE, type DamageRecord, parseDamage } from "../../format/damage_record.ts";
+import { EINVAL, ENOENT, EOPNOTSUPP, EPERM, ESTALE, EXDEV } from "../../format/errno.ts";
 import type { QuotaRuleVal } from "../../format/items.ts";
 import { O_DIRECTORY, O_NOATIME, O_NOFOLLOW, O_PATH } from "../../format/linux.ts";
 import { printable } from "../../format/text.ts";
@@ -9,7 +10,7 @@ import { errnoOf, FsError } from "../io/errors.ts";
 import { batchCalls } from "./batch_calls.ts";
 import { InodeOpener } from "./by_number.ts";
 import { isByteLocked, lockByte, locksHoldEverywhere } from "./byte_locks.ts";
-import { IoctlError, nullFor, U64_MAX } from "./descriptor.ts";
+import { Descriptor, IoctlError, nullFor, U64_MAX } from "./descriptor.ts";
 import { openFile } from "./file.ts";
 import { walk, type WalkIndex } from "./finding.ts";
 import { batchMakingCalls, type MakingCalls } from "./making_calls.ts";
@@ -135,6 +136,20 @@ export class MountedVolume extends VolumeNames implements Volume, AsyncDisposabl
     const { totalMetaBlocks, reservedMetaBlocks } = await this.mount.statfsMore();
     const usable = (blocks: number) => Math.max(0, blocks - reservedMetaBlocks) * LG_SIZE;
     return { total: usable(totalMetaBlocks), free: usable((await this.mount.freeBlocks()).meta) };
+  }
+
+  async damage(): Promise<DamageRecord | null> {
+    // With the reference `.scoutfs` is a name like any other.
+    if (this.inodes.way === "handle") return null;
+    const name = `.scoutfs/${DAMAGE_FILE}`, path = `${this.mount.path}/${name}`;
+    const opened = await this.mount.openAt(name, O_NOFOLLOW, path).catch(nullFor(ENOENT));
+    if (opened === null) return null;
+    await using file = new Descriptor(opened);
+    const bytes = new Uint8Array(SM_SIZE),
+      length = await file.call("pread", file.fd, bytes, bytes.length, 0);
+    const record = parseDamage(new TextDecoder().decode(bytes.subarray(0, length)));
+    if (record === null) throw new FsError(EINVAL, `${printable(path)}: it cannot be understood`);
+    return record;
   }
 
   sync(): Promise<void> {

@@ -10,6 +10,7 @@
  * - Failures are `FsError`s with the errno of the call.
  */
 
+import type { DamageRecord } from "../../format/damage_record.ts";
 import { ECONNABORTED, ENOLINK, ENOTCONN } from "../../format/errno.ts";
 import type { QuotaRuleVal } from "../../format/items.ts";
 import { FsError } from "../io/errors.ts";
@@ -206,6 +207,8 @@ export interface Volume {
   dataSpace(): Promise<{ total: number; free: number }>;
   /** Bytes of the metadata device that new files and attributes can use: without the reserve. */
   metaSpace(): Promise<{ total: number; free: number }>;
+  /** The volume's record of damage. Null with a mount of the reference, or of an older version. */
+  damage(): Promise<DamageRecord | null>;
   /** Commits all changes that were made on this node. */
   sync(): Promise<void>;
 

@@ -3,6 +3,7 @@
  * real one, a crash takes versions back, so that their numbers come again.
  */
 
+import { NO_DAMAGE } from "../../../format/damage_record.ts";
 import {
   EDQUOT,
   EEXIST,
@@ -57,6 +58,7 @@ export class ModelDisk {
   capacity = 2 ** 40;
   /** The metadata device is full: new names, writes and changes of attributes get ENOSPC. */
   isMetaFull = false;
+  damageRecord = NO_DAMAGE;
   /** No inode can be made (EDQUOT), as under a quota that does not spare the archive's own files. */
   isOverQuota = false;
   /** Files that a program needs whole, and the errors that waiting programs got. */

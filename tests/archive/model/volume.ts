@@ -247,6 +247,7 @@ export function modelVolume(
       call("dataSpace", () => ({ total: disk.capacity, free: disk.capacity - disk.usedBytes })),
     metaSpace: () =>
       call("metaSpace", () => ({ total: 2 ** 30, free: disk.isMetaFull ? 0 : 2 ** 29 })),
+    damage: () => call("damage", () => disk.damageRecord),
     sync: () => call("sync", () => disk.commit()),
     walk: (index, first, last) =>
       walk(first, last, (node) => {
