@@ -1,7 +1,9 @@
-/** `deno task site`: a site of three hosts to work with by hand. See README.md here. */
+/** `deno task site`: a site of three hosts to work with by hand. See tests/README.md. */
 
 import { Command } from "@commander-js/extra-typings";
+import { rounds } from "./rounds.ts";
 import { type Host, Site, type Way } from "./site.ts";
+import { upgrade } from "./upgrade.ts";
 
 const WAYS: readonly Way[] = ["unit", "fstab", "nofail"];
 const name = Deno.env.get("SCOUTFS_SITE") ?? "site";
@@ -52,6 +54,14 @@ program.command("test").description("run the tests of steps.ts, each on a site o
     const args = ["test", "-A", `--filter=${word}`, new URL("steps.ts", import.meta.url).pathname];
     Deno.exit((await new Deno.Command(Deno.execPath(), { args }).spawn().status).code);
   });
+
+program.command("rounds").description("random shutdowns and crashes under load, on a site of their own")
+  .argument("[count]", "how many", Number, 30).argument("[seed]", "which", Number, 1)
+  .action((count, seed) => rounds(count, seed));
+
+program.command("upgrade").description("upgrade a site of its own under load, host by host")
+  .argument("[commit]", "whose package it has at first", "5cb9a8d")
+  .action((commit) => upgrade(commit));
 
 program.command("down").description("remove the site").action(() => new Site(name).remove());
 

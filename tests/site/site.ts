@@ -37,7 +37,7 @@ export async function until(what: string, holds: () => boolean | Promise<boolean
 /** Notes the request, and cuts the power of the host. */
 const FENCE = `#!/bin/sh
 power=/site/power/\${SCOUTFS_FENCED_REQ_IP##*.}
-echo "host\${power##*/} $SCOUTFS_FENCED_REQ_RID" >>/site/fenced
+echo "host\${power##*/} $SCOUTFS_FENCED_REQ_RID $([ -e $power.on ] && echo on || echo off)" >>/site/fenced
 : >$power.cut
 while [ -e $power.on ]; do sleep 0.1; done
 `;
@@ -178,10 +178,16 @@ export class Site implements AsyncDisposable {
     await this.each((host) => host.mounted());
   }
 
-  /** The requests that the fence command has got, as "hostN RID". */
+  /** The requests that the fence command has got, as "hostN RID on", or "… off" for a host that was. */
   fenced(): string[] {
     const path = `${this.dir}/shared/fenced`;
     return existsSync(path) ? Deno.readTextFileSync(path).trim().split("\n") : [];
+  }
+
+  /** Throws unless the volume, which nobody has mounted, is sound. */
+  async fsck(): Promise<void> {
+    const disks = `$(cat ${this.dir}/host1/{meta,data})`;
+    await bash(`${Deno.execPath()} run -A scoutfs.ts fsck -n ${disks}`);
   }
 
   /** The end of each host's journal, for the report of a failure. */
@@ -198,6 +204,17 @@ export class Site implements AsyncDisposable {
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.remove();
+  }
+}
+
+/** Runs a test on a new site, and prints the hosts' last words if it fails. */
+export async function withSite(options: SiteOptions, test: (site: Site) => Promise<void>) {
+  await using site = await Site.create(`test${Deno.pid}`, options);
+  try {
+    await test(site);
+  } catch (e) {
+    console.log(await site.lastWords());
+    throw e;
   }
 }
 

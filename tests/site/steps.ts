@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { pause } from "../../fs/sys/pause.ts";
-import { type Host, Site, type SiteOptions, until, type Way } from "./site.ts";
+import { type Host, type Site, type SiteOptions, until, type Way, withSite } from "./site.ts";
 
 const ALL_WAYS: Way[] = ["unit", "fstab", "nofail"];
 /** What systemd says when it has given up waiting for something. */
@@ -10,20 +10,15 @@ const GIVEN_UP = /timed out|with signal SIGKILL|ordering cycle/i;
 
 /** No test may have a host fenced, or systemd lose its patience. */
 function step(name: string, options: SiteOptions, body: (site: Site) => Promise<void>): void {
-  Deno.test(name, { sanitizeOps: false, sanitizeResources: false }, async () => {
-    await using site = await Site.create(`step${Deno.pid}`, options);
-    try {
+  Deno.test(name, () =>
+    withSite(options, async (site) => {
       await body(site);
       assert.deepEqual(site.fenced(), []);
       for (const host of site.hosts) {
         const lines = (await host.journal("_PID=1")).split("\n");
         assert.deepEqual(lines.filter((line) => GIVEN_UP.test(line)), []);
       }
-    } catch (e) {
-      console.log(await site.lastWords());
-      throw e;
-    }
-  });
+    }));
 }
 
 /** For what needs no cluster. */

@@ -1,0 +1,34 @@
+/** A site with the package of an older commit is upgraded under load, as upgrading.md says. */
+
+import assert from "node:assert/strict";
+import { Load } from "./load.ts";
+import { withSite } from "./site.ts";
+import { debianPackage } from "./systems.ts";
+
+export async function upgrade(commit: string): Promise<void> {
+  const deb = await debianPackage(commit), newer = await debianPackage();
+  await withSite({ hosts: ["unit", "fstab", "nofail"], archive: true, deb }, async (site) => {
+    Deno.copyFileSync(newer, `${site.dir}/shared/newer.deb`);
+    const load = await Load.start(site);
+    for (const host of site.hosts) {
+      await load.goesOn();
+      // The next host's agent, old or new, must stage what this one has released.
+      await load.check();
+      await host.sh(`scoutfs archive release --wait ${load.kept.at(-1)}
+        systemctl stop load scoutfs-archive; scoutfs umount /mnt/vol
+        dpkg -i /site/newer.deb
+        ${host.nr === 1 ? "systemctl restart scoutfs@v" : "mount /mnt/vol"}
+        systemctl start scoutfs-archive load`);
+      await site.hosts[host.nr % 3].sh(`cat ${load.kept.at(-1)}`);
+      await site.each((each) => each.until("scoutfs status"));
+      console.log(`${host.name} is upgraded`);
+    }
+    // Without a boot in between, the new order of the shutdown holds already.
+    await load.goesOn();
+    await site.each((host) => host.reboot());
+    await site.each((host) => host.mounted());
+    await load.finish();
+    assert.deepEqual(site.fenced(), []);
+    console.log(`ok: ${load.kept.length} files kept, nobody was fenced`);
+  });
+}
