@@ -6,34 +6,40 @@ import { priorityOf } from "../../cli/daemon/log.ts";
 import { testUnless } from "../helpers/needs.ts";
 
 const GENERATOR = new URL("../../packaging/systemd/generator", import.meta.url).pathname;
-const lack = existsSync("/lib/systemd/system-generators/systemd-fstab-generator") ? null : "no systemd";
+const lack = existsSync("/lib/systemd/system-generators/systemd-fstab-generator")
+  ? null
+  : "no systemd";
 
-testUnless(lack, "a line of fstab needs both devices, and neither logins nor a time limit wait", () => {
-  const dir = Deno.makeTempDirSync();
-  try {
-    Deno.writeTextFileSync(
-      `${dir}/fstab`,
-      `# /srv/old /mnt/old scoutfs metadev_path=/dev/old 0 0
+testUnless(
+  lack,
+  "a line of fstab needs both devices, and neither logins nor a time limit wait",
+  () => {
+    const dir = Deno.makeTempDirSync();
+    try {
+      Deno.writeTextFileSync(
+        `${dir}/fstab`,
+        `# /srv/old /mnt/old scoutfs metadev_path=/dev/old 0 0
       /srv/data /mnt/a\\040b scoutfs metadev_path=PARTLABEL=meta,x-systemd.after=iscsi.service 0 0
       nas:/copies /srv/archive nfs defaults`,
-    );
-    const env = { SYSTEMD_FSTAB: `${dir}/fstab` };
-    assert.ok(new Deno.Command(GENERATOR, { args: [dir, dir, dir], env }).outputSync().success);
-    const read = (path: string) => Deno.readTextFileSync(`${dir}/${path}`);
-    const mount = "mnt-a\\x20b.mount", unit = read(mount) + read(`${mount}.d/scoutfs.conf`);
-    assert.match(unit, /^Requires=dev-disk-by\\x2dpartlabel-meta\.device$/m);
-    assert.match(unit, /^After=iscsi\.service$/m);
-    assert.match(unit, /^TimeoutSec=infinity$/m);
-    assert.doesNotMatch(unit, /^Before=.*-fs\.target/m);
-    assert.deepEqual(
-      read("scoutfs-archive.service.d/scoutfs.conf").match(/(?<=^After=).*/gm),
-      [mount, "srv-archive.mount"],
-    );
-    assert.ok(!existsSync(`${dir}/mnt-old.mount`));
-  } finally {
-    Deno.removeSync(dir, { recursive: true });
-  }
-});
+      );
+      const env = { SYSTEMD_FSTAB: `${dir}/fstab` };
+      assert.ok(new Deno.Command(GENERATOR, { args: [dir, dir, dir], env }).outputSync().success);
+      const read = (path: string) => Deno.readTextFileSync(`${dir}/${path}`);
+      const mount = "mnt-a\\x20b.mount", unit = read(mount) + read(`${mount}.d/scoutfs.conf`);
+      assert.match(unit, /^Requires=dev-disk-by\\x2dpartlabel-meta\.device$/m);
+      assert.match(unit, /^After=iscsi\.service$/m);
+      assert.match(unit, /^TimeoutSec=infinity$/m);
+      assert.doesNotMatch(unit, /^Before=.*-fs\.target/m);
+      assert.deepEqual(
+        read("scoutfs-archive.service.d/scoutfs.conf").match(/(?<=^After=).*/gm),
+        [mount, "srv-archive.mount"],
+      );
+      assert.ok(!existsSync(`${dir}/mnt-old.mount`));
+    } finally {
+      Deno.removeSync(dir, { recursive: true });
+    }
+  },
+);
 
 Deno.test("the journal gets the priority that a line begins with", () => {
   const mount = "scoutfs f.6874bc.r.7a6c78";

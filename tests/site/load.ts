@@ -68,7 +68,9 @@ export class Load {
 
   async #notWhole(reader: Host, paths: readonly string[]): Promise<string[]> {
     Deno.writeTextFileSync(`${this.site.dir}/shared/paths`, paths.join("\n"));
-    return (await reader.sh("python3 /site/load.py check </site/paths")).split("\n").filter(Boolean);
+    return (await reader.sh("python3 /site/load.py check </site/paths")).split("\n").filter(
+      Boolean,
+    );
   }
 }
 

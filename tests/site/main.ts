@@ -55,7 +55,9 @@ program.command("test").description("run the tests of steps.ts, each on a site o
     Deno.exit((await new Deno.Command(Deno.execPath(), { args }).spawn().status).code);
   });
 
-program.command("rounds").description("random shutdowns and crashes under load, on a site of their own")
+program.command("rounds").description(
+  "random shutdowns and crashes under load, on a site of their own",
+)
   .argument("[count]", "how many", Number, 30).argument("[seed]", "which", Number, 1)
   .action((count, seed) => rounds(count, seed));
 

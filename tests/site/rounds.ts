@@ -34,7 +34,9 @@ export function rounds(count: number, seed: number): Promise<void> {
       await load.check(event === "cut" || event === "kill" ? hosts : []);
     }
     await load.finish();
-    console.log(`ok: ${load.kept.length} files kept; crashes lost ${load.excused} that were not synced`);
+    console.log(
+      `ok: ${load.kept.length} files kept; crashes lost ${load.excused} that were not synced`,
+    );
   });
 }
 

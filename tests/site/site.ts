@@ -13,6 +13,10 @@ import { ensurePackages } from "../setup.ts";
 import { bash, debianPackage, HOME, rootLayers } from "./systems.ts";
 
 const MACHINE = new URL("machine.sh", import.meta.url).pathname;
+/** A host that shuts down stops all its processes. nsenter(1) then stops too, and would never reap. */
+const ENTER = `nsenter "$@" & pid=$!
+  while sleep 1; do kill -CONT $pid; done &>/dev/null &
+  trap "kill $! 2>/dev/null || true" EXIT; wait $pid`;
 /** What takes longer hangs. */
 const HANG_SECONDS = 300;
 
@@ -68,7 +72,7 @@ export class Host {
   /** Runs a script as its root, and returns what it prints. Throws if it fails. */
   async sh(script: string, seconds = HANG_SECONDS): Promise<string> {
     const limit = ["timeout", "-sKILL", `${seconds}`];
-    return await bash('exec nsenter "$@"', ...this.entering(), ...limit, "bash", "-ec", script);
+    return await bash(ENTER, ...this.entering(), ...limit, "bash", "-ec", script);
   }
 
   succeeds(script: string): Promise<boolean> {

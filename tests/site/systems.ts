@@ -47,7 +47,8 @@ const system = (): Promise<string> =>
 
 /** The Debian package of a commit, or of the checkout as it is now. */
 export async function debianPackage(commit?: string): Promise<string> {
-  const contents = `git ls-files -co --exclude-standard -- . :!tests :!docs | xargs cat | sha1sum`;
+  const contents =
+    `git ls-files -co --exclude-standard -- . :!tests :!docs ':!*.md' | xargs cat | sha1sum`;
   const name = commit ?? (await bash(contents)).slice(0, 12);
   const checkOut = `git clone -q . $new/source; cd $new/source; git checkout -q ${commit}`;
   const dir = await made(
