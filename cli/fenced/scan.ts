@@ -54,12 +54,12 @@ async function serve(env: ScanEnv, mount: string, dir: string): Promise<boolean>
   let answer = "fenced";
   if (status !== 0) {
     env.log(
-      `server ${mount} fencing rid ${rid} saw error status ${status} from ${env.command.run}`,
+      `error: server ${mount} fencing rid ${rid} saw error status ${status} from ${env.command.run}`,
     );
     answer = "error";
   } else if (env.runsHere(rid)) {
     env.log(
-      `server ${mount} fencing rid ${rid}: ${env.command.run} succeeded, but the mount runs on`,
+      `error: server ${mount} fencing rid ${rid}: ${env.command.run} succeeded, but the mount runs on`,
     );
     answer = "error";
   }

@@ -33,7 +33,7 @@ adminTest(
   "after SCOUTFS_STOP_SECONDS users get errors, and what they were told is written is kept",
   `SCOUTFS_STOP_SECONDS=soon fails 64 'no number of seconds' up
   SCOUTFS_STOP_SECONDS=1 up commit=3600; pid=$(server)
-  (exec 3>mnt/f; while echo $((++i)) >&3; do echo $i >>answered; done) & writer=$!
+  (exec 3>mnt/f; i=0; while echo $((++i)) >&3; do echo $i >>answered; done) & writer=$!
   eventually '[ -s answered ]'; kill $pid; wait $writer; eventually "ended $pid"
   logged ': unmounted$'
   up; cmp -n $(stat -c %s answered) answered mnt/f; down`,

@@ -19,12 +19,11 @@ function chosen(numbers: readonly string[]): Host[] {
 
 program.command("up").description("install and set up the hosts, and leave them running")
   .argument("[ways...]", `how each host mounts: ${WAYS.join(", ")}`, WAYS)
-  .option("--deb <file>", "install this package, not that of the checkout")
-  .action(async (given, options) => {
+  .action(async (given) => {
     const hosts = given.map((word) =>
       WAYS.find((way) => way === word) ?? program.error(`${word}: not one of ${WAYS.join(", ")}`)
     );
-    const site = await Site.create(name, { hosts, archive: true, ...options });
+    const site = await Site.create(name, { hosts, archive: true });
     console.log(await site.hosts[0].sh("scoutfs status"));
   });
 

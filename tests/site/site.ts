@@ -66,7 +66,15 @@ export class Host {
   entering(): string[] {
     const init = this.isOn ? Deno.readTextFileSync(`${this.#power}.on`).trim() : "";
     if (init === "") throw new Error(`${this.name} is off`);
-    return ["-at", init, "env", "-i", "PATH=/usr/sbin:/usr/bin", "HOME=/root", "LC_ALL=C"];
+    return [
+      "-at",
+      init,
+      "env",
+      "-i",
+      "PATH=/usr/local/bin:/usr/sbin:/usr/bin",
+      "HOME=/root",
+      "LC_ALL=C",
+    ];
   }
 
   /** Runs a script as its root, and returns what it prints. Throws if it fails. */

@@ -130,7 +130,7 @@ stepAlone("4: nothing is written beneath the mount point", ["unit", "fstab"], as
   await host.killMount();
   await host.mounted();
   await host.sh(
-    "systemctl restart 'scoutfs@*' --job-mode=replace & systemctl stop scoutfs-archive; wait",
+    "systemctl stop scoutfs-archive; systemctl restart 'scoutfs@*'",
   );
   await host.mounted();
   await host.sh("systemctl stop writer; cd /mnt/vol/in; xargs ls </var/answered");

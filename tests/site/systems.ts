@@ -45,11 +45,16 @@ const system = (): Promise<string> =>
     debootstrap --variant=minbase --include=${PACKAGES} $VERSION_CODENAME $new "$mirror"`,
   );
 
-/** The Debian package of a commit, or of the checkout as it is now. */
+/** A hash of the program's files, taken once: they may be edited while tests run. */
+let checkout: string | undefined;
+
+/** The Debian package of a commit, or of the checkout. */
 export async function debianPackage(commit?: string): Promise<string> {
+  const given = Deno.env.get("SCOUTFS_SITE_PACKAGE");
+  if (commit === undefined && given !== undefined) return Deno.realPathSync(given);
   const contents =
     `git ls-files -co --exclude-standard -- . :!tests :!docs ':!*.md' | xargs cat | sha1sum`;
-  const name = commit ?? (await bash(contents)).slice(0, 12);
+  const name = commit ?? (checkout ??= (await bash(contents)).slice(0, 12));
   const checkOut = `git clone -q . $new/source; cd $new/source; git checkout -q ${commit}`;
   const dir = await made(
     `${HOME}/package-${name}`,
