@@ -217,6 +217,13 @@ stepAlone(
       await host.sh(`ln -s /dev/${disk} /srv/disks/${link}`);
     }
     await host.until("systemctl is-active nfs-server");
+    // After a crash, the servers are made to let go of the dead mount.
+    await host.sh(`printf '#!/bin/sh\necho "$@" >>/run/exportfs\n' >/usr/sbin/exportfs
+      systemd-run -u nfs-ganesha sh -c 'echo started >>/run/ganesha; exec sleep 1d'`);
+    await host.killMount();
+    await host.until("grep -x -- -f /run/exportfs; test $(wc -l </run/ganesha) = 2");
+    await host.sh(`echo /srv/disks/data /mnt/other scoutfs metadev_path=/dev/sdb 0 0 >>/etc/fstab
+      systemctl daemon-reload; systemctl show mnt-other.mount -p Requires | grep dev-sdb.device`);
   },
 );
 
