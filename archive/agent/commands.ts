@@ -12,6 +12,7 @@ import { Copies } from "../copies/copies.ts";
 import { catchUp } from "../copy/copy_pass.ts";
 import { type Agent, agentOf } from "../copies/destinations.ts";
 import { releaseBatch } from "../space/release.ts";
+import { thawPacks } from "../read/thaw.ts";
 import { requeue } from "../copy/requeue.ts";
 import { Stager } from "../stage/stager.ts";
 import {
@@ -165,7 +166,19 @@ export async function rescan(archive: Archive, { dryRun }: { dryRun: boolean }, 
     for (const inode of unreadable) tell(unreadableOutcome(inode));
     const queued = await requeue(archive, found, { dryRun });
     for (const file of queued) tell(outcome(file, "done"));
+    if (!dryRun) await thawForCopying(archive, found.files);
   }
   if (!dryRun) await noteApplied(archive, key);
   await archive.volume.sync();
+}
+
+/** The agent orders no thaw for a copy. It tries again until these have ended. */
+async function thawForCopying(archive: Archive, files: readonly Subject[]): Promise<void> {
+  const copies = await Copies.of(archive), packs = new Set<string>();
+  for (const file of files) {
+    if (file.info.offlineBlocks === 0 || !await copies.needsPacking(file)) continue;
+    for (const { pack } of file.stamp?.pieces ?? []) packs.add(pack);
+  }
+  const refusal = await thawPacks(archive, copies, packs);
+  if (refusal !== undefined) throw refusal;
 }

@@ -16,6 +16,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import type { InodeChange, Range } from "../../fs/live/volume.ts";
 import { loadedAhead } from "../base/ahead.ts";
 import {
+  ColdError,
   DamageError,
   SourceAwayError,
   SpoolError,
@@ -385,7 +386,10 @@ export class Copier implements AsyncDisposable {
     // Another agent may have copied and released it since the survey.
     if (e.errno === ENODATA) return this.#postpone(file, "it was released meanwhile");
     this.agent.monitor.failures.copy++;
-    this.#changes.push(tryingAgain(file.info, e.message, this.agent.clock.now()));
-    this.tell(outcome(file, e instanceof TargetError ? "later" : "failed", e.message));
+    const reason = e instanceof ColdError
+      ? `${e.message}: run \`scoutfs archive rescan\``
+      : e.message;
+    this.#changes.push(tryingAgain(file.info, reason, this.agent.clock.now()));
+    this.tell(outcome(file, e instanceof TargetError ? "later" : "failed", reason));
   }
 }

@@ -59,8 +59,13 @@ export async function thawFile(
   if (!isColdFailure(failure)) throw failure;
   const outcome: unknown = await orderThaw(archive, failure).catch((e) => e);
   if (!isColdFailure(outcome)) throw outcome;
+  throw await thawPacks(archive, copies, await offlinePacks(archive, info, range)) ?? outcome;
+}
+
+/** Orders the thaw of those that cannot be read without. Returns the first refusal. */
+export async function thawPacks(archive: Archive, copies: Copies, packs: Iterable<string>) {
   const refusals: TargetError[] = [];
-  await inFlight(PACKS_AT_ONCE, await offlinePacks(archive, info, range), async (pack) => {
+  await inFlight(PACKS_AT_ONCE, packs, async (pack) => {
     archive.signal.throwIfAborted();
     const obstacle = await obstacleTo(archive, copies, pack);
     if (!(obstacle instanceof ColdError)) return;
@@ -69,7 +74,7 @@ export async function thawFile(
       if (e.kind !== "thawing") refusals.push(e);
     });
   });
-  throw refusals[0] ?? outcome;
+  return refusals.at(0);
 }
 
 /** The packs of the pieces that are not online. None for a file in one pack, which was just tried. */

@@ -91,6 +91,20 @@ Deno.test("one run also gives an added target the packs that only `copy` has mad
   assert.deepEqual([a.packs().length, b.packs()], [1, a.packs()]);
 });
 
+Deno.test("rescan orders the thaws that missing copies need", async () => {
+  const rig = await Rig.make(["a", "b"], { rules: [rule("", ["a"])] }), { a, b } = rig.places;
+  a.isCold = true;
+  rig.file("f");
+  await rig.release({ wait: true });
+  rig.set({ rules: [rule("", ["a", "b"])] });
+  assert.match(await rig.copy(), /^f later: .* is cold.*: run `scoutfs archive rescan`$/);
+  assert.equal(a.thawed.size, 0);
+  await rescan(await rig.archive(), { dryRun: false }, () => {});
+  assert.equal(a.thawed.size, 1);
+  a.thawed.set(a.packs()[0], true);
+  assert.deepEqual([await rig.once(), b.packs().length], ["", 1]);
+});
+
 Deno.test("an online file whose pack has become cold is copied from the volume", async () => {
   const { rig } = await changedTo(BOTH), { a, b } = rig.places;
   await rig.stage();
