@@ -137,11 +137,13 @@ export class CatalogIndex {
       : this.db.damage("some of its restore points are missing");
   }
 
-  /** The pieces in the stamps of all records with this inode number, of any era. */
+  /** The pieces that stamps and loose entries have for this inode number, in any era. */
   piecesOf(ino: number): Piece[] {
     const eras = Array.from({ length: (this.#state.last?.eraNr ?? 0) + 1 }, (_, nr) => nr);
-    return eras.flatMap((eraNr) => this.inodes.recordsOf(eraNr, ino))
-      .flatMap(({ record }) => piecesIn(record)).map(({ piece }) => piece);
+    const stamped = eras.flatMap((eraNr) => this.inodes.recordsOf(eraNr, ino))
+      .flatMap(({ record }) => piecesIn(record));
+    const loose = [...this.entries.eras()].flatMap((era) => this.entries.entriesOf(era, ino));
+    return [...stamped, ...loose.map(({ entry }) => entry)].map(({ piece }) => piece);
   }
 
   putPoint(point: IndexedPoint): void {

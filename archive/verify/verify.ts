@@ -20,6 +20,7 @@ import type { PackRecord } from "../state/pack_records.ts";
 import { tapesOf } from "../base/media.ts";
 import { Copies } from "../copies/copies.ts";
 import { copyQueued } from "../copy/copy_pass.ts";
+import { requeue } from "../copy/requeue.ts";
 import { type Agent, agentOf } from "../copies/destinations.ts";
 import { nameOf, survey, surveyTrees } from "../copies/survey.ts";
 import { listableTargets, NewestCopies, reconcile } from "./reconcile.ts";
@@ -95,8 +96,12 @@ async function scanFiles(agent: Agent, options: VerifyOptions, parts: StockParts
   const { roots, dryRun, tellFile = () => {} } = options;
   const unstamped: number[] = [], untagged: number[] = [];
   using phase = agent.monitor.begin("finding the packs of the files", "file");
-  for await (const { files, unreadable } of roots ? surveyTrees(agent, roots) : allFiles(agent)) {
+  for await (const found of roots ? surveyTrees(agent, roots) : allFiles(agent)) {
+    const { files, above, unreadable } = found;
     phase.count += files.length;
+    // An online file that has lost its stamp has not changed, so no pass would copy it again.
+    const online = files.filter(({ info, stamp }) => stamp === null && info.offlineBlocks === 0);
+    if (!dryRun && online.length > 0) await requeue(agent, { files: online, above });
     for (const { ino, error: { message: reason } } of unreadable) {
       tellFile({ ino, path: `inode ${ino}`, result: "unchecked", reason, isFailure: true });
     }
