@@ -6,7 +6,6 @@
 import { DamageError } from "../base/errors.ts";
 import { firstReadable } from "../base/first_readable.ts";
 import { tapesOf } from "../base/media.ts";
-import { requireMemory } from "../base/memory.ts";
 import { byReadCost, type Target } from "../base/target.ts";
 import { stemOf } from "../pack/editions.ts";
 import { type Manifest, packOfKey, readManifest } from "../pack/manifest.ts";
@@ -48,7 +47,6 @@ export class PackListing<P extends ListedPack> {
   get(id: string): P {
     let pack = this.#packs.get(id);
     if (pack !== undefined) return pack;
-    requireMemory("the archive", this.#packs.size + 1, "packs");
     this.#packs.set(id, pack = this.extend({ id, facts: null, locations: [] }));
     this.#byStem.set(stemOf(id), [...this.editionsOf(id), pack]);
     return pack;

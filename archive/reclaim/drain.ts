@@ -7,7 +7,8 @@
 
 import { EINVAL, EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { Copies } from "../copies/copies.ts";
+import { requireMemory } from "../base/memory.ts";
+import { SpooledStock } from "../copies/spooled_stock.ts";
 import { checkCopy } from "../copies/copy_checks.ts";
 import { type Agent, agentOf } from "../copies/destinations.ts";
 import { orderThaw } from "../read/thaw.ts";
@@ -29,7 +30,7 @@ import { tapesOf } from "../base/media.ts";
 import { writeFreshPoint } from "./fresh_point.ts";
 import { requireHeads, segmentsOf } from "../points/kept.ts";
 import { Gate } from "./gate.ts";
-import { Stock, type Stocked } from "../copies/stock.ts";
+import type { Stock, Stocked } from "../copies/stock.ts";
 import { removeSuperseded } from "./superseded.ts";
 import { dependentsOf, queueFilesOf } from "../verify/mend.ts";
 import { mayGoTo } from "../copy/added_targets.ts";
@@ -109,14 +110,21 @@ export async function drain(
   const names = new Set([target, ...to, ...archive.policy.catalog.targets]);
   for (const name of names) await requireOwned(archive, name);
   await requireMayMix(archive, target, names);
-  const stock = await Stock.take(agent, await Copies.of(agent), names);
-  const draining = new Drain(agent, stock, target, to, request.keep ?? false);
+  using spooled = new SpooledStock(agent);
+  await spooled.take([...names]);
+  const { stock } = spooled, packs: Stocked[] = [];
+  const isThere = (pack: Stocked) =>
+    [...pack.locations, ...pack.manifests].some((copy) => copy.target.name === target) ||
+    stock.namesOf(pack).includes(target);
+  for await (const editions of spooled.editions()) {
+    requireMemory(`target ${target}`, packs.push(...editions.filter(isThere)), "packs");
+  }
+  const draining = new Drain(agent, stock, packs, target, to, request.keep ?? false);
   announce(await draining.plan());
   return request.dryRun ? null : await draining.run();
 }
 
 class Drain {
-  readonly #packs: Stocked[];
   readonly #left: Left[] = [];
   /** By pack, where they are more than `to`. */
   readonly #destinations = new Map<string, readonly string[]>();
@@ -130,20 +138,12 @@ class Drain {
   constructor(
     private readonly agent: Agent,
     private readonly stock: Stock,
+    private readonly packs: readonly Stocked[],
     private readonly name: string,
     private readonly to: readonly string[],
     private readonly keeps: boolean,
   ) {
-    this.#packs = stock.all().filter((p) =>
-      this.#keysOf(p).length > 0 || stock.namesOf(p).includes(name)
-    );
     this.#gate = new Gate(agent);
-  }
-
-  #keysOf({ locations, manifests }: Stocked): string[] {
-    return [...locations, ...manifests].filter(({ target }) => target.name === this.name).map((p) =>
-      p.key
-    );
   }
 
   #destinationsOf({ id }: Stocked): readonly string[] {
@@ -182,7 +182,7 @@ class Drain {
   }
 
   async plan(): Promise<DrainPlan> {
-    const from = await this.#shelf(this.name), points = new Set<Shelved>(), packs = this.#packs;
+    const from = await this.#shelf(this.name), points = new Set<Shelved>(), { packs } = this;
     for (const name of this.keeps ? [] : this.agent.policy.catalog.targets) {
       for (const point of missingPoints(from, await this.#shelf(name))) points.add(point);
     }
@@ -200,7 +200,7 @@ class Drain {
     const { agent } = this, moved: Stocked[] = [], removed: Stocked[] = [];
     const removing = new Set((await new Condemned(agent).list("removing")).map(({ id }) => id));
     const lastNr = (await POINTS.numbers(agent.targets.get(this.name)!)).at(-1);
-    agent.monitor.expected = { files: this.#packs.length, bytes: sizeOf(this.#packs) };
+    agent.monitor.expected = { files: this.packs.length, bytes: sizeOf(this.packs) };
     for (const pack of await this.#inOrderOfReading()) {
       if (removing.has(pack.id)) this.#waits(pack, "`scoutfs archive reclaim` is removing it");
       else if (await this.#attempt(pack.id, () => this.#move(pack))) moved.push(pack);
@@ -238,7 +238,7 @@ class Drain {
   /** Cartridge by cartridge, each as it was written. */
   async #inOrderOfReading(): Promise<Stocked[]> {
     const { name, stock } = this, { media } = this.agent.targets.get(name)!, order = [];
-    for (const pack of this.#packs) {
+    for (const pack of this.packs) {
       const key = pack.locations.find(({ target }) => target.name === name)?.key;
       const copy = stock.copies.on(name, pack.record);
       order.push({

@@ -13,7 +13,6 @@
 import { EINVAL, EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { unreadable } from "../base/first_readable.ts";
-import { Copies } from "../copies/copies.ts";
 import { type Agent, agentOf } from "../copies/destinations.ts";
 import { nameOf } from "../copies/survey.ts";
 import { timeText } from "../policy/times.ts";
@@ -53,7 +52,7 @@ import { Gate, type OnRefusal } from "./gate.ts";
 import { repack } from "./repack.ts";
 import { orderThaw } from "../read/thaw.ts";
 import { SpooledStock } from "../copies/spooled_stock.ts";
-import { Stock, type Stocked } from "../copies/stock.ts";
+import type { Stock, Stocked } from "../copies/stock.ts";
 import { unreadableCatalog } from "../catalog/advice.ts";
 import { restamp, retag } from "../copies/stamped_files.ts";
 import { isFenceable, type Leftovers, removeSuperseded } from "./superseded.ts";
@@ -227,9 +226,9 @@ class Pass implements Disposable {
       }
       if (stamp !== null) this.needs.addStamp(stamp);
     }
-    const stock = new Stock(agent, await Copies.of(agent), [...agent.targets.keys()]);
-    const spooled = this.#held.use(new SpooledStock(stock));
-    await spooled.take();
+    const spooled = this.#held.use(new SpooledStock(agent));
+    await spooled.take([...agent.targets.keys()]);
+    const { stock } = spooled;
     // One that was unmounted meanwhile has listed nothing.
     await this.#requireTargets();
     if (!dryRun) await forgetLosses(agent, unwritten !== null);
@@ -330,7 +329,7 @@ class Pass implements Disposable {
   async #findMissing({ stock, spooled, judgement, told }: Plan): Promise<void> {
     const dead = new Set(judgement.dead.map(({ pack }) => pack));
     const leaving = new Set(told.remove.map(({ pack }) => pack));
-    const newest = new NewestCopies(this.agent, stock.listed, leaving);
+    const newest = new NewestCopies(stock, leaving);
     for await (const packs of spooled.editions()) {
       for (const pack of packs.filter(({ id }) => !dead.has(id))) {
         await this.#attempt(

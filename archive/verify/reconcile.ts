@@ -9,7 +9,6 @@ import { EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { DamageError, isColdFailure, survivable } from "../base/errors.ts";
 import { nullIfLost } from "../catalog/objects.ts";
-import { Copies } from "../copies/copies.ts";
 import type { Agent } from "../copies/destinations.ts";
 import { listingGap } from "../copies/listing.ts";
 import { latestFirst } from "../pack/editions.ts";
@@ -21,8 +20,8 @@ import { type Copy, type PackRecord, storedAt } from "../state/pack_records.ts";
 import { packsInUse } from "../state/stamp.ts";
 import { unreadable } from "../base/first_readable.ts";
 import { queueFilesOf } from "./mend.ts";
-import { Stock, type Stocked } from "../copies/stock.ts";
-import { StockParts } from "../copies/stock_parts.ts";
+import type { Stock, Stocked } from "../copies/stock.ts";
+import { SpooledStock } from "../copies/spooled_stock.ts";
 import { filesIn, restamp } from "../copies/stamped_files.ts";
 
 /** The targets that are this volume's, answer, and list all that they have. */
@@ -116,7 +115,6 @@ export async function reconcile(
 ): Promise<Map<string, FsError>> {
   const { agent } = stock, failures = new Map<string, FsError>();
   const removing = new Set((await new Condemned(agent).list("removing")).map(({ id }) => id));
-  for (const id of inUse) stock.get(id);
   for (const pack of stock.all().filter(({ id }) => !removing.has(id))) {
     agent.signal.throwIfAborted();
     await reconcilePack(stock, pack, inUse.has(pack.id))
@@ -125,63 +123,48 @@ export async function reconcile(
   return failures;
 }
 
-/** Has each listed target watched by its newest copy, unless a later one has been stored there since. */
-async function renewLastStored(stock: Stock, leaving: ReadonlySet<string>): Promise<void> {
-  const { agent, copies } = stock;
-  for (const name of stock.listed) {
-    const last = new LastStored(agent, agent.targets.get(name)!, copies.ids.get(name)!);
-    const key = await last.get();
-    if (key && !leaving.has(packOfKey(key)!)) {
-      // A target that fails now keeps its mark, and holds up no other.
-      const state = await last.state().catch(unreadable);
-      if (state === "current" || state instanceof FsError) continue;
-    }
-    const newest = stock.all()
-      .filter(({ id, record }) => !leaving.has(id) && copies.isVerified(name, record))
-      .map(({ record }) => copies.on(name, record)!)
-      .reduce<Copy | null>((a, b) => a === null || storedAt(b) > storedAt(a) ? b : a, null);
-    if (key !== (newest?.key ?? NO_PACK)) await last.set(newest?.key ?? NO_PACK);
-  }
-}
-
-/** The newest copy on each target, of a stock that comes in parts. */
+/** The newest copy on each listed target, of a stock that comes in parts. */
 export class NewestCopies {
   /** By the name of the target. */
-  readonly #newest = new Map<string, { record: PackRecord; at: number }>();
+  readonly #newest = new Map<string, Copy>();
 
   /** `leaving`: the packs that are about to be removed. */
-  constructor(
-    private readonly agent: Agent,
-    private readonly names: string[],
-    private readonly leaving = new Set<string>(),
-  ) {}
+  constructor(private readonly stock: Stock, private readonly leaving = new Set<string>()) {}
 
   add(part: Stock): void {
     for (const { record } of part.all().filter(({ id }) => !this.leaving.has(id))) {
-      for (const name of this.names.filter((name) => part.copies.isVerified(name, record))) {
-        const at = storedAt(part.copies.on(name, record)!);
-        if (at > (this.#newest.get(name)?.at ?? -1)) {
-          this.#newest.set(name, { record: record!, at });
-        }
+      for (const name of part.listed.filter((name) => part.copies.isVerified(name, record))) {
+        const copy = part.copies.on(name, record)!, newest = this.#newest.get(name);
+        if (!newest || storedAt(copy) > storedAt(newest)) this.#newest.set(name, copy);
       }
     }
   }
 
+  /** Has each target watched by that copy, unless a later one has been stored there since. */
   async renewLastStored(): Promise<void> {
-    const stock = new Stock(this.agent, await Copies.of(this.agent), this.names);
-    for (const { record } of this.#newest.values()) stock.get(record.id).record = record;
-    await renewLastStored(stock, this.leaving);
+    const { agent, copies, listed } = this.stock;
+    for (const name of listed) {
+      const last = new LastStored(agent, agent.targets.get(name)!, copies.ids.get(name)!);
+      const key = await last.get(), newest = this.#newest.get(name)?.key ?? NO_PACK;
+      if (key && !this.leaving.has(packOfKey(key)!)) {
+        // A target that fails now keeps its mark, and holds up no other.
+        const state = await last.state().catch(unreadable);
+        if (state === "current" || state instanceof FsError) continue;
+      }
+      if (key !== newest) await last.set(newest);
+    }
   }
 }
 
 /** Compares all records with all targets that can be listed. Throws the first failure at the end. */
 export async function reconcileAll(agent: Agent): Promise<void> {
-  using parts = new StockParts(agent);
-  for await (const pack of packsInUse(agent.volume)) parts.addInUse(pack);
-  const names = await listableTargets(agent), newest = new NewestCopies(agent, names);
+  using spooled = new SpooledStock(agent);
+  for await (const pack of packsInUse(agent.volume)) spooled.mention(pack);
+  await spooled.take(await listableTargets(agent), { mayLeaveOut: true });
+  const newest = new NewestCopies(spooled.stock);
   let failure: FsError | undefined, areRecordsCompared = true;
-  for await (const { stock, inUse } of parts.ofAll(names)) {
-    for (const [id, e] of await reconcile(stock, inUse)) {
+  for await (const { stock, mentioned } of spooled.parts()) {
+    for (const [id, e] of await reconcile(stock, mentioned)) {
       // A pack whose manifest is cold stays unknown, however often it is tried.
       if (!isColdFailure(e)) failure ??= new FsError(e.errno, `pack ${id}: ${e.message}`);
       // A pack without a record that keeps failing must not have all targets listed again and again.
@@ -189,7 +172,7 @@ export async function reconcileAll(agent: Agent): Promise<void> {
     }
     newest.add(stock);
   }
-  if (!parts.isWhole) failure ??= new FsError(EIO, "a target could not be listed to its end");
+  if (!spooled.isWhole) failure ??= new FsError(EIO, "a target could not be listed to its end");
   else if (areRecordsCompared) await newest.renewLastStored();
   if (failure) throw failure;
 }

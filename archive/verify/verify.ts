@@ -24,7 +24,7 @@ import { requeue } from "../copy/requeue.ts";
 import { type Agent, agentOf } from "../copies/destinations.ts";
 import { nameOf, survey, surveyTrees } from "../copies/survey.ts";
 import { listableTargets, NewestCopies, reconcile } from "./reconcile.ts";
-import { type StockPart, StockParts } from "../copies/stock_parts.ts";
+import { SpooledStock, type StockPart } from "../copies/spooled_stock.ts";
 import type { FileFinding } from "./verify_online.ts";
 import { GIVE_UP } from "../catalog/advice.ts";
 import { retag } from "../copies/stamped_files.ts";
@@ -91,8 +91,12 @@ async function* allFiles(agent: Agent) {
   }
 }
 
-/** Tells `parts` the packs that files name, and gives files back the stamps and tags that they lost. */
-async function scanFiles(agent: Agent, options: VerifyOptions, parts: StockParts): Promise<void> {
+/** Mentions the packs that files name, and gives files back the stamps and tags that they lost. */
+async function scanFiles(
+  agent: Agent,
+  options: VerifyOptions,
+  spooled: SpooledStock,
+): Promise<void> {
   const { roots, dryRun, tellFile = () => {} } = options;
   const unstamped: number[] = [], untagged: number[] = [];
   using phase = agent.monitor.begin("finding the packs of the files", "file");
@@ -107,7 +111,7 @@ async function scanFiles(agent: Agent, options: VerifyOptions, parts: StockParts
     }
     for (const { info } of files) {
       const pieces = newestStamp(info.xattrs)?.pieces ?? [];
-      for (const { pack } of pieces) parts.addInUse(pack);
+      for (const { pack } of pieces) spooled.mention(pack);
       if (pieces.some(({ pack }) => !info.xattrs.has(packTag(pack)))) untagged.push(info.ino);
       if (lacksStamp(info)) unstamped.push(info.ino);
     }
@@ -115,7 +119,7 @@ async function scanFiles(agent: Agent, options: VerifyOptions, parts: StockParts
   if (!dryRun) await retag(agent.volume, untagged);
   for (const { file, stamp, unread } of await restoreLostStamps(agent, unstamped, { dryRun })) {
     const { info } = file, isCurrent = stamp?.dataSeq === info.dataSeq;
-    for (const { pack } of stamp?.pieces ?? []) parts.addInUse(pack);
+    for (const { pack } of stamp?.pieces ?? []) spooled.mention(pack);
     const reason = isCurrent
       ? "it had lost its stamp"
       : unread !== null
@@ -133,7 +137,7 @@ async function scanFiles(agent: Agent, options: VerifyOptions, parts: StockParts
  * Returns whether all packs could be compared with the targets.
  */
 async function recoverRecords(
-  { stock, inUse }: StockPart,
+  { stock, mentioned: inUse }: StockPart,
   { dryRun, tellFile = () => {} }: VerifyOptions,
 ): Promise<boolean> {
   const { agent, copies } = stock;
@@ -160,17 +164,19 @@ async function recoverRecords(
 
 async function listPacks(agent: Agent, options: VerifyOptions, list: ReadingList): Promise<void> {
   const { roots, dryRun } = options;
-  using parts = new StockParts(agent);
-  await scanFiles(agent, options, parts);
-  const names = await listableTargets(agent), newest = new NewestCopies(agent, names);
+  using spooled = new SpooledStock(agent);
+  await scanFiles(agent, options, spooled);
+  const onlyMentioned = roots !== undefined;
+  await spooled.take(await listableTargets(agent), { onlyMentioned, mayLeaveOut: true });
+  const newest = new NewestCopies(spooled.stock);
   let areAllCompared = true;
-  for await (const part of roots ? parts.ofUsed(names) : parts.ofAll(names)) {
+  for await (const part of spooled.parts()) {
     const { stock } = part;
     if (!await recoverRecords(part, options)) areAllCompared = false;
     newest.add(stock);
     for (const { record } of stock.all()) if (record !== null) list.add(stock.copies, record);
   }
-  if (!dryRun && !roots && areAllCompared && parts.isWhole) await newest.renewLastStored();
+  if (!dryRun && !roots && areAllCompared && spooled.isWhole) await newest.renewLastStored();
 }
 
 /** Reads every copy of every pack; of a cold one only the size. */
