@@ -27,6 +27,7 @@ import { listableTargets, NewestCopies, reconcile } from "./reconcile.ts";
 import { SpooledStock, type StockPart } from "../copies/spooled_stock.ts";
 import type { FileFinding } from "./verify_online.ts";
 import { GIVE_UP } from "../catalog/advice.ts";
+import { Surplus } from "./surplus.ts";
 import { retag } from "../copies/stamped_files.ts";
 
 export interface VerifyOptions {
@@ -186,7 +187,7 @@ export async function verify(
   tell: (finding: Finding) => void,
 ): Promise<void> {
   const agent = agentOf(archive), { dryRun, roots } = options;
-  using list = new ReadingList(agent);
+  using list = new ReadingList(agent), surplus = dryRun ? null : new Surplus(agent);
   await listPacks(agent, options, list);
   agent.monitor.expected = list.amount;
   for await (const { copies, record } of list.inTurn()) {
@@ -196,7 +197,7 @@ export async function verify(
     const isSound = mending.findings.every(({ result }) => result === "good");
     if (!isSound && record.ino !== 0 && await copies.records.reread(record.id) === null) continue;
     if (!dryRun) await mending.repair({ mayThaw: true });
-    if (mending.hasNoWholeCopy) await judgeLoss(agent, mending, dryRun);
+    if (mending.hasNoWholeCopy) await judgeLoss(agent, mending, surplus);
     if (mending.findings.length === 0) await tellStranded(agent, record, options);
     mending.findings.forEach((finding) => tell(finding));
   }
@@ -242,9 +243,15 @@ async function verifyPoints(
   }
 }
 
-async function judgeLoss(agent: Agent, mending: Mending, dryRun: boolean): Promise<void> {
-  if (!dryRun) await copyQueued(agent, 0);
-  const left = (await Array.fromAsync(dependentsOf(agent, mending.record.id))).flat();
+/** `surplus` is null in a dry run. */
+async function judgeLoss(agent: Agent, mending: Mending, surplus: Surplus | null): Promise<void> {
+  const { id } = mending.record;
+  const filesLeft = async () => {
+    if (surplus !== null) await copyQueued(agent, 0);
+    return (await Array.fromAsync(dependentsOf(agent, id))).flat();
+  };
+  let left = await filesLeft();
+  if (await surplus?.rescue(id, left)) left = await filesLeft();
   const loss = left.length > 0
     ? `files without another copy: ${left.length}, such as ${nameOf(left[0])}`
     : await mending.hasHistory() && "earlier or deleted versions in it may be lost";

@@ -48,6 +48,16 @@ Deno.test("verify saves such a file from the surplus pack at once", async () => 
   assert.deepEqual(await yard.texts(), { "done/x": textOf("x") });
 });
 
+Deno.test("verify finds the same contents in a pack that nothing names for the file", async () => {
+  const yard = await Yard.begin(), own = await yard.pack("x");
+  yard.put("twin", textOf("x"));
+  await yard.run();
+  await yard.release();
+  rot(yard, own, "a");
+  await yard.verify();
+  assert.deepEqual(await yard.texts(), { x: textOf("x"), twin: textOf("x") });
+});
+
 Deno.test("a surplus pack goes once the other was read, and not while that cannot be", async () => {
   const [yard, first, second] = await moved();
   await yard.until(({ remove }) => remove.length > 0);
