@@ -42,7 +42,10 @@ export const PLANTED_FAULTS: Record<string, PlantedFault> = {
 };
 
 /** Returns the text of the fault's file with the fault in it. */
-export function planted(checkout: string, { file, right, wrong }: PlantedFault): string {
+export function planted(
+  checkout: string,
+  { file, right, wrong }: Omit<PlantedFault, "symptom">,
+): string {
   const parts = Deno.readTextFileSync(`${checkout}/${file}`).split(right);
   if (parts.length === 2) return parts.join(wrong);
   throw new Error(`${file} must have '${right}' once: bring planted_faults.ts up to date`);

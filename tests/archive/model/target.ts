@@ -26,6 +26,10 @@ export class ModelPlace {
   readonly objects = new Map<string, Uint8Array>();
   fault: typeof FAULTS[number] | null = null;
   isCold = false;
+  /** Reading takes a cartridge. */
+  isTape = false;
+  /** As an encrypted target without the key of its packs. */
+  lacksKey = false;
   takesDrafts = false;
   /** Those that were neither committed nor discarded. */
   readonly drafts = new Set<Draft>();
@@ -85,7 +89,7 @@ export function modelTarget(name: string, place: ModelPlace, step: Step): Remova
   return {
     name,
     isCold: place.isCold,
-    readCost: place.isCold ? "thaw" : "request",
+    readCost: place.isCold ? "thaw" : place.isTape ? "cartridge" : "request",
     ...place.hidden && { unfiltered: modelTarget(name, place.hidden, step) },
     prepare: async () => void await objects("prepare"),
     async store(key, source) {
@@ -111,6 +115,9 @@ export function modelTarget(name: string, place: ModelPlace, step: Step): Remova
       ) {
         if (!place.thawed.has(key)) throw new ColdError([{ target: name, key }]);
         throw new TargetError(name, "thawing", `${key} is being thawed`);
+      }
+      if (place.lacksKey && key.startsWith("packs/")) {
+        throw new TargetError(name, "unavailable", "no key fits");
       }
       if (place.fault === "misreads" && bytes.length > 0) bytes = spoilt(bytes);
       for (let at = 0; at < bytes.length; at += CHUNK) {

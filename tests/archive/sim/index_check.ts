@@ -14,22 +14,31 @@ import { KeptIndex } from "../../../archive/index/open.ts";
 import { recordOf } from "../../../archive/state/pack_records.ts";
 import { findSources } from "../../../archive/state/sources.ts";
 import type { Site } from "../model/site.ts";
+import type { ModelPlace } from "../model/target.ts";
 import { apply, headIn } from "./audit.ts";
 
-const textOf = (record: InodeRecord) =>
-  JSON.stringify(Object.entries({ ...record, xattrs: record.xattrs.toSorted() }).sort());
+/** Most records are compared at many points. */
+const texts = new WeakMap<InodeRecord, string>();
+function textOf(record: InodeRecord): string {
+  const text = texts.get(record) ??
+    JSON.stringify(Object.entries({ ...record, xattrs: record.xattrs.toSorted() }).sort());
+  texts.set(record, text);
+  return text;
+}
 
 export class IndexCheck {
   readonly #objects = new Map<string, Uint8Array>();
   readonly #heads: PointHead[] = [];
 
   constructor(private readonly site: Site) {
-    for (const place of Object.values(site.places)) {
-      place.onStore = (key, bytes) => {
-        if (key.startsWith("catalog/segments/")) this.#objects.set(key, bytes);
-        else if (/^catalog\/(points\/\d+$|bases|moved)/.test(key)) this.#heads.push(headIn(bytes)!);
-      };
-    }
+    for (const place of Object.values(site.places)) this.watch(place);
+  }
+
+  watch(place: ModelPlace): void {
+    place.onStore = (key, bytes) => {
+      if (key.startsWith("catalog/segments/")) this.#objects.set(key, bytes);
+      else if (/^catalog\/(points\/\d+$|bases|moved)/.test(key)) this.#heads.push(headIn(bytes)!);
+    };
   }
 
   /** Returns how many points it compared: none while one cannot be read, and no index takes it. */

@@ -4,7 +4,7 @@
  * very chunk that is waited for), and the process or the mount may crash.
  * Storms alternate with calms, in which one `run --once` must catch up with everything.
  *
- * Demanded: no wrong byte is ever readable; no waiter gets an error; in the end every file reads right;
+ * Demanded: no wrong byte is ever readable; no waiter gets an error, unless its pack was misread; in the end every file reads right;
  * each point of a calm restores exactly its tree, and each other point only contents that were written,
  * unless the restore warns of a copy made during changes;
  * after each storm and calm the index equals a replay of the points.
@@ -102,7 +102,10 @@ export class Life {
   /** By the time of each point: the tree, where nothing changed meanwhile. */
   readonly #points = new Map<number, string[] | null>();
   readonly #index: IndexCheck;
-  #hasMisread = false;
+  /** Errors of waiters that `#misread` explains. */
+  excused = 0;
+  /** The steps in which `b` has given wrong bytes. Nothing tells that from rot. */
+  readonly #misread = new Set<string>();
 
   constructor(seed: number, private readonly tally = newTally()) {
     const site = this.site = new Site(["a", "b"], seed), users = this.#users = new Users(site);
@@ -149,7 +152,6 @@ export class Life {
       if (site.random.oneIn(2)) await upgrade(await openArchive(site.env()));
     }
     await this.#stormOfReaders();
-    if (!this.#hasMisread) assert.deepEqual(site.disk.failed, [], "waiters got errors");
     await this.#stageAll(site.disk, ["a", "b"]);
     for (const node of site.disk.tree().values()) users.check(node);
     for (const [at, tree] of this.#points) await this.#restore(at, tree);
@@ -167,7 +169,9 @@ export class Life {
     let left = random.below(1200);
     const env = site.env({
       step: (what) => {
+        this.#checkWaiters();
         this.#disturb();
+        if (site.places.b.fault === "misreads") this.#misread.add(what);
         if (what === "read" && random.oneIn(12) && this.#users.edit()) tally.editsDuringCopies++;
         if (left-- === 0) {
           tally.crashes++;
@@ -183,9 +187,22 @@ export class Life {
       if (e !== KILLED && !(e instanceof FsError)) throw e;
     });
     env.kill();
+    this.#checkWaiters();
     tally.released += env.monitor.done.released.files;
     tally.staged += env.monitor.done.staged.files;
     tally.badCopies += env.monitor.failures.badCopy;
+  }
+
+  #checkWaiters(): void {
+    const { disk } = this.site;
+    for (const ino of disk.failed.splice(0)) {
+      const pieces = stampedPieces(disk.nodes.get(ino)?.xattrs ?? new Map());
+      const isExcused = pieces.some(({ piece }) =>
+        this.#misread.has(`b: read ${packKey(piece.pack)}`)
+      );
+      assert.ok(isExcused, `a waiter of inode ${ino} got an error`);
+      this.excused++;
+    }
   }
 
   #disturb(): void {
@@ -198,7 +215,6 @@ export class Life {
     if (random.oneIn(30)) site.disk.commit();
     if (random.oneIn(400)) users.pick([a, b]).fault = users.pick(FAULTS);
     if (random.oneIn(50)) users.pick([a, b]).fault = null;
-    this.#hasMisread ||= b.fault === "misreads";
     const reader = random.oneIn(20) ? users.read() : null;
     if (reader !== null && random.oneIn(8)) this.#spoilChunkOf(reader);
     if (!random.oneIn(300)) return;

@@ -8,6 +8,7 @@ const FIRST = Number(Deno.env.get("SCOUTFS_FIRST_LIFE") ?? 1);
 
 Deno.test(`${LIVES} lives: every offline file reads right, every point restores`, async () => {
   const tally = newTally(), failed: string[] = [];
+  let excused = 0;
   // Each change of the agent's calls deals the events out anew, and the rarest may need further lives.
   const isTooFew = (lives: number) =>
     LIVES >= 20 && lives < Math.max(40, 1.5 * LIVES) &&
@@ -18,8 +19,9 @@ Deno.test(`${LIVES} lives: every offline file reads right, every point restores`
       if (LIVES === 1) console.log(life.site.log.join("\n"), e);
       failed.push(`seed ${seed}: ${e.message.slice(0, 200)}`);
     });
+    excused += life.excused;
   }
-  console.log(tally);
+  console.log({ ...tally, excused });
   assert.equal(failed.length, 0, failed.join("\n"));
   if (LIVES < 20) return;
   for (const [name, count] of Object.entries(tally)) assert.ok(count > LIVES / 2, `few ${name}`);

@@ -15,8 +15,16 @@ const EXPECTED = [
   ...AT_REST,
   ...AT_ANY_TIME,
   ...["verdict ok", "verdict warning", "verdict critical", "verdict on unreadable files"],
-  ...["backlog of an ok verdict", "restore: restored", "packs removed", "crashes"],
+  ...[
+    "backlog compared",
+    "saves by rename",
+    "releases checked",
+    "restore: restored",
+    "packs removed",
+    "crashes",
+  ],
   "index compared",
+  "pack rots where it matters",
   "reclaimed beside shared pieces",
 ];
 

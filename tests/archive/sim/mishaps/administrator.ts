@@ -3,6 +3,9 @@
 import assert from "node:assert/strict";
 import { runOnce } from "../../../../archive/agent/agent.ts";
 import type { ArchiveEnv } from "../../../../archive/base/env.ts";
+import { rescan } from "../../../../archive/agent/commands.ts";
+import { survivable } from "../../../../archive/base/errors.ts";
+import { drain } from "../../../../archive/reclaim/drain.ts";
 import { giveUpPoints } from "../../../../archive/reclaim/give_up.ts";
 import { verify } from "../../../../archive/verify/verify.ts";
 import { verifyOnline } from "../../../../archive/verify/verify_online.ts";
@@ -13,6 +16,7 @@ import { versionsOf } from "../../../../archive/restore/versions.ts";
 import { openArchive } from "../../../../archive/state/home.ts";
 import { initArchive } from "../../../../archive/state/ownership.ts";
 import { offlineBlocks } from "../../model/disk.ts";
+import { ModelPlace } from "../../model/target.ts";
 import type { Claims } from "./claims.ts";
 import type { Version } from "./versions.ts";
 import { noneUnseen, type World } from "./world.ts";
@@ -52,19 +56,68 @@ export class Administrator {
   /** `look` is called between the commands. */
   async recover(look: () => Promise<unknown>): Promise<void> {
     const { world, world: { site }, duties } = this;
-    Object.assign(site.disk, { capacity: 2 ** 40, isMetaFull: false, isOverQuota: false });
+    this.#makeRoom();
     await this.#regainTargets(look);
+    // The agent orders no thaw for a repair.
+    duties.verify ||= Object.values(site.places).some(({ isCold }) => isCold);
     const checks = [
       async () => duties.verify && await this.#verify(site.env()),
       async () => duties.repair && await this.#repair(site.env()),
     ];
     for (const check of site.random.oneIn(2) ? checks : checks.toReversed()) await check();
+    // They have said what is being thawed, and are run again.
+    while (world.thaw()) for (const check of checks) await check();
     if (duties.verify) world.unseen = noneUnseen();
     await look();
     await runOnce(await openArchive(site.env()));
     await this.#replaceUnreadable();
     this.claims.recovered();
     Object.assign(duties, noDuties());
+  }
+
+  /** Puts the new target `c` in the place of another, whose name it returns. */
+  async addTarget(watch: (place: ModelPlace) => void): Promise<string> {
+    const { world, world: { site } } = this, old = world.pick(world.names);
+    const renamed = (names: readonly string[]) => names.map((name) => name === old ? "c" : name);
+    this.#makeRoom();
+    watch(site.places.c = new ModelPlace());
+    world.names = renamed(world.names);
+    world.setRules(renamed(world.targetsOf("solo/")));
+    await initArchive(site.env());
+    return old;
+  }
+
+  /** Drains the target, and takes it out of the configuration if nothing is left on it. */
+  async retire(target: string, look: () => Promise<unknown>): Promise<void> {
+    const { world, world: { site } } = this;
+    for (let tries = 0; tries < 3; tries++) {
+      const done = await drain(await openArchive(site.env()), { target, to: ["c"] }).catch(
+        survivable,
+      );
+      world.note(`drained ${target}: ${done instanceof Error ? done : JSON.stringify(done)}`);
+      await look();
+      if (done !== null && "left" in done && done.left.length === 0) {
+        delete site.places[target];
+        return world.count("targets taken out");
+      }
+      world.thaw();
+      await this.#verify(site.env());
+    }
+  }
+
+  /** What `status` advises when missing copies would cost a cartridge or a thaw. */
+  async rescan(): Promise<void> {
+    const { world } = this;
+    world.count("rescans");
+    await rescan(await openArchive(world.site.env()), { dryRun: false }, () => {});
+    world.thaw();
+    await runOnce(await openArchive(world.site.env()));
+  }
+
+  #makeRoom(): void {
+    const { disk, places } = this.world.site;
+    Object.assign(disk, { capacity: 2 ** 40, isMetaFull: false, isOverQuota: false });
+    for (const place of Object.values(places)) place.lacksKey = false;
   }
 
   /** What `status` advises when a point stays unreadable. */
@@ -114,7 +167,9 @@ export class Administrator {
     assert.ok(
       this.#isBack(path, version) ||
         damaged.includes(path) && await this.#restoreEarlier(path, version),
-      `${path} has a good copy, and a restore has not brought it back`,
+      `${path} has a good copy, and a restore has not brought it back: ${
+        world.holdings().describe(version)
+      }`,
     );
     world.count("files restored by name", path);
   }

@@ -115,13 +115,19 @@ export class Claims {
     this.#owed = this.#owed.filter((owed) => !isSettled(owed));
   }
 
-  /** An online file whose copies have rotted unseen is not safe: it may be released at any time. */
+  /**
+   * An online file whose copies have rotted unseen is not safe: it may be released at any time. Nor is one
+   * whose own pack has rotted unseen on tape: no cartridge is loaded before a surplus pack goes.
+   */
   #safeNow(): Set<Version> {
     const { world } = this, [real, seeming] = [world.holdings(), world.seemingHoldings()];
-    const safe = new Set<Version>();
+    const safe = new Set<Version>(),
+      cheap = world.unseen.rot.size > 0 ? world.cheapHoldings() : real;
     for (const [, node] of world.files()) {
       const version = world.versions.of(node);
-      if (real.has(version) || world.versions.isWholeOnline(node) && !seeming.has(version)) {
+      if (real.has(version) && !real.canStage(node, version) && cheap.canStage(node, version)) {
+        world.count("excused: rot on tape");
+      } else if (real.has(version) || world.versions.isWholeOnline(node) && !seeming.has(version)) {
         safe.add(version);
       }
     }

@@ -2,7 +2,7 @@
 
 import { Buffer } from "node:buffer";
 import { stemOf } from "../../../../archive/pack/editions.ts";
-import { packOfKey } from "../../../../archive/pack/manifest.ts";
+import { packOfKey, type Piece } from "../../../../archive/pack/manifest.ts";
 import { stampForStaging } from "../../../../archive/state/stamp.ts";
 import type { Node } from "../../model/disk.ts";
 import type { ModelPlace } from "../../model/target.ts";
@@ -12,6 +12,7 @@ import type { Version } from "./versions.ts";
 interface Held {
   /** The same for all editions of its pack. */
   readonly stem: string;
+  readonly pack: string;
   readonly path: string;
   readonly data: Uint8Array;
 }
@@ -24,8 +25,8 @@ export class Holdings {
   readonly #pieces = new Map<number, Held[]>();
 
   /** `asIf`: for some packs, the bytes to take in place of those that they have. */
-  constructor(places: Record<string, ModelPlace>, asIf = new Map<Uint8Array, Uint8Array>()) {
-    for (const place of Object.values(places)) {
+  constructor(places: readonly ModelPlace[], asIf = new Map<Uint8Array, Uint8Array>()) {
+    for (const place of places) {
       for (const key of place.packs()) {
         const pack = place.objects.get(key)!;
         for (const stored of piecesIn(asIf.get(pack) ?? pack, packOfKey(key)!)) {
@@ -33,7 +34,7 @@ export class Holdings {
           // A later version can share any of a piece's chunks.
           for (let at = 0; at < length; at += step) {
             const data = dataOf(stored).subarray(at, at + step);
-            const held = { stem: stemOf(pack), path: stored.path, data };
+            const held = { stem: stemOf(pack), pack, path: stored.path, data };
             this.#pieces.set(offset + at, [...this.#pieces.get(offset + at) ?? [], held]);
           }
         }
@@ -51,13 +52,29 @@ export class Holdings {
     return new Set(this.#at(version, 0).map(({ path }) => path));
   }
 
+  /** For the message of a failure. */
+  describe(version: Version): string {
+    const held = this.#at(version, 0).map(({ stem, path, data }) =>
+      `${stem} ${path} ${data.length}`
+    );
+    return `${version.bytes.length} bytes begin in ${held.join(", ")}`;
+  }
+
   /** Whether the file's own stamp leads to all of the version. */
   canStage(node: Node, version: Version): boolean {
     const stamp = stampForStaging(node);
     return stamp?.size === version.bytes.length &&
-      stamp.pieces.every(({ offset, length, pack }) =>
-        this.#has(version, stemOf(pack), offset, offset + length)
-      );
+      stamp.pieces.every((piece) => this.hasPiece(version, piece));
+  }
+
+  /** Whether a piece of a stamp leads to its part of the version. */
+  hasPiece(version: Version, { offset, length, pack }: Piece): boolean {
+    return this.#has(version, stemOf(pack), offset, offset + length);
+  }
+
+  /** Whether another pack, or another edition, has the beginning of the piece too. */
+  hasBeside(version: Version, { offset, pack }: Piece): boolean {
+    return this.#at(version, offset).some((held) => held.pack !== pack);
   }
 
   /** Each offset is looked at once: many packs can have the same chunk. */

@@ -12,6 +12,7 @@ import { FsError } from "../../../../fs/io/errors.ts";
 import { runAgent, runOnce } from "../../../../archive/agent/agent.ts";
 import { copyFiles, releaseFiles, stageFiles } from "../../../../archive/agent/commands.ts";
 import type { ArchiveEnv } from "../../../../archive/base/env.ts";
+import { drain } from "../../../../archive/reclaim/drain.ts";
 import { reclaim } from "../../../../archive/reclaim/reclaim.ts";
 import { type Archive, openArchive } from "../../../../archive/state/home.ts";
 import { initArchive } from "../../../../archive/state/ownership.ts";
@@ -64,12 +65,17 @@ export class MishapLife {
     for (let episode = 0; episode < EPISODES; episode++) {
       await this.#storm(2);
       for (let left = world.pick([1, 1, 2]); left > 0; left--) {
-        await this.#mishaps.happen(world.pick(AT_REST), () => this.#copyWithoutPoint());
+        await this.#mishaps.happen(
+          world.pick(AT_REST),
+          () => this.#copyWithoutPoint(),
+          () => this.#exchangeTarget(),
+        );
         await this.#look();
         await this.#storm(world.pick([0, 1, 3]));
       }
       await this.#administrator.recover(() => this.#look());
       await this.#requireOk();
+      await world.source.goIfAllowed();
       await this.#checkIndex();
     }
     await this.#requireReadable();
@@ -84,6 +90,18 @@ export class MishapLife {
     await this.#process(copy, Infinity);
   }
 
+  /** The first drain is interrupted among users, and the second runs to its end. */
+  async #exchangeTarget(): Promise<void> {
+    const { world: { site } } = this, administrator = this.#administrator;
+    const target = await administrator.addTarget((place) => this.#index.watch(place));
+    const keep = site.random.oneIn(2);
+    const draining = opening((archive) => drain(archive, { target, to: ["c"], keep }));
+    await this.#process(draining, site.random.below(400), { hasMishaps: false });
+    this.#mishaps.rotPack([this.world.pick([target, "c", "c"])]);
+    await this.#look();
+    await administrator.retire(target, () => this.#look());
+  }
+
   #look() {
     this.world.site.disk.commit();
     this.#claims.check();
@@ -95,6 +113,9 @@ export class MishapLife {
     for (let round = 0; round < rounds; round++) {
       this.#write(3);
       site.now += world.pick(PAUSES_MS);
+      world.thaw();
+      world.moved.clear();
+      if (site.random.oneIn(4)) this.#mishaps.rotWhereItMatters();
       await this.#look();
       const command = world.pick([release, release, copy, stage]);
       const other = site.random.oneIn(3) && this.#administrator.hastyCommand() || command;
@@ -103,8 +124,11 @@ export class MishapLife {
         this.#process(other, site.random.below(900)),
       ]);
       await this.#process(opening((archive) => this.#reclaim(archive)), site.random.below(2000));
+      await world.source.goIfAllowed();
     }
-    for (const place of Object.values(site.places)) place.fault = null;
+    for (const place of Object.values(site.places)) {
+      Object.assign(place, { fault: null, lacksKey: false });
+    }
     await this.#checkIndex();
   }
 
@@ -123,12 +147,12 @@ export class MishapLife {
   }
 
   /** It crashes after so many steps, or its mount does. */
-  async #process(program: Program, steps: number): Promise<void> {
+  async #process(program: Program, steps: number, { hasMishaps = true } = {}): Promise<void> {
     const { world, world: { site } } = this;
     const env = site.env({
       step: async () => {
         site.now++;
-        if (steps !== Infinity) await this.#disturb();
+        if (steps !== Infinity) await this.#disturb(hasMishaps);
         if (steps-- !== 0) return;
         world.count("crashes");
         if (site.random.oneIn(2)) site.disk.crash();
@@ -142,14 +166,16 @@ export class MishapLife {
     env.kill();
   }
 
-  async #disturb(): Promise<void> {
+  async #disturb(hasMishaps: boolean): Promise<void> {
     const { world, world: { site: { random, disk, places } } } = this;
     if (random.oneIn(150)) this.#writers.act();
     if (random.oneIn(30)) disk.commit();
+    if (random.oneIn(200)) world.thaw();
+    if (!hasMishaps) return;
     if (random.oneIn(700)) this.#mishaps.takeBackups();
     if (random.oneIn(1500)) this.#mishaps.happenNow(world.pick(AT_ANY_TIME));
-    if (random.oneIn(2000)) places[world.pick(["a", "b"])].fault = "away";
-    if (random.oneIn(100)) places[world.pick(["a", "b"])].fault = null;
+    if (random.oneIn(2000)) places[world.pick(world.names)].fault = "away";
+    if (random.oneIn(100)) places[world.pick(world.names)].fault = null;
     if (random.oneIn(500)) await this.#look();
   }
 
@@ -158,6 +184,10 @@ export class MishapLife {
     site.now += MINUTE_MS;
     await opening(runOnce)(site.env());
     let complaints = await this.#complaints();
+    if (complaints.includes("copies_held") || complaints.includes("copy_failing")) {
+      await this.#administrator.rescan();
+      complaints = await this.#complaints();
+    }
     if (complaints.includes("catalog_damaged")) {
       await this.#administrator.giveUpPoints();
       complaints = await this.#complaints();
@@ -169,6 +199,12 @@ export class MishapLife {
       complaints = await this.#complaints();
     }
     assert.deepEqual(complaints, [], `after a recovery: ${complaints.join("; ")}`);
+    for (const [path, node] of world.files()) {
+      for (const name of world.targetsOf(path)) {
+        const isThere = world.holdings(name).canStage(node, world.versions.of(node));
+        assert.ok(isThere, `all is called well, and ${path} has no copy on ${name}`);
+      }
+    }
     world.count("ok after a recovery");
   }
 
@@ -177,6 +213,10 @@ export class MishapLife {
     const { site } = this.world, env = site.env();
     const agent = opening(runAgent)(env).catch((e) => assert.equal(e, KILLED));
     await site.sleep(3000);
+    for (let minutes = 0; minutes < 30 && site.disk.waiting.size > 0; minutes++) {
+      this.world.thaw();
+      await site.sleep(MINUTE_MS);
+    }
     const alerts = [...env.monitor.alerts.values()], verdict = await this.#look().finally(env.kill);
     await agent;
     // A file that fsck made anew is compared with its copy once it is online, which takes a copy pass.
@@ -189,6 +229,8 @@ export class MishapLife {
 
   async #requireReadable(): Promise<void> {
     const { world } = this;
+    await stage(world.site.env());
+    world.thaw();
     await stage(world.site.env());
     for (const [path, node] of world.files()) {
       assert.ok(world.versions.isWholeOnline(node), `in the end ${path} cannot be read`);

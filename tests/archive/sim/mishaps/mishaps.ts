@@ -1,5 +1,9 @@
 /** What befalls a volume and its targets. It notes what the administrator has to do about it. */
 
+import { packKey, type Piece } from "../../../../archive/pack/manifest.ts";
+import { pinning } from "../../../../archive/state/pins.ts";
+import { FOREVER } from "../../../../archive/state/queues.ts";
+import { infoOf } from "../../model/volume.ts";
 import { PREFIX } from "../../../../archive/state/home.ts";
 import { recordOf } from "../../../../archive/state/pack_records.ts";
 import { currentStamp, packTag } from "../../../../archive/state/stamp.ts";
@@ -20,14 +24,28 @@ export const AT_REST = [
   "record is lost",
   "version goes back",
   "pack rots",
+  "pack rots in all copies",
+  "rules change",
+  "target is exchanged",
+  "file is pinned",
+  "source is imported",
 ] as const;
 export const AT_ANY_TIME = [
   "data device fills",
   "metadata device fills",
   "quota is reached",
   "online data rots",
+  "key is missing",
 ] as const;
-export type Mishap = typeof AT_REST[number] | typeof AT_ANY_TIME[number];
+export type Mishap =
+  | typeof AT_REST[number]
+  | typeof AT_ANY_TIME[number]
+  | "pack rots where it matters";
+type Composed =
+  | "source is imported"
+  | "volume goes back, with no point since"
+  | "target is exchanged"
+  | `pack rots${string}`;
 
 export class Mishaps {
   /** What is put back brings its unseen damage with it. */
@@ -42,7 +60,7 @@ export class Mishaps {
 
   /** At any step of any process. */
   takeBackups(): void {
-    const { world, world: { site, unseen } } = this, name = world.pick(["a", "b"]);
+    const { world, world: { site, unseen } } = this, name = world.pick(world.names);
     world.note(`snapshot, and backup of ${name}`);
     if (!this.duties.restore) {
       this.#snapshots.push({ disk: site.disk.snapshot(), time: site.now, unseen });
@@ -51,8 +69,29 @@ export class Mishaps {
     this.#backups.push({ name, objects: new Map(site.places[name].objects), unseen });
   }
 
-  /** `copy`: has users write and the archive copy, without a point. */
-  async happen(mishap: Mishap, copy: () => Promise<void>): Promise<void> {
+  /** `copy`: has users write and the archive copy, without a point. `exchange`: drains a target. */
+  async happen(
+    mishap: typeof AT_REST[number],
+    copy: () => Promise<void>,
+    exchange: () => Promise<void>,
+  ): Promise<void> {
+    if (mishap === "target is exchanged") {
+      const { duties, world } = this;
+      if (duties.restore || duties.replace !== null || "c" in world.site.places) return;
+      await exchange();
+      // The manual says to take new snapshots and backups.
+      this.#snapshots.length = this.#backups.length = 0;
+      return world.count(mishap);
+    }
+    if (mishap === "source is imported") {
+      const { world, world: { site: { disk } } } = this;
+      const isPossible = !this.duties.restore && !disk.isMetaFull && !disk.isOverQuota;
+      if (isPossible && await world.source.import()) world.count(mishap);
+      return;
+    }
+    const { names } = this.world;
+    if (mishap === "pack rots") return this.rotPack([this.world.pick(names)]);
+    if (mishap === "pack rots in all copies") return this.rotPack(names, mishap);
     if (mishap !== "volume goes back, with no point since") return this.happenNow(mishap);
     if (this.duties.restore) return;
     const snapshot = this.world.site.disk.snapshot();
@@ -60,7 +99,7 @@ export class Mishaps {
     this.#apply(mishap, () => this.#replaceVolume(snapshot, { isUnnoticed: true }));
   }
 
-  happenNow(mishap: Exclude<Mishap, "volume goes back, with no point since">): void {
+  happenNow(mishap: Exclude<Mishap, Composed>): void {
     const { world } = this, { site, site: { disk } } = world;
     const effects = {
       "volume goes back": () => this.#putBackVolume(),
@@ -71,7 +110,12 @@ export class Mishaps {
       "stamp is lost unseen": () => this.#loseStamp({ isSeen: false }),
       "record is lost": () => this.#loseRecord(),
       "version goes back": () => this.#remakeInode(),
-      "pack rots": () => this.#rotPack(),
+      "rules change": () => this.#changeRules(),
+      "file is pinned": () => this.#pin(),
+      "key is missing": () => {
+        this.duties.verify = site.places[world.pick(world.names)].lacksKey = true;
+        return "";
+      },
       "data device fills": () => `at ${disk.capacity = disk.usedBytes + BLOCK}`,
       "metadata device fills": () => `${disk.isMetaFull = true}`,
       "quota is reached": () => `${disk.isOverQuota = true}`,
@@ -122,7 +166,7 @@ export class Mishaps {
 
   #loseTarget(): string | false {
     if (this.duties.replace !== null) return false;
-    const name = this.duties.replace = this.world.pick(["a", "b"]);
+    const name = this.duties.replace = this.world.pick(this.world.names);
     this.world.site.places[name].objects.clear();
     this.#backups = this.#backups.filter((backup) => backup.name !== name);
     return name;
@@ -176,14 +220,57 @@ export class Mishaps {
     return `inode ${node.ino}`;
   }
 
-  #rotPack(): string | false {
-    const { world } = this, name = world.pick(["a", "b"]), place = world.site.places[name];
-    const key = world.pick(place.packs()), before = place.objects.get(key);
-    if (before === undefined || world.unseen.rot.has(before)) return false;
-    place.spoil(key);
-    world.unseen.rot.set(place.objects.get(key)!, before);
-    this.duties.verify = true;
-    return `${key} on ${name}`;
+  /** Just where only a guard of removing or releasing saves a file. No process may run. */
+  rotWhereItMatters(): void {
+    const { world } = this, holdings = world.holdings();
+    const victims = world.files().flatMap(([, node]) =>
+      (currentStamp(node)?.pieces ?? []).filter((piece) =>
+        offlineBlocks(node) === 0
+          ? piece.within
+          : holdings.hasBeside(world.versions.of(node), piece)
+      )
+    );
+    if (victims.length === 0) return;
+    this.#apply("pack rots where it matters", () => this.#rot(world.names, world.pick(victims)));
+  }
+
+  /** Mostly where a file has its data. No process may run. */
+  rotPack(names: readonly string[], mishap: Mishap = "pack rots"): void {
+    const { world } = this,
+      pieces = world.files().flatMap(([, n]) => currentStamp(n)?.pieces ?? []);
+    const piece = world.site.random.oneIn(3) ? undefined : world.pick(pieces);
+    this.#apply(mishap, () => this.#rot(names, piece));
+  }
+
+  /** A cold target checks the bytes by itself. */
+  #rot(names: readonly string[], piece: Piece | undefined): string | false {
+    const { world } = this, places = names.map((name) => world.site.places[name]);
+    const key = piece ? packKey(piece.pack) : world.pick(places[0].packs());
+    const at = piece && piece.at + world.site.random.below(piece.length);
+    const victims = places.filter(({ objects, isCold }) =>
+      !isCold && objects.has(key) && !world.unseen.rot.has(objects.get(key)!)
+    );
+    for (const place of victims) {
+      const before = place.objects.get(key)!;
+      place.spoil(key, at);
+      world.unseen.rot.set(place.objects.get(key)!, before);
+      this.duties.verify = true;
+    }
+    return victims.length > 0 && `${key} on ${names}`;
+  }
+
+  #changeRules(): string {
+    const { world } = this, solo = world.pick([[world.names[0]], [world.names[1]], world.names]);
+    world.setRules(solo);
+    return `to ${solo}`;
+  }
+
+  #pin(): string | false {
+    const { disk } = this.world.site, node = this.#pickFile(() => true);
+    if (node === undefined) return false;
+    const { xattrs } = disk.edit(node.ino);
+    for (const entry of pinning(infoOf(node), `${node.ino}`, FOREVER).set!) xattrs.set(...entry);
+    return `inode ${node.ino}`;
   }
 
   /** Only a file that has a checksum can be known to have rotted. */

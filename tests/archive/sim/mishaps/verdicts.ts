@@ -1,6 +1,6 @@
 /**
- * Checks the verdict of `status` against the bytes: it is ok only if every offline file can be read,
- * and no change without a copy is older than it says.
+ * Checks `status` against the bytes, whatever else it complains of: it admits to each offline file that
+ * cannot be read, and no change without a copy is older than it says.
  */
 
 import assert from "node:assert/strict";
@@ -12,6 +12,9 @@ import { Site } from "../../model/site.ts";
 import type { Version } from "./versions.ts";
 import { HOUR_MS, type World } from "./world.ts";
 
+/** The reasons which say that `status` does not know all copies. */
+const DOUBTS = ["target_went_back", "target_failing", "unchecked"];
+
 /** A copy of the site in which nothing else happens, so that one moment is judged. */
 function frozen({ site }: World): Site {
   const copy = new Site(Object.keys(site.places));
@@ -20,8 +23,8 @@ function frozen({ site }: World): Site {
   Object.assign(copy.disk, { capacity, isMetaFull, isOverQuota });
   for (const lock of locks) copy.disk.locks.add(lock);
   for (const ino of waiting) copy.disk.waiting.add(ino);
-  for (const [name, { objects, fault }] of Object.entries(site.places)) {
-    Object.assign(copy.places[name], { objects: new Map(objects), fault });
+  for (const [name, { objects, fault, isCold, isTape }] of Object.entries(site.places)) {
+    Object.assign(copy.places[name], { objects: new Map(objects), fault, isCold, isTape });
   }
   copy.sleep = (ms) => Promise.resolve(void (copy.now += ms));
   return copy;
@@ -31,7 +34,7 @@ function frozen({ site }: World): Site {
 function uncopiedSince(version: Version | null): number {
   return version === null || version.wasCopied
     ? Infinity
-    : Math.min(version.time, uncopiedSince(version.previous));
+    : Math.min(version.time, version.isNewInode ? Infinity : uncopiedSince(version.previous));
 }
 
 function factsOf(world: World) {
@@ -39,6 +42,8 @@ function factsOf(world: World) {
   const uncopied: { path: string; since: number }[] = [];
   for (const [path, node] of world.files()) {
     const version = world.versions.of(node);
+    // `status` tells of those by their import.
+    if (world.source.has(node)) continue;
     if (offlineBlocks(node) > 0) {
       const seeming = world.unseen.lostStamps.get(node) ?? node;
       if (!holdings.canStage(seeming, version)) unreadable.push(path);
@@ -55,16 +60,24 @@ export async function checkVerdict(world: World): Promise<ArchiveVerdict | null>
   const reasons = verdict.reasons.map(({ id }) => id);
   world.count(`verdict ${verdict.level}`, reasons.join());
   if (unreadable.length > 0) world.count("verdict on unreadable files");
-  // An agent that has just started would take this reason away, and change nothing else.
-  if (reasons.some((id) => id !== "no_agent")) return verdict;
-  assert.deepEqual(unreadable, [], `status is ok, but ${unreadable} cannot be read`);
-  for (const { path, since } of uncopied) {
+  const doubt = reasons.find((id) => DOUBTS.includes(id));
+  if (unreadable.length > status.offline.withoutCopy) {
+    assert.ok(doubt, `status says ${reasons}, but ${unreadable} cannot be read`);
+    world.count(`excused: ${doubt}`);
+  }
+  // Where a copy was lost, status tells of that, and the file enters the backlog later.
+  const isLossTold = doubt !== undefined || reasons.includes("too_few_copies");
+  for (const { path, since } of uncopied.filter(({ since }) => since < Infinity || !isLossTold)) {
     const { oldest } = status.backlog;
-    assert.ok(oldest !== null, `status is ok and has no backlog, but ${path} has no copy`);
+    assert.ok(
+      oldest !== null,
+      `status says ${reasons} and has no backlog, but ${path} has no copy`,
+    );
     assert.ok(oldest <= since, `${path} has had no copy for longer than status says`);
     const limit = 2 * site.policy.settleMs + HOUR_MS;
-    assert.ok(status.time - since <= limit, `status is ok, but ${path} has long had no copy`);
-    world.count("backlog of an ok verdict");
+    const isTold = status.time - since <= limit || reasons.includes("behind");
+    assert.ok(isTold, `status says ${reasons}, but ${path} has long had no copy`);
+    world.count("backlog compared");
   }
   return verdict;
 }

@@ -25,6 +25,8 @@ export interface Version {
   readonly time: number;
   readonly bytes: Uint8Array;
   readonly previous: Version | null;
+  /** It was saved under another name, and renamed over the previous one. */
+  readonly isNewInode: boolean;
   /** Whether a stamp of it was ever committed. */
   wasCopied: boolean;
 }
@@ -50,15 +52,23 @@ export class Versions {
   readonly rotten = new WeakSet<Uint8Array>();
 
   /** After a write to a file that is online. */
-  add(disk: ModelDisk, ino: number, previous: Version | null): Version {
+  add(disk: ModelDisk, ino: number, previous: Version | null, isNewInode = false): Version {
     const time = millisecondsOf(disk.get(ino).mtime), file = previous?.file ?? Symbol();
-    const version = { file, time, bytes: disk.read(ino), previous, wasCopied: false };
+    const version = { file, time, bytes: disk.read(ino), previous, isNewInode, wasCopied: false };
     this.assign(disk.get(ino), version);
     return version;
   }
 
+  /** Before a file with that modification time is imported. */
+  addImported(mtime: Node["mtime"], bytes: Uint8Array): Version {
+    const time = millisecondsOf(mtime), file = Symbol();
+    const version = { file, time, bytes, previous: null, isNewInode: true, wasCopied: false };
+    this.assign({ mtime }, version);
+    return version;
+  }
+
   /** The inode has a new modification time, and these contents. */
-  assign({ mtime }: Node, version: Version): void {
+  assign({ mtime }: Pick<Node, "mtime">, version: Version): void {
     assert.ok(!this.#byTime.has(millisecondsOf(mtime)), "two versions have one time");
     this.#byTime.set(millisecondsOf(mtime), version);
   }

@@ -3,8 +3,11 @@
 import { isFile } from "../../../../archive/state/inodes.ts";
 import { type ModelDisk, type Node, offlineBlocks } from "../../model/disk.ts";
 import { rule, Site } from "../../model/site.ts";
+import type { ModelPlace } from "../../model/target.ts";
 import { headIn } from "../audit.ts";
 import { Holdings } from "./holdings.ts";
+import { checkRelease } from "./releases.ts";
+import { Source } from "./source.ts";
 import { filesOf, Versions } from "./versions.ts";
 
 export const MINUTE_MS = 60_000, HOUR_MS = 60 * MINUTE_MS;
@@ -20,12 +23,19 @@ export const noneUnseen = () => ({
 export class World {
   readonly site: Site;
   readonly versions = new Versions();
+  readonly source: Source;
   unseen = noneUnseen();
+  /** The two targets in use. */
+  names = ["a", "b"];
+  /** The inodes that were moved while processes ran, which may go by their earlier rule. */
+  readonly moved = new Set<number>();
 
   constructor(seed: number, private readonly tally: Map<string, number>) {
     const site = this.site = new Site(["a", "b"], seed);
     site.hashers = { ...site.hashers, atOnce: 1 + seed % 3 };
     site.places.a.takesDrafts = seed % 2 === 0;
+    site.places.b.isCold = seed % 5 === 3;
+    site.places.b.isTape = seed % 5 === 4;
     site.batch = this.pick([3, 1024]);
     site.leastSleepMs = 2000;
     site.policy = {
@@ -42,6 +52,7 @@ export class World {
       },
       rules: [rule("solo/", ["b"]), rule("", ["a", "b"])],
     };
+    this.source = new Source(this);
     this.mount(site.disk);
   }
 
@@ -56,6 +67,7 @@ export class World {
         const isNew = before === undefined || before.links[0].name !== node.links[0].name;
         if (isNew && offlineBlocks(node) > 0) this.versions.noteRestored(node);
         this.versions.check(node);
+        if (before !== undefined) checkRelease(this, before, node);
       }
     };
   }
@@ -64,13 +76,45 @@ export class World {
     return filesOf(this.site.disk);
   }
 
-  holdings(): Holdings {
-    return new Holdings(this.site.places);
+  /** Of all targets, or of one. */
+  holdings(name?: string): Holdings {
+    return new Holdings(this.#places(name));
   }
 
   /** As they seem to whoever reads no pack. */
-  seemingHoldings(): Holdings {
-    return new Holdings(this.site.places, this.unseen.rot);
+  seemingHoldings(name?: string): Holdings {
+    return new Holdings(this.#places(name), this.unseen.rot);
+  }
+
+  /** As they seem to whoever loads no cartridge. */
+  cheapHoldings(): Holdings {
+    const tapes = this.#places().filter(({ isTape }) => isTape);
+    const onTape = new Set(tapes.flatMap(({ objects }) => [...objects.values()]));
+    return new Holdings(
+      this.#places(),
+      new Map(this.unseen.rot.entries().filter(([pack]) => onTape.has(pack))),
+    );
+  }
+
+  #places(name?: string): ModelPlace[] {
+    return name === undefined ? Object.values(this.site.places) : [this.site.places[name]];
+  }
+
+  /** The targets that the rules ask for. */
+  targetsOf(path: string): readonly string[] {
+    return this.site.policy.rules[path.startsWith("solo/") ? 0 : 1].copies;
+  }
+
+  setRules(solo: string[]): void {
+    const { site, names } = this, catalog = { ...site.policy.catalog, targets: names };
+    site.policy = { ...site.policy, catalog, rules: [rule("solo/", solo), rule("", names)] };
+  }
+
+  /** Thaws that were ordered end. Returns whether there were any. */
+  thaw(): boolean {
+    const ordered = this.#places().filter(({ thawed }) => [...thawed.values()].includes(false));
+    for (const { thawed } of ordered) for (const key of thawed.keys()) thawed.set(key, true);
+    return ordered.length > 0;
   }
 
   /** Whether some target has a point that was begun after that time. */

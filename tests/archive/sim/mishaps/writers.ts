@@ -1,4 +1,4 @@
-/** Users who make, change, read, move and delete files. No name is given twice. */
+/** Users who make, change, read, save, move and delete files. Only a save gives a name twice. */
 
 import { FsError } from "../../../../fs/io/errors.ts";
 import { type Node, offlineBlocks } from "../../model/disk.ts";
@@ -49,9 +49,23 @@ export class Writers {
     } else if (random.oneIn(5)) {
       const to = this.#newPath();
       disk.rename(disk.at(path), disk.at(to));
+      world.moved.add(node.ino);
       world.note(`moved ${path} to ${to}`);
-    } else if (offlineBlocks(node) > 0) disk.waiting.add(node.ino);
+    } else if (random.oneIn(4)) this.#save(path, node);
+    else if (offlineBlocks(node) > 0) disk.waiting.add(node.ino);
     else this.#write(path, node);
+  }
+
+  /** As editors do. */
+  #save(path: string, node: Node): void {
+    const { world } = this, { site, site: { disk } } = world, previous = world.versions.of(node);
+    const bytes = site.bytes(world.pick(SIZES));
+    disk.requireRoom(bytes.length);
+    disk.requireNewInode();
+    disk.remove(disk.at(path));
+    const ino = disk.put(path, bytes);
+    this.claims.wrote(world.versions.add(disk, ino, previous, true));
+    world.count("saves by rename", `${path}, inode ${ino}`);
   }
 
   /** Mostly in place, so that versions of one size follow each other. */
