@@ -22,10 +22,14 @@ export interface Patience {
 
 /** The host shuts down: its unit kills the process after 180 s. */
 export const AT_SHUTDOWN: Patience = { stayMs: 15_000, limitMs: 125_000 };
+/** How long a host that shuts down puts its pause off; 15 s remain for its commit. */
+export const PUT_OFF_MS = AT_SHUTDOWN.limitMs - AT_SHUTDOWN.stayMs - 15_000;
 /** Another mount waits for this one's devices and slot. */
 export const AT_ONCE: Patience = { stayMs: 0, limitMs: 3_000 };
 
 const LOOK_MS = 50;
+/** An election takes less, and so does the end of a leader that was let go. */
+const SETTLE_MS = 5_000;
 
 /**
  * `answered`: the cluster has forgotten the mount. `unanswered`: its farewell is still under way.
@@ -47,6 +51,8 @@ export interface DepartureEnv {
   readonly link: Pick<ClientConnection, "state" | "farewell" | "close">;
   /** See Server.handOver; resolves at once for a mount that is no member. */
   readonly handOver: () => Promise<void>;
+  /** Mount option `quorum_heartbeat_timeout_ms`. */
+  readonly heartbeatTimeoutMs: () => number;
   readonly log: Log;
 }
 
@@ -57,6 +63,8 @@ export class Departure {
   readonly #requests: { at: number; patience: Patience }[] = [];
   #committedAt = -Infinity;
   #isAbandoned = false;
+  /** Whether the link was active at the last look, and since when that has been so. */
+  #seen: { isActive: boolean; since: number } | null = null;
 
   constructor(env: DepartureEnv) {
     this.#env = env;
@@ -70,7 +78,7 @@ export class Departure {
   /** Resolves when no change of the mount is uncommitted, and none can come. */
   async commit(mount: LeavingMount): Promise<void> {
     const { link, clock } = this.#env, { trans } = mount;
-    const isServerless = () => this.#isPast("stayMs") && link.state !== "active";
+    const isServerless = () => this.#hasStayed() && link.state !== "active";
     const isFree = () => trans.isPaused || (isServerless() && trans.nothingToCommit);
     if (!isFree() && await this.#endsBefore(mount.stop(), isFree)) {
       this.#committedAt = clock.now();
@@ -83,17 +91,31 @@ export class Departure {
 
   /** After `commit`, if the mount had begun. Then the quorum service may stop. */
   async leave(): Promise<Parting> {
-    const { link, handOver, log } = this.#env;
+    const { clock, link, handOver, log } = this.#env;
     const answered = this.parted = link.farewell();
-    if (!this.#isAbandoned && await this.#endsBefore(answered, () => this.#isPast("stayMs"))) {
+    if (!this.#isAbandoned && await this.#endsBefore(answered, () => this.#hasStayed())) {
       return "answered";
     }
     if (this.#isAbandoned) this.hurry(AT_SHUTDOWN);
-    if (!await this.#endsBefore(handOver(), () => this.#isPast("limitMs"))) {
+    const earliest = clock.now() + AT_ONCE.limitMs;
+    const isLate = () => this.#isPast("limitMs") && clock.now() >= earliest;
+    if (!await this.#endsBefore(handOver(), isLate)) {
       log("warning: not all nodes have committed; they wait for a leader with their changes");
     }
     if (this.#isAbandoned) return "abandoned";
     return link.state === "closed" ? "answered" : "unanswered";
+  }
+
+  /**
+   * Not while the leader changes: the last one may have left because this member was there to vote, and
+   * its resignation may have been lost.
+   */
+  #hasStayed(): boolean {
+    const { clock, link, heartbeatTimeoutMs } = this.#env, isActive = link.state === "active";
+    if (this.#seen?.isActive !== isActive) this.#seen = { isActive, since: clock.now() };
+    const settleMs = SETTLE_MS + (isActive ? 0 : heartbeatTimeoutMs());
+    return this.#isPast("limitMs") ||
+      (this.#isPast("stayMs") && clock.now() - this.#seen.since >= settleMs);
   }
 
   #isPast(time: keyof Patience): boolean {

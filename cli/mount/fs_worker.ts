@@ -150,6 +150,7 @@ class FsWorker {
       clock: reactor,
       link: this.#parts.link,
       handOver: () => init.options.quorumSlotNr < 0 ? Promise.resolve() : this.#handOver.ask(),
+      heartbeatTimeoutMs: () => init.options.quorumHeartbeatTimeoutMs,
       log,
     });
   }

@@ -2,13 +2,10 @@
 
 import { pause } from "../../fs/sys/pause.ts";
 import { exists } from "../../fs/sys/paths.ts";
-import { AT_SHUTDOWN } from "../../net/departure.ts";
-
-/** What is left of the leader's patience for the commit. */
-const COMMIT_MS = 15_000;
+import { PUT_OFF_MS } from "../../net/departure.ts";
 
 export async function untilHostLetsPause(): Promise<void> {
-  if (await isShuttingDown()) await pause(AT_SHUTDOWN.limitMs - AT_SHUTDOWN.stayMs - COMMIT_MS);
+  if (await isShuttingDown()) await pause(PUT_OFF_MS);
 }
 
 async function isShuttingDown(): Promise<boolean> {

@@ -12,7 +12,7 @@ import { mountName } from "../../format/mount_name.ts";
 import type { ServerState } from "../../net/quorum/election.ts";
 import { slotsOf } from "../../net/quorum/blocks.ts";
 import type { Report } from "../../net/quorum/report.ts";
-import { GRACE, QuorumService, type ServerControl } from "../../net/quorum/service.ts";
+import { graceOf, QuorumService, type ServerControl } from "../../net/quorum/service.ts";
 import { writeQuorumFile } from "./control_tree.ts";
 import type { ToQuorum, ToServer } from "./messages.ts";
 import { FsError } from "../../fs/io/errors.ts";
@@ -74,7 +74,7 @@ runWorker<ToQuorum>((context) => {
     server,
     report: () => report.ask(),
     knownDead,
-    grace: GRACE,
+    grace: graceOf(init.options.fenceBootWaitMs),
     log,
     onFailure: (e) => tell(failure(e)),
     onRejected: ({ errno, message }) => tell({ is: "refused", errno, message }),

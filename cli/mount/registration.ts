@@ -17,6 +17,7 @@ import type { HostRecords } from "../../fs/sys/host_record.ts";
 import { pause } from "../../fs/sys/pause.ts";
 import { scsiDiskOf } from "../../fs/sys/scsi.ts";
 import { takeCensus } from "../../net/census.ts";
+import { readEnded } from "../../net/ended_mounts.ts";
 import { KEY_WATCH_MS } from "../../net/fencing/reservation_agent.ts";
 import {
   hasKey,
@@ -75,9 +76,11 @@ export function joining(
     ...mounts.map(({ rid }) => rid),
     ...slots.filter(mayRun).map(({ events }) => events[QUORUM_EVENT_BEGIN].rid),
   ];
+  const ended = readEnded(meta, volume.fsid);
   return {
     mounted,
-    knownDead: (rid) => assumeFenced && mounted.includes(rid) || records.provablyDead(rid),
+    knownDead: (rid) =>
+      assumeFenced && mounted.includes(rid) || ended.has(rid) || records.provablyDead(rid),
   };
 }
 

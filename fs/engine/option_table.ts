@@ -48,6 +48,8 @@ export interface MountOptions {
   metadevPath: string;
   /** Average delay between scans for orphans, ms. */
   orphanScanDelayMs: number;
+  /** After all members have died: how long a new leader waits for hosts that still boot, ms. */
+  fenceBootWaitMs: number;
   /** Silence after which this quorum member starts an election, ms. */
   quorumHeartbeatTimeoutMs: number;
   /** −1: not a quorum member. */
@@ -98,6 +100,7 @@ export const DEFAULT_MOUNT_OPTIONS: Readonly<MountOptions> = {
   trimMetadata: false,
   assumeFenced: false,
   fence: "",
+  fenceBootWaitMs: 30000,
   fenceRun: "",
   metrics: "",
   fenceRunArgs: [],
@@ -295,6 +298,12 @@ export const OPTION_TABLE: readonly OptionRow[] = [
     [2000, 60000],
     "silence of the leader after which an election begins",
     { live: true },
+  ),
+  number(
+    "fence_boot_wait_ms",
+    "fenceBootWaitMs",
+    [0, 3600000],
+    "after a power cut, how long the leader waits for the other hosts before it fences them",
   ),
   number(
     "tcp_keepalive_timeout_ms",

@@ -138,7 +138,7 @@ function written(path: string): boolean {
 /** Runs a command per request, as scoutfs-fenced does (cluster §18.2). */
 export class FenceHook implements FenceAgent {
   readonly #runner: FenceRunner;
-  readonly #live = new Set<bigint>();
+  readonly #live = new Map<bigint, { request: FenceRequest; stop: AbortController }>();
 
   /** `command` and `args` as the daemon's SCOUTFS_FENCED_RUN and SCOUTFS_FENCED_RUN_ARGS. */
   constructor(
@@ -154,8 +154,9 @@ export class FenceHook implements FenceAgent {
 
   publish(request: FenceRequest, answer: (ok: boolean) => void): void {
     const { rid, ip } = request, command = { run: this.command, args: this.args };
-    this.#live.add(rid);
-    const ran = this.#runner.run(command, ridText(rid), ipv4Text(ip), () => this.#live.has(rid));
+    const stop = new AbortController(), wanted = () => this.#live.has(rid);
+    this.#live.set(rid, { request, stop });
+    const ran = this.#runner.run(command, ridText(rid), ipv4Text(ip), wanted, stop.signal);
     void this.outside(ran).then((status) => {
       if (status === null) return;
       if (status === 0) return answer(true);
@@ -165,7 +166,10 @@ export class FenceHook implements FenceAgent {
     });
   }
 
+  /** Where the proof came from elsewhere, the command could only switch off a host that is back. */
   withdraw(rid: bigint): void {
+    const live = this.#live.get(rid);
+    if (live?.request.state === "fenced") live.stop.abort();
     this.#live.delete(rid);
   }
 }

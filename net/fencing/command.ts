@@ -27,22 +27,28 @@ export class FenceRunner {
     private readonly times = TIMES,
   ) {}
 
-  /** The command's exit status; null if it was no longer `wanted` when its turn came. */
+  /** The command's exit status; null if it was no longer `wanted` when its turn came, or `stop` ended it. */
   run(
     command: FenceCommand,
     rid: string,
     ip: string,
     wanted: () => boolean,
+    stop = new AbortController().signal,
   ): Promise<number | null> {
     const patience = Promise.withResolvers<void>();
     const timer = setTimeout(patience.resolve, this.times.turnMs);
     return this.#last = Promise.race([this.#last, patience.promise]).then(() => {
       clearTimeout(timer);
-      return wanted() ? this.#spawn(command, rid, ip) : null;
+      return wanted() ? this.#spawn(command, rid, ip, stop) : null;
     });
   }
 
-  async #spawn({ run, args }: FenceCommand, rid: string, ip: string): Promise<number> {
+  async #spawn(
+    { run, args }: FenceCommand,
+    rid: string,
+    ip: string,
+    stop: AbortSignal,
+  ): Promise<number | null> {
     const seconds = this.times.limitMs / 1000;
     try {
       // timeout(1) kills the whole process group, itself included.
@@ -56,7 +62,9 @@ export class FenceRunner {
         stdin: "null",
         stdout: this.output,
         stderr: this.output,
+        signal: stop,
       }).output();
+      if (stop.aborted) return null;
       if (signal === "SIGKILL") {
         this.log(`fence command ${run} was killed; its limit is ${seconds} s`);
       }

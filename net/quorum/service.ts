@@ -82,7 +82,7 @@ export interface ServerControl {
   /**
    * Begins to start for this term. `inherited`: leaders whom our slot's block named when this mount
    * began and who are not known to be fenced; they must be, besides those on the device.
-   * `graceMs`: how long the host of an earlier leader gets to prove its death before it is fenced.
+   * `graceMs`: for so long, hosts may still come and prove that their mounts are dead.
    */
   start(term: number, inherited: readonly bigint[], graceMs?: number): void;
   /** Begins to stop; no effect when down or stopping. */
@@ -99,7 +99,8 @@ export interface Grace {
   readonly bootMs: number;
 }
 
-export const GRACE: Grace = { processMs: 10_000, bootMs: 30_000 };
+/** A service manager mounts again within a few seconds. */
+export const graceOf = (bootMs: number): Grace => ({ processMs: 10_000, bootMs });
 
 export interface QuorumEnv extends Access {
   readonly reactor: Reactor;

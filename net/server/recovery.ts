@@ -34,14 +34,14 @@ export class Recovery {
     this.#env = env;
   }
 
-  /** Everybody who may hold resources has to come back. */
-  begin(rids: readonly bigint[]): void {
+  /** Everybody who may hold resources has to come back, within `graceMs` if that is more than usual. */
+  begin(rids: readonly bigint[], graceMs = 0): void {
     assert(this.#state === "new", "recovery begun twice");
     this.#state = "running";
     for (const rid of rids) this.#pending.set(rid, PENDING_GREETING | PENDING_LOCKS);
     this.#greetings = this.#locks = this.#pending.size;
     if (this.#pending.size > 0) {
-      this.#timer = this.#env.timers.setTimer(RECOVERY_TIMEOUT_MS, () => {
+      this.#timer = this.#env.timers.setTimer(Math.max(RECOVERY_TIMEOUT_MS, graceMs), () => {
         this.#timer = null;
         this.#env.onTimeout(this.pendingRids());
       });

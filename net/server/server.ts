@@ -49,7 +49,7 @@ const NOTICE_MS = 150;
 const STOP_MS = 5_000;
 /** How often the blocks are read meanwhile. */
 const LOOK_MS = 20;
-/** How often a proof of its death is looked for while it is being fenced. */
+/** How often a proof of its death is looked for. */
 const PROOF_MS = 200;
 
 const FENCE_TROUBLES = { pending: "fencing", fenced: "fenced", error: "fencing failed" } as const;
@@ -175,7 +175,7 @@ export class Server implements ServerControl {
   /** cluster §15.2. */
   async #start(term: number, inherited: readonly bigint[], graceMs: number): Promise<void> {
     const { reactor, slots, slot, log, fsid, keepaliveMs } = this.#env;
-    const addr = slots[slot]!;
+    const addr = slots[slot]!, graceEnd = reactor.now() + graceMs;
     log(`server of term ${term} starting at ${ipv4Text(addr.addr)}:${addr.port}`);
     const blocks = new SmallBlocks(this.#env.device, fsid);
     this.#takeSlots(blocks.readSuper().qconf);
@@ -214,7 +214,7 @@ export class Server implements ServerControl {
       },
     });
     this.#enter("up");
-    this.#term.begin();
+    this.#term.begin(graceEnd - reactor.now());
     log(`server of term ${term} ready at ${ipv4Text(addr.addr)}:${addr.port}`);
     if (!this.#isLeaving) lobby.open(this.#term);
     void giveSlots(this.#env, store, () => this.#store === store && this.#state === "up");
@@ -288,7 +288,7 @@ export class Server implements ServerControl {
       const mayLoseHost = others.some((old) => !isRegistering(old.rid));
       const patience = Math.max(stopping ? STOP_MS : NOTICE_MS, mayLoseHost ? graceMs : 0);
       if (others.length === 0 || reactor.now() - begun >= patience) return all;
-      await sleep(reactor, LOOK_MS);
+      await sleep(reactor, graceMs === 0 ? LOOK_MS : PROOF_MS);
     }
   }
 

@@ -159,12 +159,12 @@ export class ServerTerm implements ClientEvents, SocketEvents {
   }
 
   /** Begins recovery and the reclaim of whom the start of the server fenced. */
-  begin(): void {
+  begin(graceMs: number): void {
     const { store, fences, knownDead, log } = this.#env;
     const mounted = store.mountedClients();
     if (mounted.length > 0) log(`waiting for ${mounted.length} clients to recover`);
     fences.onChange = () => this.#reclaimSettled();
-    this.recovery.begin(mounted.map((m) => m.rid));
+    this.recovery.begin(mounted.map((m) => m.rid), graceMs);
     this.#fenceUnrecovered(mounted.map((m) => m.rid).filter((rid) => knownDead(rid)));
     this.#reclaimSettled();
     this.#armRecheck();

@@ -34,7 +34,7 @@ import {
 import { type ClusterKey, Keyring } from "../../net/keys/keyring.ts";
 import { KeyedReactor } from "../../net/keys/reactor.ts";
 import { withoutRepeats } from "../../net/log.ts";
-import { QuorumService } from "../../net/quorum/service.ts";
+import { type Grace, QuorumService } from "../../net/quorum/service.ts";
 import { Server } from "../../net/server/server.ts";
 import { openServerStore, type ServerStore } from "../../net/store/store.ts";
 import { compatible, ModelMount } from "./model_mount.ts";
@@ -105,6 +105,9 @@ export class SimCluster {
   readonly reclaimed = new Set<bigint>();
   /** Greatest term of a server that was up (invariant 7). */
   maxUpTerm = 0;
+  onFenceRequest: (request: FenceRequest) => void = () => {};
+  /** What fencing does to the host at an address, besides ending the mount. */
+  switchOff: (addr: number) => void = () => {};
   #superSeq: bigint;
 
   constructor(seed: number, options: ClusterOptions) {
@@ -186,6 +189,7 @@ export class SimCluster {
 export interface NodeOptions {
   addr: number;
   knownDead: (rid: bigint) => boolean;
+  grace: Grace;
   /** Does not start a client: only quorum and server. */
   noClient: boolean;
   /** Longest pause of the model mount between two locks. */
@@ -212,17 +216,17 @@ class NodeDevice implements Device {
     this.inner.read(buf, off);
   }
   write(buf: Uint8Array, off: number): void {
-    this.node.gate.check();
+    this.node.checkWrite();
     this.#check(buf, off);
     this.inner.write(buf, off);
   }
   writev(bufs: readonly Uint8Array[], off: number): void {
-    this.node.gate.check();
+    this.node.checkWrite();
     assert.ok(off >= 1 << 17, "vectored writes go to large blocks");
     this.inner.writev(bufs, off);
   }
   discard(off: number, bytes: number): void {
-    this.node.gate.check();
+    this.node.checkWrite();
     this.inner.discard(off, bytes);
   }
   flush(): void {
@@ -250,9 +254,11 @@ class FenceOracle implements FenceAgent {
   publish(request: FenceRequest, answer: (ok: boolean) => void): void {
     const { cluster, serverReactor: reactor } = this.node;
     const { rid } = request;
+    cluster.onFenceRequest(request);
     if (cluster.fence === "absent") return;
     reactor.setTimer(10 + cluster.world.random.below(3_000), () => {
       if (cluster.fence === "refuse") return answer(false);
+      if (request.state !== "fenced") cluster.switchOff(request.ip);
       cluster.nodes.get(rid)?.crash();
       cluster.fenced.add(rid);
       answer(true);
@@ -390,6 +396,7 @@ export class SimNode {
       knownDead,
       log,
       onFailure: () => this.quorumFailed = true,
+      ...options.grace === undefined ? {} : { grace: options.grace },
       allowFrom,
       onRejected,
     });
@@ -419,6 +426,13 @@ export class SimNode {
     if (options.noClient !== true) this.client.start();
   }
 
+  /** Throws as a closed gate does. A mount that counts as fenced must not get past it. */
+  checkWrite(): void {
+    this.gate.check();
+    if (!this.cluster.fenced.has(this.rid)) return;
+    throw this.cluster.world.failure ??= new Error(`${ridText(this.rid)} writes although fenced`);
+  }
+
   setKeys(keys: readonly ClusterKey[]): void {
     for (const keyring of this.#keyrings) keyring.replace(keys);
   }
@@ -441,9 +455,9 @@ export class SimNode {
   #watchServer(): Server {
     const { server, cluster } = this;
     const { start } = server;
-    server.start = (term: number, inherited: readonly bigint[]): void => {
+    server.start = (term: number, inherited: readonly bigint[], graceMs?: number): void => {
       this.term = term;
-      start.call(server, term, inherited);
+      start.call(server, term, inherited, graceMs);
     };
     return Object.defineProperty(server, "onState", {
       get: () => this.#onState,

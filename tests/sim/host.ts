@@ -54,7 +54,8 @@ class HostDevice implements Device {
 
   #pass(what: string): void {
     const { host } = this;
-    host.node.gate.check();
+    if (what === "write" || what === "discard") host.node.checkWrite();
+    else host.node.gate.check();
     if (host.diskFails && what !== "read") {
       throw new DeviceError(this.name, `${what} fails (injected)`);
     }

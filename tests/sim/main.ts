@@ -2,6 +2,7 @@
  * The simulation campaign: whole clusters in virtual time, one for each seed (scenario.ts).
  *
  *     deno task simulate [--seeds N] [--from SEED] [--minutes M] [--nodes A-B] [--jobs J]
+ *     deno task simulate --outages [--seeds N] [--from SEED] [--jobs J]    # outages.ts
  *
  * A seed that fails is shrunk to fewer faults, less time and fewer nodes as long as it still fails,
  * and printed as a timeline; the exit status is 1. The same seed with the same options always
@@ -10,6 +11,7 @@
 
 import { Command, Option } from "@commander-js/extra-typings";
 import { useFastCrc32c } from "../../fs/sys/crc.ts";
+import { simulateOutages } from "./outages.ts";
 import { makePlan, type Outcome, type Plan, simulate } from "./scenario.ts";
 
 /** Lines of a timeline that are printed; the last ones tell most. */
@@ -30,6 +32,7 @@ const program = new Command("simulate")
   .option("--from <seed>", "the first", number, 1)
   .option("--minutes <m>", "virtual time of each", number, 10)
   .option("--nodes <a-b>", "least and most nodes", "3-5")
+  .option("--outages", "shutdowns, power cuts, killed mounts and clones")
   .option("--jobs <j>", "processes at a time", number, 1)
   .addOption(new Option("--step <n>").argParser(number).default(1).hideHelp())
   .parse();
@@ -119,12 +122,30 @@ async function campaign(): Promise<number> {
   return failed;
 }
 
+async function outages(): Promise<number> {
+  const seen = new Map<string, number>();
+  let failed = 0;
+  for (let i = 0; i < options.seeds; i += options.step) {
+    const seed = options.from + i, outcome = await simulateOutages(seed);
+    for (const what of outcome.seen) seen.set(what, (seen.get(what) ?? 0) + 1);
+    if (outcome.problems.length === 0) continue;
+    failed++;
+    console.log(outcome.timeline.slice(-SHOWN_LINES).join("\n"));
+    console.log(`seed ${seed} FAILED: ${outcome.problems[0]}`);
+  }
+  const ran = Math.ceil(options.seeds / options.step);
+  const counts = [...seen].sort().map(([what, count]) => `${what} ${count}`).join(", ");
+  console.log(`${ran} seeds from ${options.from}, ${failed} failed; seeds with ${counts}`);
+  return failed;
+}
+
 /** Each process takes every `jobs`-th seed. */
 async function inProcesses(jobs: number): Promise<number> {
   const ended = await Promise.all(Array.from({ length: jobs }, (_, i) => {
     const args = ["run", "-A", import.meta.filename!, "--seeds", `${options.seeds - i}`];
     args.push("--from", `${options.from + i}`, "--minutes", `${options.minutes}`);
     args.push("--nodes", options.nodes, "--step", `${jobs}`);
+    if (options.outages) args.push("--outages");
     return new Deno.Command(Deno.execPath(), { args, stdout: "inherit", stderr: "inherit" })
       .output();
   }));
@@ -132,5 +153,6 @@ async function inProcesses(jobs: number): Promise<number> {
 }
 
 await useFastCrc32c();
-const failed = options.jobs > 1 ? await inProcesses(options.jobs) : await campaign();
+const run = options.outages ? outages : campaign;
+const failed = await (options.jobs > 1 ? inProcesses(options.jobs) : run());
 Deno.exit(failed > 0 ? 1 : 0);

@@ -11,12 +11,14 @@ import {
 import { FenceDirectory, FenceHook } from "../../../net/fencing/agents.ts";
 import {
   HostRecords,
+  isRunning,
   linuxProcesses,
   type ProcessTable,
   readFile,
 } from "../../../fs/sys/host_record.ts";
 import { previousLeaders, type SlotRecord } from "../../../net/quorum/blocks.ts";
 import { SimWorld } from "../../helpers/sim_reactor.ts";
+import { until } from "../../helpers/volume.ts";
 
 const FSID = 0x0123456789abcdefn;
 const RID = 0xfeedfacecafef00dn;
@@ -193,6 +195,42 @@ Deno.test("the hook: environment in, exit status out", async () => {
   } finally {
     Deno.removeSync(root, { recursive: true });
   }
+});
+
+Deno.test("a command is ended when its mount proves dead, and not when its server stops", async () => {
+  for (const state of ["fenced", "pending"] as const) {
+    const root = Deno.makeTempDirSync({ prefix: "scoutfs-hook-" });
+    const script =
+      `cd ${root}; echo $$ >new; mv new pid; until [ -e go ]; do sleep .05; done; : >off`;
+    const hook = new FenceHook("sh", ["-c", script], () => {});
+    const request = { rid: DEAD, ip: IP, state: "pending" } as FenceRequest;
+    hook.publish(request, () => {});
+    await until(() => readFile(`${root}/pid`) !== null, "the command");
+    const hasEnded = () => !isRunning(Number(readFile(`${root}/pid`)));
+    Object.assign(request, { state });
+    hook.withdraw(DEAD);
+    if (state === "fenced") await until(hasEnded, "the end of the command");
+    Deno.writeTextFileSync(`${root}/go`, "");
+    await until(hasEnded, "the end of the command");
+    assert.equal(readFile(`${root}/off`) !== null, state === "pending");
+    Deno.removeSync(root, { recursive: true });
+  }
+});
+
+Deno.test("a host vouches for a reboot only by a record that has its address", () => {
+  const root = Deno.makeTempDirSync({ prefix: "scoutfs-host-" });
+  const here = { machineId: "m", hardwareId: "", bootId: "b1", pidNamespace: "pid:[1]" };
+  let process: ReturnType<ProcessTable["process"]> = { startTime: "1", state: "S", threads: 5 };
+  const table = { identity: () => here, hasAddress: () => true, process: () => process };
+  const records = new HostRecords(root, FSID, table);
+  records.record(DEAD, 4711);
+  records.record(RID, 4712, IP);
+  assert.deepEqual(records.deadForCluster(), []);
+  process = null;
+  assert.deepEqual(records.deadForCluster(), [DEAD, RID]);
+  here.bootId = "b2";
+  assert.deepEqual(records.deadForCluster(), [RID]);
+  Deno.removeSync(root, { recursive: true });
 });
 
 Deno.test("proof of death: only what is certain", () => {

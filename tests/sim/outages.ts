@@ -1,0 +1,281 @@
+/**
+ * A simulated cluster whose machines (machine.ts) are shut down, rebooted, lose their power, have their
+ * mounts killed and are cloned, in rounds. Nobody helps it. A run fails when a mount writes after it
+ * counted as fenced, a file is lost that was closed before an orderly shutdown or synced, a healthy
+ * host is fenced, or the cluster does not come back.
+ */
+
+import assert from "node:assert/strict";
+import { cpSync } from "node:fs";
+import { ridText } from "../../format/mount_name.ts";
+import { DEFAULT_MOUNT_OPTIONS } from "../../fs/engine/options.ts";
+import { ROOT_NODE } from "../../fs/fuse/abi.ts";
+import { HostRecords } from "../../fs/sys/host_record.ts";
+import { exists } from "../../fs/sys/paths.ts";
+import type { FenceRequest } from "../../net/fencing/requests.ts";
+import { checkVolume } from "../helpers/check_volume.ts";
+import { FSID, SimCluster, slotAddr } from "../helpers/sim_cluster.ts";
+import { SeededRandom } from "../helpers/sim_reactor.ts";
+import { Machine, type Site, vouch, wait, type Written } from "./machine.ts";
+
+export const EVENTS = [
+  "poweroff",
+  "one by one",
+  "reboot",
+  "power cut of all",
+  "power cut",
+  "kill",
+  "clone",
+  "mixed",
+] as const;
+
+const ROUNDS = 2;
+const FENCE_MS = 3_100;
+/** For all to be mounted again, from the beginning of a round. */
+const RETURN_MS = 900_000;
+/** A server looks for proofs once a second. */
+const NOTICE_MS = 1_500;
+
+class Outages implements Site {
+  readonly cluster: SimCluster;
+  readonly bootWaitMs: number;
+  readonly written: Written[] = [];
+  readonly exposed = new Set<bigint>();
+  readonly seen = new Set<string>();
+  readonly #random: SeededRandom;
+  readonly #machines: Machine[];
+  /** Since when the host of an exposed mount has been able to vouch for it. */
+  readonly #backSince = new Map<bigint, number>();
+
+  constructor(seed: number, private readonly dir: string) {
+    const random = this.#random = new SeededRandom(seed * 7919 + 17);
+    this.bootWaitMs = random.oneIn(4) ? 90_000 : DEFAULT_MOUNT_OPTIONS.fenceBootWaitMs;
+    const members = [2, 3, 3, 3, 3, 3, 3, 5][random.below(8)], nodes = members + random.below(2);
+    this.cluster = new SimCluster(seed, { slots: members, metaBytes: 2 ** 30, dataBytes: 2 ** 35 });
+    this.cluster.onFenceRequest = (request) => this.#judge(request);
+    this.cluster.switchOff = (addr) => this.#switchOff(addr);
+    this.#machines = Array.from({ length: nodes }, (_, nr) => {
+      const slot = nr < members ? nr : null, addr = slot === null ? 0x0a000101 : slotAddr(slot);
+      const hardware = {
+        hardwareId: random.oneIn(2) ? `uuid ${nr}` : "",
+        cards: random.oneIn(2) ? [`card ${nr}`] : [],
+      };
+      return new Machine(this, nr, slot, addr, `${dir}/${nr}`, hardware);
+    });
+  }
+
+  note(seat: number | "-", line: string): void {
+    this.cluster.log.push(`${this.cluster.world.now.toFixed(1)} ${seat} ${line}`);
+  }
+
+  rewire(): void {
+    const { world } = this.cluster;
+    world.healAll();
+    for (const a of this.#machines) {
+      if (a.power !== "off" && !a.isIsolated) continue;
+      for (const b of this.#machines) if (a !== b) world.cut(a.addr, b.addr);
+    }
+    // Whatever has died before is dead on a machine that runs.
+    for (const { power, records } of this.#machines) {
+      if (power !== "on") continue;
+      for (const rid of records.deadMounts()) {
+        if (!this.#backSince.has(rid)) this.#backSince.set(rid, world.now);
+      }
+    }
+  }
+
+  #judge({ rid }: FenceRequest): void {
+    const backMs = this.cluster.world.now - (this.#backSince.get(rid) ?? Infinity);
+    assert.ok(this.exposed.has(rid), `the healthy host of ${ridText(rid)} is fenced`);
+    assert.ok(backMs < NOTICE_MS, `the host of ${ridText(rid)} is fenced although it is back`);
+    this.seen.add("fenced");
+  }
+
+  /** The fence command, which switches the machine on again. */
+  #switchOff(addr: number): void {
+    const machine = this.#machines.find((m) => m.addr === addr)!;
+    if (machine.power === "off") return;
+    machine.cutPower();
+    void this.#bootAfter(machine, 20_000);
+  }
+
+  async #bootAfter(machine: Machine, mostMs: number): Promise<void> {
+    await this.#wait(mostMs);
+    machine.boot();
+  }
+
+  #wait(mostMs: number): Promise<void> {
+    return wait(this.cluster, this.#random.below(mostMs));
+  }
+
+  /** One or more, in any order; often all. */
+  #some(): Machine[] {
+    const random = this.#random, rest = [...this.#machines];
+    const length = random.oneIn(2) ? rest.length : 1 + random.below(rest.length);
+    return Array.from({ length }, () => rest.splice(random.below(rest.length), 1)[0]);
+  }
+
+  async #powerOff(machine: Machine, servicesMs: number): Promise<void> {
+    assert.ok(await machine.powerOff(servicesMs), `machine ${machine.nr} cannot shut down`);
+  }
+
+  /** A paused machine has nothing uncommitted, whatever becomes of it. */
+  #cutPaused(): void {
+    for (const machine of this.#machines) {
+      if (machine.host?.fs.trans.isPaused !== true || !this.#random.oneIn(3)) continue;
+      machine.keepAll();
+      machine.cutPower();
+      this.seen.add("cut while paused");
+    }
+  }
+
+  async #event(what: typeof EVENTS[number]): Promise<void> {
+    const random = this.#random, all = this.#machines, { world } = this.cluster;
+    const each = (some: Machine[], act: (m: Machine) => Promise<void>) =>
+      Promise.all(some.map(act));
+    const bootAll = (mostMs: number) => each(all, (m) => this.#bootAfter(m, mostMs));
+    const services = () => random.below(random.oneIn(8) ? 50_000 : 8_000);
+    switch (what) {
+      case "poweroff": {
+        const failures = all.map((m) => m.failures), times = all.map(services), begun = world.now;
+        await each(all, (m) => this.#wait(3_000).then(() => this.#powerOff(m, times[m.nr])));
+        assert.deepEqual(all.map((m) => m.failures), failures, "a service could not write");
+        assert.ok(world.now - begun < Math.max(...times) + 30_000, "the shutdown took long");
+        return void await bootAll(random.oneIn(2) ? 60_000 : 1_000);
+      }
+      case "one by one":
+        for (const machine of this.#some()) {
+          await this.#powerOff(machine, services());
+          await this.#wait(random.oneIn(3) ? 30_000 : 1_000);
+        }
+        this.#cutPaused();
+        return void await bootAll(random.oneIn(2) ? 60_000 : 1_000);
+      case "reboot":
+        return void await each(this.#some(), async (machine) => {
+          await this.#wait(10_000);
+          await this.#powerOff(machine, services());
+          await this.#bootAfter(machine, 30_000);
+        });
+      case "power cut of all":
+        for (const machine of all) machine.cutPower(true);
+        return void await bootAll(this.bootWaitMs);
+      case "power cut":
+        for (const machine of this.#some()) machine.cutPower();
+        return void await bootAll(60_000);
+      case "kill":
+        return void await each(this.#some(), (m) => this.#wait(2_000).then(() => m.kill()));
+      case "clone":
+        return await this.#clone(this.#some()[0]);
+      case "mixed":
+        return void await each(this.#some(), async (machine) => {
+          await this.#wait(20_000);
+          if (random.oneIn(3)) return machine.kill();
+          if (random.oneIn(2)) machine.cutPower();
+          else await machine.powerOff(services());
+          await this.#bootAfter(machine, 60_000);
+        });
+    }
+  }
+
+  /** A clone boots, and vouches for what it can. Then the original is missed, but can still write. */
+  async #clone(original: Machine): Promise<void> {
+    const identity = { ...original.identity(), bootId: "of the clone" };
+    const { hardwareId, cards = [] } = identity;
+    const differences = [
+      "directory",
+      ...hardwareId === "" ? [] : ["hardware id"],
+      ...cards.length === 0 ? [] : ["cards"],
+      ...hardwareId !== "" && cards.length > 0 ? [] : ["address"],
+    ];
+    const difference = differences[this.#random.below(differences.length)];
+    this.note(original.nr, `has a clone, which differs in its ${difference} alone`);
+    this.seen.add(`clone with another ${difference}`);
+    if (difference === "hardware id") identity.hardwareId = "other";
+    if (difference === "cards") identity.cards = ["other"];
+    const stateDir = difference === "directory" ? `${this.dir}/copy` : original.stateDir;
+    if (difference === "directory") cpSync(original.stateDir, stateDir, { recursive: true });
+    const records = new HostRecords(stateDir, FSID, {
+      identity: () => identity,
+      hasAddress: () => difference !== "address",
+      process: () => null,
+    });
+    await vouch(this.cluster, records.deadForCluster());
+    if (difference === "directory") Deno.removeSync(stateDir, { recursive: true });
+    // Of two members that lose each other, either may be fenced.
+    const isPair = this.#machines.filter((m) => m.slot !== null).length === 2;
+    for (const { host } of isPair ? this.#machines : [original]) this.exposed.add(host!.node.rid);
+    original.isIsolated = true;
+    this.rewire();
+    await wait(this.cluster, 50_000);
+    original.isIsolated = false;
+    this.rewire();
+  }
+
+  /** Runs the world until `work` is done, and then until all machines are at work. */
+  async #during(what: string, work: Promise<unknown>): Promise<void> {
+    const { world } = this.cluster;
+    let isDone = false;
+    work.then(() => isDone = true, (e) => world.failure ??= e);
+    await world.until(RETURN_MS, () => isDone, what);
+  }
+
+  #untilWell(): Promise<void> {
+    const isWell = () =>
+      this.#machines.every(({ host }) => host?.mounted && host.node.client.state === "active") &&
+      this.cluster.mountedRids().length === this.#machines.length;
+    return this.cluster.world.until(RETURN_MS, isWell, "all machines are mounted");
+  }
+
+  async #verify(): Promise<void> {
+    const { kernel } = this.#some()[0].host!;
+    for (const { name, value } of this.written.filter((file) => file.isKept)) {
+      const node = await kernel.lookup(ROOT_NODE, name);
+      assert.ok(node !== null, `the file ${name} is lost`);
+      const file = await kernel.open(node, false);
+      assert.equal(await kernel.read(file, 0), value, `the data of ${name}`);
+      await kernel.close(file);
+      kernel.put(node);
+    }
+    const unsure = this.written.filter((file) => !file.isKept);
+    this.written.splice(0, Infinity, ...unsure);
+  }
+
+  async run(): Promise<string[]> {
+    const { world, meta, data } = this.cluster;
+    for (const machine of this.#machines) machine.boot();
+    await this.#untilWell();
+    for (let round = 0; round < ROUNDS; round++) {
+      await world.run(this.#random.below(5_000));
+      const what = EVENTS[this.#random.below(EVENTS.length)];
+      this.note("-", `ROUND: ${what}`);
+      this.seen.add(what);
+      await this.#during(what, this.#event(what));
+      await this.#untilWell();
+      // A fence command that began while a host was off may still be at work.
+      await world.run(FENCE_MS);
+      await this.#untilWell();
+      await this.#during("reading the files", this.#verify());
+    }
+    await this.#during("the end", Promise.all(this.#machines.map((m) => this.#powerOff(m, 0))));
+    return checkVolume(meta, data).problems;
+  }
+}
+
+export interface OutagesOutcome {
+  /** Empty: all is well. */
+  readonly problems: string[];
+  readonly timeline: readonly string[];
+  /** What happened, by name. */
+  readonly seen: ReadonlySet<string>;
+}
+
+/** The same seed always gives the same outcome. */
+export async function simulateOutages(seed: number): Promise<OutagesOutcome> {
+  // Each record is flushed.
+  const where = exists("/dev/shm") ? { dir: "/dev/shm" } : {};
+  const dir = Deno.makeTempDirSync({ ...where, prefix: "scoutfs-outages-" });
+  const site = new Outages(seed, dir);
+  const problems = await site.run().catch((e) => [e instanceof Error ? `${e.stack}` : `${e}`]);
+  Deno.removeSync(dir, { recursive: true });
+  return { problems, timeline: site.cluster.log, seen: site.seen };
+}
