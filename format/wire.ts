@@ -35,7 +35,7 @@ export const CMD_NR = 20;
 export const CMD_FILE_LOCK = 128;
 /** Ours, only to a server that has shown GREETING_FLAG_TRIM (cluster §32.6). */
 export const CMD_TRIM = 129;
-/** Ours, only to a client that has shown GREETING_FLAG_PAUSE (cluster §32.7). */
+/** Ours, only to a client that has shown GREETING_FLAG_PAUSE (cluster §32.8). */
 export const CMD_PAUSE = 130;
 
 /** Command names by number, for messages. */

@@ -1,5 +1,5 @@
 /**
- * How a mount leaves its cluster (cluster §17, §32.7): its last commit, its farewell, and how long it
+ * How a mount leaves its cluster (cluster §17, §32.8): its last commit, its farewell, and how long it
  * waits for the answer once its process was asked to end.
  *
  * Invariants:

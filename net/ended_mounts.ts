@@ -1,5 +1,5 @@
 /**
- * The list of mounts that have ended without a server's answer to their farewell (cluster §32.7). It
+ * The list of mounts that have ended without a server's answer to their farewell (cluster §32.8). It
  * lies in small blocks of the metadata device, so that it needs no server to be written, and every
  * later server finds it. A server reclaims a listed mount without fencing its host.
  *

@@ -1,5 +1,5 @@
 /**
- * The pause of a mount whose leader leaves while no other can be elected (cluster §32.7): the mount
+ * The pause of a mount whose leader leaves while no other can be elected (cluster §32.8): the mount
  * commits, and takes no change until another server has accepted it.
  *
  * Invariant: from `isComplete` until `end` nothing is uncommitted. Holds wait from the beginning of the

@@ -15,7 +15,7 @@ export interface FileLockParty {
   serve(payload: Uint8Array, respond: (payload: Uint8Array) => void): void;
 }
 
-/** What PAUSE (cluster §32.7) asks of a mount. */
+/** What PAUSE (cluster §32.8) asks of a mount. */
 export interface Pausing {
   /** Resolves when everything is committed and no change is taken; rejects after an abort. */
   pause(): Promise<void>;

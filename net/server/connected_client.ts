@@ -124,7 +124,7 @@ export class ServerClient implements LockHolder, OpenMapPeer, FileLockPeer {
     this.connection?.request(CMD_SYNC_LOG_TREES, null, () => {});
   }
 
-  /** Asks the client to commit and take no further change (cluster §32.7), if it knows how. */
+  /** Asks the client to commit and take no further change (cluster §32.8), if it knows how. */
   askToPause(paused: () => void): void {
     if (this.pause !== "possible" || this.connection === null) return;
     this.pause = "asked";

@@ -171,7 +171,7 @@ export class ServerTerm implements ClientEvents, SocketEvents {
   }
 
   /**
-   * This leader leaves although a majority needs it (cluster §32.7). Resolves when the other mounts
+   * This leader leaves although a majority needs it (cluster §32.8). Resolves when the other mounts
    * are paused and all farewells answered, or when this term ends.
    */
   handOver(): Promise<void> {
