@@ -84,10 +84,11 @@ class Outages implements Site {
     }
   }
 
+  /** Does not throw: a server would take that for its own failure, and start again. */
   #judge({ rid }: FenceRequest): void {
-    const backMs = this.cluster.world.now - (this.#backSince.get(rid) ?? Infinity);
-    assert.ok(this.exposed.has(rid), `the healthy host of ${ridText(rid)} is fenced`);
-    assert.ok(backMs < NOTICE_MS, `the host of ${ridText(rid)} is fenced although it is back`);
+    const { world } = this.cluster, backMs = world.now - (this.#backSince.get(rid) ?? Infinity);
+    const why = !this.exposed.has(rid) ? "is healthy" : backMs >= NOTICE_MS ? "is back" : null;
+    if (why !== null) world.failure ??= new Error(`${ridText(rid)} is fenced, but its host ${why}`);
     this.seen.add("fenced");
   }
 
@@ -95,6 +96,8 @@ class Outages implements Site {
   #switchOff(addr: number): void {
     const machine = this.#machines.find((m) => m.addr === addr)!;
     if (machine.power === "off") return;
+    // Two members that stay apart would fence each other in turns.
+    for (const any of this.#machines) any.isIsolated = false;
     machine.cutPower();
     void this.#bootAfter(machine, 20_000);
   }
@@ -122,7 +125,7 @@ class Outages implements Site {
   /** A paused machine has nothing uncommitted, whatever becomes of it. */
   #cutPaused(): void {
     for (const machine of this.#machines) {
-      if (machine.host?.fs.trans.isPaused !== true || !this.#random.oneIn(3)) continue;
+      if (machine.host?.fs.trans.isPaused !== true || this.#random.oneIn(2)) continue;
       machine.keepAll();
       machine.cutPower();
       this.seen.add("cut while paused");
@@ -200,6 +203,10 @@ class Outages implements Site {
       process: () => null,
     });
     await vouch(this.cluster, records.deadForCluster());
+    assert.ok(
+      !this.cluster.fenced.has(original.host!.node.rid),
+      "a clone vouches for its original",
+    );
     if (difference === "directory") Deno.removeSync(stateDir, { recursive: true });
     // Of two members that lose each other, either may be fenced.
     const isPair = this.#machines.filter((m) => m.slot !== null).length === 2;
