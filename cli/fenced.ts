@@ -6,7 +6,8 @@
 import { EINVAL, ENOENT } from "../format/errno.ts";
 import { FsError } from "../fs/io/errors.ts";
 import { exactCommand } from "../fs/sys/programs.ts";
-import { daemonLog, logsToJournal } from "./daemon/log.ts";
+import { daemonLog } from "./daemon/log.ts";
+import { logsToJournal } from "./terminal/journal.ts";
 import { scanRequests } from "./fenced/scan.ts";
 import { runtimeDir, stateDir } from "./mount/paths.ts";
 import { MODULE_ROOT } from "../fs/live/module_mounts.ts";

@@ -9,7 +9,7 @@ import config from "../deno.json" with { type: "json" };
 import { EIO, errnoName, strerror } from "../format/errno.ts";
 import { printable } from "../format/text.ts";
 import { COMMANDS } from "./commands.ts";
-import { ERROR, logsToJournal } from "./daemon/log.ts";
+import { ERROR, logsToJournal } from "./terminal/journal.ts";
 import { COMMAND_GROUPS, type CommandEntry, UsageError } from "./terminal/command.ts";
 import { errnoOfFailure, printError, printLine, tryPrintError } from "./terminal/output.ts";
 import { Refusal } from "../fs/volume/refusal.ts";

@@ -14,7 +14,7 @@ import { exactCommand, inheritedDescriptors, openDescriptors } from "../fs/sys/p
 import { findDevices } from "./mount/by_uuid.ts";
 import { completeLine, type MountLine } from "./mount/last_mounts.ts";
 import { requestTimeoutWarning } from "../fs/fuse/connection_limits.ts";
-import { daemonLog, logsToJournal, logText } from "./daemon/log.ts";
+import { logText } from "./daemon/log.ts";
 import { toSyslog } from "./daemon/syslog.ts";
 import { MountLog } from "./mount/log.ts";
 import { optionHelp } from "./mount/option_help.ts";
@@ -61,7 +61,7 @@ export const command: CommandSpec = {
         if (opts.foreground === true) {
           await runMount(params, {
             // A terminal or pipe that is gone must not end a mount.
-            log: logsToJournal() ? daemonLog() : (line) => tryPrintError(logText(line)),
+            log: (line) => tryPrintError(logText(line)),
             onReady: () => {},
           });
           Deno.exit(0);

@@ -1,7 +1,8 @@
 /** The host's log, for a daemon without standard error. Where there is none, lines go nowhere. */
 
 import { cString } from "../../fs/sys/libc.ts";
-import { logText, priorityOf } from "./log.ts";
+import { priorityOf } from "../terminal/journal.ts";
+import { logText } from "./log.ts";
 
 const { symbols: { openlog, syslog } } = Deno.dlopen("libc.so.6", {
   openlog: { parameters: ["buffer", "i32", "i32"], result: "void" },

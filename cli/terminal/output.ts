@@ -8,6 +8,7 @@ import { FormatError } from "../../format/bytes.ts";
 import { EIO, errnoNumber } from "../../format/errno.ts";
 import { bytesOfText } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { withPriority } from "./journal.ts";
 
 const FLUSH_AT = 65536;
 
@@ -34,12 +35,12 @@ export const writeText = (text: string): void => writeBytes(bytesOfText(text));
 
 /** A line on standard error. */
 export function printError(line: string): void {
-  writeAll(Deno.stderr, bytesOfText(line + "\n"));
+  writeAll(Deno.stderr, bytesOfText(withPriority(line) + "\n"));
 }
 
 /** A line on standard error, if anybody takes it: for work that must be finished in any case. */
 export function tryPrintError(line: string): void {
-  tryWriteError(line + "\n");
+  tryWriteError(withPriority(line) + "\n");
 }
 
 /** Text on standard error, if anybody takes it. */

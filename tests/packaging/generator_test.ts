@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
-import { priorityOf } from "../../cli/daemon/log.ts";
+import { priorityOf } from "../../cli/terminal/journal.ts";
 import { testUnless } from "../helpers/needs.ts";
 
 const GENERATOR = new URL("../../packaging/systemd/generator", import.meta.url).pathname;
