@@ -166,7 +166,7 @@ step("6: a member that boots alone lets users in, and mounts later", {
   await site.each((host) => host.poweroff());
   for (const host of site.hosts) {
     await host.boot();
-    await host.until("systemctl is-active console-getty; test ! -e /run/nologin");
+    await host.until("systemctl is-active getty.target; test ! -e /run/nologin");
     await host.sh("! touch /mnt/vol/beneath");
     // Longer than systemd waits for a mount.
     if (host.nr === 2) await pause(95_000);
