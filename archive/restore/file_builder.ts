@@ -171,8 +171,7 @@ export class FileBuilder {
     const lost = packs.isListComplete &&
       pieces?.find(({ pack }) => packs.get(pack).locations.length === 0);
     if (lost) building.tell("damage", path, `it cannot be read: no target has pack ${lost.pack}`);
-    const isBad = ({ pack }: Piece) => packs.get(pack).copies.size > 0 && !packs.wasVerified(pack);
-    const bad = !lost && pieces?.find(isBad);
+    const bad = !lost && pieces?.find(({ pack }) => packs.isBad(pack));
     if (bad) {
       building.tell("damage", path, `it may be unreadable: pack ${bad.pack} has no good copy`);
     }

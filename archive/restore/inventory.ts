@@ -162,9 +162,11 @@ export class Inventory implements Disposable {
   ): Promise<Item> {
     if (!isFile(record)) return { record, pieces: [] };
     let best = await this.#inLatestEditions(this.#stamped(era, record));
-    const isListed = best?.pieces?.every(({ pack }) => this.packs.get(pack).locations.length > 0);
+    const isSound = best?.pieces?.every(({ pack }) =>
+      this.packs.get(pack).locations.length > 0 && !this.packs.isBad(pack)
+    );
     // The same contents may have been copied once more, as after a rename or a change of rules.
-    const isLost = isListed === false && this.packs.isListComplete;
+    const isLost = isSound === false && this.packs.isListComplete;
     if (isLost || best !== null && versionOf(best.record) > versionOf(record)) {
       await this.loadCopiesOf(era, record.ino);
     }
@@ -176,7 +178,7 @@ export class Inventory implements Disposable {
       // A stamp above the record's version is from before that version went back.
       const stamped = best === null ? null : versionOf(best.record);
       const isBetter = stamped === null || stamped > own || versionOf(version.record) > stamped ||
-        !isListed && isCopyOf(version, best!);
+        !isSound && isCopyOf(version, best!);
       if (!isBetter) continue;
       const pieces = await this.#soundPieces(version, versions);
       if (pieces === null) continue;

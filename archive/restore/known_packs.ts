@@ -191,6 +191,11 @@ export class KnownPacks {
     return this.get(id).copies.values().some((copy) => copy.state === "verified");
   }
 
+  /** All copies on record were found damaged. */
+  isBad(id: string): boolean {
+    return this.get(id).copies.size > 0 && !this.wasVerified(id);
+  }
+
   isLater(edition: KnownPack, than: KnownPack): boolean {
     return edition.facts?.repacked !== undefined &&
       latestFirst(edition.facts, than.facts ?? than) < 0;

@@ -6,6 +6,7 @@
 
 import { system, THIS_CHECKOUT } from "../../helpers/installation.ts";
 import { planted } from "../campaign/planted_faults.ts";
+import { MishapLife } from "./mishaps/life.ts";
 
 const MOST_LIVES = Number(Deno.env.get("SCOUTFS_LIVES") ?? 300);
 const GATE = "archive/reclaim/gate.ts", PROOFS = "archive/space/proofs.ts";
@@ -34,10 +35,13 @@ async function failureWithout([file, right, wrong]: typeof GUARDS[string]): Prom
   const parts = ["archive", "format", "fs", "tests"];
   await system("cp", "-r", ...parts.map((name) => THIS_CHECKOUT + name), copy);
   Deno.writeTextFileSync(`${copy}/${file}`, planted(copy, { file, right, wrong }));
-  const { MishapLife } = await import(`${copy}/tests/archive/sim/mishaps/life.ts`);
+  const { MishapLife: Unguarded } = await import(`${copy}/tests/archive/sim/mishaps/life.ts`);
   for (let seed = 1; seed <= MOST_LIVES; seed++) {
-    const failure = await new MishapLife(seed, new Map()).run().catch((e: Error) => e);
-    if (failure) return `life ${seed}: ${failure.message.split("\n")[0]}`;
+    const failure = await new Unguarded(seed, new Map()).run().catch((e: Error) => e);
+    if (!failure) continue;
+    // It must pass with the guard.
+    await new MishapLife(seed, new Map()).run();
+    return `life ${seed}: ${failure.message.split("\n")[0]}`;
   }
   return null;
 }
