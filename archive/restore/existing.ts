@@ -9,14 +9,14 @@ import { S_IFMT } from "../../format/linux.ts";
 import type { InodeInfo } from "../../fs/live/volume.ts";
 import type { ArchiveEnv } from "../base/env.ts";
 import { firstReadable } from "../base/first_readable.ts";
-import type { InodeRecord } from "../catalog/record.ts";
+import { type InodeRecord, storedTime } from "../catalog/record.ts";
 import { compareOnline } from "../read/compare.ts";
 import { cheapestFirst } from "../copies/listing.ts";
 import { dataKeyOf } from "../pack/editions.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { REPAIR_ADVICE } from "../state/damage.ts";
 import { isFile } from "../state/inodes.ts";
-import { lacksStamp } from "../state/origin.ts";
+import { lacksStamp, originOf } from "../state/origin.ts";
 import { stampForStaging, trustedStamp } from "../state/stamp.ts";
 import type { Item } from "./inventory.ts";
 import { KnownPacks } from "./known_packs.ts";
@@ -47,6 +47,11 @@ function seemsToBe(info: InodeInfo, { size, version, mtime: [sec, nsec] }: Inode
   return info.size === size && `${info.dataVersion}` === version && info.mtime.sec === sec &&
     info.mtime.nsec === nsec;
 }
+
+/** Whether the item is the copy of this very file, which still waits for its source. */
+export const isCopiedImport = (info: InodeInfo, { record, pieces, wanted }: Item): boolean =>
+  originOf(info) !== null && pieces !== null && wanted === undefined && info.ino === record.ino &&
+  seemsToBe(info, record) && `${storedTime(info.crtime)}` === `${record.crtime}`;
 
 const cutOf = ({ offset, bytes, map }: Piece): string => `${offset} ${bytes} ${map?.sha256}`;
 

@@ -10,10 +10,12 @@ import type { InodeInfo } from "../../fs/live/volume.ts";
 import { survivable } from "../base/errors.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { markingDamaged } from "../state/damage.ts";
-import { changeAll } from "../state/inodes.ts";
-import { isChanging } from "../state/stamp.ts";
+import { changeAll, describeOne } from "../state/inodes.ts";
+import { originNames } from "../state/origin.ts";
+import { isChanging, stamping } from "../state/stamp.ts";
+import { retryNames } from "../copies/retries.ts";
 import { type Building, type Found, IMAGINED, linkOf, type Place } from "./building.ts";
-import { compareExisting } from "./existing.ts";
+import { compareExisting, isCopiedImport } from "./existing.ts";
 import { UNFINISHED } from "../index/inodes.ts";
 import type { Item } from "./inventory.ts";
 import { needsFinishing, newFile } from "./new_inodes.ts";
@@ -141,8 +143,11 @@ export class FileBuilder {
   }
 
   /** Whether the inode is the item, so that its other names can be links to it. */
-  async #compare(path: string, info: InodeInfo, item: Item): Promise<boolean> {
+  async #compare(path: string, found: InodeInfo, item: Item): Promise<boolean> {
     const { building } = this, { env, orders: { packs, workshop }, counts } = building;
+    const info = workshop !== null && isCopiedImport(found, item)
+      ? await this.#stamp(found, item)
+      : found;
     const likeness = await compareExisting(env, packs, info, item);
     if (likeness.is === "different") {
       building.tell("differs", path, likeness.why);
@@ -158,6 +163,20 @@ export class FileBuilder {
       if (!isUnreadable) counts.present++;
     }
     return likeness.is !== "different";
+  }
+
+  /** A snapshot can be older than an imported file's copy, and its source may be gone by now. */
+  async #stamp(info: InodeInfo, { pieces }: Item): Promise<InodeInfo> {
+    const { volume } = this.building.env, { ino, size, dataVersion, dataSeq } = info;
+    const had = [...info.xattrs.keys()];
+    await this.#requirePacks(pieces!);
+    const { set, remove } = stamping({ size, dataVersion, dataSeq, pieces: pieces! }, had);
+    await changeAll(volume, [{
+      ino,
+      set,
+      remove: [...remove, ...retryNames(had), ...originNames(had)],
+    }]);
+    return await describeOne(volume, ino);
   }
 
   #countRestored(path: string, item: Item): void {

@@ -1,6 +1,8 @@
 /** A source is known by what it holds, and not by its path. */
 
 import assert from "node:assert/strict";
+import { adopt } from "../../../archive/restore/adopt.ts";
+import { restore } from "../../../archive/restore/restore.ts";
 import { ImportRig } from "./rig.ts";
 
 const FILL = "mkdir src; for f in one two three; do echo $f >src/$f; done";
@@ -50,4 +52,19 @@ Deno.test("a source that comes back with other inode numbers is the same source"
   assert.deepEqual([await rig.import(), rig.notes, rig.counts.replaced], [[], [], 3]);
   assert.equal(await rig.once(), "");
   assert.equal((await rig.status()).needs, "can go");
+});
+
+Deno.test("a snapshot from before the copies reads its files after their source has gone", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh(FILL);
+  await rig.import();
+  const snapshot = rig.disk.snapshot(), { ino, data } = rig.known("two");
+  await rig.once();
+  assert.equal((await rig.status()).needs, "can go");
+  rig.sh("rm -r src");
+  rig.disk = snapshot;
+  assert.equal((await restore(rig.env(), { all: true }, () => {})).problems, 0);
+  await adopt(rig.env());
+  await rig.stage();
+  assert.deepEqual(rig.disk.read(ino), data);
 });
