@@ -67,6 +67,9 @@ export class Administrator {
     for (const check of site.random.oneIn(2) ? checks : checks.toReversed()) await check();
     // They have said what is being thawed, and are run again.
     while (world.thaw()) for (const check of checks) await check();
+    // `status` still names the damaged files for which `verify` has found a copy only afterwards.
+    const isRotten = world.files().some(([, node]) => world.versions.wrongBlocks(node).length > 0);
+    if (isRotten) await this.#repair(site.env());
     if (duties.verify) world.unseen = noneUnseen();
     await look();
     await runOnce(await openArchive(site.env()));
@@ -151,7 +154,7 @@ export class Administrator {
     world.note(`restore ${JSON.stringify(request)}`);
     await restore(env, request, ({ kind, path, message }) => {
       world.count(`restore: ${kind}`, `${path}: ${message}`);
-      if (kind === "damage") damaged.push(path);
+      if (kind === "damage" || kind === "no-copy") damaged.push(path);
       if (kind === "differs") this.claims.toldDifferent(path!);
       if (kind === "outdated") outdated.push(site.disk.tree().get(path!)?.ino);
     });
@@ -184,7 +187,7 @@ export class Administrator {
   /** The same contents may have been copied before, or under another name of the file. */
   async #restoreEarlier(damaged: string, version: Version): Promise<boolean> {
     const { world, world: { site, site: { disk } } } = this;
-    disk.remove(disk.at(damaged));
+    if (disk.tree().has(damaged)) disk.remove(disk.at(damaged));
     for (const path of world.holdings().pathsOf(version)) {
       if (disk.tree().has(path)) continue;
       for (const { time } of (await versionsOf(site.env(), path)).toReversed()) {
@@ -229,7 +232,8 @@ export class Administrator {
       );
       if (twins.some((twin) => holdings.canStage(twin, version))) continue;
       this.claims.deleted(version);
-      if (holdings.has(version)) await this.#restoreByName(path, version);
+      if (holdings.isScattered(node, version)) world.count("excused: scattered", path);
+      else if (holdings.has(version)) await this.#restoreByName(path, version);
       else world.count("files that a mishap has destroyed", path);
     }
   }

@@ -64,8 +64,11 @@ export class Claims {
   check(): void {
     const { world } = this, safe = this.#safeNow(), holdings = world.holdings();
     const present = new Map(world.files().map(([path, node]) => [world.versions.of(node), path]));
-    for (const [version, path] of present) {
-      assert.ok(safe.has(version) || !this.#safe.has(version), `${path} has lost its last copy`);
+    for (const [path, node] of world.files()) {
+      const version = world.versions.of(node);
+      // An online file can come to share a chunk that has rotted. releases.ts sees that it stays online.
+      if (safe.has(version) || world.versions.isWholeOnline(node)) continue;
+      assert.ok(!this.#safe.has(version), `${path} has lost its last copy`);
     }
     this.#safe = safe;
     const expired = world.site.now - world.site.policy.catalog.keepMs;
@@ -127,6 +130,8 @@ export class Claims {
       const version = world.versions.of(node);
       if (real.has(version) && !real.canStage(node, version) && cheap.canStage(node, version)) {
         world.count("excused: rot on tape");
+      } else if (real.isScattered(node, version)) {
+        world.count("excused: scattered");
       } else if (real.has(version) || world.versions.isWholeOnline(node) && !seeming.has(version)) {
         safe.add(version);
       }

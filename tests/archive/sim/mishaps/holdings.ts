@@ -1,7 +1,7 @@
 /** What the targets have at one moment, by their bytes alone: no record of the volume is asked. */
 
 import { Buffer } from "node:buffer";
-import { stemOf } from "../../../../archive/pack/editions.ts";
+import { contentsOf, stemOf } from "../../../../archive/pack/editions.ts";
 import { packOfKey, type Piece } from "../../../../archive/pack/manifest.ts";
 import { stampForStaging } from "../../../../archive/state/stamp.ts";
 import type { Node } from "../../model/disk.ts";
@@ -24,6 +24,9 @@ export class Holdings {
   /** By their offset in their file. */
   readonly #pieces = new Map<number, Held[]>();
 
+  /** Of all good members. */
+  readonly #contents = new Set<string>();
+
   /** `asIf`: for some packs, the bytes to take in place of those that they have. */
   constructor(places: readonly ModelPlace[], asIf = new Map<Uint8Array, Uint8Array>()) {
     for (const place of places) {
@@ -31,6 +34,7 @@ export class Holdings {
         const pack = place.objects.get(key)!;
         for (const stored of piecesIn(asIf.get(pack) ?? pack, packOfKey(key)!)) {
           const { offset, pack, length, table } = stored.piece, step = table?.chunkBytes ?? length;
+          this.#contents.add(contentsOf(stored.piece));
           // A later version can share any of a piece's chunks.
           for (let at = 0; at < length; at += step) {
             const data = dataOf(stored).subarray(at, at + step);
@@ -65,6 +69,14 @@ export class Holdings {
     const stamp = stampForStaging(node);
     return stamp?.size === version.bytes.length &&
       stamp.pieces.every((piece) => this.hasPiece(version, piece));
+  }
+
+  /** Whether the version exists only as chunks of other versions, for which nothing looks. */
+  isScattered(node: Node, version: Version): boolean {
+    const stamp = stampForStaging(node);
+    const isWhole = (piece: Piece) =>
+      this.hasPiece(version, piece) || this.#contents.has(contentsOf(piece));
+    return stamp !== null && !stamp.pieces.every(isWhole) && this.has(version);
   }
 
   /** Whether a piece of a stamp leads to its part of the version. */

@@ -113,8 +113,7 @@ export class MishapLife {
     for (let round = 0; round < rounds; round++) {
       this.#write(3);
       site.now += world.pick(PAUSES_MS);
-      world.thaw();
-      world.moved.clear();
+      world.rest();
       if (site.random.oneIn(4)) this.#mishaps.rotWhereItMatters();
       await this.#look();
       const command = world.pick([release, release, copy, stage]);

@@ -8,9 +8,7 @@ import type { Listed, SourceListing } from "../../../../archive/base/import_sour
 import { sourceOf } from "../../../../archive/base/target.ts";
 import { importTree } from "../../../../archive/import/import.ts";
 import { openArchive } from "../../../../archive/state/home.ts";
-import { originOf } from "../../../../archive/state/origin.ts";
-import { type Node, offlineBlocks } from "../../model/disk.ts";
-import { infoOf } from "../../model/volume.ts";
+import { offlineBlocks } from "../../model/disk.ts";
 import type { Version } from "./versions.ts";
 import type { World } from "./world.ts";
 
@@ -35,11 +33,6 @@ export class Source {
         return Promise.resolve({ ...nothingToClose, dataRanges, read: sourceOf(bytes).read });
       },
     });
-  }
-
-  /** Whether the file can be staged from here. */
-  has(node: Node): boolean {
-    return this.#files.size > 0 && originOf(infoOf(node)) !== null;
   }
 
   /** Returns whether it has, which it does once. */

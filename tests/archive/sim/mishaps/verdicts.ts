@@ -7,6 +7,8 @@ import assert from "node:assert/strict";
 import { archiveStatus } from "../../../../archive/agent/status.ts";
 import { type ArchiveVerdict, verdictOf } from "../../../../archive/agent/verdict.ts";
 import { Home, openArchive } from "../../../../archive/state/home.ts";
+import { originOf } from "../../../../archive/state/origin.ts";
+import { infoOf } from "../../model/volume.ts";
 import { offlineBlocks } from "../../model/disk.ts";
 import { Site } from "../../model/site.ts";
 import type { Version } from "./versions.ts";
@@ -32,7 +34,8 @@ function frozen({ site }: World): Site {
 
 /** Of the first change that has no copy. One whose copy was lost later has no such time. */
 function uncopiedSince(version: Version | null): number {
-  return version === null || version.wasCopied
+  const isImported = version?.isNewInode && version.previous === null;
+  return version === null || version.wasCopied || isImported
     ? Infinity
     : Math.min(version.time, version.isNewInode ? Infinity : uncopiedSince(version.previous));
 }
@@ -40,26 +43,27 @@ function uncopiedSince(version: Version | null): number {
 function factsOf(world: World) {
   const holdings = world.seemingHoldings(), unreadable: string[] = [];
   const uncopied: { path: string; since: number }[] = [];
+  let imported = 0;
   for (const [path, node] of world.files()) {
     const version = world.versions.of(node);
-    // `status` tells of those by their import.
-    if (world.source.has(node)) continue;
-    if (offlineBlocks(node) > 0) {
+    if (originOf(infoOf(node)) !== null) imported++;
+    else if (offlineBlocks(node) > 0) {
       const seeming = world.unseen.lostStamps.get(node) ?? node;
       if (!holdings.canStage(seeming, version)) unreadable.push(path);
     } else if (!holdings.has(version)) uncopied.push({ path, since: uncopiedSince(version) });
   }
-  return { unreadable, uncopied };
+  return { unreadable, uncopied, imported };
 }
 
 /** Null if the volume has no archive, so that `status` fails. */
 export async function checkVerdict(world: World): Promise<ArchiveVerdict | null> {
-  const site = frozen(world), env = site.env(), { unreadable, uncopied } = factsOf(world);
+  const site = frozen(world), env = site.env(), { unreadable, uncopied, imported } = factsOf(world);
   if (!await (await Home.find(env.volume))?.get("id")) return null;
   const status = await archiveStatus(await openArchive(env)), verdict = verdictOf(status);
   const reasons = verdict.reasons.map(({ id }) => id);
   world.count(`verdict ${verdict.level}`, reasons.join());
   if (unreadable.length > 0) world.count("verdict on unreadable files");
+  assert.ok(imported === 0 || status.imports[0].neededFor, "a source that is needed can go");
   const doubt = reasons.find((id) => DOUBTS.includes(id));
   if (unreadable.length > status.offline.withoutCopy) {
     assert.ok(doubt, `status says ${reasons}, but ${unreadable} cannot be read`);
