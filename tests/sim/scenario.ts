@@ -285,7 +285,8 @@ class Run {
     const { processes } = seat, { reactor, random } = host.node;
     while (processes.some((p) => this.running.has(p))) {
       await sleep(reactor, random.below(this.plan.pauseMs));
-      if (!random.oneIn(TRIM_ONE_IN)) continue;
+      // The host may have been unmounted meanwhile.
+      if (!random.oneIn(TRIM_ONE_IN) || !host.ready) continue;
       this.trimming.add(host);
       host.fs.options.trimMetadata = true;
       const trimmed = await trim(host.fs, { start: 0, length: Infinity, minLength: 0 }).catch(
