@@ -22,7 +22,7 @@ import {
 } from "../fs/repair/undo.ts";
 import type { Device } from "../fs/io/device.ts";
 import { EINVAL } from "../format/errno.ts";
-import { FsError } from "../fs/io/errors.ts";
+import { DeviceError, FsError } from "../fs/io/errors.ts";
 import { type QuorumSlotSetting, slotConflict } from "../fs/volume/mkfs.ts";
 import { SystemClock, SystemRandom } from "../fs/sys/clock.ts";
 import { useFastCrc32c } from "../fs/sys/crc.ts";
@@ -434,6 +434,16 @@ function updateRecord(recheck: Recheck, show: Display, update: () => void): void
   }
 }
 
+/** A data device that does not take it must not keep the metadata from being repaired. */
+function noteLossyRepair(recheck: Recheck, show: Display, data: Device): void {
+  try {
+    recheck.noteLossyRepair(data);
+  } catch (e) {
+    if (!(e instanceof DeviceError)) throw e;
+    show.remark(`an archive will take the files that this repair drops for deleted: ${e.message}`);
+  }
+}
+
 /** Undo files, by names that need not be UTF-8. */
 const UNDO_FILES: UndoFiles = {
   create: (path) => createFile(path, { mustBeNew: true }),
@@ -465,7 +475,7 @@ function repair(
       {
         ...checkOptions(o, show, help),
         ...recheck.options,
-        beforeLoss: (device) => recheck.noteLossyRepair(device),
+        beforeLoss: (device) => noteLossyRepair(recheck, show, device),
         mode: o.mode === "safe" ? "safe" : "all",
         random: new SystemRandom(),
         now: new SystemClock().realtime(),

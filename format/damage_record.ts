@@ -63,6 +63,11 @@ export interface CheckOutcome extends Damage {
 
 export const NO_DAMAGE: DamageRecord = { serial: 0, findings: [], files: [], lossyRepairAt: 0 };
 
+export const LOST_RECORD: DamageRecord = {
+  ...NO_DAMAGE,
+  findings: [{ kind: "metadata", text: "the record of damage is damaged itself", host: "", at: 0 }],
+};
+
 const isCount = (n: unknown): boolean => Number.isSafeInteger(n) && (n as number) >= 0;
 
 const isFinding = ({ kind, text, host, at, blocks = [0, 0] }: Finding): boolean =>
@@ -93,9 +98,7 @@ export function decodeDamage(block: Uint8Array, fsid: bigint): DamageRecord {
   const v = new DataView(block.buffer, block.byteOffset, SM_SIZE);
   if (v.getUint32(4, true) !== MAGIC || v.getBigUint64(8, true) !== fsid) return NO_DAMAGE;
   const json = new TextDecoder().decode(block.subarray(JSON_AT)).replace(/\0+$/, "");
-  const text = "the record of damage is damaged itself";
-  return (blockCrcOk(block) ? parseDamage(json) : null) ??
-    { ...NO_DAMAGE, findings: [{ kind: "metadata", text, host: "", at: 0 }] };
+  return (blockCrcOk(block) ? parseDamage(json) : null) ?? LOST_RECORD;
 }
 
 const bytesOf = (record: Damage): Uint8Array => new TextEncoder().encode(JSON.stringify(record));

@@ -24,7 +24,12 @@ import type { CheckOptions, Problem, Report } from "../../fs/check/check.ts";
 import { PathFinder } from "../../fs/check/paths.ts";
 import { findingOf } from "../../fs/engine/damage_log.ts";
 import { HIDDEN_NAME } from "../../fs/fuse/hidden_tree.ts";
-import { changeDamage, readDamage } from "../../fs/io/damage_block.ts";
+import {
+  changeDamage,
+  type DamageChange,
+  lostIfUnreadable,
+  readDamage,
+} from "../../fs/io/damage_block.ts";
 import type { Device } from "../../fs/io/device.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { SystemClock, SystemRandom } from "../../fs/sys/clock.ts";
@@ -37,17 +42,13 @@ const MOST_FILES = 64;
 
 /** One run of fsck, from before its first check. */
 export class Recheck {
-  readonly #fsid: bigint | null;
   readonly #before: DamageRecord;
   /** Blocks of the data device that cannot be read now, and the files that have them. */
   readonly #owners = new Map<number, number | null>();
 
   constructor(private readonly meta: Device, data: Device) {
-    this.#fsid = unlessFailing(() => readSuperBlock(meta).hdr.fsid) ??
-      unlessFailing(() => readSuperBlock(data).hdr.fsid);
-    const fsid = this.#fsid;
-    this.#before = (fsid === null ? null : unlessFailing(() => readDamage(data, fsid))) ??
-      NO_DAMAGE;
+    const fsid = this.#fsidWith(data);
+    this.#before = fsid === null ? NO_DAMAGE : readDamage(data, fsid, lostIfUnreadable);
     const buffer = data.allocBuffer(SM_SIZE);
     for (const blkno of this.#before.findings.flatMap(blocksOf)) {
       if (unlessFailing(() => data.read(buffer, blkno * SM_SIZE)) === null) {
@@ -83,15 +84,25 @@ export class Recheck {
   /** After a repair, to `data` or a wrapper of it. Throws DeviceError. */
   tellDevice(data: Device, report: Report): void {
     if (this.#before.findings.length === 0) return;
-    changeDamage(data, this.#fsid!, (record) => afterCheck(record, this.#outcome(report)));
+    this.#change(data, (record) => afterCheck(record, this.#outcome(report)));
   }
 
   /** Before a repair writes anything that may lose files. Throws DeviceError. */
   noteLossyRepair(data: Device): void {
-    if (this.#fsid === null) return;
-    changeDamage(data, this.#fsid, (record) => (
+    this.#change(data, (record) => (
       { ...record, lossyRepairAt: Math.max(Date.now(), record.lossyRepairAt + 1) }
     ));
+  }
+
+  #change(data: Device, change: DamageChange): void {
+    const fsid = this.#fsidWith(data);
+    if (fsid !== null) changeDamage(data, fsid, change, lostIfUnreadable);
+  }
+
+  /** Null until a repair has made a super block again. */
+  #fsidWith(data: Device): bigint | null {
+    return unlessFailing(() => readSuperBlock(this.meta).hdr.fsid) ??
+      unlessFailing(() => readSuperBlock(data).hdr.fsid);
   }
 
   /** Warnings are contradictions that nothing depends on, and no damage. */

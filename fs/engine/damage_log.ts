@@ -17,7 +17,12 @@ import {
   NO_DAMAGE,
   withDamage,
 } from "../../format/damage_record.ts";
-import { type DamageChange, fetchDamage, storeDamage } from "../io/damage_block.ts";
+import {
+  type DamageChange,
+  fetchDamage,
+  lostIfUnreadable,
+  storeDamage,
+} from "../io/damage_block.ts";
 import type { DeviceQueue } from "../io/device_queue.ts";
 import type { Clock } from "../io/env.ts";
 import { FsError, showsDamage, UnreadableError } from "../io/errors.ts";
@@ -78,7 +83,7 @@ export class DamageLog {
 
   /** Throws DeviceError. */
   async checked(outcome: CheckOutcome): Promise<void> {
-    await this.#change((record) => afterCheck(record, outcome));
+    await this.#change((record) => afterCheck(record, outcome), lostIfUnreadable);
     this.#recent.clear();
   }
 
@@ -125,8 +130,10 @@ export class DamageLog {
     });
   }
 
-  #change(change: DamageChange): Promise<void> {
-    const done = this.#last.then(() => storeDamage(this.env.dataQueue, this.env.fsid, change));
+  #change(change: DamageChange, onFailure?: typeof lostIfUnreadable): Promise<void> {
+    const done = this.#last.then(() =>
+      storeDamage(this.env.dataQueue, this.env.fsid, change, onFailure)
+    );
     this.#last = done.catch(() => {}); // Its caller has the failure.
     return done;
   }

@@ -6,21 +6,47 @@ import {
   type DamageRecord,
   decodeDamage,
   encodeDamage,
+  LOST_RECORD,
 } from "../../format/damage_record.ts";
 import type { Device } from "./device.ts";
 import { type DeviceQueue, readFrom } from "./device_queue.ts";
+import { UnreadableError } from "./errors.ts";
 
 /** Returns its argument to have nothing written. */
 export type DamageChange = (record: DamageRecord) => DamageRecord;
 
-export function readDamage(data: Device, fsid: bigint): DamageRecord {
+/**
+ * What fsck takes for the record if its own sector cannot be read: writing it anew is the repair. A
+ * mount does not write over it, since the next read may succeed.
+ */
+export function lostIfUnreadable(e: unknown): DamageRecord {
+  if (e instanceof UnreadableError) return LOST_RECORD;
+  throw e;
+}
+
+type OnFailure = (e: unknown) => DamageRecord;
+
+const rethrow: OnFailure = (e) => {
+  throw e;
+};
+
+export function readDamage(data: Device, fsid: bigint, onFailure = rethrow): DamageRecord {
   const block = data.allocBuffer(SM_SIZE);
-  data.read(block, DAMAGE_OFFSET);
+  try {
+    data.read(block, DAMAGE_OFFSET);
+  } catch (e) {
+    return onFailure(e);
+  }
   return decodeDamage(block, fsid);
 }
 
-export function changeDamage(data: Device, fsid: bigint, change: DamageChange): void {
-  const before = readDamage(data, fsid), after = change(before);
+export function changeDamage(
+  data: Device,
+  fsid: bigint,
+  change: DamageChange,
+  onFailure = rethrow,
+): void {
+  const before = readDamage(data, fsid, onFailure), after = change(before);
   if (after === before) return;
   data.write(blockOf(data, fsid, after), DAMAGE_OFFSET);
   data.flush();
@@ -34,8 +60,13 @@ export async function fetchDamage(queue: DeviceQueue, fsid: bigint): Promise<Dam
 }
 
 /** As `changeDamage`, for an event loop. */
-export async function storeDamage(queue: DeviceQueue, fsid: bigint, change: DamageChange) {
-  const before = await fetchDamage(queue, fsid), after = change(before);
+export async function storeDamage(
+  queue: DeviceQueue,
+  fsid: bigint,
+  change: DamageChange,
+  onFailure = rethrow,
+) {
+  const before = await fetchDamage(queue, fsid).catch(onFailure), after = change(before);
   if (after === before) return;
   await queue.writeDurably({ buf: blockOf(queue.dev, fsid, after), off: DAMAGE_OFFSET });
 }

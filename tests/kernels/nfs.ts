@@ -183,6 +183,7 @@ async function readers(guest: Guest): Promise<void> {
     jobs.push([await new Jobs(guest, `readers.${client.name}`).start(commands), commands.length]);
     waiting += commands.length;
     await until("all recalls", async () => (await waitingInodes(guest)).size === waiting);
+    say(`${client.name}: all recalls have begun`);
     await othersAreServed(guest, client);
     assert.deepEqual(await jobs.at(-1)![0].statuses(), [], "no reader has ended");
     say(

@@ -136,6 +136,25 @@ Deno.test("what the data device does not take is known here, and written when it
   assert.deepEqual(kindsOf(v), ["metadata"]);
 });
 
+Deno.test("a record whose sector cannot be read is left by mounts, and written anew by a check", async () => {
+  const v = await smallVolume(), m = await mount(v), before = v.data.snapshot();
+  v.data.inject({
+    op: "read",
+    kind: "fail",
+    nth: 0,
+    sticky: true,
+    from: DAMAGE_OFFSET,
+    to: DAMAGE_OFFSET + 1,
+  });
+  m.fs.reportCorruption("a source", "its details");
+  await assert.rejects(m.fs.damage.read(), { errno: EIO });
+  await m.crash();
+  assert.deepEqual(recordOf({ ...v, data: v.data.snapshot() }), recordOf({ ...v, data: before }));
+  recheck(v);
+  v.data.clearFaults();
+  assert.deepEqual([kindsOf(v), recordOf(v).serial], [[], 1]);
+});
+
 const finding = (text: string) => ({ kind: "metadata" as const, text, host: "h", at: 1 });
 
 Deno.test("a check does not clear what was met while it ran, even if the record is full", () => {
