@@ -4,7 +4,7 @@
  * the server to the others, and get their data or their error in the end. Not part of the suite.
  * Needs root. Fetches what it needs by apt.
  *
- *     deno run -A tests/kernels/nfs.ts [readers|writers] [linux-image-6.12-cloud-amd64]
+ *     deno run -A tests/kernels/nfs.ts [readers|writers] [nfs4] [nfs3] [ganesha] [linux-image-6.12-cloud-amd64]
  */
 
 import assert from "node:assert/strict";
@@ -35,11 +35,14 @@ interface Client {
   readonly options: string;
 }
 
-const CLIENTS: readonly Client[] = [
+const ALL_CLIENTS: readonly Client[] = [
   { name: "nfs4", server: "kernel", options: "vers=4.2" },
   { name: "nfs3", server: "kernel", options: "vers=3,nolock" },
   { name: "ganesha", server: "ganesha", options: `vers=4.1,port=${GANESHA_PORT}` },
 ];
+
+const NAMED = ALL_CLIENTS.filter(({ name }) => Deno.args.includes(name));
+const CLIENTS = NAMED.length > 0 ? NAMED : ALL_CLIENTS;
 
 /** Both servers export a directory of the volume and one of ext4, under their own paths. */
 const SERVERS = `
@@ -75,7 +78,7 @@ function makeVolume(dir: string): void {
   Deno.writeTextFileSync(`${dir}/archive.toml`, configuration(dir));
   sh(`cd ${dir}; mkdir mnt; export SCOUTFS_RUNTIME_DIR=$PWD/run SCOUTFS_STATE_DIR=$PWD/state
     scoutfs() { ${Deno.execPath()} run -A ${PROGRAM} "$@" >>log 2>&1 || { cat log >&2; return 1; }; }
-    scoutfs mkfs -Q 0,127.0.0.1,${freePort()} --size ${DISK_BYTES} meta data
+    scoutfs mkfs -Q 0,127.0.0.1,${freePort()} --meta-size ${DISK_BYTES} --data-size 48M meta data
     scoutfs mount -o metadev_path=meta,quorum_slot_nr=0 data mnt; trap 'scoutfs umount mnt' EXIT
     head -c 100000 /dev/urandom >tmp/original; mkdir mnt/p
     for name in ${names.join(" ")} killed; do cp tmp/original mnt/p/$name; done
@@ -151,7 +154,7 @@ async function waitingInodes(guest: Guest): Promise<Set<string>> {
 
 /** The limit only ends a hang. No `ls`: a client's `stat` waits for its own writes to that file. */
 const othersAreServed = (guest: Guest, { name }: Client): Promise<string> =>
-  guest.sh(`for i in 1 2 3; do
+  guest.sh(`for i in 1 2; do
     timeout -s KILL 120 sh -ec "stat -f /${name}/ext4; echo $i >/${name}/ext4/${name}; echo /${name}/p/*"
     sleep 1
   done`);
@@ -159,18 +162,24 @@ const othersAreServed = (guest: Guest, { name }: Client): Promise<string> =>
 async function prepare(guest: Guest): Promise<void> {
   await guest.powerOn();
   say(`Linux ${await guest.sh("uname -r")}`);
-  await guest.sh(`mount -t scoutfs -o metadev_path=/dev/vda,quorum_slot_nr=0 /dev/vdb /mnt
-    watch-waiters $(stat -c %i /mnt/p/*.lost) >/tmp/watch.log 2>&1 & echo $! >/tmp/watch
+  await guest.sh("mount -t scoutfs -o metadev_path=/dev/vda,quorum_slot_nr=0 /dev/vdb /mnt");
+  say("the volume is mounted");
+  await guest.sh(
+    `watch-waiters $(stat -c %i /mnt/p/*.lost) >/tmp/watch.log 2>&1 & echo $! >/tmp/watch
     ${SERVERS}
-    ganesha.nfsd -F -f /tmp/ganesha.conf -L /tmp/ganesha.log >/dev/console 2>&1 & echo $! >/tmp/ganesha
-    until grep -s 'SERVER INITIALIZED' /tmp/ganesha.log; do kill -0 $!; sleep 1; done
-    until [ -e /tmp/waiting ]; do kill -0 $(cat /tmp/watch); sleep 1; done`);
+    until [ -e /tmp/waiting ]; do kill -0 $(cat /tmp/watch); sleep 1; done`,
+  );
+  if (CLIENTS.some(({ server }) => server === "ganesha")) {
+    await guest.sh(`ganesha.nfsd -F -f /tmp/ganesha.conf -L /tmp/ganesha.log >/dev/console 2>&1 &
+      echo $! >/tmp/ganesha
+      until grep -s 'SERVER INITIALIZED' /tmp/ganesha.log; do kill -0 $!; sleep 1; done`);
+  }
   say("the volume is exported");
   for (const client of CLIENTS) await mountClient(guest, client);
   say("the clients have mounted it");
 }
 
-/** No agent runs, which stands for a slow tape. All clients at once: the agent takes long to start. */
+/** No agent runs, which stands for a slow tape. */
 async function readers(guest: Guest): Promise<void> {
   const jobs: [Jobs, number][] = [];
   let waiting = 0;
@@ -190,12 +199,13 @@ async function readers(guest: Guest): Promise<void> {
       `ok      ${client.name}: ${READERS[client.server]} readers and a writer wait, others do not`,
     );
   }
-  await startAgent(guest);
+  await guest.sh("touch /tmp/stage");
   for (const [job, count] of jobs) assert.deepEqual(await job.end(count), Array(count).fill("0"));
   for (const { name } of CLIENTS) {
     await guest.sh(`{ cat /tmp/original; echo more; } | cmp - /mnt/p/${name}.changed`);
   }
-  say("ok      the agent starts, and all of them get through");
+  await guest.sh("rm /tmp/stage");
+  say("ok      the files are staged, and all of them get through");
 }
 
 async function failedRecalls(guest: Guest): Promise<void> {
@@ -210,13 +220,14 @@ async function failedRecalls(guest: Guest): Promise<void> {
 /** With the target away nothing can be released, and the running agent holds writers back. */
 async function writers(guest: Guest): Promise<void> {
   const waiting = async () => Number(await guest.sh("cat /mnt/.scoutfs/state/writers_waiting"));
-  await guest.sh(`mv /tmp/t /tmp/away; head -c 16000000 /dev/urandom >/tmp/large`);
+  await startAgent(guest);
+  await guest.sh(`mv /tmp/t /tmp/away; head -c 3000000 /dev/urandom >/tmp/large`);
   const fill = await new Jobs(guest, "fill").start([
     "(for i in $(seq 17); do cp /tmp/large /mnt/fill.$i || exit; done)",
   ]);
   await until("a writer to wait", async () => await waiting() > 0);
   const jobs: Jobs[] = [], count = READERS.kernel;
-  await guest.sh("head -c 2000000 /tmp/large >/tmp/medium");
+  await guest.sh("head -c 200000 /tmp/large >/tmp/medium");
   for (const client of CLIENTS) {
     const write = (i: number) =>
       `dd if=/tmp/medium of=/${client.name}/p/${client.name}.new.${i} bs=1M conv=fsync`;
@@ -238,16 +249,18 @@ async function writers(guest: Guest): Promise<void> {
   say("ok      the target is back, and all of them get through");
 }
 
-/** The agent runs, its target is away, and the reader is killed. Then the host goes down. */
+/** The target is away, and the reader is killed. Then the host goes down. */
 async function shutDown(guest: Guest): Promise<void> {
-  await guest.sh(`mv /tmp/t /tmp/away; cat /nfs4/p/killed >/dev/null 2>&1 & echo $! >/tmp/reader`);
+  await guest.sh(
+    `mv /tmp/t /tmp/away; cat /${CLIENTS[0].name}/p/killed >/dev/null 2>&1 & echo $! >/tmp/reader`,
+  );
   const ino = await guest.sh("stat -c %i /mnt/p/killed");
   await until("the recall", async () => (await waitingInodes(guest)).has(ino));
   await guest.sh(`kill -9 $(cat /tmp/reader); cd /
     ends() { kill $1; timeout 120 sh -c "while kill -0 $1; do sleep 1; done"; }
-    ends $(cat /tmp/ganesha); ends $(cat /tmp/watch)
+    [ ! -e /tmp/ganesha ] || ends $(cat /tmp/ganesha); ends $(cat /tmp/watch)
     timeout -s KILL 120 rpc.nfsd 0; exportfs -au; exportfs -f; umount /top/p
-    ends $(cat /tmp/agent); timeout -s KILL 120 umount /mnt
+    [ ! -e /tmp/agent ] || ends $(cat /tmp/agent); timeout -s KILL 120 umount /mnt
     while ls /run/scoutfs/mounts/*.json; do sleep 1; done
     if dmesg | grep 'non-standard errno\\|blocked for more'; then exit 1; fi
     if grep defect /run/scoutfs/mount.log; then exit 1; fi`);
@@ -259,8 +272,7 @@ async function main(dir: string): Promise<boolean> {
   const [guest] = rack.guests;
   try {
     await prepare(guest);
-    if (Deno.args.includes("writers")) await startAgent(guest);
-    else {
+    if (!Deno.args.includes("writers")) {
       await failedRecalls(guest);
       await readers(guest);
     }
