@@ -15,7 +15,7 @@ import type { RestoreRequest } from "../../../../archive/restore/results.ts";
 import { versionsOf } from "../../../../archive/restore/versions.ts";
 import { openArchive } from "../../../../archive/state/home.ts";
 import { initArchive } from "../../../../archive/state/ownership.ts";
-import { offlineBlocks } from "../../model/disk.ts";
+import { type Node, offlineBlocks } from "../../model/disk.ts";
 import { ModelPlace } from "../../model/target.ts";
 import type { Claims } from "./claims.ts";
 import type { Version } from "./versions.ts";
@@ -94,10 +94,16 @@ export class Administrator {
   async retire(target: string, look: () => Promise<unknown>): Promise<void> {
     const { world, world: { site } } = this;
     for (let tries = 0; tries < 3; tries++) {
+      const has = (name: string, node: Node) =>
+        world.holdings(name).canStage(node, world.versions.of(node));
+      const held = world.files().filter(([, node]) => has(target, node));
       const done = await drain(await openArchive(site.env()), { target, to: ["c"] }).catch(
         survivable,
       );
       world.note(`drained ${target}: ${done instanceof Error ? done : JSON.stringify(done)}`);
+      for (const [path, node] of held) {
+        assert.ok(has(target, node) || has("c", node), `the drain has cost ${path} a copy`);
+      }
       await look();
       if (done !== null && "left" in done && done.left.length === 0) {
         delete site.places[target];

@@ -67,7 +67,7 @@ export class Claims {
     for (const [path, node] of world.files()) {
       const version = world.versions.of(node);
       // An online file can come to share a chunk that has rotted. releases.ts sees that it stays online.
-      if (safe.has(version) || world.versions.isWholeOnline(node)) continue;
+      if (holdings.has(version) || world.versions.isWholeOnline(node)) continue;
       assert.ok(!this.#safe.has(version), `${path} has lost its last copy`);
     }
     this.#safe = safe;

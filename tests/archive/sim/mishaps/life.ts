@@ -47,6 +47,7 @@ export class MishapLife {
   readonly #writers: Writers;
   readonly #mishaps: Mishaps;
   readonly #administrator: Administrator;
+  #hasRepacked = false;
 
   constructor(seed: number, tally: Map<string, number>) {
     const world = this.world = new World(seed, tally), duties = noDuties();
@@ -90,13 +91,13 @@ export class MishapLife {
     await this.#process(copy, Infinity);
   }
 
-  /** The first drain is interrupted among users, and the second runs to its end. */
+  /** The first drain only copies, or is interrupted among users, and the second runs to its end. */
   async #exchangeTarget(): Promise<void> {
     const { world: { site } } = this, administrator = this.#administrator;
     const target = await administrator.addTarget((place) => this.#index.watch(place));
     const keep = site.random.oneIn(2);
     const draining = opening((archive) => drain(archive, { target, to: ["c"], keep }));
-    await this.#process(draining, site.random.below(400), { hasMishaps: false });
+    await this.#process(draining, keep ? Infinity : site.random.below(400), { hasMishaps: false });
     this.#mishaps.rotPack([this.world.pick([target, "c", "c"])]);
     await this.#look();
     await administrator.retire(target, () => this.#look());
@@ -123,6 +124,8 @@ export class MishapLife {
         this.#process(other, site.random.below(900)),
       ]);
       await this.#process(opening((archive) => this.#reclaim(archive)), site.random.below(2000));
+      if (this.#hasRepacked) this.#mishaps.rotWhereItMatters();
+      this.#hasRepacked = false;
       await world.source.goIfAllowed();
     }
     for (const place of Object.values(site.places)) {
@@ -138,6 +141,7 @@ export class MishapLife {
   async #reclaim(archive: Archive): Promise<void> {
     const { remove, repack } = (await reclaim(archive, {}))!;
     for (const { pack } of remove) this.world.count("packs removed", pack);
+    this.#hasRepacked = repack.length > 0;
     for (const { pack } of repack) this.world.count("packs repacked", pack);
     const pieces = this.world.files().flatMap(([, { xattrs }]) => stampedPieces(xattrs));
     if (remove.length + repack.length > 0 && pieces.some(({ piece }) => piece.within)) {

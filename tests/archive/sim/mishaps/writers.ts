@@ -51,7 +51,7 @@ export class Writers {
       disk.rename(disk.at(path), disk.at(to));
       world.moved.add(node.ino);
       world.note(`moved ${path} to ${to}`);
-    } else if (random.oneIn(4)) this.#save(path, node);
+    } else if (random.below(4) === 0) this.#save(path, node);
     else if (offlineBlocks(node) > 0) disk.waiting.add(node.ino);
     else this.#write(path, node);
   }
