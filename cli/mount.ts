@@ -10,6 +10,7 @@ import { isKnownOption, parseMountOptions } from "../fs/engine/options.ts";
 import { FsError } from "../fs/io/errors.ts";
 import { cString, libc, O_RDWR } from "../fs/sys/libc.ts";
 import { exists } from "../fs/sys/paths.ts";
+import { pause } from "../fs/sys/pause.ts";
 import { exactCommand, inheritedDescriptors, openDescriptors } from "../fs/sys/programs.ts";
 import { findDevices } from "./mount/by_uuid.ts";
 import { completeLine, type MountLine } from "./mount/last_mounts.ts";
@@ -152,12 +153,13 @@ async function startChild(): Promise<void> {
   }
   clearTimeout(waiting);
   const [line = ""] = said.split("\n");
-  child.unref();
   if (line === "ready") {
     const warning = requestTimeoutWarning();
     if (warning !== null) printError(`scoutfs: ${warning}`);
     Deno.exit(0);
   }
+  // Whoever started us may kill what is left of it, or mount again.
+  await Promise.race([child.status, pause(PATIENCE_MS)]);
   const [, errno, message] = /^error (\d+) (.*)$/.exec(line) ?? [];
   if (message === undefined) {
     // It had not yet come to listening for signals.
