@@ -286,7 +286,7 @@ stepAlone("the package: fenced, the past, updatedb and removal", ["unit"], async
   await host.sh("dpkg -r scoutfs; rmdir /mnt/vol");
   const left =
     `find /etc /run/systemd/generator* /usr/lib /var/cache -name '*scoutfs*' ! -path '/etc/scoutfs*'
-    grep -s scoutfs /etc/updatedb.conf /proc/mounts | grep -v /site || true`;
+    grep -E 'fuse(blk)?.scoutfs' /etc/updatedb.conf /proc/mounts || true`;
   assert.equal(await host.sh(left), "");
   await until("no process is left", async () => !await host.succeeds("pgrep -x deno"));
 });

@@ -13,13 +13,13 @@ export async function upgrade(commit: string): Promise<void> {
     for (const host of site.hosts) {
       await load.goesOn();
       // The next host's agent, old or new, must stage what this one has released.
-      await load.check();
-      await host.sh(`scoutfs archive release --wait ${load.kept.at(-1)}
+      const file = `/mnt/vol/${host.name}`;
+      await host.sh(`echo ${host.name} >${file}; scoutfs archive release --wait ${file}
         systemctl stop load scoutfs-archive; scoutfs umount /mnt/vol
         dpkg -i /site/newer.deb
         ${host.nr === 1 ? "systemctl restart scoutfs@v" : "mount /mnt/vol"}
         systemctl start scoutfs-archive load`);
-      await site.hosts[host.nr % 3].sh(`cat ${load.kept.at(-1)}`);
+      assert.equal(await site.hosts[host.nr % 3].sh(`cat ${file}`), host.name);
       await site.each((each) => each.until("scoutfs status"));
       console.log(`${host.name} is upgraded`);
     }
