@@ -12,10 +12,10 @@ import { FsError } from "../../fs/io/errors.ts";
 import { type BlockDevice, openDevice } from "../../fs/sys/device.ts";
 import { deviceNumber } from "../../fs/sys/device_number.ts";
 import { attachLoop, type LoopDevice } from "../../fs/sys/loop.ts";
-import { runTool } from "../../fs/sys/programs.ts";
 import { forgetSource, keptByDeadMounts, noteSource } from "./dead_mounts.ts";
 import type { Guarded } from "./guard.ts";
 import { copiesOf, type Copy, describeHolders } from "./holders.ts";
+import { writeBack } from "./host_shutdown.ts";
 import { pause, pauseUntil } from "../../fs/sys/pause.ts";
 import { announceToUmount } from "./umount_helper.ts";
 import { Watchdog } from "./watchdog.ts";
@@ -24,8 +24,6 @@ import { Watchdog } from "./watchdog.ts";
 const FOLLOW_MS = 500;
 /** A busy mount that is asked to end tries to unmount this often, and for so long. */
 const RETRY = { everyMs: 500, forMs: 120_000 };
-/** How long the kernel gets to hand over what programs have written to their mappings. */
-const WRITE_BACK_MS = 10_000;
 /** How long `umount -f` gets to take the mount away itself: it would fail if we were faster. */
 const FORCED_MS = 500;
 /** Where the connection cannot be aborted, umount(8) may wait for a dead mount until we exit. */
@@ -149,10 +147,7 @@ export class Attachment {
 
   /** Every write that was answered is in the last commit, and no other is answered. */
   async #cutOff(kernel: KernelMount): Promise<void> {
-    const [place] = kernel.places();
-    if (place !== undefined) {
-      await Promise.race([runTool("sync", ["-f", place.target]), pause(WRITE_BACK_MS)]);
-    }
+    await writeBack(kernel.places().at(0));
     if (this.#kernel === null) return;
     this.#events.log("warning: it is still in use; its users get errors from now on");
     await this.#events.expectCutOff();

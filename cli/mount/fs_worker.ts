@@ -110,7 +110,7 @@ function assemble(context: WorkerContext, device: () => string): Parts {
       tell(failure(e));
     },
   });
-  link.obeyPauses(fs.trans, () => reactor.outside(untilHostLetsPause()));
+  link.obeyPauses(fs.trans, () => reactor.outside(untilHostLetsPause(device())));
   return { fs, link, imageFile: !data.isBlockDevice };
 }
 

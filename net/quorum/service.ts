@@ -95,7 +95,7 @@ export interface ServerControl {
 export interface Grace {
   /** The predecessor's host runs: it refuses connections. */
   readonly processMs: number;
-  /** This host's last mount died too, and no leader was heard since: the others may be booting. */
+  /** This host or another has mounted again, and no leader was heard since: others may be booting. */
   readonly bootMs: number;
 }
 
@@ -435,6 +435,10 @@ export class QuorumService {
     this.#turn({ type: message.type, term, from: message.from });
   }
 
+  get #isLeaderMissed(): boolean {
+    return this.#env.reactor.now() - this.#leaderHeard >= MISSED_MS;
+  }
+
   #noteLeader({ type, from }: QuorumMessage, now: number): void {
     if (type === QUORUM_MSG_HEARTBEAT) {
       this.#leaderHeard = now;
@@ -450,6 +454,10 @@ export class QuorumService {
     const { kind, tag } = untagged(saneNumber(message, "version") ?? 0);
     switch (kind) {
       case HELLO:
+        // It brings back a majority that had died with the leader: other hosts may be booting too.
+        if (this.#leaderSlot >= 0 && this.role !== "leader" && this.#isLeaderMissed) {
+          this.#graceMs = Math.max(this.#graceMs, this.#env.grace?.bootMs ?? 0);
+        }
         void this.#newcomers.check(from, tag);
         return true;
       case STRANGER:
@@ -459,8 +467,7 @@ export class QuorumService {
         void this.#answerStatus(source, (tag & WITH_KEYS) !== 0);
         return true;
       case CANVASS_ASK: {
-        const missed = this.#env.reactor.now() - this.#leaderHeard >= MISSED_MS;
-        const there = this.role === "leader" || (this.#leaderSlot >= 0 && !missed);
+        const there = this.role === "leader" || (this.#leaderSlot >= 0 && !this.#isLeaderMissed);
         this.#sendCanvass(this.#canvass.asked(from, there) ? CANVASS_YES : CANVASS_NO, from);
         break;
       }

@@ -1,6 +1,7 @@
 /** Real mounts that are shut down one by one, or killed together: no host is fenced. */
 
 import assert from "node:assert/strict";
+import { setTimeout as pause } from "node:timers/promises";
 import { exists } from "../../fs/sys/paths.ts";
 import { hostsTest, leaderOf, leaveClean, type TestHost } from "../helpers/hosts.ts";
 import { processOf, run, signal, until } from "../helpers/volume.ts";
@@ -20,6 +21,16 @@ hostsTest("one by one, then a power cut: no loss and no fencing", { count: 3 }, 
   await leader.umount();
   await until(() => leader.logged("leaves the cluster in the background"), "its last commit");
   await last.sh("echo closed > d/file");
+  await last.sh("echo old > d/mapped");
+  const store =
+    "m = mmap.mmap(os.open('d/mapped', os.O_RDWR), 0); m[:3] = b'new'; print(flush=True)";
+  const mapper = new Deno.Command("python3", {
+    args: ["-c", `import mmap, os, sys; ${store}; sys.stdin.read()`],
+    cwd: last.mnt,
+    stdin: "piped",
+    stdout: "piped",
+  }).spawn();
+  for await (const _ of mapper.stdout) break;
   // The simulator has the 15 s that it would stay after SIGTERM.
   signal(processOf(leader.servers()[0]), "SIGINT");
   await leader.ended();
@@ -27,6 +38,8 @@ hostsTest("one by one, then a power cut: no loss and no fencing", { count: 3 }, 
   const refused = await run("sh", ["-c", "echo more >> d/file"], { cwd: last.mnt });
   assert.notEqual(refused.code, 0);
   assert.equal(await last.sh("cat d/file"), "closed\n");
+  await mapper.stdin.close();
+  await mapper.status;
   const left = await last.scoutfs("umount", last.mnt);
   assert.equal(left.code, 0, left.err);
   await last.ended();
@@ -34,6 +47,7 @@ hostsTest("one by one, then a power cut: no loss and no fencing", { count: 3 }, 
   assert.equal(checked.code, 0, checked.out + checked.err);
 
   await mount(first, leader);
+  assert.equal(await first.sh("cat d/mapped"), "new\n");
   assert.equal(await first.sh("cat d/file; echo synced > d/file; sync d/file"), "closed\n");
 
   for (const host of [first, leader]) signal(processOf(host.servers()[0]), "SIGSTOP");
@@ -41,5 +55,13 @@ hostsTest("one by one, then a power cut: no loss and no fencing", { count: 3 }, 
   await mount(...hosts);
   assert.equal(await last.sh("cat d/file"), "synced\n");
   assert.equal(exists(`${dir}/fenced`), false, await first.log());
+
+  // One member survives, and the second host comes back well before the third.
+  const led = await leaderOf(hosts), [survivor, early] = hosts.filter((host) => host !== led);
+  for (const host of [led, early]) signal(processOf(host.servers()[0]), "SIGSTOP");
+  await Promise.all([led.crash(), early.crash()]);
+  await pause(2000);
+  await Promise.all([mount(early), pause(14_000).then(() => mount(led))]);
+  assert.equal(exists(`${dir}/fenced`), false, await survivor.log());
   await leaveClean(hosts);
 });
