@@ -27,6 +27,7 @@ import { type CommandSpec, UsageError } from "./terminal/command.ts";
 import { errnoOfFailure, printError, printLine, tryPrintError } from "./terminal/output.ts";
 import { selfArgs } from "./terminal/self.ts";
 import { protectFromMemoryPressure } from "./mount/host.ts";
+import { restartWords } from "./mount/restart_note.ts";
 
 /** Set in the child's environment: it reports on standard output. */
 const CHILD = "SCOUTFS_MOUNT_CHILD";
@@ -57,7 +58,7 @@ export const command: CommandSpec = {
         if (isHelper() && words.includes("remount")) {
           return await (await import("./mount/remount.ts")).remount(mountpoint, words);
         }
-        const params = paramsOf({ dataPath, words }, mountpoint);
+        const params = paramsOf({ dataPath, words: [...words, ...restartWords()] }, mountpoint);
         if (mayBeLeftOut(params)) return;
         if (opts.foreground === true) {
           await runMount(params, {

@@ -15,6 +15,7 @@ import { attachLoop, type LoopDevice } from "../../fs/sys/loop.ts";
 import { forgetSource, keptByDeadMounts, noteSource } from "./dead_mounts.ts";
 import type { Guarded } from "./guard.ts";
 import { copiesOf, type Copy, describeHolders } from "./holders.ts";
+import { noteForRestart } from "./restart_note.ts";
 import { writeBack } from "./host_shutdown.ts";
 import { pause, pauseUntil } from "../../fs/sys/pause.ts";
 import { announceToUmount } from "./umount_helper.ts";
@@ -175,12 +176,16 @@ export class Attachment {
   }
 
   async #follow(kernel: KernelMount): Promise<void> {
-    let mountpoint = kernel.mountpoint, copies: Copy[] = [];
+    let mountpoint = kernel.mountpoint, copies: Copy[] = [], readOnly: boolean | undefined;
     for (; this.#kernel !== null; await pause(FOLLOW_MS)) {
       this.#claimData(kernel);
       const places = kernel.places();
       const now = places.find((m) => m.root === "/")?.target ?? mountpoint;
       if (now !== mountpoint) this.#events.onMoved(mountpoint = now);
+      if (places.length > 0 && places[0].readOnly !== readOnly) {
+        readOnly = places[0].readOnly;
+        noteForRestart(readOnly ? "ro" : "rw", this.#events.log);
+      }
       if (places.length > 0) continue;
       // Those who had a copy first: a container may keep one for months.
       copies = copiesOf(kernel, copies.map((copy) => copy.pid));

@@ -31,6 +31,7 @@ import { describeKeys, watchKeys } from "./key_file.ts";
 import { namedLine } from "./log.ts";
 import type { ToMain } from "./messages.ts";
 import { runtimeDir, stateDir } from "./paths.ts";
+import { noteForRestart } from "./restart_note.ts";
 import { pause } from "../../fs/sys/pause.ts";
 import { Publication } from "./publication.ts";
 import type { Registration } from "./registration.ts";
@@ -233,6 +234,7 @@ export class RunningMount {
   /** The kernel's session is over, or asked to be by DESTROY. */
   async #finish(): Promise<void> {
     const workers = this.#workers;
+    noteForRestart("down", this.#log);
     this.#publication.enter("unmounted");
     await this.#attachment.release();
     const { lostWrites } = await this.#unlessFailed(workers.said("fs", "committed"));

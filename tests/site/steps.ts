@@ -123,6 +123,23 @@ stepAlone("3: a crashed mount comes back although it is held", ["unit", "fstab"]
   await findFiles(host);
 });
 
+step("a crash undoes neither a remount nor an unmount", { hosts: ALL_WAYS }, async (site) => {
+  const [first, second, third] = site.hosts;
+  for (const host of [first, second]) {
+    await host.sh("mount -o remount,ro /mnt/vol");
+    await host.until("grep -x ro /run/scoutfs/units/*.note");
+    await host.killMount();
+    await host.mounted();
+    assert.match(await host.sh("! touch /mnt/vol/new 2>&1"), /Read-only/);
+  }
+  await first.sh("systemctl restart scoutfs@v; touch /mnt/vol/new");
+  // The second of them stays for its vote.
+  for (const host of [third, second]) await host.sh("umount /mnt/vol");
+  await second.sh("systemctl kill --kill-who=main --signal=KILL 'scoutfs@*'");
+  await second.until("journalctl -b | grep 'is not mounted again'");
+  await second.sh("! findmnt /mnt/vol || exit; mount /mnt/vol; touch /mnt/vol/new");
+});
+
 stepAlone("4: nothing is written beneath the mount point", ["unit", "fstab"], async (host) => {
   await host.sh(`systemd-run -u writer bash -c 'for ((i = 0; ; i++)); do
     mkdir -p /mnt/vol/in && echo >/mnt/vol/in/$i && sync /mnt/vol/in/$i && echo $i >>/var/answered; done 2>/dev/null'`);
