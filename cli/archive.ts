@@ -110,7 +110,9 @@ function fileCommands(c: Command, perform: Perform): void {
       );
     });
   }
-  c.command("rescan").description("Apply changed rules to all files").option(...DRY_RUN)
+  c.command("rescan").description("Apply changed rules to all files; it may order thaws").option(
+    ...DRY_RUN,
+  )
     .action((o) => perform(async (r) => (await files()).rescanAll(r, o)));
   c.command("verify").description("Check the copies of all or some files, and repair the bad ones")
     .argument("[path...]").option(RECURSIVE[0], "the default: take all files below directories")

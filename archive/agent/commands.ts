@@ -4,6 +4,7 @@
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
+import type { TargetError } from "../base/errors.ts";
 import { mendIncomplete } from "../verify/mend.ts";
 import type { Archive } from "../state/home.ts";
 import { FOREVER, START } from "../state/queues.ts";
@@ -161,24 +162,28 @@ export const stageFiles: Command = command(
 export async function rescan(archive: Archive, { dryRun }: { dryRun: boolean }, tell: Tell) {
   if (!dryRun) await catchUp(archive);
   const key = await rulesKey(archive);
+  let refusal: TargetError | undefined;
   for await (const entries of archive.volume.walk("data_seq", START, FOREVER)) {
     const { unreadable, ...found } = await survey(archive, entries);
     for (const inode of unreadable) tell(unreadableOutcome(inode));
     const queued = await requeue(archive, found, { dryRun });
     for (const file of queued) tell(outcome(file, "done"));
-    if (!dryRun) await thawForCopying(archive, found.files);
+    if (!dryRun && refusal === undefined) refusal = await thawForCopying(archive, found.files);
   }
   if (!dryRun) await noteApplied(archive, key);
   await archive.volume.sync();
+  if (refusal !== undefined) throw refusal;
 }
 
-/** The agent orders no thaw for a copy. It tries again until these have ended. */
-async function thawForCopying(archive: Archive, files: readonly Subject[]): Promise<void> {
+/** The agent orders no thaw for a copy. It tries again until these have ended. Returns a refusal. */
+async function thawForCopying(archive: Archive, files: readonly Subject[]) {
   const copies = await Copies.of(archive), packs = new Set<string>();
   for (const file of files) {
-    if (file.info.offlineBlocks === 0 || !await copies.needsPacking(file)) continue;
+    const isOffline = file.info.offlineBlocks > 0;
+    if (!isOffline || file.verdict === null || !await copies.needsPacking(file)) continue;
     for (const { pack } of file.stamp?.pieces ?? []) packs.add(pack);
   }
-  const refusal = await thawPacks(archive, copies, packs);
-  if (refusal !== undefined) throw refusal;
+  const { ordered, refusal } = await thawPacks(archive, copies, packs);
+  if (ordered > 0) archive.monitor.log(`thaws ordered, which are billed: ${ordered}`);
+  return refusal;
 }

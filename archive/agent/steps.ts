@@ -1,7 +1,7 @@
 /** The steps of the agent's jobs. One that fails raises an alert, and ends no job. */
 
 import { writePoint } from "../points/point.ts";
-import { SpoolError, survivable } from "../base/errors.ts";
+import { isTargetFailure, SpoolError, survivable } from "../base/errors.ts";
 import { freePreallocated } from "../query/preallocation.ts";
 import { enforceQuotas } from "../query/quota/enforce.ts";
 import { watchDamagedFiles } from "../copies/damaged_files.ts";
@@ -14,6 +14,7 @@ import { reconcileIfDue } from "../verify/reconcile.ts";
 import type { Archive } from "../state/home.ts";
 import type { Agent } from "../copies/destinations.ts";
 import { followPins } from "../stage/pinned.ts";
+import { hasPins } from "../state/pins.ts";
 import { requeueChanged } from "../copy/requeue.ts";
 import { noteDropped } from "../restore/dropped.ts";
 
@@ -90,8 +91,18 @@ export async function watchFiles(agent: Agent): Promise<void> {
   await attempt(agent, "listing damaged files", () => watchDamagedFiles(agent));
 }
 
+/** A volume that was restored for practice owns no target, and must not run up a bill for its pins. */
+async function isAdopted({ targets, destinations }: Agent): Promise<boolean> {
+  for (const name of targets.keys()) {
+    if (!isTargetFailure(await destinations.reach(name), "foreign")) return true;
+  }
+  return false;
+}
+
 export const tendPins = (agent: Agent): Promise<unknown> =>
-  attempt(agent, "following pins", () => followPins(agent));
+  attempt(agent, "following pins", async () => {
+    if (!await hasPins(agent) || await isAdopted(agent)) await followPins(agent);
+  });
 
 export const freeReserved = (agent: Agent, { isDue = true, isUrgent = false }): Promise<unknown> =>
   attempt(agent, "freeing preallocated space", async () => {

@@ -34,9 +34,9 @@ export interface StockPart {
 
 interface TakeOptions {
   /** Only the packs that were mentioned, and their editions, which are looked for one by one. */
-  readonly onlyMentioned?: boolean;
-  /** A target whose listing fails is an alert, and is left out. Not for whatever removes. */
-  readonly mayLeaveOut?: boolean;
+  readonly onlyMentioned?: boolean | undefined;
+  /** A target whose listing fails is an alert, and is left out, as are manifests. Not for whatever removes. */
+  readonly mayLeaveOut?: boolean | undefined;
 }
 
 const PAGE_ROWS = 2048;
@@ -82,7 +82,7 @@ export class SpooledStock implements Disposable {
     }
     for (const name of names) {
       try {
-        for await (const [id, kind, key] of this.#objectsOn(name, onlyMentioned)) {
+        for await (const [id, kind, key] of this.#objectsOn(name, { onlyMentioned, mayLeaveOut })) {
           add(id, kind, name, key);
         }
         this.stock.listed.push(name);
@@ -105,14 +105,14 @@ export class SpooledStock implements Disposable {
     }
   }
 
-  async *#objectsOn(name: string, onlyMentioned = false) {
+  async *#objectsOn(name: string, { onlyMentioned, mayLeaveOut }: TakeOptions) {
     const target = this.agent.targets.get(name)!, gap = await listingGap(target);
     if (gap !== null) throw new FsError(EIO, `nothing is removed: ${gap}`);
     const named = this.#pages().flatMap((stems) => stems.map(([{ pack }]) => pack));
     for (const pack of onlyMentioned ? named : [undefined]) {
       for await (const [id, key] of packsOn(target, pack)) yield [id, "locations", key] as const;
     }
-    for await (const key of onlyMentioned ? [] : target.list("manifests/")) {
+    for await (const key of mayLeaveOut ? [] : target.list("manifests/")) {
       const id = /\/([0-9a-f]{16})\.jsonl$/.exec(key)?.[1];
       if (id !== undefined) yield [id, "manifests", key] as const;
     }

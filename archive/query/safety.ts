@@ -1,14 +1,14 @@
 /** Tells an ordinary user how safe the files are that she may read. */
 
 import { ROOT_INO } from "../../format/constants.ts";
-import type { InodeInfo } from "../../fs/live/volume.ts";
+import type { InodeInfo, Link } from "../../fs/live/volume.ts";
 import { batchesOf } from "../catalog/inode_set.ts";
 import { Copies } from "../copies/copies.ts";
 import { safetyOf } from "../copies/safety.ts";
 import { survey } from "../copies/survey.ts";
 import type { Archive } from "../state/home.ts";
 import { Coverage } from "../state/pins.ts";
-import { mayRead, maySearch, type Viewer } from "./access.ts";
+import { mayList, mayRead, maySearch, type Viewer } from "./access.ts";
 import type { Send } from "./question.ts";
 import { ACCESS_ACL, aclText, type Rights } from "./tree/entry.ts";
 
@@ -39,9 +39,14 @@ export async function tellSafety(
       );
     const copies = await Copies.of(archive);
     for (const file of files) {
-      if (!mayRead(viewer, rightsOf(file.info)) || !isReached(file.info)) continue;
+      const { info } = file;
+      // She could try all numbers, and must not learn of files whose names she cannot know.
+      const isListed = ({ parent }: Link) =>
+        open.has(parent) && mayList(viewer, rightsOf(open.get(parent)!));
+      const isKnown = info.uid === viewer.uid || info.links.some(isListed);
+      if (!isKnown || !mayRead(viewer, rightsOf(info)) || !isReached(info)) continue;
       const { level, copies: states } = await safetyOf(copies, file);
-      await send({ ino: file.info.ino, safety: level, copies: states });
+      await send({ ino: info.ino, safety: level, copies: states });
     }
   }
 }

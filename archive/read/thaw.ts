@@ -59,22 +59,25 @@ export async function thawFile(
   if (!isColdFailure(failure)) throw failure;
   const outcome: unknown = await orderThaw(archive, failure).catch((e) => e);
   if (!isColdFailure(outcome)) throw outcome;
-  throw await thawPacks(archive, copies, await offlinePacks(archive, info, range)) ?? outcome;
+  const packs = await offlinePacks(archive, info, range);
+  throw (await thawPacks(archive, copies, packs)).refusal ?? outcome;
 }
 
-/** Orders the thaw of those that cannot be read without. Returns the first refusal. */
+/** Orders the thaw of those that cannot be read without. Returns how many, and the first refusal. */
 export async function thawPacks(archive: Archive, copies: Copies, packs: Iterable<string>) {
   const refusals: TargetError[] = [];
+  let ordered = 0;
   await inFlight(PACKS_AT_ONCE, packs, async (pack) => {
     archive.signal.throwIfAborted();
     const obstacle = await obstacleTo(archive, copies, pack);
     if (!(obstacle instanceof ColdError)) return;
     await orderThaw(archive, obstacle).catch((e: unknown) => {
       if (!(e instanceof TargetError)) throw e;
-      if (e.kind !== "thawing") refusals.push(e);
+      if (e.kind === "thawing") ordered++;
+      else refusals.push(e);
     });
   });
-  return refusals.at(0);
+  return { ordered, refusal: refusals.at(0) };
 }
 
 /** The packs of the pieces that are not online. None for a file in one pack, which was just tried. */

@@ -48,7 +48,9 @@ export class ListedCopies implements KnownCopies {
         return await read(copy);
       } catch (e) {
         const at = clock.now(), ms = Math.max(SHUNNED_MS, SHUNNED_TIMES * (at - began));
-        if (isTargetFailure(e, "unavailable")) this.#failures.set(target, { at, ms });
+        // A cartridge that is away says nothing of the others.
+        const isAway = isTargetFailure(e, "unavailable") && target.media === undefined;
+        if (isAway) this.#failures.set(target, { at, ms });
         // It was listed, so it has been reclaimed or lost since.
         const isGone = isTargetFailure(e, "missing");
         if (!(e instanceof DamageError) && !isGone) throw e;

@@ -7,6 +7,7 @@ import type { ArchiveEnv } from "../base/env.ts";
 import { PackListing } from "../copies/listing.ts";
 import type { Archive } from "../state/home.ts";
 import { type PackRecord, PackRecords } from "../state/pack_records.ts";
+import { hasPins } from "../state/pins.ts";
 import { packsInUse } from "../state/stamp.ts";
 import { foreignSources } from "./adopt.ts";
 import { Builder } from "./builder.ts";
@@ -151,6 +152,8 @@ export async function restore(
   if (archive !== null && isNewVolume && (shares?.haveEnded ?? true)) {
     const count = await restoreQuotas(archive, inventory.history, request.at);
     if (count > 0) tell({ kind: "note", path: null, message: `quotas set again: ${count}` });
+    const pins = "pins are set again: after `adopt`, the agent stages their files";
+    if (await hasPins(archive)) tell({ kind: "note", path: null, message: pins });
   }
   const left = leftOut(inventory, builder);
   if (isNewVolume && left !== null) {

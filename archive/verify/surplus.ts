@@ -11,6 +11,7 @@ import { SpooledStock } from "../copies/spooled_stock.ts";
 import type { Subject } from "../copies/survey.ts";
 import { contentsOf, movedTo } from "../pack/editions.ts";
 import type { Piece } from "../pack/manifest.ts";
+import { dataSpan, readPieceBack } from "../read/piece.ts";
 import { fetcherOf } from "../read/recorded.ts";
 import { Condemned } from "../state/condemned.ts";
 import { changeAll } from "../state/inodes.ts";
@@ -45,12 +46,13 @@ export class Surplus implements Disposable {
     const { agent } = this, copies = await Copies.of(agent), members = await this.#read();
     const sql = "SELECT pack, at FROM members WHERE contents = ? AND pack <> ?";
     for (const place of members.all<Piece>(sql, contentsOf(piece), piece.pack)) {
-      const moved = movedTo(piece, place);
-      const failure = await fetcherOf(agent, copies, file).fetch(moved, async ({ data }) => {
-        for await (const _ of data) agent.signal.throwIfAborted();
-      }).catch(unreadable);
-      if (failure !== undefined) continue;
-      if ((await new Condemned(agent).pardon(new Set([place.pack]))).length === 0) return moved;
+      const good = await fetcherOf(agent, copies, file)
+        .fromCopies(movedTo(piece, place), dataSpan, async (target, key, found) => {
+          await readPieceBack({ target, key }, found, agent.hashers);
+          return found;
+        }).catch(unreadable);
+      if (good instanceof Error) continue;
+      if ((await new Condemned(agent).pardon(new Set([good.pack]))).length === 0) return good;
     }
     return null;
   }

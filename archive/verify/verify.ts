@@ -187,7 +187,7 @@ export async function verify(
   tell: (finding: Finding) => void,
 ): Promise<void> {
   const agent = agentOf(archive), { dryRun, roots } = options;
-  using list = new ReadingList(agent), surplus = dryRun ? null : new Surplus(agent);
+  using list = new ReadingList(agent), surplus = dryRun || roots ? null : new Surplus(agent);
   await listPacks(agent, options, list);
   agent.monitor.expected = list.amount;
   for await (const { copies, record } of list.inTurn()) {
@@ -197,7 +197,7 @@ export async function verify(
     const isSound = mending.findings.every(({ result }) => result === "good");
     if (!isSound && record.ino !== 0 && await copies.records.reread(record.id) === null) continue;
     if (!dryRun) await mending.repair({ mayThaw: true });
-    if (mending.hasNoWholeCopy) await judgeLoss(agent, mending, surplus);
+    if (mending.hasNoWholeCopy) await judgeLoss(agent, mending, dryRun, surplus);
     if (mending.findings.length === 0) await tellStranded(agent, record, options);
     mending.findings.forEach((finding) => tell(finding));
   }
@@ -243,11 +243,16 @@ async function verifyPoints(
   }
 }
 
-/** `surplus` is null in a dry run. */
-async function judgeLoss(agent: Agent, mending: Mending, surplus: Surplus | null): Promise<void> {
+/** Without `surplus`, the cost follows the files that were named. */
+async function judgeLoss(
+  agent: Agent,
+  mending: Mending,
+  dryRun: boolean,
+  surplus: Surplus | null,
+): Promise<void> {
   const { id } = mending.record;
   const filesLeft = async () => {
-    if (surplus !== null) await copyQueued(agent, 0);
+    if (!dryRun) await copyQueued(agent, 0);
     return (await Array.fromAsync(dependentsOf(agent, id))).flat();
   };
   let left = await filesLeft();

@@ -11,6 +11,8 @@ import { FsError } from "../../fs/io/errors.ts";
 import type { MountEntry } from "../../fs/sys/mount_table.ts";
 import { runtimeDir } from "../mount/paths.ts";
 
+const SILENCE_MS = 20_000;
+
 export type Message = Reply | { readonly note: string } | {
   readonly errno: number;
   readonly failure: string;
@@ -43,6 +45,10 @@ export async function askAgent(
   const socket = await connection(socketOf(mount));
   if (socket === null) {
     throw new FsError(EIO, `no archive agent on this host takes questions about ${mount.target}`);
+  }
+  // Its asker has something to show without the answer. Other questions can take hours.
+  if (question.kind === "safety") {
+    socket.setTimeout(SILENCE_MS, () => socket.destroy(new FsError(EIO, "the agent is silent")));
   }
   try {
     socket.write(`${JSON.stringify(question)}\n`);

@@ -21,6 +21,7 @@ import { type LiveFile, openFile, type StatMore } from "../../fs/live/file.ts";
 import { entriesOf } from "../../fs/live/names.ts";
 import type { Stat } from "../../fs/live/stat.ts";
 import { O_RDONLY } from "../../fs/sys/libc.ts";
+import { pause } from "../../fs/sys/pause.ts";
 import { MOST_INODES, type ShownSafety } from "../../archive/query/question.ts";
 import { asUser } from "./ask.ts";
 import { fileLines, type OwnStatus, safetyRows } from "./file_lines.ts";
@@ -33,6 +34,7 @@ import type { Report } from "./report.ts";
 /** Each read that waits takes a thread. */
 const STAGED_AT_ONCE = 8;
 const HINT_AFTER_MS = 5000;
+const BUSY_TRIES = 20, BUSY_MS = 500;
 
 type Info = Stat & Omit<StatMore, "crtime">;
 
@@ -94,9 +96,16 @@ async function statusOf(file: LiveFile, info: Info): Promise<OwnStatus> {
 /** Only the agent knows the rules and the copies. Returns why it has not answered, or null. */
 async function printJudged(report: Report, files: readonly OwnStatus[]): Promise<string | null> {
   const judged = new Map<number, ShownSafety>(), inos = files.map(({ ino }) => ino);
-  const failure = await asUser(report, files[0].path, { kind: "safety", inos }, (reply) => {
-    if ("safety" in reply) judged.set(reply.ino, reply);
-  }).catch(survivable);
+  const ask = () =>
+    asUser(report, files[0].path, { kind: "safety", inos }, (reply) => {
+      if ("safety" in reply) judged.set(reply.ino, reply);
+    }).catch(survivable);
+  let failure = await ask();
+  // The agent takes only a few questions of each user at once.
+  for (let tries = 1; failure?.errno === EAGAIN && tries < BUSY_TRIES; tries++) {
+    await pause(BUSY_MS);
+    failure = await ask();
+  }
   for (const own of files) {
     const known = judged.get(own.ino), json = { ...own, ...jsonText("path", own.path) };
     const rows = known ? safetyRows(known) : { safety: "not known" };

@@ -16,7 +16,7 @@ export async function ask(archive: Archive, question: Question, viewer = ROOT) {
     else if ("key" in reply) rows.set(reply.key, reply.usage);
     else if ("total" in reply) total = reply.total;
     else if ("quota" in reply) quotas.push(reply.quota);
-    else asOf = reply.asOf;
+    else if ("asOf" in reply) asOf = reply.asOf;
   });
   return { found, paths: found.map(({ path }) => path).sort(), rows, total: total!, quotas, asOf };
 }

@@ -38,9 +38,11 @@ for (const isOlderMount of [false, true]) {
       [],
     );
     assert.deepEqual(await pinsOf(s), pins);
+    const isOnline = (path: string) => offlineBlocks(s.disk.tree().get(path)!) === 0;
+    await s.run();
+    assert.ok(!isOnline("one"), "a restore for practice has staged a pinned file");
     await adopt(s.env());
     await s.run();
-    const isOnline = (path: string) => offlineBlocks(s.disk.tree().get(path)!) === 0;
     assert.deepEqual(["moved/f", "one", "was", "other"].map(isOnline), [true, true, false, false]);
   });
 }

@@ -4,6 +4,7 @@
  */
 
 import assert from "node:assert/strict";
+import { currentStamp } from "../../../../archive/state/stamp.ts";
 import { filesOf, type Version } from "./versions.ts";
 import type { World } from "./world.ts";
 
@@ -66,9 +67,11 @@ export class Claims {
     const present = new Map(world.files().map(([path, node]) => [world.versions.of(node), path]));
     for (const [path, node] of world.files()) {
       const version = world.versions.of(node);
+      if (safe.has(version) || !this.#safe.has(version) || holdings.has(version)) continue;
       // An online file can come to share a chunk that has rotted. releases.ts sees that it stays online.
-      if (holdings.has(version) || world.versions.isWholeOnline(node)) continue;
-      assert.ok(!this.#safe.has(version), `${path} has lost its last copy`);
+      const shares = currentStamp(node)?.pieces.some(({ within }) => within);
+      assert.ok(shares && world.versions.isWholeOnline(node), `${path} has lost its last copy`);
+      world.count("excused: shares a rotted chunk");
     }
     this.#safe = safe;
     const expired = world.site.now - world.site.policy.catalog.keepMs;
