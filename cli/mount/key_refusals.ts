@@ -19,17 +19,20 @@ export interface TimedRefusal extends KeyRefusal {
 
 type Listener = (refusal: KeyRefusal) => void;
 
-/** Passes on one refusal of each peer in a while. */
+/** A peer that we refuse can refuse us too, and neither may hide the other. */
+const kindOf = ({ addr, why }: KeyRefusal): string => `${addr} ${why === null}`;
+
+/** Passes on one refusal of each kind in a while. */
 export function nowAndThen(clock: Pick<Clock, "now">, listener: Listener): Listener {
-  const told = new Set<number>();
+  const told = new Set<string>();
   let since = -Infinity;
   return (refusal) => {
     if (clock.now() - since > REPEAT_MS) {
       told.clear();
       since = clock.now();
     }
-    if (told.has(refusal.addr) || told.size >= MAX_PEERS) return;
-    told.add(refusal.addr);
+    if (told.has(kindOf(refusal)) || told.size >= MAX_PEERS) return;
+    told.add(kindOf(refusal));
     listener(refusal);
   };
 }
@@ -38,6 +41,6 @@ export const recentRefusals = (all: readonly TimedRefusal[] = []): TimedRefusal[
   all.filter(({ at }) => Math.abs(Date.now() - at) < RECENT_MS);
 
 export function withRefusal(all: readonly TimedRefusal[] | undefined, refusal: KeyRefusal) {
-  const others = recentRefusals(all).filter(({ addr }) => addr !== refusal.addr);
+  const others = recentRefusals(all).filter((other) => kindOf(other) !== kindOf(refusal));
   return [...others, { ...refusal, at: Date.now() }].slice(-MAX_PEERS);
 }

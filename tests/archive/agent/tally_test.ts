@@ -14,6 +14,7 @@ import { isArchiveXattr } from "../../../archive/state/stamp.ts";
 import { metricsText } from "../../../cli/archive/metrics.ts";
 import { SeededRandom } from "../../helpers/sim_reactor.ts";
 import type { ModelDisk } from "../model/disk.ts";
+import { SpooledStock } from "../../../archive/copies/spooled_stock.ts";
 import { Rig } from "./rig.ts";
 
 const statusOf = async (rig: Rig) => archiveStatus(await rig.archive());
@@ -246,14 +247,11 @@ Deno.test("status says how long a round of verifying takes, and stays ok when th
   assert.match(metrics, /^scoutfs_archive_verify_round_seconds\S* 120$/m);
 });
 
-Deno.test("verify holds one folder of records at a time", async () => {
-  const rig = await Rig.make();
-  await addRecords(rig, 40);
-  const records = await Array.fromAsync((await recordsOf(rig)).all());
-  const folders = new Set(records.map(({ id }) => id.slice(0, 2))).size, steps: string[] = [];
-  rig.step = (what) => void (/^list$|size [0-9a-f]{16}/.test(what) && steps.push(what));
-  await rig.verify();
-  // No target has these packs, which it is asked for as each folder is compared with its listing.
-  const turns = steps.filter((step, i) => step === "list" && steps[i + 1]?.includes("size"));
-  assert.equal(turns.length, folders);
+Deno.test("the inventory holds a part of the records at a time, and misses none", async () => {
+  const rig = await Rig.make(), sizes: number[] = [];
+  await addRecords(rig, 2100);
+  using spooled = new SpooledStock(agentOf(await rig.archive()));
+  await spooled.take(["a"]);
+  for await (const { stock } of spooled.parts()) sizes.push(stock.all().length);
+  assert.deepEqual(sizes, [2048, 52]);
 });
