@@ -13,8 +13,8 @@ adminTest(
   mkdir -p $dir/{mount_options,counters,fence} /sys/fs/scoutfs/f.000000.r.ending bound empty
   cp -r $ours/{fsid,rid,quorum} $dir; echo 250:7 >$dir/data_device_maj_min
   printf %s $META >$dir/mount_options/metadev_path; echo 12 >$dir/counters/btree_lookup
-  { echo "90 1 250:7 /d $PWD/bound rw - scoutfs /dev/vdb rw,acl"
-    echo "91 1 250:7 / $MNT rw - scoutfs /dev/vdb rw,acl"; } >table
+  { echo "90 1 250:7 /d $PWD/bound rw - scoutfs $DATA rw,acl"
+    echo "91 1 250:7 / $MNT rw - scoutfs $DATA rw,acl"; } >table
   there() {
     SCOUTFS_RUNTIME_DIR=$PWD/empty sh -c 'mount --bind table /proc/$$/mountinfo; exec scoutfs "$@"' - "$@"
   }
@@ -22,7 +22,7 @@ adminTest(
   has "$(there status --json bound/)" '"mountpoint":"'$MNT'".*"health":"ok"'
   fails 3 'no ScoutFS volume is mounted there' there status empty
   has "$(there stats $MNT)" "^$MNT  f.*runs the server.  btree_lookup  12$"
-  has "$(there stats --json)" '"data":"/dev/vdb".*"pid":null,"leads":true,"btree_lookup":12}$'
+  has "$(there stats --json)" '"data":"'$DATA'".*"pid":null,"leads":true,"btree_lookup":12}$'
   fails 1 'of the kernel module' there top $MNT
   down`,
 );

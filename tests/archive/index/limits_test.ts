@@ -36,7 +36,7 @@ Deno.test("too many packs are refused, and drained with the heap that is advised
   const key = `packKey(nr.toString(16).padStart(8, "0") + "00000000")`;
   const call = `drain(archive, { target: "a", to: ["b"], keep: true, dryRun: true })`;
   const refusal = await failureOf(40_000, key, call);
-  const [, mib] = /^the archive has more than \d+ packs: .*space-size=(\d+)$/.exec(refusal) ??
+  const [, mib] = /^target a has more than \d+ packs: .*space-size=(\d+)$/.exec(refusal) ??
     assert.fail(refusal);
   assert.equal(await failureOf(40_000, key, call, +mib), "done");
 });
