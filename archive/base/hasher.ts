@@ -160,8 +160,10 @@ class LocalHasher implements Hasher {
 }
 
 /** Hashers that use no other thread. */
-export function localHashers(resume: ResumeSha256): Hashers {
-  const beginSha256 = (link?: ChainLink) => link ? linkDigest(resume, link) : new RuntimeDigest();
+export function localHashers(
+  resume: ResumeSha256,
+  beginSha256 = (link?: ChainLink): Digest => link ? linkDigest(resume, link) : new RuntimeDigest(),
+): Hashers {
   return {
     atOnce: 1,
     begin({ chunkBytes, isChained, link }) {

@@ -6,6 +6,7 @@
  * fingerprint have its checksums, whatever that buffer held later.
  */
 
+import { setImmediate } from "node:timers/promises";
 import { BLOCK_BYTES, giveBlockBack, takeBlock } from "../../base/blocks.ts";
 import {
   type Checksums,
@@ -22,6 +23,10 @@ import type { HashKind } from "./hash_worker.ts";
 
 /** Below this, a message to a thread and back costs more than it saves. */
 const LEAST_BYTES = 1 << 20;
+/** About a millisecond of hashing. */
+const TURN_BYTES = 256 << 10;
+/** Below this, beginning a fingerprint costs as much as the SHA-256 that it saves. */
+const LEAST_FINGERPRINTED = 8 << 10;
 /** Of one hasher. A thread that has finished a block finds the next one waiting. */
 const BLOCKS_AT_ONCE = 3;
 
@@ -98,7 +103,35 @@ class ThreadHasher implements Hasher {
   }
 }
 
-const inThisThread = localHashers(resumeSha256);
+const inThisThread = localHashers(resumeSha256, beginSha256);
+
+/** Of small data that this thread has hashed since it last let other work run. */
+let bytesInTurn = 0;
+
+/**
+ * Small data is hashed in this thread, and a pack has thousands of such members. Without pauses, each
+ * step of a reader's staging would wait for all members that one read of a pack has brought.
+ */
+function smallHasher(job: HashJob): Hasher {
+  const hasher = inThisThread.begin(job);
+  const isWorthIt = job.wantsFingerprint && job.length >= LEAST_FINGERPRINTED && hasFingerprints();
+  const gmac = isWorthIt ? beginFingerprint(FINGERPRINT_KEY) : null;
+  return {
+    update(data) {
+      gmac?.update(data);
+      return hasher.update(data);
+    },
+    async finish() {
+      const checksums = await hasher.finish(), fingerprint = gmac?.finish();
+      if ((bytesInTurn += job.length) >= TURN_BYTES) {
+        bytesInTurn = 0;
+        await setImmediate();
+      }
+      return { ...checksums, fingerprint };
+    },
+    [Symbol.dispose]: () => gmac?.[Symbol.dispose](),
+  };
+}
 
 const inOneThread = async (kind: HashKind, data: Uint8Array): Promise<string> =>
   (await new HashStream(kind).end(data))[0];
@@ -113,7 +146,7 @@ export async function digestOf(algorithm: "sha256" | "md5", data: Uint8Array): P
 
 export const inThreads: Hashers = {
   atOnce: MOST_THREADS,
-  begin: (job) => job.length < LEAST_BYTES ? inThisThread.begin(job) : new ThreadHasher(job),
+  begin: (job) => job.length < LEAST_BYTES ? smallHasher(job) : new ThreadHasher(job),
   sha256Of: (data, link) =>
     data.length < LEAST_BYTES
       ? inThisThread.sha256Of(data, link)

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { createCipheriv, createHash, randomBytes } from "node:crypto";
+import { clearImmediate, setImmediate } from "node:timers";
 import { DamageError } from "../../../archive/base/errors.ts";
 import { type Hashers, IN_PLACE_BYTES, inThisThread } from "../../../archive/base/hasher.ts";
 import { chunksOf, sourceOf } from "../../../archive/base/target.ts";
@@ -76,6 +77,21 @@ Deno.test("a hasher that is given up in the middle of an update disturbs no othe
   assert.equal((await empty.finish()).sha256, sha256Of(new Uint8Array(0)));
 });
 
+Deno.test("other work goes on while many small members are hashed", async () => {
+  let turns = 0,
+    next = setImmediate(function count() {
+      turns++;
+      next = setImmediate(count);
+    });
+  for (const part of partsOf(ALL.subarray(0, 8 * MIB), 64 << 10)) {
+    using hasher = inThreads.begin({ length: part.length });
+    hasher.update(part);
+    assert.equal((await hasher.finish()).sha256, sha256Of(part));
+  }
+  clearImmediate(next);
+  assert(turns >= 16, `${turns} turns`);
+});
+
 Deno.test("whole buffers, small and large", async () => {
   for (const algorithm of ["sha256", "md5"] as const) {
     for (const data of [0, 5, MIB + 1].map((length) => ALL.subarray(7, 7 + length))) {
@@ -143,7 +159,7 @@ Deno.test("with and without OpenSSL a hash resumes alike where its count of bits
   assert.equal(found.size, 4);
 });
 
-const ID = "0123456789abcdef", SIZES = [100, 5 * MIB + 1, MIB, MIB];
+const ID = "0123456789abcdef", SIZES = [100, 5 * MIB + 1, MIB, MIB, 9000];
 
 async function packOf(file = memoryFile()) {
   const head = { format: 2, archive: ID, volume: ID, era: 1, pack: ID, created: 1, targets: ["a"] };
@@ -173,7 +189,7 @@ Deno.test("its writer reads a pack back without hashing large members again; oth
 });
 
 Deno.test("fingerprints notice a changed bit, and data in the wrong place", async () => {
-  const { pack, bytes, pieces: [, large, second, third] } = await packOf();
+  const { pack, bytes, pieces: [, large, second, third, small] } = await packOf();
   const refused = (wrong: Uint8Array) =>
     assert.rejects(checkPack(chunksOf(sourceOf(wrong)), pack, inThreads), DamageError);
   for (const offset of [-520, 0, 4 * MIB - 1, 4 * MIB, large.length - 1, large.length]) {
@@ -183,6 +199,7 @@ Deno.test("fingerprints notice a changed bit, and data in the wrong place", asyn
   }
   await refused(bytes.slice().copyWithin(second.at, third.at, third.at + MIB));
   await refused(bytes.subarray(0, large.at + MIB));
+  await refused(bytes.with(small.at + 8999, bytes[small.at + 8999] ^ 1));
 });
 
 Deno.test("fingerprints notice what the spool has spoilt", async () => {
