@@ -11,10 +11,11 @@ import { LogTrees } from "../format/log_trees.ts";
 import { MountedClientBtreeVal } from "../format/mounted_client.ts";
 import type { Device } from "../fs/io/device.ts";
 import type { Ipv4Addr, Random } from "../fs/io/env.ts";
-import { FsError } from "../fs/io/errors.ts";
+import { DeviceError, FsError } from "../fs/io/errors.ts";
 import { BlockCache } from "../fs/trees/block_cache.ts";
 import { forEachItem } from "../fs/trees/btree.ts";
 import { readPools, unusableMetaBlocks } from "../fs/trees/pools.ts";
+import { readEnded } from "./ended_mounts.ts";
 import {
   type OwnSlot,
   presentSlots,
@@ -34,7 +35,9 @@ export interface Census {
   readonly openSlots: number;
   readonly leader: Leader | null;
   /** Members too; `addr` is where the first greeting came from. */
-  readonly mounts: readonly { readonly rid: bigint; readonly addr: number }[];
+  readonly mounts: readonly { rid: bigint; addr: number; isMember: boolean }[];
+  /** Those that are known to have ended. They stay in `mounts` until a server reclaims them. */
+  readonly ended: ReadonlySet<bigint>;
   readonly finalizedLogTrees: number;
   readonly isMerging: boolean;
   /** Blocks of the metadata device without the reserve. */
@@ -51,14 +54,24 @@ export function takeCensus(
   for (let tries = 1;; tries++) {
     try {
       const cache = new BlockCache(device, fsid, { random, limitBytes: 0 });
-      return read(new SmallBlocks(device, fsid), cache, own);
+      return { ...read(new SmallBlocks(device, fsid), cache, own), ended: endedOn(device, fsid) };
     } catch (e) {
       if (tries === TRIES || !(e instanceof FsError || e instanceof FormatError)) throw e;
     }
   }
 }
 
-function read(blocks: SmallBlocks, cache: BlockCache, own: OwnSlot | null): Census {
+/** As for a server, a list that cannot be read adds nothing. */
+function endedOn(device: Device, fsid: bigint): Set<bigint> {
+  try {
+    return readEnded(device, fsid);
+  } catch (e) {
+    if (e instanceof DeviceError) return new Set();
+    throw e;
+  }
+}
+
+function read(blocks: SmallBlocks, cache: BlockCache, own: OwnSlot | null): Omit<Census, "ended"> {
   const items = <T>(root: BtreeRoot, of: (key: Key, val: Uint8Array) => T): T[] => {
     const all: T[] = [];
     forEachItem({ cache }, root, Key.ZEROS, ({ key, val }) => void all.push(of(key, val)));
@@ -67,10 +80,10 @@ function read(blocks: SmallBlocks, cache: BlockCache, own: OwnSlot | null): Cens
   const sb = blocks.readSuper(), { fmtVers } = sb, addrs = slotsOf(sb.qconf, own);
   const ofSuper = {
     openSlots: sb.qconf.openSlots().filter((nr) => addrs[nr] === null).length,
-    mounts: items(sb.mountedClients, (key, val) => ({
-      rid: key.firstBig,
-      addr: MountedClientBtreeVal.at(exactly(val, MountedClientBtreeVal.SIZE, key)).addr.addr,
-    })),
+    mounts: items(sb.mountedClients, (key, val) => {
+      const mount = MountedClientBtreeVal.at(exactly(val, MountedClientBtreeVal.SIZE, key));
+      return { rid: key.firstBig, addr: mount.addr.addr, isMember: mount.isQuorum };
+    }),
     finalizedLogTrees: items(
       sb.logsRoot,
       (key, val) => LogTrees.at(exactly(val, LogTrees.SIZE, key)).isFinalized,

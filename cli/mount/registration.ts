@@ -17,7 +17,6 @@ import type { HostRecords } from "../../fs/sys/host_record.ts";
 import { pause } from "../../fs/sys/pause.ts";
 import { scsiDiskOf } from "../../fs/sys/scsi.ts";
 import { takeCensus } from "../../net/census.ts";
-import { readEnded } from "../../net/ended_mounts.ts";
 import { KEY_WATCH_MS } from "../../net/fencing/reservation_agent.ts";
 import {
   hasKey,
@@ -71,12 +70,11 @@ export function joining(
   assumeFenced: boolean,
   records: HostRecords,
 ): Joining {
-  const { mounts, slots } = takeCensus(meta, volume.fsid, new SystemRandom());
+  const { mounts, slots, ended } = takeCensus(meta, volume.fsid, new SystemRandom());
   const mounted = [
     ...mounts.map(({ rid }) => rid),
     ...slots.filter(mayRun).map(({ events }) => events[QUORUM_EVENT_BEGIN].rid),
   ];
-  const ended = readEnded(meta, volume.fsid);
   return {
     mounted,
     knownDead: (rid) =>

@@ -11,7 +11,7 @@ import { ridText } from "../../format/mount_name.ts";
 import { formatAddr } from "../../fs/sys/sockets.ts";
 import type { Census } from "../../net/census.ts";
 import type { KeyRefusal } from "../../net/keys/keyring.ts";
-import { mayRun, previousLeaders } from "../../net/quorum/blocks.ts";
+import { mayRun, previousLeaders, type SlotRecord } from "../../net/quorum/blocks.ts";
 import { votesNeeded } from "../../net/quorum/election.ts";
 import { OTHER_MOUNTS, type Report, type Trouble } from "../../net/quorum/report.ts";
 import { damageProblems, type KnownDamage } from "./damage.ts";
@@ -116,9 +116,16 @@ export function statusOf(facts: Facts): Status {
 function findingsOf(facts: Facts): Findings {
   const { mount, census, report } = facts, { leader, slots } = census;
   const troubled = troubledOf(facts), mounted = new Set(census.mounts.map((m) => ridText(m.rid)));
+  const runningIn = (record: SlotRecord): string | null => {
+    const { rid } = record.events[QUORUM_EVENT_BEGIN];
+    return mayRun(record) && !census.ended.has(rid) ? ridText(rid) : null;
+  };
+  // A member whose slot has a later mount does not work any more, even if nobody vouches for that.
+  const replaced = census.mounts.filter(({ isMember }) => isMember).map(({ rid }) => ridText(rid))
+    .filter((rid) => !slots.some((record) => runningIn(record) === rid));
   const stateOf = (rid: string): Node["state"] =>
     troubled.find((t) => t.rid === rid)?.trouble ??
-      (rid === mount.rid && mount.phase === "dead"
+      (rid === mount.rid && mount.phase === "dead" || replaced.includes(rid)
         ? "disconnected"
         : mounted.has(rid)
         ? "mounted"
@@ -128,13 +135,14 @@ function findingsOf(facts: Facts): Findings {
     return isConnected ? report?.keys?.[rid] ?? report?.keys?.[OTHER_MOUNTS] ?? null : null;
   };
   const members = slots.map((record): Node => {
-    const { slot, addr, events } = record;
-    const rid = mayRun(record) ? ridText(events[QUORUM_EVENT_BEGIN].rid) : null;
+    const { slot, addr } = record, rid = runningIn(record);
     const role = leader !== null && rid === ridText(leader.rid) ? "leader" : "member";
     const state = rid === null ? "not mounted" : stateOf(rid);
     return { role, slot, address: formatAddr(addr), rid, state, key: keyOf(rid) };
   });
-  const clients = census.mounts.map(({ rid, addr }) => ({ rid: ridText(rid), addr }))
+  const clients = census.mounts.filter(({ rid }) => !census.ended.has(rid)).map((
+    { rid, addr },
+  ) => ({ rid: ridText(rid), addr }))
     .filter(({ rid }) => !members.some((member) => member.rid === rid))
     .sort((a, b) => a.addr - b.addr)
     .map(({ rid, addr }): Node => ({
@@ -174,9 +182,11 @@ function findingsOf(facts: Facts): Findings {
 }
 
 /** Without a report the device still shows the former leaders that a new one has to fence. */
-function troubledOf({ census: { leader, slots }, report }: Facts): Report["troubled"] {
+function troubledOf({ census: { leader, slots, ended }, report }: Facts): Report["troubled"] {
   if (report !== null || leader === null) return report?.troubled ?? [];
-  return previousLeaders(slots, leader.term, leader.rid).map(({ slot, rid }) => ({
+  return previousLeaders(slots, leader.term, leader.rid).filter(({ rid }) => !ended.has(rid)).map((
+    { slot, rid },
+  ) => ({
     rid: ridText(rid),
     addr: slots.find((s) => s.slot === slot)!.addr.addr,
     trouble: "fencing",
@@ -220,7 +230,8 @@ function leaderProblem(facts: Facts, leader: NonNullable<Census["leader"]>): str
       ? null
       : `the server of ${name} is ${report.server}`;
   }
-  if (events[QUORUM_EVENT_BEGIN].rid !== leader.rid) return `${name} is gone`;
+  const isGone = events[QUORUM_EVENT_BEGIN].rid !== leader.rid || census.ended.has(leader.rid);
+  if (isGone) return `${name} is gone`;
   if (events[QUORUM_EVENT_FENCE].term < leader.term) return `${name} has not started its server`;
   const isSilent = ridText(leader.rid) !== mount.rid && (leaderSilentSecs ?? 0) >= SILENT_SECS;
   return isSilent || mount.serverTerm === 0 ? `${name} does not answer` : null;

@@ -5,6 +5,7 @@ import { type Facts, statusOf } from "../../../cli/status/verdict.ts";
 import { ridText } from "../../../format/mount_name.ts";
 import { DeviceError } from "../../../fs/io/errors.ts";
 import { takeCensus } from "../../../net/census.ts";
+import { recordEnded } from "../../../net/ended_mounts.ts";
 import { fingerprintOf } from "../../../net/keys/keyring.ts";
 import { askLeader, encodeReport, keysReport, type Report } from "../../../net/quorum/report.ts";
 import { FSID, SimCluster, type SimNode } from "../../helpers/sim_cluster.ts";
@@ -64,6 +65,28 @@ Deno.test("without a report the device, the connection and heartbeats decide", a
     verdict({ ...await factsOf(c, own), report: null }),
     /^critical; .* has not started its server; .* is being fenced$/,
   );
+});
+
+Deno.test("while no server reclaims them, mounts that were replaced or have ended are not mounted", async () => {
+  const { c, clients: [own, other] } = await cluster(), facts = await factsOf(c, own);
+  const dead = [...c.nodes.values().filter(({ slot }) => slot !== null), other];
+  for (const node of dead) node.crash();
+  const { rid } = c.node(0);
+  await c.world.run(100);
+  const listed = () => {
+    const census = takeCensus(c.meta, FSID, c.world.random);
+    const { members, clients } = statusOf({ ...facts, census, report: null });
+    return [...members, ...clients].map((node) => `${node.rid} ${node.state}`);
+  };
+  const replaced = dead.find(({ slot }) => slot === 0)!;
+  assert.ok(listed().includes(`${ridText(replaced.rid)} disconnected`), `${listed()}`);
+  await recordEnded(c.meta, FSID, dead.map((node) => node.rid), () => Promise.resolve());
+  assert.deepEqual(listed(), [
+    `${ridText(rid)} joining`,
+    "null not mounted",
+    "null not mounted",
+    `${ridText(own.rid)} mounted`,
+  ]);
 });
 
 Deno.test("a leader whose metadata device is silent is a warning, until it answers", async () => {
