@@ -4,13 +4,16 @@
  *
  * What users have deleted between the last restore point and the first look counts too. What they
  * delete later does not, since that look keeps the inode numbers.
+ *
+ * Invariant: a look that could not read all of the archive restores what it has found, but is neither
+ * recorded nor settles anything: what it could not read may know further files.
  */
 
 import { EIO, ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { requireMemory } from "../base/memory.ts";
 import { batchesOf } from "../catalog/inode_set.ts";
-import { droppedState, droppedText } from "../state/dropped.ts";
+import { type DroppedState, droppedState, droppedText } from "../state/dropped.ts";
 import type { Archive } from "../state/home.ts";
 import type { Dropped } from "../state/home_values.ts";
 import { findSources } from "../state/sources.ts";
@@ -31,11 +34,22 @@ interface Found {
   readonly point: Point | null;
 }
 
+interface Look {
+  /** By inode. */
+  readonly found: readonly Found[];
+  readonly isWhole: boolean;
+}
+
+export const NOT_ALL_READ = "not all of the archive can be read now";
+
 /** The repair of that time, and which inodes it can have dropped. */
 type Suspicion = readonly [repairAt: number, isSuspect: (ino: number) => boolean];
 
-const suspicionsOf = ({ repairs, inodes }: Dropped): Suspicion[] =>
-  repairs.map((at) => [at, (ino) => inodes.some(([first, last]) => first <= ino && ino <= last)]);
+function suspicionsOf({ dropped: { repairs, inodes }, unseen }: DroppedState): Suspicion[] {
+  const isNoted = (ino: number) => inodes.some(([first, last]) => first <= ino && ino <= last);
+  const noted = repairs.map((at): Suspicion => [at, isNoted]);
+  return unseen === null ? noted : [...noted, [unseen, () => true]];
+}
 
 /** What cannot be read is not known to be there, nor to be gone. */
 async function* missingOf({ volume, signal }: Archive, inos: Iterable<number>) {
@@ -90,24 +104,23 @@ async function* lostBy(
   }
 }
 
-/** By inode. The archive's own records are left to `verify`, which makes them again. */
-async function findDropped(archive: Archive, suspicions: readonly Suspicion[]): Promise<Found[]> {
+/** The archive's own records are left to `verify`, which makes them again. */
+async function findDropped(archive: Archive, state: DroppedState): Promise<Look> {
   const tell: Tell = ({ message }) => archive.monitor.log(`warning: ${message}`);
   const reading = { env: archive, sources: await findSources(archive), tell, mayThaw: false };
   using _phase = archive.monitor.begin("looking for files that fsck has dropped", "file");
   using consulted = await consult(reading, { replays: false }, async (inventory) => {
-    const { history, packs } = inventory, all = new Map<number, Found>();
-    if (history.hasObstacle || !packs.isListComplete) {
-      throw new FsError(EIO, "not all of the archive can be read now");
-    }
-    for (const suspicion of suspicions) {
+    const { history, packs, packed } = inventory, all = new Map<number, Found>();
+    for (const suspicion of suspicionsOf(state)) {
       for await (const found of lostBy(archive, inventory, suspicion)) {
         const paths = found.paths.filter(isUsersPath);
         if (paths.length > 0) all.set(found.ino, { ...found, paths });
         requireMemory("/", all.size, "deleted files");
       }
     }
-    return [...all.values()].sort((a, b) => a.ino - b.ino);
+    const isWhole = !history.hasObstacle && packs.isListComplete &&
+      !packed.unread.some(({ since }) => since === Infinity);
+    return { found: [...all.values()].sort((a, b) => a.ino - b.ino), isWhole };
   });
   return consulted.result;
 }
@@ -124,43 +137,63 @@ function runsOf(inos: readonly number[]): [number, number][] {
   return runs;
 }
 
-/** What is outstanding, after a look at a repair that is new. It costs little while there is none. */
-export async function noteDropped(
-  archive: Archive,
-  { dryRun = false }: { dryRun?: boolean | undefined } = {},
-): Promise<Dropped> {
-  const { dropped: before, unseen } = await droppedState(archive, await archive.volume.damage());
-  if (unseen === null) return before;
-  const found = await findDropped(archive, [...suspicionsOf(before), [unseen, () => true]]);
-  const dropped: Dropped = {
+/** What is outstanding after a whole look at the repair `unseen`. */
+function outstanding(before: Dropped, unseen: number, { found }: Look): Dropped {
+  return {
     seen: unseen,
     repairs: found.length === 0 ? [] : [...before.repairs, unseen],
     inodes: runsOf(found.map(({ ino }) => ino)),
     files: found.length,
     named: found.slice(0, MAX_NAMED).map(({ paths }) => paths[0].slice(0, MAX_NAMED_LENGTH)),
   };
+}
+
+/** What is outstanding, after a look at a repair that is new. It costs little while there is none. */
+export async function noteDropped(
+  archive: Archive,
+  { dryRun = false }: { dryRun?: boolean | undefined } = {},
+): Promise<Dropped> {
+  const state = await droppedState(archive, await archive.volume.damage());
+  if (state.unseen === null) return state.dropped;
+  const look = await findDropped(archive, state);
+  if (!look.isWhole) throw new FsError(EIO, NOT_ALL_READ);
+  const dropped = outstanding(state.dropped, state.unseen, look);
   if (!dryRun) await archive.home.set("dropped", dropped);
   return dropped;
 }
 
-/** What a restore has to name. A directory brings what was in it. */
+/**
+ * What a restore has to name. A directory brings what was in it. `seen` is the repair that such a restore
+ * settles, and null if there may be further files.
+ */
 export async function droppedPaths(archive: Archive, options: { dryRun?: boolean | undefined }) {
-  const dropped = await noteDropped(archive, options), points = new Map<string, LastState | null>();
-  const found = dropped.files === 0 ? [] : await findDropped(archive, suspicionsOf(dropped));
-  if (found.length === 0 && dropped.files > 0) {
+  const state = await droppedState(archive, await archive.volume.damage());
+  const { dropped, unseen } = state, points = new Map<string, LastState | null>();
+  const look = unseen === null && dropped.files === 0
+    ? { found: [], isWhole: true }
+    : await findDropped(archive, state);
+  const { found, isWhole } = look;
+  if (found.length === 0 && !isWhole) {
+    throw new FsError(EIO, `${NOT_ALL_READ}, and the rest knows of no file that fsck has dropped`);
+  }
+  if (found.length === 0 && unseen === null && dropped.files > 0) {
     throw new FsError(
       ENOENT,
       `${droppedText(dropped.files)}, and the archive no longer has any of them`,
     );
   }
+  if (isWhole && unseen !== null && !options.dryRun) {
+    await archive.home.set("dropped", outstanding(dropped, unseen, look));
+  }
   for (const { ino, paths, point } of found) {
     for (const path of paths) points.set(path, point && { point: point.id, ino });
   }
-  const own = [...points].filter(([path, state]) =>
-    state === null || points.get(parentOf(path))?.point !== state.point
+  const own = [...points].filter(([path, last]) =>
+    last === null || points.get(parentOf(path))?.point !== last.point
   ).sort(([a], [b]) => a < b ? -1 : 1);
   const lastStates = new Map(
-    own.flatMap(([path, state]) => state === null ? [] : [[path, state] as const]),
+    own.flatMap(([path, last]) => last === null ? [] : [[path, last] as const]),
   );
-  return { seen: dropped.seen, paths: own.map(([path]) => path), lastStates };
+  const seen = isWhole ? unseen ?? dropped.seen : null;
+  return { seen, paths: own.map(([path]) => path), lastStates };
 }

@@ -4,7 +4,7 @@ import { suggestion } from "../../archive/policy/document.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { deletedPaths } from "../../archive/query/missing.ts";
 import { adopt } from "../../archive/restore/adopt.ts";
-import { droppedPaths } from "../../archive/restore/dropped.ts";
+import { droppedPaths, NOT_ALL_READ } from "../../archive/restore/dropped.ts";
 import { restore } from "../../archive/restore/restore.ts";
 import type { Share, Tell, Version } from "../../archive/restore/results.ts";
 import { checkShare } from "../../archive/restore/shares.ts";
@@ -124,7 +124,11 @@ export async function restorePaths(
   if (uncompared > 0) parts.push(`${uncompared} there but not compared`);
   if (problems > 0) parts.push(counted(problems, "problem"));
   report.result({ kind: "summary", at: at ?? null, ...result }, parts.join(", "));
-  if (dropped !== null && !dryRun) {
+  if (dropped?.seen === null) {
+    report.note(
+      `warning: ${NOT_ALL_READ}, so fsck may have dropped more: nothing is reclaimed until this command has read all targets`,
+    );
+  } else if (dropped !== null && !dryRun) {
     if (problems === 0) await settleDropped(await openArchive(env), dropped.seen);
     else {report.note(
         "nothing is reclaimed until the rest is restored too, or given up with `scoutfs archive reclaim --give-up-dropped`",

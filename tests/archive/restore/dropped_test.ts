@@ -6,6 +6,7 @@ import { verdictOf } from "../../../archive/agent/verdict.ts";
 import { TargetError } from "../../../archive/base/errors.ts";
 import { droppedPaths, noteDropped } from "../../../archive/restore/dropped.ts";
 import { settleDropped } from "../../../archive/state/dropped.ts";
+import { rule } from "../model/site.ts";
 import { KEEP, textsOf, Yard } from "../reclaim/yard.ts";
 
 const DAY_MS = 86_400_000;
@@ -50,7 +51,7 @@ Deno.test("dropped files are named and kept, and come back without what users ha
   await y.assertRefused(/dropped 5 archived files, so nothing is removed/);
   const { seen, ...request } = await droppedPaths(await y.open(), {});
   assert.deepEqual(await y.restore(request), []);
-  await settleDropped(await y.open(), seen);
+  await settleDropped(await y.open(), seen!);
   await y.run();
   await expireAll(y);
   assert.deepEqual(await y.texts(), {
@@ -87,6 +88,45 @@ Deno.test("a repair that has dropped no archived file holds nothing up, once tha
   await y.run();
   assert.equal(await reasons(y), "");
   await y.reclaim();
+});
+
+for (const wasNoted of [false, true]) {
+  Deno.test(`a target that is away stops no restore, and settles none (noted: ${wasNoted})`, async () => {
+    const y = await Yard.begin(["a", "b"]);
+    await y.pack("both", "kept");
+    y.set({ rules: [rule("", ["b"])] });
+    y.put("only on b", "late");
+    await y.copy();
+    repair(y, "both", "only on b");
+    if (wasNoted) await y.run();
+    const step = (what: string) => {
+      if (what.startsWith("b: ")) throw new TargetError("b", "unavailable", "503");
+    };
+    const { seen, ...some } = await droppedPaths(await y.open({ step }), {});
+    assert.equal(seen, null);
+    await y.restore(some, y.env({ step }));
+    assert.deepEqual(await y.texts(), textsOf("both", "kept"));
+    assert.match(await reasons(y), /^critical: fsck (may have|has) dropped/);
+    const all = await droppedPaths(await y.open(), {});
+    assert.notEqual(all.seen, null);
+    assert.deepEqual(await y.restore(all), []);
+    assert.deepEqual(await y.texts(), { ...textsOf("both", "kept"), "only on b": "late" });
+  });
+}
+
+Deno.test("files that only an absent target knows are not taken for none", async () => {
+  const y = await Yard.begin(["a", "b"]);
+  await y.pack("kept");
+  y.set({ rules: [rule("", ["b"])] });
+  y.put("only on b", "late");
+  await y.copy();
+  repair(y, "only on b");
+  const step = (what: string) => {
+    if (what.startsWith("b: ")) throw new TargetError("b", "unavailable", "503");
+  };
+  await assert.rejects(droppedPaths(await y.open({ step }), {}), /not all of the archive/);
+  await assert.rejects(noteDropped(await y.open({ step })), /not all of the archive/);
+  assert.deepEqual((await droppedPaths(await y.open(), {})).paths, ["only on b"]);
 });
 
 Deno.test("damage of the volume is in the archive's verdict", async () => {
