@@ -30,4 +30,19 @@ await() {
   done
 }
 
+# Call it before the host is switched off. A mount ends its fence command when the host has come back by
+# itself, and that must not leave the host between off and on.
+begin() { ! $restart || trap '' TERM; }
+
+# Call it when the host is known to be off, with a command that switches it on. The old mount is dead
+# whether or not that works.
+finish() {
+  ! $restart || (await "$@") 2>/dev/null || echo "${0##*/}: $SCOUTFS_FENCED_REQ_IP is fenced, and stays off" >&2
+}
+
+restart=false
+if [ "$1" = --restart ]; then
+  restart=true
+  shift
+fi
 [ -n "$SCOUTFS_FENCED_REQ_IP" ] || fail "SCOUTFS_FENCED_REQ_IP is not set"

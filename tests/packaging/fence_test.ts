@@ -18,7 +18,7 @@ const FILES = {
 async function fence(
   name: keyof typeof TOOLS,
   mock: string,
-  { seconds = 0, form = 0, files = {} } = {},
+  { seconds = 0, form = 0, files = {}, args = [] as string[] } = {},
 ): Promise<{ code: number; calls: string }> {
   const dir = await Deno.makeTempDir();
   try {
@@ -38,7 +38,14 @@ async function fence(
       SCOUTFS_FENCED_REQ_IP: "127.0.0.1",
       SCOUTFS_FENCED_REQ_RID: RID,
     };
-    const { code } = await run(`${ROOT}packaging/fence/${name}`, [], { cwd: dir, env });
+    const command = [
+      "-c",
+      'echo $$ >pid; exec "$@"',
+      "-",
+      `${ROOT}packaging/fence/${name}`,
+      ...args,
+    ];
+    const { code } = await run("/bin/sh", command, { cwd: dir, env });
     const calls = await Deno.readTextFile(`${dir}/calls`);
     assert.doesNotMatch(calls, /cret/);
     return { code, calls };
@@ -90,6 +97,30 @@ Deno.test("aws: fenced when the only instance with the address has stopped", asy
   for (const ids of ["", "None", "i-1\ti-2", "i-1\ni-2"]) {
     const { code, calls } = await fence("aws", ec2(ids, "echo stopped"));
     assert.deepEqual([code, calls.includes("stop-instances")], [1, false]);
+  }
+});
+
+Deno.test("--restart switches on what is known to be off, even after SIGTERM", async () => {
+  /** Each tool notes the state of the power in its calls. `failing`: a state that it cannot reach. */
+  const mocks = (failing: string) => {
+    const set = (state: string) =>
+      `[ ${state} != ${failing} ] || exit 1; echo ${state} >power; echo "now ${state}" >>calls`;
+    const off = `${set("off")}; kill $(cat pid)`, on = set("on");
+    return {
+      ipmi: `case $* in *off) ${off};; *on) ${on};; *) echo Chassis Power is $(cat power);; esac`,
+      pdu: `case $(cat) in *=off) ${off};; *=on) ${on};; esac`,
+      aws: `case $* in *InstanceId*) echo i-1;; *stop-*) ${off};; *start-*) ${on};;
+        *) sed 's/off/stopped/' power;; esac`,
+    };
+  };
+  const outcomes = { none: [0, "off", "on"], on: [0, "off"], off: [1] };
+  for (const [failing, expected] of Object.entries(outcomes)) {
+    for (const name of ["ipmi", "pdu", "aws"] as const) {
+      const options = { args: ["--restart"], files: { power: "on\n" } };
+      const { code, calls } = await fence(name, mocks(failing)[name], options);
+      assert.deepEqual([code, ...calls.match(/(?<=^now ).*/gm) ?? []], expected, name);
+      assert.doesNotMatch(calls, /restart/);
+    }
   }
 });
 
