@@ -4,15 +4,14 @@ import { DamageError } from "./errors.ts";
 
 /** What it returns is good until its next call. */
 export class Bytes {
-  position = 0;
   #chunk: Uint8Array = new Uint8Array(0);
   #used = 0;
 
-  constructor(private readonly chunks: AsyncIterator<Uint8Array>) {}
+  constructor(private readonly chunks: AsyncIterator<Uint8Array>, public position = 0) {}
 
   /** Exactly so many, in one piece. */
   take(length: number): Uint8Array | Promise<Uint8Array> {
-    if (length <= this.#chunk.length - this.#used) return this.#upTo(length);
+    if (length <= this.#chunk.length - this.#used) return this.upTo(length);
     const all = new Uint8Array(length);
     return this.pass(length, (part, at) => all.set(part, at)).then(() => all);
   }
@@ -22,7 +21,7 @@ export class Bytes {
       if (this.#used === this.#chunk.length && await this.isAtEnd()) {
         throw new DamageError(`it is cut off at byte ${this.position}`);
       }
-      const part = this.#upTo(length - at);
+      const part = this.upTo(length - at);
       const used = use(part, at);
       if (used instanceof Promise) await used;
       at += part.length;
@@ -39,7 +38,8 @@ export class Bytes {
     return false;
   }
 
-  #upTo(length: number): Uint8Array {
+  /** Of the chunk at hand. It gives some if `isAtEnd` has just said no. */
+  upTo(length: number): Uint8Array {
     const part = this.#chunk.subarray(this.#used, this.#used + length);
     this.#used += part.length;
     this.position += part.length;

@@ -12,12 +12,12 @@ import { tapesOf } from "../base/media.ts";
 import { readRange, type Target } from "../base/target.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { Fetcher, type ReadCopy, type Via } from "../read/fetch.ts";
+import { ForwardReader } from "../read/forward_reader.ts";
 import { dataSpan, type Fetched, fetchPiece, type FromCopies, readRanges } from "../read/piece.ts";
 import { orderThaw } from "../read/thaw.ts";
 import type { Inventory, Reading } from "../restore/inventory.ts";
 import type { KnownPacks } from "../restore/known_packs.ts";
 import { ListedCopies } from "../restore/listed_copies.ts";
-import { ForwardReader } from "./forward_reader.ts";
 import type { Read, Schedule, TapePosition } from "./schedule.ts";
 
 /** Of the first copy on tape. Even if it is not read first, the others may turn out to be cold. */

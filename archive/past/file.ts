@@ -12,16 +12,15 @@ import type { TreeFile } from "../../fs/io/read_only_tree.ts";
 import type { SpoolFile } from "../base/env.ts";
 import { isColdFailure, survivable } from "../base/errors.ts";
 import type { Hashers } from "../base/hasher.ts";
-import { readRange } from "../base/target.ts";
 import type { InodeRecord } from "../catalog/record.ts";
-import { type Chunk, type ChunkPiece, chunksOf, decodeTable, tableRange } from "../pack/chunks.ts";
+import { type Chunk, type ChunkPiece, chunksOf } from "../pack/chunks.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { isChanging, newestStamp } from "../state/stamp.ts";
 import type { ChunkCache, Fetch } from "./chunk_cache.ts";
 import type { CopyReader } from "./copy_reader.ts";
 import type { NamedPoint } from "./view.ts";
 import type { Views } from "./views.ts";
-import { dataOf, readRanges } from "../read/piece.ts";
+import { dataOf, readRanges, readTable } from "../read/piece.ts";
 
 export interface FileParts {
   readonly views: Views;
@@ -209,8 +208,7 @@ export class PastFile implements TreeFile {
       piece,
       async (target, key, found) => {
         // The table lies before the map, and a tape reads forward.
-        const sums = needsTable &&
-          decodeTable(await readRange(target, key, tableRange(found)), found);
+        const sums = needsTable && await readTable(target, key, found);
         const mapped = { piece, ranges: await readRanges(target, key, found) };
         return sums ? chunksOf(mapped, sums) : [mapped];
       },

@@ -10,11 +10,13 @@ import type { Range } from "../../fs/live/volume.ts";
 import { giveBlockBack, takeBlock } from "../base/blocks.ts";
 import { DamageError, RefusedObjectError } from "../base/errors.ts";
 import type { Hashers } from "../base/hasher.ts";
-import { isAtHand, readRange, type Target } from "../base/target.ts";
-import { type Chunk, chunksOf, decodeTable, tableRange } from "../pack/chunks.ts";
+import { isAtHand, type Target } from "../base/target.ts";
+import { type Chunk, chunksOf, tableRange } from "../pack/chunks.ts";
 import type { Piece } from "../pack/manifest.ts";
+import { endOf } from "../pack/sparse_map.ts";
 import type { Fetcher } from "./fetch.ts";
-import { readRanges } from "./piece.ts";
+import { ForwardReader } from "./forward_reader.ts";
+import { dataSpan, readRanges, readTable } from "./piece.ts";
 
 /** One is being read, two are hashed, and one is taken. */
 const CHUNKS_AT_ONCE = 4;
@@ -52,7 +54,7 @@ export async function readChunks(
       // The table lies before the map, and a tape reads forward.
       if (sums === null) {
         tablesRead++;
-        sums = decodeTable(await readRange(target, key, tableRange(found)), found);
+        sums = await readTable(target, key, found);
       }
       const ranges = await readRanges(target, key, found);
       const chunks = chunksOf({ piece: found, ranges }, sums);
@@ -106,12 +108,13 @@ async function readFromCopy(
   };
   try {
     for (const run of runsOf(chunks)) {
-      await using stream = new RunStream(target, key, run);
+      await using reader = new ForwardReader(target);
+      reader.aheadTo = () => endOf(dataSpan(run.at(-1)!.piece));
       for (const chunk of run) {
         const buffer = underWay.length < CHUNKS_AT_ONCE
           ? takeBlock(padded(most))
           : await underWay.shift()!;
-        const isComplete = await stream.fill(buffer.subarray(0, chunk.piece.length), onPart);
+        const isComplete = await fill(reader, key, chunk.piece, buffer, onPart);
         const taken = checkAndTake(chunk, buffer, isComplete);
         taken.catch(() => {}); // Thrown where it is awaited.
         underWay.push(taken);
@@ -136,61 +139,27 @@ function runsOf(chunks: readonly Chunk[]): Chunk[][] {
   return runs;
 }
 
-/** The bytes of a run of chunks, from one read of the target. */
-class RunStream implements AsyncDisposable {
-  #parts: AsyncIterator<Uint8Array>;
-  #unused: Uint8Array = new Uint8Array(0);
-  /** Where in the pack the next chunk begins, and where the run ends. */
-  #next: number;
-  readonly #end: number;
-
-  constructor(
-    private readonly target: Target,
-    private readonly key: string,
-    run: readonly Chunk[],
-  ) {
-    this.#next = run[0].piece.at;
-    this.#end = run.reduce((end, { piece }) => end + piece.length, this.#next);
-    this.#parts = this.#open();
-  }
-
-  #open(): AsyncIterator<Uint8Array> {
-    const range = { offset: this.#next, length: this.#end - this.#next };
-    return this.target.read(this.key, { range })[Symbol.asyncIterator]();
-  }
-
-  /** Returns false if the copy lacks some of the bytes. */
-  async fill(into: Uint8Array, onPart: (part: Uint8Array) => void): Promise<boolean> {
-    this.#next += into.length;
-    try {
-      return await this.#fill(into, onPart);
-    } catch (e) {
-      if (e instanceof RefusedObjectError) throw e;
-      // An encrypted or compressed target stops at a damaged block, but the later ones may be good. On
-      // tape, each further bad spot would cost two passes.
-      if (!(e instanceof DamageError) || !isAtHand(this.target)) throw e;
-      this.#parts = this.#open();
-      return false;
-    }
-  }
-
-  async #fill(into: Uint8Array, onPart: (part: Uint8Array) => void): Promise<boolean> {
-    for (let at = 0; at < into.length;) {
-      if (this.#unused.length === 0) {
-        const next = await this.#parts.next();
-        if (next.done) return false;
-        this.#unused = next.value;
-      }
-      const part = this.#unused.subarray(0, into.length - at);
-      this.#unused = this.#unused.subarray(part.length);
-      into.set(part, at);
-      at += part.length;
+/** Returns false if the copy lacks some of the chunk's bytes. */
+async function fill(
+  reader: ForwardReader,
+  key: string,
+  { at, length }: Piece,
+  into: Uint8Array,
+  onPart: (part: Uint8Array) => void,
+): Promise<boolean> {
+  let filled = 0;
+  try {
+    for await (const part of reader.read(key, { range: { offset: at, length } })) {
+      into.set(part, filled);
+      filled += part.length;
       onPart(part);
     }
-    return true;
+  } catch (e) {
+    if (e instanceof RefusedObjectError) throw e;
+    // An encrypted or compressed target stops at a damaged block, but the later ones may be good. On
+    // tape, each further bad spot would cost two passes.
+    if (!(e instanceof DamageError) || !isAtHand(reader.target)) throw e;
+    await reader[Symbol.asyncDispose]();
   }
-
-  async [Symbol.asyncDispose](): Promise<void> {
-    await this.#parts.return?.();
-  }
+  return filled === length;
 }

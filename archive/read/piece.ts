@@ -32,6 +32,10 @@ export async function readRanges(target: Readable, key: string, piece: Piece): P
   return clipped(decodeMap(found, bytes, length), own);
 }
 
+/** The checksums of the piece's chunks, from one copy of its pack. */
+export const readTable = async (target: Readable, key: string, piece: Piece): Promise<string[]> =>
+  decodeTable(await readRange(target, key, tableRange(piece)), piece);
+
 /** The data of a piece or a chunk, as `Fetched` has it. */
 export async function* dataOf(
   target: Readable,
@@ -63,11 +67,7 @@ export type FromCopies = <T>(
 export const dataSpan = ({ at, length }: Piece): Range => ({ offset: at, length });
 
 async function* chunkByChunk(from: FromCopies, hashers: Hashers, piece: Piece, ranges: Range[]) {
-  const sums = await from(
-    tableRange,
-    async (target, key, found) =>
-      decodeTable(await readRange(target, key, tableRange(found)), found),
-  );
+  const sums = await from(tableRange, readTable);
   for (const { piece: { at, length, sha256, link } } of chunksOf({ piece, ranges }, sums)) {
     const spanOf = (found: Piece) => ({ offset: found.at + at - piece.at, length });
     yield await from(spanOf, async (target, key, found) => {

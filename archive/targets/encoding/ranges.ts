@@ -45,8 +45,7 @@ export function rangeDecoder(
   async function* fetch(first: number, end: number): Chunks {
     const offset = layout.startOf(first);
     const chunks = read({ offset, length: layout.startOf(end) - offset })[Symbol.asyncIterator]();
-    const bytes = new Bytes(chunks);
-    bytes.position = offset;
+    const bytes = new Bytes(chunks, offset);
     try {
       yield* decodeBlocks(layout, bytes, first, end);
     } finally {
