@@ -1,7 +1,7 @@
 /** What one agent at a time does: releasing, copying, repairs, the catalog, and upkeep of targets. */
 
 import { isLost } from "../catalog/objects.ts";
-import { IndexError } from "../index/database.ts";
+import { IndexError } from "../base/database.ts";
 import { auditCatalog } from "../points/audit.ts";
 import { followPoints } from "../points/indexing.ts";
 import { DAY_MS } from "../policy/units.ts";

@@ -1,29 +1,17 @@
-/** Lets so many pieces of work run at once. Urgent ones go first, and one slot is theirs alone. */
+/** Lets so many pieces of work run at once, in the order of their arrival. */
 
 export class Slots {
-  readonly #urgent: (() => void)[] = [];
-  readonly #others: (() => void)[] = [];
+  readonly #waiting: (() => void)[] = [];
 
   constructor(private free: number) {}
 
-  async run<T>(work: () => Promise<T>, isUrgent: boolean): Promise<T> {
-    await new Promise<void>((begin) => {
-      (isUrgent ? this.#urgent : this.#others).push(begin);
-      this.#admit();
-    });
+  async run<T>(work: () => Promise<T>): Promise<T> {
+    await (this.free-- > 0 || new Promise<void>((begin) => this.#waiting.push(begin)));
     try {
       return await work();
     } finally {
       this.free++;
-      this.#admit();
+      this.#waiting.shift()?.();
     }
-  }
-
-  #admit(): void {
-    if (this.free === 0) return;
-    const begin = this.#urgent.shift() ?? (this.free > 1 ? this.#others.shift() : undefined);
-    if (begin === undefined) return;
-    this.free--;
-    begin();
   }
 }

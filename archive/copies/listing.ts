@@ -77,6 +77,17 @@ export async function* packsOn(
   }
 }
 
+/** The copies that the targets list of this very edition. */
+export async function locationsOf(targets: Iterable<Target>, id: string): Promise<CopyLocation[]> {
+  const locations: CopyLocation[] = [];
+  for (const target of targets) {
+    for await (const [pack, key] of packsOn(target, id)) {
+      if (pack === id) locations.push({ target, key });
+    }
+  }
+  return locations;
+}
+
 /** Returns why the target may have packs that it does not list, or null. */
 export async function listingGap(target: Target): Promise<string | null> {
   const barcodes = await tapesOf(target)?.unread() ?? [];

@@ -420,7 +420,7 @@ export class OpenPacks implements AsyncDisposable {
     const { pieces, head: { targets } } = writer, pack = await writer.finish();
     const { destinations } = this.agent, slots = new Slots(STORES_AT_ONCE);
     const stores = targets.map((name) =>
-      slots.run(() => destinations.store(name, pack, afterWriting), true)
+      slots.run(() => destinations.store(name, pack, afterWriting))
     );
     // All must have ended before the spool's file is closed.
     await Promise.allSettled(stores);

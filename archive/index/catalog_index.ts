@@ -11,7 +11,8 @@ import type { PointHead } from "../catalog/documents.ts";
 import type { Gap } from "../catalog/gaps.ts";
 import type { Order } from "../catalog/shelf.ts";
 import type { Piece } from "../pack/manifest.ts";
-import { type Database, Table } from "./database.ts";
+import type { Database } from "../base/database.ts";
+import { StateTable, Table } from "./table.ts";
 import { InodeTables, type Place } from "./inodes.ts";
 import { EntryTables } from "./loose_entries.ts";
 import { PackTables } from "./packs.ts";
@@ -69,11 +70,6 @@ export interface IndexState {
   readonly listedEra: number;
 }
 
-interface Document {
-  readonly nr: number;
-  readonly data: string;
-}
-
 /** Another process has changed the index since this one read its state. */
 export class IndexOvertaken extends Error {}
 
@@ -81,8 +77,8 @@ export class CatalogIndex {
   readonly inodes: InodeTables;
   readonly packs: PackTables;
   readonly entries: EntryTables;
-  readonly #states: Table<Document>;
-  readonly #points: Table<Document>;
+  readonly #stored: StateTable<IndexState>;
+  readonly #points: Table<{ nr: number; data: string }>;
   #state: IndexState;
 
   /** Makes the tables if the database is empty. */
@@ -90,19 +86,14 @@ export class CatalogIndex {
     this.inodes = new InodeTables(db);
     this.packs = new PackTables(db);
     this.entries = new EntryTables(db);
-    this.#states = new Table(db, { name: "state", key: ["nr"], values: ["data"], texts: ["data"] });
     this.#points = new Table(db, {
       name: "points",
       key: ["nr"],
       values: ["data"],
       texts: ["data"],
     });
-    const isEmpty = () => db.all("SELECT 1 FROM sqlite_schema LIMIT 1").length === 0;
-    if (isEmpty()) db.change(() => isEmpty() && this.#create(archive));
-    this.#state = this.#storedState();
-    if (this.#state.version !== INDEX_VERSION) {
-      throw db.damage("it is of another version of scoutfs");
-    }
+    this.#stored = new StateTable(db, INDEX_VERSION, () => this.#create(archive));
+    this.#state = this.#stored.get();
     if (this.#state.archive !== archive) throw db.damage("it is of another archive");
   }
 
@@ -114,16 +105,16 @@ export class CatalogIndex {
   /** Returns whether another process has changed the index. */
   reread(): boolean {
     const { serial } = this.#state;
-    return (this.#state = this.#storedState()).serial !== serial;
+    return (this.#state = this.#stored.get()).serial !== serial;
   }
 
   /** One transaction. `work` returns what changes in the state. */
   change(work: () => Partial<IndexState> | void): void {
     this.#state = this.db.change(() => {
       const { serial } = this.#state;
-      if (this.#storedState().serial !== serial) throw new IndexOvertaken();
+      if (this.#stored.get().serial !== serial) throw new IndexOvertaken();
       const state = { ...this.#state, ...work() ?? {}, serial: serial + 1 };
-      this.#states.put({ nr: 0, data: JSON.stringify(state) });
+      this.#stored.put(state);
       return state;
     });
   }
@@ -154,17 +145,9 @@ export class CatalogIndex {
     this.#points.remove(nr);
   }
 
-  #storedState(): IndexState {
-    const [row] = this.#states.select("TRUE");
-    if (row === undefined) throw this.db.damage("its state is missing");
-    return JSON.parse(row.data);
-  }
-
-  #create(archive: string): void {
-    for (const part of [this.inodes, this.packs, this.entries, this.#states, this.#points]) {
-      part.create();
-    }
-    const state: IndexState = {
+  #create(archive: string): IndexState {
+    for (const part of [this.inodes, this.packs, this.entries, this.#points]) part.create();
+    return {
       version: INDEX_VERSION,
       archive,
       serial: 0,
@@ -177,6 +160,5 @@ export class CatalogIndex {
       gaps: [],
       listedEra: 0,
     };
-    this.#states.put({ nr: 0, data: JSON.stringify(state) });
   }
 }

@@ -13,7 +13,8 @@ import { InodeSet } from "../catalog/inode_set.ts";
 import type { InodeRecord } from "../catalog/record.ts";
 import { PREFIX } from "../state/home.ts";
 import { isDirectory } from "../state/inodes.ts";
-import { type Database, Table } from "./database.ts";
+import type { Database } from "../base/database.ts";
+import { Table } from "./table.ts";
 import { decodeRecord, encodeRecord } from "./record_codec.ts";
 
 /** The attribute of an inode that a restore has put in its place and not finished. */
@@ -209,7 +210,7 @@ export class InodeTables {
     const sql = `SELECT ino FROM records WHERE era = ? AND ino > ? AND ${HOLDS}
       ORDER BY ino LIMIT ${PAGE_ROWS}`;
     for (let after = -1;;) {
-      const rows = this.db.all(sql, [eraNr, after, nr, nr]);
+      const rows = this.db.lists(sql, eraNr, after, nr, nr);
       if (rows.length === 0) return;
       for (const [ino] of rows) yield after = ino as number;
     }

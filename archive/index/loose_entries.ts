@@ -6,7 +6,8 @@
 import { escaped } from "../base/tables.ts";
 import type { Manifest, ManifestEntry } from "../pack/manifest.ts";
 import { millisecondsOf } from "../state/inodes.ts";
-import { type Database, Table } from "./database.ts";
+import type { Database } from "../base/database.ts";
+import { Table } from "./table.ts";
 
 export interface TimedEntry {
   readonly era: number;

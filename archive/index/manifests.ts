@@ -2,7 +2,7 @@
 
 import { unreadable } from "../base/first_readable.ts";
 import { inFlight } from "../base/in_flight.ts";
-import { ForeignPackError, PackListing, readListedManifest } from "../copies/listing.ts";
+import { ForeignPackError, locationsOf, readListedManifest } from "../copies/listing.ts";
 import { contentsOf, stemOf } from "../pack/editions.ts";
 import { type ManifestEntry, packOfKey } from "../pack/manifest.ts";
 import type { Sources } from "../state/sources.ts";
@@ -52,12 +52,11 @@ async function readPack(
   eraNrs: ReadonlyMap<number, number>,
   pack: IndexedPack,
 ): Promise<void> {
-  const listing = new PackListing((listed) => ({ ...listed, facts: pack.facts }));
   const read = async () => {
-    for (const { target } of sources.usable) await listing.list(target, pack.id);
-    const listed = listing.get(pack.id), isReclaimed = pack.isGone || pack.since === Infinity;
-    if (listed.locations.length === 0 && isReclaimed && sources.unusable.length === 0) return null;
-    return await readListedManifest(listed, sources.archive);
+    const locations = await locationsOf(sources.usable.map(({ target }) => target), pack.id);
+    const isReclaimed = pack.isGone || pack.since === Infinity;
+    if (locations.length === 0 && isReclaimed && sources.unusable.length === 0) return null;
+    return await readListedManifest({ ...pack, locations }, sources.archive);
   };
   const found = await read().catch(unreadable);
   if (found === null || found instanceof Error) {

@@ -7,9 +7,10 @@
  */
 
 import type { KeptDatabase, ReadingEnv } from "../base/env.ts";
+import { Tables } from "../base/tables.ts";
 import type { Sources } from "../state/sources.ts";
 import { CatalogIndex, IndexOvertaken } from "./catalog_index.ts";
-import { Database, IndexError } from "./database.ts";
+import { Database, IndexError } from "../base/database.ts";
 import { type Findings, replayInto, updateIndex } from "./update.ts";
 
 const CACHE_KIB = 32 << 10;
@@ -17,22 +18,6 @@ const CACHE_KIB = 32 << 10;
 const BUSY_MS = 10_000;
 const POLL_MS = 1000;
 const POLLS_PER_LINE = 10;
-
-/** Empty, in the spool, and gone when it is disposed of. */
-export function temporaryDatabase({ spool }: Pick<ReadingEnv, "spool">): Database & Disposable {
-  const sqlite = spool.database();
-  const db = new Database(sqlite, "the spool cannot hold the catalog", { isKept: false });
-  db.exec(`PRAGMA cache_size = -${CACHE_KIB}; PRAGMA journal_mode = MEMORY`);
-  return Object.assign(db, { [Symbol.dispose]: () => sqlite.close() });
-}
-
-/** One that several processes use at once. */
-export function sharedDatabase({ sqlite, name }: KeptDatabase): Database {
-  const db = new Database(sqlite, `the index in ${name}`, { isKept: true });
-  db.exec(`PRAGMA busy_timeout = ${BUSY_MS}; PRAGMA cache_size = -${CACHE_KIB};
-    PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA cell_size_check = ON`);
-  return db;
-}
 
 export interface Replay extends Disposable {
   readonly index: CatalogIndex;
@@ -42,22 +27,64 @@ export interface Replay extends Disposable {
 /** Reads all points of the sources. What is damaged is noted at its point, and the rest is used. */
 export async function replay(env: ReadingEnv, sources: Sources): Promise<Replay> {
   using opening = new DisposableStack();
-  const index = new CatalogIndex(opening.use(temporaryDatabase(env)), sources.archive);
+  const index = new CatalogIndex(opening.use(new Tables(env.spool)), sources.archive);
   const findings = await replayInto(env, index, sources), opened = opening.move();
   return { index, findings, [Symbol.dispose]: () => opened.dispose() };
 }
 
-export class KeptIndex implements Disposable {
+/** An index in a database that several processes use at once. */
+export class Kept<Index> implements Disposable {
   #file: KeptDatabase | null = null;
-  #index: CatalogIndex | null = null;
+  #index: Index | null = null;
 
-  constructor(private readonly env: ReadingEnv, private readonly archive: string) {}
+  constructor(
+    protected readonly env: ReadingEnv,
+    private readonly name: string,
+    private readonly open: (db: Database) => Index,
+  ) {}
+
+  get file(): KeptDatabase {
+    return this.#file ??= this.env.spool.keptDatabase(this.name);
+  }
 
   /** Opens it at the first use. */
-  get index(): CatalogIndex {
+  get index(): Index {
     if (this.#index !== null) return this.#index;
-    this.#file ??= this.env.spool.keptDatabase(`${this.archive}.index`);
-    return this.#index = new CatalogIndex(sharedDatabase(this.#file), this.archive);
+    const db = new Database(this.file.sqlite, `the index in ${this.file.name}`, true);
+    db.define(`PRAGMA busy_timeout = ${BUSY_MS}; PRAGMA cache_size = -${CACHE_KIB};
+      PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA cell_size_check = ON`);
+    return this.#index = this.open(db);
+  }
+
+  /**
+   * Runs `work`, and once more on a new index if this one turns out to be damaged or stale. So `work`
+   * must have no effect until it has read all that it needs. Without `mayRepeat` it only removes the index.
+   */
+  async repairing<T>(work: () => T | Promise<T>, mayRepeat = true): Promise<T> {
+    try {
+      return await work();
+    } catch (e) {
+      if (!(e instanceof IndexError) || e.kind === "unavailable") throw e;
+      this.discard();
+      if (e.kind === "full" || !mayRepeat) throw e;
+      this.env.monitor.log(`warning: ${e.message}: it is built anew`);
+      return await this.repairing(work, false);
+    }
+  }
+
+  discard(): void {
+    this.#file?.discard();
+    this.#file = this.#index = null;
+  }
+
+  [Symbol.dispose](): void {
+    this.#file?.[Symbol.dispose]();
+  }
+}
+
+export class KeptIndex extends Kept<CatalogIndex> {
+  constructor(env: ReadingEnv, archive: string) {
+    super(env, `${archive}.index`, (db) => new CatalogIndex(db, archive));
   }
 
   /** Returns whether it is complete. If so, other processes change nothing that this one sees. */
@@ -90,28 +117,6 @@ export class KeptIndex implements Disposable {
       if (isOvertaken) return null;
       throw e;
     }
-  }
-
-  /**
-   * Runs `work`, and once more on a new index if this one turns out to be damaged or stale. So `work`
-   * must have no effect until it has read all that it needs.
-   */
-  async repairing<T>(work: () => Promise<T>): Promise<T> {
-    for (let isRepeated = false;; isRepeated = true) {
-      try {
-        return await work();
-      } catch (e) {
-        if (!(e instanceof IndexError) || e.kind === "unavailable") throw e;
-        this.#file?.discard();
-        this.#file = this.#index = null;
-        if (e.kind === "full" || isRepeated) throw e;
-        this.env.monitor.log(`warning: ${e.message}: it is built anew`);
-      }
-    }
-  }
-
-  [Symbol.dispose](): void {
-    this.#file?.[Symbol.dispose]();
   }
 
   async #awaitRest(): Promise<void> {

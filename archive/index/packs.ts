@@ -13,7 +13,8 @@ import { isSoundEdition, spaceOf, stemOf } from "../pack/editions.ts";
 import { packOfKey, type Piece } from "../pack/manifest.ts";
 import { type Copy, type PackFacts, type PackRecord, recordOf } from "../state/pack_records.ts";
 import type { StampPiece } from "../state/stamp.ts";
-import { type Database, Table } from "./database.ts";
+import type { Database } from "../base/database.ts";
+import { Table } from "./table.ts";
 import type { Place, Recorded } from "./inodes.ts";
 import { piecesIn } from "./record_codec.ts";
 

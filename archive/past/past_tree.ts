@@ -17,7 +17,7 @@ import type {
 } from "../../fs/io/read_only_tree.ts";
 import type { ReadingEnv } from "../base/env.ts";
 import type { InodeRecord } from "../catalog/record.ts";
-import { IndexError } from "../index/database.ts";
+import { IndexError } from "../base/database.ts";
 import { join } from "../restore/paths.ts";
 import { isDirectory, isFile } from "../state/inodes.ts";
 import { ChunkCache } from "./chunk_cache.ts";

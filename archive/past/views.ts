@@ -8,7 +8,7 @@
 import type { ReadingEnv } from "../base/env.ts";
 import { DamageError, SpoolError, survivable, TargetError } from "../base/errors.ts";
 import type { CatalogIndex } from "../index/catalog_index.ts";
-import { IndexError } from "../index/database.ts";
+import { IndexError } from "../base/database.ts";
 import { KeptIndex, replay } from "../index/open.ts";
 import type { Findings } from "../index/update.ts";
 import { Inventory } from "../restore/inventory.ts";

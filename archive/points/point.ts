@@ -19,7 +19,7 @@ import type { Archive } from "../state/home.ts";
 import { replacingInodes } from "../state/name_notes.ts";
 import { CHANGING, FOREVER, START } from "../state/queues.ts";
 import { isAccountedFor } from "../state/unread.ts";
-import { IndexError } from "../index/database.ts";
+import { IndexError } from "../base/database.ts";
 import { KeptIndex } from "../index/open.ts";
 import { Baseline } from "./baseline.ts";
 import { Chain } from "./chain.ts";

@@ -119,7 +119,7 @@ export class Inventory implements Disposable {
     this.tables = this.held.use(new Tables(env.spool));
     const packs = this.packs = new KnownPacks(index.packs, this.tables, tell);
     const manifests = { packs, indexed: index.entries, archive, env, mayThaw, tell };
-    this.packed = this.held.use(new PackedFiles(this.tables, manifests));
+    this.packed = new PackedFiles(this.tables, manifests);
     this.#editions = new Editions(archive, new SpooledManifests(this.tables));
   }
 

@@ -12,7 +12,7 @@ import { unreadable } from "../base/first_readable.ts";
 import { isId } from "../base/json.ts";
 import { BASES, slotsIn } from "../catalog/shelf.ts";
 import type { CatalogIndex } from "../index/catalog_index.ts";
-import { IndexError } from "../index/database.ts";
+import { IndexError } from "../base/database.ts";
 import { newPacks } from "../index/new_packs.ts";
 import { KeptIndex, replay } from "../index/open.ts";
 import type { Findings } from "../index/update.ts";

@@ -10,9 +10,7 @@ import { type InodeRecord, isRecord, storedTime } from "../catalog/record.ts";
 import { ColdError, isColdFailure, isObstacle } from "../base/errors.ts";
 import { ForeignPackError, readListedManifest } from "../copies/listing.ts";
 import { orderThaw } from "../read/thaw.ts";
-import type { Database } from "../index/database.ts";
 import { EntryTables, timedEntries, type TimedEntry } from "../index/loose_entries.ts";
-import { temporaryDatabase } from "../index/open.ts";
 import { dataKeyOf } from "../pack/editions.ts";
 import type { ManifestEntry, Piece } from "../pack/manifest.ts";
 import { inFlight } from "../base/in_flight.ts";
@@ -77,31 +75,25 @@ export interface Manifests {
   /** The loose entries that the index has. */
   readonly indexed: EntryTables;
   readonly archive: string;
-  readonly env: Pick<ArchiveEnv, "signal" | "targets" | "spool" | "clock">;
+  readonly env: Pick<ArchiveEnv, "signal" | "targets" | "clock">;
   readonly mayThaw: boolean;
   readonly tell: Tell;
 }
 
-export class PackedFiles implements Disposable {
+export class PackedFiles {
   readonly eras: Set<number>;
   /** The packs whose manifests could not be read, and may be at another try. */
   readonly unread: KnownPack[] = [];
-  readonly #db: Database & Disposable;
   readonly #entries: EntryTables;
   readonly #loaded = new Set<string>();
   #loadedSince = Infinity;
 
   constructor(private readonly tables: Tables, private readonly from: Manifests) {
     this.eras = new Set(from.indexed.eras());
-    this.#db = temporaryDatabase(from.env);
-    this.#entries = new EntryTables(this.#db);
+    this.#entries = new EntryTables(tables);
     this.#entries.create();
     tables.define(`CREATE TABLE found (ino INTEGER PRIMARY KEY, time INT);
       CREATE TABLE ranked (id INTEGER PRIMARY KEY, ino INT)`);
-  }
-
-  [Symbol.dispose](): void {
-    this.#db[Symbol.dispose]();
   }
 
   /** Adds the manifests of the packs that no point before `since` has a record of. It lists all. */
@@ -214,7 +206,7 @@ export class PackedFiles implements Disposable {
   #insert(entries: readonly TimedEntry[]): void {
     const isSound = ({ entry }: TimedEntry) =>
       [entry.path, ...entry.links].every(isUsersPath) && isRecord(recordOf(entry));
-    this.#db.change(() => {
+    this.tables.change(() => {
       for (const found of entries) {
         const { path, piece: { pack } } = found.entry;
         const message = `pack ${pack} lists a file that cannot be restored: ${path}`;

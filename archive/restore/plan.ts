@@ -188,7 +188,9 @@ export class Plan {
   /** Batches of the directories in `dir` below which a share may have work. */
   *directoriesIn(dir: PlannedDirectory, share: number): Generator<PlannedDirectory[]> {
     const sql = `SELECT * FROM plan WHERE up = ? AND isDir = 1 AND share IN (?, ${JOINT})`;
-    for (const rows of this.#pages<Row>(sql, dir.id, share)) yield rows.map(directoryOf);
+    for (const rows of this.tables.pages<Row>(sql, "id", dir.id, share)) {
+      yield rows.map(directoryOf);
+    }
   }
 
   /** Batches of the share's files with a name in `dir`, without those that were taken before. */
@@ -197,7 +199,7 @@ export class Plan {
         (SELECT inode FROM plan AS same WHERE same.inode = plan.inode AND same.id != plan.id) AS inode
       FROM plan WHERE up = ? AND isDir = 0 AND share = ? AND NOT taken`;
     // A file with one name is met only once, so that it needs no mark.
-    for (const rows of this.#pages<Row>(sql, dir.id, share)) {
+    for (const rows of this.tables.pages<Row>(sql, "id", dir.id, share)) {
       yield rows.flatMap(({ path, item, inode }) =>
         inode === null ? { item: JSON.parse(item!), paths: [unescaped(path)] } : this.#take(inode)
       );
@@ -221,17 +223,6 @@ export class Plan {
     if (rows.length === 0) return [];
     this.tables.run("UPDATE plan SET taken = 1 WHERE inode = ?", inode);
     return [{ item: JSON.parse(rows[0].item!), paths: rows.map(({ path }) => unescaped(path)) }];
-  }
-
-  /** Each page is read only when the one before has been dealt with. */
-  *#pages<R extends { id: number }>(sql: string, ...values: number[]): Generator<R[]> {
-    const page = `${sql} AND id > ? ORDER BY id LIMIT ${PAGE_ROWS}`;
-    for (let after = 0;;) {
-      const rows = this.tables.all<R>(page, ...values, after);
-      if (rows.length > 0) yield rows;
-      if (rows.length < PAGE_ROWS) return;
-      after = rows.at(-1)!.id;
-    }
   }
 
   #find(path: string): Row | undefined {

@@ -4,7 +4,7 @@ import { EINVAL, ENOENT } from "../../format/errno.ts";
 import { printable } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { ArchiveEnv } from "../base/env.ts";
-import { PackListing } from "../copies/listing.ts";
+import { locationsOf } from "../copies/listing.ts";
 import type { Archive } from "../state/home.ts";
 import { type PackRecord, PackRecords } from "../state/pack_records.ts";
 import { hasPins } from "../state/pins.ts";
@@ -43,9 +43,8 @@ async function dropStaleRecords(archive: Archive, isReclaimed: (id: string) => b
   for (const record of stale) {
     if ((await Array.fromAsync(packsInUse(archive.volume, record.id))).length > 0) continue;
     // A running agent may have stored it since the targets were listed.
-    const listing = new PackListing((pack) => pack);
-    for (const target of archive.targets.values()) await listing.list(target, record.id);
-    if (listing.get(record.id).locations.length === 0) await records.remove(record);
+    const locations = await locationsOf(archive.targets.values(), record.id);
+    if (locations.length === 0) await records.remove(record);
   }
 }
 

@@ -138,7 +138,7 @@ export async function roomFor(
   };
   for (;; bytes = await bytesNow()) {
     await lookAgain(agent);
-    const found = fitting() ?? await staging.turns.run(inTurn, true);
+    const found = fitting() ?? await staging.turns.run(inTurn);
     if (!Array.isArray(found)) return found;
     await Promise.race(found);
   }

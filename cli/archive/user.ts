@@ -65,7 +65,7 @@ async function visitAll(walk: Walk, paths: readonly string[], areNamed = true): 
   const { report, slots } = walk, dirs: string[] = [];
   await Promise.all(paths.map((path) =>
     report.attempt(async () => {
-      if (await slots.run(() => visit(walk, path, areNamed), true)) dirs.push(path);
+      if (await slots.run(() => visit(walk, path, areNamed))) dirs.push(path);
     })
   ));
   for (const path of dirs) await report.attempt(() => descend(walk, path));

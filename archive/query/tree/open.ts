@@ -2,8 +2,7 @@
 
 import { EAGAIN } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
-import { IndexError } from "../../index/database.ts";
-import { sharedDatabase } from "../../index/open.ts";
+import { Kept } from "../../index/open.ts";
 import { recordSample } from "../../state/growth.ts";
 import type { Archive } from "../../state/home.ts";
 import { FOREVER } from "../../state/queues.ts";
@@ -42,28 +41,17 @@ export async function withTree<T>(
   { ifCheap = false } = {},
 ): Promise<T> {
   const source = `${archive.volume.fsid} ${await archive.home.get("era")}`;
-  for (let mayRepeat = true;; mayRepeat = false) {
-    const file = archive.spool.keptDatabase(treeIndexName(archive.id));
-    let close = () => file[Symbol.dispose]();
-    try {
-      const tree = new TreeIndex(sharedDatabase(file), source);
-      if (ifCheap && await isFarBehind(archive, tree)) {
-        // An agent would go on to build an index that it finds.
-        if (tree.state.serial === 0) close = () => file.discard();
-        const advice = "run `scoutfs archive status --space` here";
-        throw new FsError(EAGAIN, `this host's index of the tree is far behind: ${advice}`);
-      }
-      await updateTree(archive, tree, file.place);
-      await recordTree(archive, tree);
-      mayRepeat = false;
-      return await use(tree);
-    } catch (e) {
-      if (!(e instanceof IndexError) || e.kind === "unavailable") throw e;
-      close = () => file.discard();
-      if (e.kind === "full" || !mayRepeat) throw e;
-      archive.monitor.log(`warning: ${e.message}: it is built anew`);
-    } finally {
-      close();
+  using kept = new Kept(archive, treeIndexName(archive.id), (db) => new TreeIndex(db, source));
+  await kept.repairing(async () => {
+    const tree = kept.index;
+    if (ifCheap && await isFarBehind(archive, tree)) {
+      // An agent would go on to build an index that it finds.
+      if (tree.state.serial === 0) kept.discard();
+      const advice = "run `scoutfs archive status --space` here";
+      throw new FsError(EAGAIN, `this host's index of the tree is far behind: ${advice}`);
     }
-  }
+    await updateTree(archive, tree, kept.file.place);
+    await recordTree(archive, tree);
+  });
+  return await kept.repairing(() => use(kept.index), false);
 }

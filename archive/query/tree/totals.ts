@@ -5,7 +5,8 @@
  * file counts once for each of its names.
  */
 
-import { type Database, Table } from "../../index/database.ts";
+import type { Database } from "../../base/database.ts";
+import { Table } from "../../index/table.ts";
 import { DAY_MS } from "../../policy/units.ts";
 import { isFile } from "../../state/inodes.ts";
 import { type Entry, isNameless, type Rights } from "./entry.ts";

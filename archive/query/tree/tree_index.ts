@@ -9,7 +9,8 @@
 
 import type { Position } from "../../../fs/live/volume.ts";
 import { escaped } from "../../base/tables.ts";
-import { type Database, Table, type Value } from "../../index/database.ts";
+import type { Database, Value } from "../../base/database.ts";
+import { StateTable, Table } from "../../index/table.ts";
 import { START } from "../../state/queues.ts";
 import { type Entry, NO_PARENT } from "./entry.ts";
 import { TotalsTable } from "./totals.ts";
@@ -47,7 +48,7 @@ export class TreeIndex {
   readonly totals: TotalsTable;
   /** The bytes of the names that each directory has here, unless it has none. */
   readonly #sizes: Table<{ dir: number; bytes: number }>;
-  readonly #states: Table<{ nr: number; data: string }>;
+  readonly #stored: StateTable<TreeState>;
 
   /** Makes the tables if the database is empty. */
   constructor(readonly db: Database, source: string) {
@@ -64,22 +65,17 @@ export class TreeIndex {
     });
     this.totals = new TotalsTable(db);
     this.#sizes = new Table(db, { name: "sizes", key: ["dir"], values: ["bytes"] });
-    this.#states = new Table(db, { name: "state", key: ["nr"], values: ["data"], texts: ["data"] });
-    const isEmpty = () => db.all("SELECT 1 FROM sqlite_schema LIMIT 1").length === 0;
-    if (isEmpty()) db.change(() => isEmpty() && this.#create(source));
-    if (this.state.version !== VERSION) throw db.damage("it is of another version of scoutfs");
+    this.#stored = new StateTable(db, VERSION, () => this.#create(source));
     if (this.state.source !== source) throw db.damage("it is of another volume");
   }
 
   get state(): TreeState {
-    const [row] = this.#states.select("TRUE");
-    if (row === undefined) throw this.db.damage("its state is missing");
-    return JSON.parse(row.data);
+    return this.#stored.get();
   }
 
   /** Call it, and all else that changes something, within `Database.change`. */
   setState(changed: Partial<TreeState>): void {
-    this.#states.put({ nr: 0, data: JSON.stringify({ ...this.state, ...changed }) });
+    this.#stored.put({ ...this.state, ...changed });
   }
 
   /** By inode; those without an entry are left out. */
@@ -131,7 +127,7 @@ export class TreeIndex {
     const sql = `SELECT isDir, name, ino FROM entries WHERE parent = ?
       AND (isDir, name, ino) > (?, ?, ?) ORDER BY isDir, name, ino LIMIT ${PAGE_ROWS}`;
     for (let after: Value[] | undefined = [0, "", 0]; after !== undefined;) {
-      const page = this.db.all(sql, [dir, ...after]);
+      const page = this.db.lists(sql, dir, ...after);
       yield page.map(([, , ino]) => ino as number);
       after = page.at(PAGE_ROWS - 1);
     }
@@ -151,41 +147,35 @@ export class TreeIndex {
   /** Some of the inodes that wait for a step. */
   due(step: Step): number[] {
     const sql = `SELECT ino FROM pending WHERE step = ? LIMIT ${PAGE_ROWS}`;
-    return this.db.all(sql, [STEPS.indexOf(step)]).map(([ino]) => ino as number);
+    return this.db.lists(sql, STEPS.indexOf(step)).map(([ino]) => ino as number);
   }
 
   isDue(step: Step, ino: number): boolean {
     const sql = "SELECT 1 FROM pending WHERE step = ? AND ino = ?";
-    return this.db.all(sql, [STEPS.indexOf(step), ino]).length > 0;
+    return this.db.lists(sql, STEPS.indexOf(step), ino).length > 0;
   }
 
   schedule(step: Step, inos: Iterable<number>): void {
     const sql = "INSERT OR IGNORE INTO pending SELECT ?, value FROM json_each(?)";
-    this.db.run(sql, [STEPS.indexOf(step), JSON.stringify([...inos])]);
+    this.db.run(sql, STEPS.indexOf(step), JSON.stringify([...inos]));
   }
 
   finish(step: Step, inos: readonly number[]): void {
     const sql = "DELETE FROM pending WHERE step = ? AND ino IN (SELECT value FROM json_each(?))";
-    this.db.run(sql, [STEPS.indexOf(step), JSON.stringify(inos)]);
+    this.db.run(sql, STEPS.indexOf(step), JSON.stringify(inos));
   }
 
   /** For the beginning of an update. */
   carryOver(): void {
     const sql = "UPDATE OR REPLACE pending SET step = ?1 WHERE step > ?1";
-    this.db.run(sql, [STEPS.indexOf("check")]);
+    this.db.run(sql, STEPS.indexOf("check"));
   }
 
-  #create(source: string): void {
-    for (const table of [this.entries, this.totals, this.#sizes, this.#states]) table.create();
-    this.db.exec("CREATE TABLE pending (step INT, ino INT, PRIMARY KEY (step, ino)) WITHOUT ROWID");
-    const state: TreeState = {
-      version: VERSION,
-      source,
-      next: START,
-      seq: 0,
-      asOf: null,
-      serial: 0,
-    };
-    this.#states.put({ nr: 0, data: JSON.stringify(state) });
+  #create(source: string): TreeState {
+    for (const table of [this.entries, this.totals, this.#sizes]) table.create();
+    this.db.define(
+      "CREATE TABLE pending (step INT, ino INT, PRIMARY KEY (step, ino)) WITHOUT ROWID",
+    );
+    return { version: VERSION, source, next: START, seq: 0, asOf: null, serial: 0 };
   }
 }

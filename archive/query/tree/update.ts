@@ -69,7 +69,7 @@ class Update {
     const sql = `SELECT value ->> 'ino' FROM json_each(?) WHERE NOT EXISTS
       (SELECT 1 FROM entries WHERE ino = value ->> 'ino' AND metaSeq >= value ->> 'seq')`;
     for await (const entries of volume.walk("committed_meta_seq", from, FOREVER)) {
-      const inos = tree.db.all(sql, [JSON.stringify(entries)]).map(([ino]) => ino as number);
+      const inos = tree.db.lists(sql, JSON.stringify(entries)).map(([ino]) => ino as number);
       if (inos.length > 0) this.#apply(await this.#describe(inos));
     }
   }

@@ -9,7 +9,7 @@
 
 import type { DatabaseSync, SQLInputValue, StatementSync } from "node:sqlite";
 import { EINVAL } from "../../../format/errno.ts";
-import { inTransaction } from "../../base/transaction.ts";
+import { inTransaction } from "../../base/database.ts";
 import { type TapeEnv, TapeError } from "./hardware.ts";
 
 export interface Cartridge {

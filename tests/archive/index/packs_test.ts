@@ -2,7 +2,8 @@
 
 import assert from "node:assert/strict";
 import type { InodeRecord } from "../../../archive/catalog/record.ts";
-import { replay, temporaryDatabase } from "../../../archive/index/open.ts";
+import { Tables } from "../../../archive/base/tables.ts";
+import { replay } from "../../../archive/index/open.ts";
 import { PackChanges, PackTables } from "../../../archive/index/packs.ts";
 import { findSources } from "../../../archive/state/sources.ts";
 import { Scene } from "../restore/scene.ts";
@@ -21,7 +22,7 @@ Deno.test("a piece counts once, in whatever order the records of its pack come",
 
   /** Each list is a segment of a point. */
   const countOf = (...segments: InodeRecord[][]) => {
-    using db = temporaryDatabase(env);
+    using db = new Tables(env.spool);
     const tables = new PackTables(db);
     tables.create();
     for (const segment of segments) {

@@ -6,7 +6,7 @@ import { bytesOfText, textOfBytes } from "../../../format/text.ts";
 import { TreeListing } from "../../../fs/fuse/tree_listing.ts";
 import type { NodeAttributes, TreeEntry } from "../../../fs/io/read_only_tree.ts";
 import type { ReadingEnv } from "../../../archive/base/env.ts";
-import { Database } from "../../../archive/index/database.ts";
+import { Database } from "../../../archive/base/database.ts";
 import { ChunkCache, type Fetch } from "../../../archive/past/chunk_cache.ts";
 import { type PastOptions, PastTree } from "../../../archive/past/past_tree.ts";
 import { isDirectory, isFile } from "../../../archive/state/inodes.ts";
@@ -344,7 +344,7 @@ Deno.test("a damaged catalog shows what is left, and a damaged index is built an
 
 Deno.test("a lookup reads as many rows among many files and points as among few", async () => {
   const rowsAmong = async (files: number, points: number) => {
-    const scene = await Scene.begin(), { all } = Database.prototype;
+    const scene = await Scene.begin(), { lists } = Database.prototype;
     for (let i = 0; i < files; i++) scene.put(`d/${i}`, "");
     for (let i = 0; i < points; i++) {
       scene.put(`d/new${i}`, "");
@@ -353,12 +353,12 @@ Deno.test("a lookup reads as many rows among many files and points as among few"
     using past = await Past.of(scene, { refreshMs: 3600_000 });
     const middle = (await past.names())[points >> 1];
     let rows = 0;
-    Database.prototype.all = function (...args) {
-      const found = all.apply(this, args);
+    Database.prototype.lists = function (...args) {
+      const found = lists.apply(this, args);
       rows += 1 + found.length;
       return found;
     };
-    await past.stat(`${middle}/d/5`).finally(() => Database.prototype.all = all);
+    await past.stat(`${middle}/d/5`).finally(() => Database.prototype.lists = lists);
     assert.equal((await past.names(`${middle}/d`)).length, files + (points >> 1) + 1);
     return rows;
   };

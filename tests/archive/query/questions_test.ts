@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { answer } from "../../../archive/query/answer.ts";
 import type { Filter, Question } from "../../../archive/query/question.ts";
-import { Database } from "../../../archive/index/database.ts";
+import { Database } from "../../../archive/base/database.ts";
 import { Rig } from "../agent/rig.ts";
 import { rule } from "../model/site.ts";
 import { MIB, TapeSite } from "../tape/site.ts";
@@ -144,10 +144,10 @@ Deno.test("a damaged index is built anew, and a full metadata device stops no qu
 });
 
 Deno.test("after a deletion and a rename, du takes the same steps among few and many files", async () => {
-  const { all } = Database.prototype, costs: string[] = [];
+  const { lists } = Database.prototype, costs: string[] = [];
   let rows = 0, steps = 0;
-  Database.prototype.all = function (...args) {
-    const found = all.apply(this, args);
+  Database.prototype.lists = function (...args) {
+    const found = lists.apply(this, args);
     rows += 1 + found.length;
     return found;
   };
@@ -164,7 +164,7 @@ Deno.test("after a deletion and a rename, du takes the same steps among few and 
     assert.equal(await du("moved"), 20 * dirs - 1);
     costs.push(`${steps} steps, ${rows} rows`);
   }
-  Database.prototype.all = all;
+  Database.prototype.lists = lists;
   assert.equal(costs[1], costs[0]);
 });
 

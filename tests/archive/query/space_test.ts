@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { spaceStatus } from "../../../archive/agent/space_status.ts";
-import { Database } from "../../../archive/index/database.ts";
+import { Database } from "../../../archive/base/database.ts";
 import { enforceQuotas } from "../../../archive/query/quota/enforce.ts";
 import { setLimits } from "../../../archive/state/quotas.ts";
 import { markingDamaged } from "../../../archive/state/damage.ts";
@@ -59,10 +59,10 @@ Deno.test("status gives each block to one kind and one owner, also after changes
 });
 
 Deno.test("saying what holds the space takes the same steps among few and many files", async () => {
-  const { all } = Database.prototype, costs: string[] = [];
+  const { lists } = Database.prototype, costs: string[] = [];
   let rows = 0, steps = 0;
-  Database.prototype.all = function (...args) {
-    const found = all.apply(this, args);
+  Database.prototype.lists = function (...args) {
+    const found = lists.apply(this, args);
     rows += 1 + found.length;
     return found;
   };
@@ -76,7 +76,7 @@ Deno.test("saying what holds the space takes the same steps among few and many f
     assert.equal((await holders(rig)).length, 2);
     costs.push(`${steps} steps, ${rows} rows`);
   }
-  Database.prototype.all = all;
+  Database.prototype.lists = lists;
   assert.equal(costs[1], costs[0]);
 });
 

@@ -1,7 +1,7 @@
 /** The figures of the report on a model site: the treemap, its bounds, and the record of growth. */
 
 import assert from "node:assert/strict";
-import { Database } from "../../../archive/index/database.ts";
+import { Database } from "../../../archive/base/database.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { ROOT } from "../../../archive/query/access.ts";
 import { TreeView } from "../../../archive/query/walk.ts";
@@ -30,7 +30,7 @@ Deno.test("totals count each file once, and none of the archive's own", async ()
 });
 
 Deno.test("the treemap has the largest directories, and its cost has a bound", async () => {
-  const { all } = Database.prototype, costs: number[] = [];
+  const { lists } = Database.prototype, costs: number[] = [];
   for (const smallDirs of [30, 300]) {
     const rig = await Rig.make(), limits = { tiles: 5, depth: 2, looksInOne: 10, looks: 20 };
     const sizes = { "a/b/c/f": 5000, "a/f": 1000, "a/e/f": 0, "m/n/f": 3000, "s/f": 9, "f": 1 };
@@ -40,10 +40,10 @@ Deno.test("the treemap has the largest directories, and its cost has a bound", a
     let queries = 0;
     const tiles = await withTree(archive, (tree) => {
       using spy = new DisposableStack();
-      spy.defer(() => void (Database.prototype.all = all));
-      Database.prototype.all = function (...args) {
+      spy.defer(() => void (Database.prototype.lists = lists));
+      Database.prototype.lists = function (...args) {
         queries++;
-        return all.apply(this, args);
+        return lists.apply(this, args);
       };
       return treemapOf(new TreeView(tree, ROOT, archive.home.ino), limits);
     });

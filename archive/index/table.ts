@@ -1,36 +1,12 @@
 /**
- * The SQLite database of an index: tables whose rows carry checksums, and transactions.
+ * The tables of an index, whose rows carry checksums.
  *
  * Invariant: no damaged row is returned. SQLite finds broken pages, and the checksums find changed
  * values. A condition in SQL can hide a damaged row before its checksum is seen. So a search whose miss
  * is an answer asks for a range of keys only, and also checks the rows at both ends of what it got.
  */
 
-import type { DatabaseSync, StatementSync } from "node:sqlite";
-import { EIO } from "../../format/errno.ts";
-import { FsError } from "../../fs/io/errors.ts";
-import { inTransaction } from "../base/transaction.ts";
-
-export type Value = string | number | Uint8Array | null;
-
-/**
- * - `damaged`: it has to be built anew. That includes one of another archive or version.
- * - `full`: its disk has no room.
- * - `unavailable`: it cannot be opened or written now.
- */
-export type IndexFailure = "damaged" | "full" | "unavailable";
-
-export class IndexError extends FsError {
-  override readonly name = "IndexError";
-  constructor(readonly kind: IndexFailure, index: string, why: string) {
-    super(EIO, `${index}: ${why}`);
-  }
-}
-
-function failureOf({ message }: Error): IndexFailure {
-  if (/is full/.test(message)) return "full";
-  return /is locked|unable to open|readonly|I\/O error/.test(message) ? "unavailable" : "damaged";
-}
+import type { Database, Value } from "../base/database.ts";
 
 /** One statement for so many rows takes less than half the time of one for each. */
 const ROWS_PER_INSERT = 32;
@@ -50,95 +26,15 @@ class HeldRows {
 
   add(row: readonly Value[]): void {
     if (this.#values.push(...row) < ROWS_PER_INSERT * this.width) return;
-    this.db.run(this.#many, this.#values.splice(0));
+    this.db.run(this.#many, ...this.#values.splice(0));
   }
 
   write(): void {
-    while (this.#values.length > 0) this.db.run(this.#one, this.#values.splice(0, this.width));
+    while (this.#values.length > 0) this.db.run(this.#one, ...this.#values.splice(0, this.width));
   }
 
   discard(): void {
     this.#values.length = 0;
-  }
-}
-
-export class Database {
-  readonly #statements = new Map<string, StatementSync>();
-  readonly #held: HeldRows[] = [];
-
-  /** A temporary database does not live long enough to rot, and has no checksums. */
-  readonly isKept: boolean;
-
-  /** `name` is for messages. */
-  constructor(
-    private readonly sqlite: DatabaseSync,
-    readonly name: string,
-    { isKept }: { isKept: boolean },
-  ) {
-    this.isKept = isKept;
-  }
-
-  exec(sql: string): void {
-    this.#call(() => this.sqlite.exec(sql));
-  }
-
-  run(sql: string, values: readonly Value[]): void {
-    this.#call(() => this.#statement(sql).run(...values));
-  }
-
-  /** Each row is a list: the runtime takes several times as long to make objects. */
-  all(sql: string, values: readonly Value[] = []): Value[][] {
-    return this.#call(() => this.#statement(sql).all(...values)) as unknown as Value[][];
-  }
-
-  /** All of `work` is stored, or nothing. Other processes wait meanwhile, so keep it short. */
-  change<T>(work: () => T): T {
-    return inTransaction(this.sqlite, (sql) => this.exec(sql), () => {
-      try {
-        const result = work();
-        for (const rows of this.#held) rows.write();
-        return result;
-      } finally {
-        for (const rows of this.#held) rows.discard();
-      }
-    });
-  }
-
-  /** For a `Table`. Each `change` ends by writing them. */
-  heldRows(table: string, width: number): HeldRows {
-    const rows = new HeldRows(this, table, width);
-    this.#held.push(rows);
-    return rows;
-  }
-
-  /** Hides the changes of other processes from the first read on. */
-  beginSnapshot(): void {
-    this.exec("BEGIN");
-  }
-
-  endSnapshot(): void {
-    if (this.sqlite.isTransaction) this.exec("ROLLBACK");
-  }
-
-  damage(why: string): IndexError {
-    return new IndexError("damaged", this.name, why);
-  }
-
-  #statement(sql: string): StatementSync {
-    let statement = this.#statements.get(sql);
-    if (statement !== undefined) return statement;
-    this.#statements.set(sql, statement = this.sqlite.prepare(sql));
-    // The runtime has this call, and its types lack it.
-    (statement as unknown as { setReturnArrays(isOn: boolean): void }).setReturnArrays(true);
-    return statement;
-  }
-
-  #call<T>(call: () => T): T {
-    try {
-      return call();
-    } catch (e) {
-      throw new IndexError(failureOf(e as Error), this.name, (e as Error).message);
-    }
   }
 }
 
@@ -184,18 +80,18 @@ export class Table<Row extends { readonly [K in keyof Row]: Value }> {
 
   constructor(private readonly db: Database, private readonly schema: Schema<Row>) {
     this.#columns = [...schema.key, ...schema.values];
-    this.#held = db.heldRows(schema.name, this.#columns.length + 1);
+    db.held.push(this.#held = new HeldRows(db, schema.name, this.#columns.length + 1));
   }
 
   create(): void {
     const { name, key, texts = [], indexes = [] } = this.schema;
     // Without a type each number would take the eight bytes of a double.
     const columns = this.#columns.map((c) => `${c} ${texts.includes(c) ? "TEXT" : "INT"}`);
-    this.db.exec(
+    this.db.define(
       `CREATE TABLE ${name} (${columns}, checksum INT, PRIMARY KEY (${key})) WITHOUT ROWID`,
     );
     for (const [i, index] of indexes.entries()) {
-      this.db.exec(`CREATE INDEX ${name}_${i} ON ${name} ${index}`);
+      this.db.define(`CREATE INDEX ${name}_${i} ON ${name} ${index}`);
     }
   }
 
@@ -210,7 +106,7 @@ export class Table<Row extends { readonly [K in keyof Row]: Value }> {
   select(where: string, ...values: Value[]): Row[] {
     const { name, texts = [] } = this.schema, sql = `SELECT * FROM ${name} WHERE ${where}`;
     this.#held.write();
-    return this.db.all(sql, values).map((stored) => {
+    return this.db.lists(sql, ...values).map((stored) => {
       const checksum = stored.pop(), row: Record<string, Value> = {};
       for (let i = 0; i < stored.length; i++) row[this.#columns[i]] = stored[i];
       // A text that has turned into bytes keeps its checksum.
@@ -250,7 +146,7 @@ export class Table<Row extends { readonly [K in keyof Row]: Value }> {
   /** Removes the rows whose key begins with these values. */
   remove(...prefix: Value[]): void {
     this.#held.write();
-    this.db.run(`DELETE FROM ${this.schema.name} WHERE ${this.#compared("=", prefix)}`, prefix);
+    this.db.run(`DELETE FROM ${this.schema.name} WHERE ${this.#compared("=", prefix)}`, ...prefix);
   }
 
   removeRow(row: Row): void {
@@ -263,5 +159,32 @@ export class Table<Row extends { readonly [K in keyof Row]: Value }> {
 
   #compared(operator: string, { length }: readonly Value[]): string {
     return `(${this.schema.key.slice(0, length)}) ${operator} (${marks(length)})`;
+  }
+}
+
+/** The one document in which an index says how far it has come, and what it is of. */
+export class StateTable<State extends { readonly version: number }> {
+  readonly #table: Table<{ nr: number; data: string }>;
+
+  /** If the database is empty, `create` makes the other tables and returns the first state. */
+  constructor(private readonly db: Database, version: number, create: () => State) {
+    this.#table = new Table(db, { name: "state", key: ["nr"], values: ["data"], texts: ["data"] });
+    const isEmpty = () => db.one("SELECT 1 FROM sqlite_schema LIMIT 1") === undefined;
+    const begin = () => {
+      this.#table.create();
+      this.put(create());
+    };
+    if (isEmpty()) db.change(() => isEmpty() && begin());
+    if (this.get().version !== version) throw db.damage("it is of another version of scoutfs");
+  }
+
+  get(): State {
+    const [row] = this.#table.select("TRUE");
+    if (row === undefined) throw this.db.damage("its state is missing");
+    return JSON.parse(row.data);
+  }
+
+  put(state: State): void {
+    this.#table.put({ nr: 0, data: JSON.stringify(state) });
   }
 }
