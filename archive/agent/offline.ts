@@ -10,10 +10,11 @@
 import type { InodeInfo, Position } from "../../fs/live/volume.ts";
 import { Copies } from "../copies/copies.ts";
 import { nameOf, subjectsOf } from "../copies/survey.ts";
-import { described, isOffline } from "../verify/following.ts";
+import { isOffline } from "../verify/following.ts";
 import { safetyOf } from "../copies/safety.ts";
 import type { Archive } from "../state/home.ts";
 import type { OfflineCursor } from "../state/home_values.ts";
+import { describeReadable } from "../state/inodes.ts";
 import { FOREVER, UNSTAMPED } from "../state/queues.ts";
 import { packTag } from "../state/stamp.ts";
 
@@ -76,7 +77,8 @@ export class OfflineSearch {
         return false;
       }
       lookedAt += inos.length;
-      const infos = await described(this.archive, inos);
+      this.archive.signal.throwIfAborted();
+      const infos = await describeReadable(this.archive.volume, inos);
       if (see) { for (const info of infos) await see(info); }
       await this.#check(infos.filter(isOffline));
     }

@@ -10,7 +10,7 @@ import { unreadable } from "../base/first_readable.ts";
 import { contentsOf } from "../pack/editions.ts";
 import type { ManifestEntry, Piece } from "../pack/manifest.ts";
 import type { Archive } from "../state/home.ts";
-import { PackListing, readListedManifest } from "./listing.ts";
+import { type CopyLocation, locationsOf, readListedManifest } from "./listing.ts";
 
 /** Keeps only the last manifest: files that are copied together mostly come from one pack. */
 export class EarlierInodes {
@@ -36,10 +36,13 @@ export class EarlierInodes {
   }
 
   async #entriesOf(id: string): Promise<readonly ManifestEntry[]> {
-    const listing = new PackListing((pack) => pack), failures: FsError[] = [];
+    const locations: CopyLocation[] = [], failures: FsError[] = [];
     const note = (e: unknown) => void failures.push(unreadable(e));
-    for (const target of this.archive.targets.values()) await listing.list(target, id).catch(note);
-    const read = await readListedManifest(listing.get(id), this.archive.id).catch(note);
+    for (const target of this.archive.targets.values()) {
+      await locationsOf([target], id).then((found) => locations.push(...found)).catch(note);
+    }
+    const pack = { id, facts: null, locations };
+    const read = await readListedManifest(pack, this.archive.id).catch(note);
     if (read !== undefined) return read.manifest.entries;
     const obstacle = failures.find(isObstacle);
     if (obstacle !== undefined) throw obstacle;

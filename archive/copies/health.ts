@@ -1,12 +1,12 @@
 /** For `status`: when each medium was read, and which files have too few good copies. */
 
 import type { Copies } from "./copies.ts";
-import { nameOf, survey } from "./survey.ts";
+import { dependentsOf } from "./stamped_files.ts";
+import { nameOf } from "./survey.ts";
 import { clockJump } from "../state/clock.ts";
 import type { Archive } from "../state/home.ts";
 import { lossOn } from "../state/losses.ts";
 import { goodCopies, isGood, safetyOf } from "./safety.ts";
-import { packTag, stampForStaging } from "../state/stamp.ts";
 import { isRestoreDue } from "../state/unread.ts";
 import { type DamagedFiles, damagedFiles } from "./damaged_files.ts";
 import type { GroupSum, Kind, Medium } from "./media.ts";
@@ -96,11 +96,9 @@ async function endangeredIn(archive: Archive, copies: Copies, weak: readonly Kin
   const seen = new Set<number>();
   const found: Health["endangered"] = { files: 0, isPartial: false, named: [] };
   for await (const id of weakestFirst(copies, weak)) {
-    for await (const inos of archive.volume.search(packTag(id))) {
+    for await (const files of dependentsOf(archive, id)) {
       if (seen.size >= MAX_COUNTED) return { ...found, isPartial: true };
-      const unseen = inos.filter((ino) => !seen.has(ino) && seen.add(ino));
-      for (const file of (await survey(archive, unseen.map((ino) => ({ ino })))).files) {
-        if (stampForStaging(file.info) === null) continue;
+      for (const file of files.filter(({ info }) => !seen.has(info.ino) && seen.add(info.ino))) {
         const wanted = file.verdict?.copies ?? [];
         const good = (await safetyOf(copies, file)).copies
           .filter(({ target, state }) => wanted.includes(target) && isGood(state)).length;

@@ -27,44 +27,6 @@ export interface ListedPack {
 /** The pack is whole, but belongs to another archive: it is neither used nor removed. */
 export class ForeignPackError extends DamageError {}
 
-export class PackListing<P extends ListedPack> {
-  readonly #packs = new Map<string, P>();
-  readonly #byStem = new Map<string, P[]>();
-
-  /** `extend` adds the caller's fields to a pack that is mentioned for the first time. */
-  constructor(private readonly extend: (pack: ListedPack) => P) {}
-
-  all(): P[] {
-    return [...this.#packs.values()];
-  }
-
-  clear(): void {
-    this.#packs.clear();
-    this.#byStem.clear();
-  }
-
-  /** Adds the pack if it is not known yet. */
-  get(id: string): P {
-    let pack = this.#packs.get(id);
-    if (pack !== undefined) return pack;
-    this.#packs.set(id, pack = this.extend({ id, facts: null, locations: [] }));
-    this.#byStem.set(stemOf(id), [...this.editionsOf(id), pack]);
-    return pack;
-  }
-
-  /** All known editions of the pack, with itself, in no order. */
-  editionsOf(id: string): readonly P[] {
-    return this.#byStem.get(stemOf(id)) ?? [];
-  }
-
-  /** Adds the copies that a target lists: of all packs, or only of the editions of `id`. */
-  async list(target: Target, id?: string): Promise<void> {
-    for await (const [pack, key] of packsOn(target, id)) {
-      this.get(pack).locations.push({ target, key });
-    }
-  }
-}
-
 /** The copies that a target lists: of all packs, or only of the editions of `id`. */
 export async function* packsOn(
   target: Target,

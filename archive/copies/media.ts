@@ -7,12 +7,12 @@
  * Whoever needs all of them to count shows it the inodes that the keeper has yet to look at.
  */
 
-import { ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { InodeChange, InodeInfo, Volume } from "../../fs/live/volume.ts";
 import { survivable } from "../base/errors.ts";
 import type { Copies } from "./copies.ts";
 import type { Archive } from "../state/home.ts";
+import { describePresent } from "../state/inodes.ts";
 import { type PackRecord, recordOf } from "../state/pack_records.ts";
 import { BY_KIND, FOREVER } from "../state/queues.ts";
 import { folderOf, RecordFolders, talliedFolders } from "../state/record_folders.ts";
@@ -45,10 +45,7 @@ export async function* describedInTurn(volume: Volume, batches: AsyncIterable<nu
   let count = 1;
   for await (const inos of batches) {
     for (let at = 0; at < inos.length; at += count, count = Math.min(4 * count, inos.length)) {
-      for (const info of await volume.describe(inos.slice(at, at + count))) {
-        if (!(info instanceof FsError)) yield info;
-        else if (info.errno !== ENOENT) throw info;
-      }
+      yield* await describePresent(volume, inos.slice(at, at + count));
     }
   }
 }

@@ -15,7 +15,7 @@ import { type Manifest, packPrefix, parseManifest } from "../pack/manifest.ts";
 import type { Archive } from "../state/home.ts";
 import type { PackFacts, PackRecord } from "../state/pack_records.ts";
 import type { Copies } from "./copies.ts";
-import { markBad, proofOfDamage, whileLabelled } from "./copy_checks.ts";
+import { checkSize, markBad, proofOfDamage, whileLabelled } from "./copy_checks.ts";
 import type { CopyLocation } from "./listing.ts";
 
 export interface PackToRead {
@@ -42,7 +42,7 @@ export class PackReader {
     });
     const obstacles = new Map<Target, TargetError>();
     const readAt = (location: CopyLocation) =>
-      this.readCopy(record, location, read).catch((e: unknown) => {
+      this.#readCopy(record, location, read).catch((e: unknown) => {
         if (e instanceof TargetError) obstacles.set(location.target, e);
         throw e;
       });
@@ -58,7 +58,7 @@ export class PackReader {
   }
 
   /** Reads from one copy. A failure that proves it bad is recorded, and thrown as a DamageError. */
-  async readCopy<T>(
+  async #readCopy<T>(
     record: PackRecord | null,
     location: CopyLocation,
     read: (location: CopyLocation) => Promise<T>,
@@ -74,6 +74,20 @@ export class PackReader {
       }
       throw damageFrom([damage], `${name}: ${damage.message}`);
     }
+  }
+
+  /** Throws unless the copy is recorded as verified and passes `check`, by default that of its size. */
+  async requireCopy(
+    record: PackRecord | null,
+    name: string,
+    check = ({ target, key }: CopyLocation): Promise<unknown> =>
+      checkSize(target, key, record!.size),
+  ): Promise<void> {
+    const target = this.archive.targets.get(name)!, copy = this.copies.on(name, record);
+    if (copy?.state !== "verified") {
+      throw new TargetError(name, "unavailable", "it has no verified copy");
+    }
+    await this.#readCopy(record, { target, key: copy.key }, check);
   }
 
   /** Puts a whole, checked copy into the file. */

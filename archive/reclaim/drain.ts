@@ -8,8 +8,8 @@
 import { EINVAL, EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { requireMemory } from "../base/memory.ts";
-import { SpooledStock } from "../copies/spooled_stock.ts";
-import { checkCopy } from "../copies/copy_checks.ts";
+import { type InventoryPack, PackInventory } from "../copies/inventory.ts";
+import { verifyCopy } from "../copies/copy_checks.ts";
 import { type Agent, agentOf } from "../copies/destinations.ts";
 import { orderThaw } from "../read/thaw.ts";
 import { POINTS } from "../catalog/documents.ts";
@@ -24,15 +24,13 @@ import { timeText } from "../policy/times.ts";
 import { Condemned } from "../state/condemned.ts";
 import type { Archive } from "../state/home.ts";
 import { requireOwned } from "../state/ownership.ts";
-import type { PackFacts } from "../state/pack_records.ts";
 import { requireMayMix } from "../state/unread.ts";
 import { tapesOf } from "../base/media.ts";
 import { writeFreshPoint } from "./fresh_point.ts";
 import { requireHeads, segmentsOf } from "../points/kept.ts";
 import { Gate } from "./gate.ts";
-import type { Stock, Stocked } from "../copies/stock.ts";
 import { removeSuperseded } from "./superseded.ts";
-import { dependentsOf, queueFilesOf } from "../verify/mend.ts";
+import { dependentsOf, queueFilesOf } from "../copies/stamped_files.ts";
 import { mayGoTo } from "../copy/added_targets.ts";
 
 export interface DrainRequest {
@@ -110,16 +108,16 @@ export async function drain(
   const names = new Set([target, ...to, ...archive.policy.catalog.targets]);
   for (const name of names) await requireOwned(archive, name);
   await requireMayMix(archive, target, names);
-  using spooled = new SpooledStock(agent);
-  await spooled.take([...names]);
-  const { stock } = spooled, packs: Stocked[] = [];
-  const isThere = (pack: Stocked) =>
+  using inventory = new PackInventory(agent);
+  await inventory.take([...names]);
+  const packs: InventoryPack[] = [];
+  const isThere = (pack: InventoryPack) =>
     [...pack.locations, ...pack.manifests].some((copy) => copy.target.name === target) ||
-    stock.namesOf(pack).includes(target);
-  for await (const editions of spooled.editions()) {
-    requireMemory(`target ${target}`, packs.push(...editions.filter(isThere)), "packs");
+    inventory.namesOf(pack).includes(target);
+  for (const pack of inventory.inTapeOrder(target).filter(isThere)) {
+    requireMemory(`target ${target}`, packs.push(pack), "packs");
   }
-  const draining = new Drain(agent, stock, packs, target, to, request.keep ?? false);
+  const draining = new Drain(agent, inventory, packs, target, to, request.keep ?? false);
   announce(await draining.plan());
   return request.dryRun ? null : await draining.run();
 }
@@ -137,8 +135,8 @@ class Drain {
 
   constructor(
     private readonly agent: Agent,
-    private readonly stock: Stock,
-    private readonly packs: readonly Stocked[],
+    private readonly inventory: PackInventory,
+    private readonly packs: readonly InventoryPack[],
     private readonly name: string,
     private readonly to: readonly string[],
     private readonly keeps: boolean,
@@ -146,13 +144,13 @@ class Drain {
     this.#gate = new Gate(agent);
   }
 
-  #destinationsOf({ id }: Stocked): readonly string[] {
+  #destinationsOf({ id }: InventoryPack): readonly string[] {
     return this.#destinations.get(id) ?? this.to;
   }
 
-  #lacking(pack: Stocked): string[] {
+  #lacking(pack: InventoryPack): string[] {
     return this.#destinationsOf(pack).filter((name) =>
-      !this.stock.copies.isVerified(name, pack.record)
+      !this.inventory.copies.isVerified(name, pack.record)
     );
   }
 
@@ -160,8 +158,8 @@ class Drain {
    * Adds the targets that today's rules ask for, so that no file ends with too few copies. Returns false
    * if some files have to go into new packs instead.
    */
-  async #addWanted({ id, record }: Stocked): Promise<boolean> {
-    const { agent, stock: { copies } } = this, wanted = new Set<string>();
+  async #addWanted({ id, record }: InventoryPack): Promise<boolean> {
+    const { agent, inventory: { copies } } = this, wanted = new Set<string>();
     const lacks = (name: string) => !this.to.includes(name) && !copies.isVerified(name, record);
     if (record === null || !agent.policy.rules.some((rule) => rule.copies.some(lacks))) return true;
     for await (const files of dependentsOf(agent, id)) {
@@ -197,11 +195,11 @@ class Drain {
   }
 
   async run(): Promise<Drained> {
-    const { agent } = this, moved: Stocked[] = [], removed: Stocked[] = [];
+    const { agent } = this, moved: InventoryPack[] = [], removed: InventoryPack[] = [];
     const removing = new Set((await new Condemned(agent).list("removing")).map(({ id }) => id));
     const lastNr = (await POINTS.numbers(agent.targets.get(this.name)!)).at(-1);
     agent.monitor.expected = { files: this.packs.length, bytes: sizeOf(this.packs) };
-    for (const pack of await this.#inOrderOfReading()) {
+    for (const pack of this.packs) {
       if (removing.has(pack.id)) this.#waits(pack, "`scoutfs archive reclaim` is removing it");
       else if (await this.#attempt(pack.id, () => this.#move(pack))) moved.push(pack);
       agent.monitor.done.copied.files++;
@@ -235,35 +233,20 @@ class Drain {
     }
   }
 
-  /** Cartridge by cartridge, each as it was written. */
-  async #inOrderOfReading(): Promise<Stocked[]> {
-    const { name, stock } = this, { media } = this.agent.targets.get(name)!, order = [];
-    for (const pack of this.packs) {
-      const key = pack.locations.find(({ target }) => target.name === name)?.key;
-      const copy = stock.copies.on(name, pack.record);
-      order.push({
-        pack,
-        medium: key && await media?.mediumOf(key) || "",
-        at: copy?.stored ?? copy?.at ?? 0,
-      });
-    }
-    return order.sort((a, b) => a.medium.localeCompare(b.medium) || a.at - b.at).map(({ pack }) =>
-      pack
-    );
-  }
-
   /** Returns whether nothing is left to do for it but removing. */
-  async #move(pack: Stocked): Promise<boolean> {
-    const { stock, name, agent } = this, { records, ids } = stock.copies;
+  async #move(pack: InventoryPack): Promise<boolean> {
+    const { inventory, name, agent } = this, { records, ids } = inventory.copies;
     if (!this.keeps && !await this.#addWanted(pack)) {
       return this.#waits(
         pack,
         "the agent has to copy some of its files to the targets of their rules",
       );
     }
-    for (const other of this.to.filter((other) => stock.copies.isVerified(other, pack.record))) {
+    for (
+      const other of this.to.filter((other) => inventory.copies.isVerified(other, pack.record))
+    ) {
       if (this.#doubted.has(other)) throw this.#doubted.get(other);
-      await this.#gate.requireReadBack(stock, pack.record, other).catch((e) => {
+      await this.#gate.requireReadBack(inventory, pack.record, other).catch((e) => {
         // It is marked as bad, and made anew.
         if (!(e instanceof DamageError)) throw e;
       });
@@ -278,67 +261,58 @@ class Drain {
       );
     }
     if (this.keeps) return true;
-    const until = stock.copies.on(name, pack.record) ? stock.paidUntil(pack, name, 0) : 0;
+    const until = inventory.copies.on(name, pack.record) ? inventory.paidUntil(pack, name, 0) : 0;
     if (until > agent.clock.now()) {
       return this.#waits(pack, `it is copied, and paid for until ${timeText(until, agent.zone)}`);
     }
     // A drain that is repeated would put every record into the catalog again.
-    if (stock.copies.belongs(name, pack.record!)) {
+    if (inventory.copies.belongs(name, pack.record!)) {
       await records.dropCopy(pack.record!, name, ids.get(name)!);
     }
     return true;
   }
 
-  async #copy(pack: Stocked): Promise<void> {
-    const { stock, agent } = this, { records } = stock.copies;
-    const facts = pack.facts ?? await stock.learnFacts(pack);
-    await this.#recordFound(pack, facts);
+  async #copy(pack: InventoryPack): Promise<void> {
+    const { inventory, inventory: { copies }, agent } = this;
+    const facts = pack.facts ?? await inventory.learnFacts(pack);
+    // Copies that an interrupted drain stored, and whose records a crash took back.
+    for (const { target, target: { name }, key } of pack.locations) {
+      if (!this.#lacking(pack).includes(name) || copies.on(name, pack.record)?.key === key) {
+        continue;
+      }
+      const record = await inventory.ensureRecord(pack);
+      await verifyCopy(agent, copies, record, { target, key }).catch(survivable);
+    }
     if (this.#lacking(pack).length === 0) return;
     using file = agent.spool.create();
-    await stock.spool(pack, file).catch((e) => {
+    await inventory.reader.spool(pack, facts, file).catch((e) => {
       throw e instanceof DamageError ? new DamageError(`${e.message}: ${NO_WHOLE_COPY}`) : e;
     });
     const sealed = { ...facts, read: (into: Uint8Array, at: number) => file.read(into, at) };
     for (const name of this.#lacking(pack)) {
       const stored = await agent.destinations.store(name, sealed);
       if (stored instanceof FsError) {
-        if (stock.copies.on(name, pack.record)?.state === "bad") this.#doubted.set(name, stored);
+        if (copies.on(name, pack.record)?.state === "bad") this.#doubted.set(name, stored);
         throw stored;
       }
-      pack.record ??= await records.add(facts);
-      await records.setCopy(pack.record, stored.id, stored.copy);
+      pack.record ??= await copies.records.add(facts);
+      await copies.records.setCopy(pack.record, stored.id, stored.copy);
       this.#gate.noteReadBack(name, stored.copy.key);
     }
   }
 
-  /** Copies that an interrupted drain stored, and whose records a crash took back. */
-  async #recordFound(pack: Stocked, facts: PackFacts): Promise<void> {
-    const { copies } = this.stock, { records, ids } = copies;
-    for (const { target, key } of pack.locations) {
-      const { name } = target;
-      if (!this.#lacking(pack).includes(name) || copies.on(name, pack.record)?.key === key) {
-        continue;
-      }
-      if (
-        await checkCopy(target, key, facts, this.agent.hashers).catch(survivable) instanceof FsError
-      ) continue;
-      pack.record ??= await records.add(facts);
-      this.#gate.noteReadBack(name, key);
-      await records.setCopy(pack.record, ids.get(name)!, {
-        key,
-        state: "verified",
-        at: this.agent.clock.now(),
-      });
-    }
-  }
-
-  async #remove(pack: Stocked): Promise<boolean> {
-    const { stock, name } = this;
-    const record = await this.#gate.removeDrained(stock, pack, name, this.#destinationsOf(pack));
+  async #remove(pack: InventoryPack): Promise<boolean> {
+    const { inventory, name } = this;
+    const record = await this.#gate.removeDrained(
+      inventory,
+      pack,
+      name,
+      this.#destinationsOf(pack),
+    );
     if (
-      stock.namesOf({ ...pack, record }).every((other) => stock.copies.isVerified(other, record))
+      inventory.namesOf({ record }).every((other) => inventory.copies.isVerified(other, record))
     ) {
-      await stock.copies.records.setComplete(record);
+      await inventory.copies.records.setComplete(record);
     }
     return true;
   }
@@ -378,7 +352,7 @@ class Drain {
     }
   }
 
-  #waits({ id }: Stocked, reason: string): false {
+  #waits({ id }: InventoryPack, reason: string): false {
     this.#left.push({ pack: id, reason, isWaiting: true });
     return false;
   }
@@ -399,5 +373,5 @@ class Drain {
   }
 }
 
-const sizeOf = (packs: readonly Stocked[]): number =>
+const sizeOf = (packs: readonly InventoryPack[]): number =>
   packs.reduce((sum, { facts }) => sum + (facts?.size ?? 0), 0);

@@ -12,12 +12,12 @@
 
 import { EINVAL } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { isTargetFailure, type TargetError } from "../base/errors.ts";
+import { DamageError, isTargetFailure, type TargetError } from "../base/errors.ts";
 import { isAtHand, type RemovableTarget } from "../base/target.ts";
 import { isSegmentKey } from "../catalog/documents.ts";
-import type { SpooledStock } from "../copies/spooled_stock.ts";
+import { recheckCopy } from "../copies/copy_checks.ts";
+import type { InventoryPack, PackInventory } from "../copies/inventory.ts";
 import { filesIn } from "../copies/stamped_files.ts";
-import type { Stock, Stocked } from "../copies/stock.ts";
 import { packOfKey } from "../pack/manifest.ts";
 import { Condemned, type Sentence } from "../state/condemned.ts";
 import type { Archive } from "../state/home.ts";
@@ -25,8 +25,8 @@ import { LastStored } from "../state/last_stored.ts";
 import { requireOwned } from "../state/ownership.ts";
 import type { PackRecord } from "../state/pack_records.ts";
 import type { Term } from "../state/term.ts";
-import { requireDuplicatesGood } from "./duplicates.ts";
-import type { Needs } from "./needs.ts";
+import { leadBackTo } from "../verify/duplicates.ts";
+import type { LiveSet } from "../verify/live_set.ts";
 
 const KEYS_PER_OWNER_CHECK = 16;
 /** After so many in a row, it is the target that lets nothing go. */
@@ -68,27 +68,39 @@ export class Gate {
   }
 
   /** Throws unless the copy is recorded as verified, was read back, and is there now. */
-  async requireReadBack(stock: Stock, record: PackRecord | null, name: string): Promise<void> {
-    const key = stock.copies.on(name, record)?.key ?? "";
-    await stock.requireCopy(record, name, !this.#readBack.has(`${name} ${key}`));
+  async requireReadBack(
+    inventory: PackInventory,
+    record: PackRecord | null,
+    name: string,
+  ): Promise<void> {
+    const key = inventory.copies.on(name, record)?.key ?? "";
+    const target = this.archive.targets.get(name)!, isRead = this.#readBack.has(`${name} ${key}`);
+    const read = () => recheckCopy(target, key, record!, this.archive.hashers);
+    await inventory.reader.requireCopy(record, name, isRead ? undefined : read);
     this.noteReadBack(name, key);
   }
 
   /** Removes all copies and the record. Returns false if the pack has come into use again. */
-  async removeUnused(spooled: SpooledStock, needs: Needs, unused: UnusedPack): Promise<boolean> {
-    const { archive } = this, { stock } = spooled, { records } = stock.copies;
+  async removeUnused(
+    inventory: PackInventory,
+    live: LiveSet,
+    unused: UnusedPack,
+  ): Promise<boolean> {
+    const { archive } = this, { records } = inventory.copies;
     const { mark, replacedBy, isBegun } = unused, marks = new Condemned(archive);
     if (replacedBy !== null) {
       const record = await records.reread(replacedBy);
-      for (const name of stock.namesOf(spooled.get(replacedBy))) {
-        await stock.requireCopy(record, name, isAtHand(archive.targets.get(name)!));
+      for (const name of inventory.namesOf(inventory.get(replacedBy))) {
+        const isCheap = isAtHand(archive.targets.get(name)!);
+        if (isCheap) await this.requireReadBack(inventory, record, name);
+        else await inventory.reader.requireCopy(record, name);
       }
     }
-    if (!isBegun) await requireDuplicatesGood(spooled, needs, mark.id);
+    const pack = inventory.get(mark.id), path = !isBegun && await leadBackTo(inventory, live, pack);
+    if (path) throw new DamageError(`it is kept, since it has the last good copy of ${path}`);
     for await (const _ of filesIn(archive.volume, mark.id)) return false;
     await this.requireTerm();
     if (!isBegun && !await marks.beginRemoving(mark)) return false;
-    const pack = spooled.get(mark.id);
     // The record goes first, or the agent would repair the copies that are gone.
     if (pack.record !== null) await records.remove(pack.record);
     await archive.volume.sync();
@@ -103,13 +115,18 @@ export class Gate {
   }
 
   /** Removes the pack from the target `from`, which its record has left. Returns that record. */
-  async removeDrained(stock: Stock, pack: Stocked, from: string, to: readonly string[]) {
-    const record = await stock.copies.records.reread(pack.id);
-    if (record !== null && stock.copies.belongs(from, record)) {
+  async removeDrained(
+    inventory: PackInventory,
+    pack: InventoryPack,
+    from: string,
+    to: readonly string[],
+  ) {
+    const record = await inventory.copies.records.reread(pack.id);
+    if (record !== null && inventory.copies.belongs(from, record)) {
       const advice = "restart the agents with this configuration";
       throw new FsError(EINVAL, `an agent has put it back: ${advice}`);
     }
-    for (const name of to) await this.requireReadBack(stock, record, name);
+    for (const name of to) await this.requireReadBack(inventory, record, name);
     const own = [...pack.locations, ...pack.manifests].filter(({ target }) => target.name === from);
     await this.#remove(from, own.map(({ key }) => key));
     return record!;

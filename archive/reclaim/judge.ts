@@ -20,10 +20,9 @@ import { isLost } from "../catalog/objects.ts";
 import { ForeignPackError } from "../copies/listing.ts";
 import { LEAST_GAIN, MOSTLY, PACK_OVERHEAD } from "../index/waste.ts";
 import { contentsOf, latestFirst, spaceOf } from "../pack/editions.ts";
-import type { Needs } from "./needs.ts";
+import type { LiveSet } from "../verify/live_set.ts";
 import { isAtHand } from "../base/target.ts";
-import type { SpooledStock } from "../copies/spooled_stock.ts";
-import type { Stock, Stocked } from "../copies/stock.ts";
+import type { InventoryPack, PackInventory } from "../copies/inventory.ts";
 
 /** A new edition adds to a target until the old one is removed: at most this share of the needed data. */
 const REPACK_LIMIT = 0.1;
@@ -35,9 +34,9 @@ export interface Deed {
 }
 
 /** Of all its copies. */
-export const heldBy = ({ facts, locations }: Stocked): number =>
+export const heldBy = ({ facts, locations }: InventoryPack): number =>
   (facts?.size ?? 0) * locations.length;
-export const deedOf = (pack: Stocked): Deed => ({ pack: pack.id, bytes: heldBy(pack) });
+export const deedOf = (pack: InventoryPack): Deed => ({ pack: pack.id, bytes: heldBy(pack) });
 
 export interface Death {
   /** The edition that has what is needed of the pack. */
@@ -63,7 +62,7 @@ interface Candidate {
 
 export interface Repacking {
   /** The latest first. */
-  readonly editions: readonly Stocked[];
+  readonly editions: readonly InventoryPack[];
   /** About the size of the new one. */
   readonly bytes: number;
 }
@@ -75,18 +74,18 @@ export interface Judging {
   /** Whether packs may be thawed, and cartridges loaded, to make them smaller. */
   readonly fetchesAll: boolean;
   /** When a dead pack may be removed. */
-  readonly dueAt: (pack: Stocked, death: Death) => Promise<number>;
+  readonly dueAt: (pack: InventoryPack, death: Death) => Promise<number>;
 }
 
 export class Judgement {
   readonly dead: Dead[] = [];
   readonly repackings: Repacking[] = [];
   /** Packs whose files belong in a later edition. */
-  readonly restampings: { readonly from: readonly string[]; readonly to: Stocked }[] = [];
+  readonly restampings: { readonly from: readonly string[]; readonly to: InventoryPack }[] = [];
   /** Needed, and without a record: after `adopt`, or an interruption. */
-  readonly unrecorded: Stocked[] = [];
+  readonly unrecorded: InventoryPack[] = [];
   /** Not worth repacking, with the bytes that seemed needed. */
-  readonly lean: [Stocked, number][] = [];
+  readonly lean: [InventoryPack, number][] = [];
   readonly failures: [pack: string, FsError][] = [];
   /** Worth repacking, once there is room. */
   readonly postponed: Deed[] = [];
@@ -97,19 +96,16 @@ export class Judgement {
   readonly #candidates: Candidate[] = [];
   /** The bytes of each latest edition that stands beside earlier ones, with the ids of those. */
   readonly #successions: { readonly bytes: number; readonly earlier: readonly string[] }[] = [];
-  private readonly stock: Stock;
 
   private constructor(
-    private readonly spooled: SpooledStock,
-    private readonly needs: Needs,
+    private readonly inventory: PackInventory,
+    private readonly live: LiveSet,
     private readonly judging: Judging,
-  ) {
-    this.stock = spooled.stock;
-  }
+  ) {}
 
-  static async of(spooled: SpooledStock, needs: Needs, judging: Judging): Promise<Judgement> {
-    const judgement = new Judgement(spooled, needs, judging);
-    for await (const packs of spooled.editions()) {
+  static async of(inventory: PackInventory, live: LiveSet, judging: Judging): Promise<Judgement> {
+    const judgement = new Judgement(inventory, live, judging);
+    for await (const packs of inventory.editions()) {
       await judgement.#judge(packs);
       requireMemory("the archive", judgement.dead.length, "unused packs");
     }
@@ -118,10 +114,10 @@ export class Judgement {
   }
 
   /** `packs` have one stem. */
-  async #judge(packs: readonly Stocked[]): Promise<void> {
+  async #judge(packs: readonly InventoryPack[]): Promise<void> {
     for (const pack of packs) {
-      pack.facts ??= this.needs.factsOf(pack.id);
-      if (pack.facts === null) await this.#attempt(pack, () => this.#stray(pack));
+      pack.facts ??= this.live.factsOf(pack.id);
+      if (pack.facts === null) await this.#attempt(pack, () => this.#stray(pack, packs));
     }
     const known = packs.filter(({ facts }) => facts !== null)
       .sort((a, b) => latestFirst(a.facts!, b.facts!));
@@ -130,13 +126,13 @@ export class Judgement {
     }
   }
 
-  async #addDead(pack: Stocked, death: Death): Promise<void> {
+  async #addDead(pack: InventoryPack, death: Death): Promise<void> {
     const until = await this.judging.dueAt(pack, death);
     this.dead.push({ pack: pack.id, bytes: heldBy(pack), heir: death.heir, until });
   }
 
-  async #attempt({ id }: Stocked, judge: () => Promise<void>): Promise<void> {
-    this.stock.agent.signal.throwIfAborted();
+  async #attempt({ id }: InventoryPack, judge: () => Promise<void>): Promise<void> {
+    this.inventory.agent.signal.throwIfAborted();
     await judge().catch((e) => {
       if (e instanceof NotUnderstoodError) throw e;
       this.failures.push([id, survivable(e)]);
@@ -144,17 +140,17 @@ export class Judgement {
   }
 
   /** What an interrupted store left, or a pack of which only its manifest tells. */
-  async #stray(pack: Stocked): Promise<void> {
-    const { needs, stock } = this;
-    await needs.addFilesIn(pack.id);
-    const named = needs.namedEditions(pack.id);
+  async #stray(pack: InventoryPack, editions: readonly InventoryPack[]): Promise<void> {
+    const { live, inventory } = this;
+    await live.addFilesIn(pack.id);
+    const named = live.namedEditions(pack.id);
     if (named.size > 0) {
       try {
-        return void await stock.learnFacts(pack);
+        return void await inventory.learnFacts(pack);
       } catch (e) {
         // A failed attempt to repack, if what it came from is still there.
         const isSpare = !named.has(pack.id) &&
-          stock.all().some((other) =>
+          editions.some((other) =>
             other.record && other.locations.length > 0 && named.has(other.id)
           );
         if (pack.locations.length > 0 && !(e instanceof DamageError && isSpare)) throw e;
@@ -164,22 +160,22 @@ export class Judgement {
   }
 
   /** Throws for a pack of another archive or a newer format, and while that cannot be told. */
-  async #requireOwn(pack: Stocked): Promise<void> {
-    await this.stock.manifestOf(pack).catch((e: unknown) => {
+  async #requireOwn(pack: InventoryPack): Promise<void> {
+    await this.inventory.manifestOf(pack).catch((e: unknown) => {
       if (e instanceof ForeignPackError) throw new NotUnderstoodError(`${e.message}: move it away`);
       // A pack that we may not read is likely to be somebody else's.
       if (!isLost(e) || e instanceof RefusedObjectError) throw e;
     });
   }
 
-  async #editions(all: readonly Stocked[]): Promise<void> {
-    const { needs, judging: { removing } } = this, [{ id }] = all;
-    const isOld = all.some((pack) => pack.facts!.repacked || needs.isOld(pack.id));
-    const named = needs.namedEditions(id), ids = new Set([...all.map((pack) => pack.id), ...named]);
+  async #editions(all: readonly InventoryPack[]): Promise<void> {
+    const { live, judging: { removing } } = this, [{ id }] = all;
+    const isOld = all.some((pack) => pack.facts!.repacked || live.isOld(pack.id));
+    const named = live.namedEditions(id), ids = new Set([...all.map((pack) => pack.id), ...named]);
     const inUse: string[] = [];
     // The usual case, one pack that points refer to, takes no search.
     if (ids.size > 1 || named.size === 0) {
-      for (const other of ids) if (await needs.addFilesIn(other)) inUse.push(other);
+      for (const other of ids) if (await live.addFilesIn(other)) inUse.push(other);
     }
     if (named.size === 0 && inUse.length === 0) {
       for (const pack of all) await this.#addDead(pack, { heir: null, mayBeYoung: !isOld });
@@ -188,7 +184,7 @@ export class Judgement {
     const editions = all.filter((pack) => !removing.has(pack.id)), [latest] = editions;
     if (latest === undefined) throw new DamageError("it is needed, but its removal has begun");
     const needed = this.#neededIn(latest);
-    this.#neededBytes += needed * this.stock.namesOf(latest).length;
+    this.#neededBytes += needed * this.inventory.namesOf(latest).length;
     if (editions.length > 1) {
       this.#successions.push({
         bytes: heldBy(latest),
@@ -202,9 +198,9 @@ export class Judgement {
     } else await this.#succession(all, editions, inUse);
   }
 
-  #addWaste(pack: Stocked, needed: number, isYoung: boolean): void {
+  #addWaste(pack: InventoryPack, needed: number, isYoung: boolean): void {
     const held = this.#keysOf(pack) * pack.facts!.size;
-    const waste = Math.max(0, held - needed * this.stock.namesOf(pack).length),
+    const waste = Math.max(0, held - needed * this.inventory.namesOf(pack).length),
       share = waste / held;
     this.#wastedBytes += waste;
     if (share >= LEAST_GAIN) this.#candidates.push({ id: pack.id, needed, waste, share, isYoung });
@@ -212,15 +208,15 @@ export class Judgement {
 
   /** Of a pack whose latest edition is to take the place of the others. */
   async #succession(
-    all: readonly Stocked[],
-    editions: readonly Stocked[],
+    all: readonly InventoryPack[],
+    editions: readonly InventoryPack[],
     inUse: readonly string[],
   ) {
-    const { needs, stock, stock: { copies } } = this, [latest] = editions;
-    const names = [...new Set(editions.flatMap((pack) => stock.namesOf(pack)))];
+    const { live, inventory, inventory: { copies } } = this, [latest] = editions;
+    const names = [...new Set(editions.flatMap((pack) => inventory.namesOf(pack)))];
     const verified = names.filter((name) => copies.isVerified(name, latest.record));
     const again = () => void this.repackings.push({ editions, bytes: this.#neededIn(latest) });
-    if (verified.length === 0 || stock.namesOf(latest).length < names.length) {
+    if (verified.length === 0 || inventory.namesOf(latest).length < names.length) {
       return editions.length > 1 ? again() : undefined;
     }
     // The agent mends the other copies first.
@@ -230,7 +226,7 @@ export class Judgement {
     );
     if (from.length > 0) this.restampings.push({ from, to: latest });
     if (!isWhole || all.length === 1) return;
-    const lacking = needs.contentsIn(latest.id).difference(await this.#contentsOf(latest));
+    const lacking = live.contentsIn(latest.id).difference(await this.#contentsOf(latest));
     let lacksAny = false;
     for (const pack of all.filter((other) => other !== latest)) {
       const hasMore = lacking.size > 0 && pack.locations.length > 0 &&
@@ -243,22 +239,22 @@ export class Judgement {
     if (lacksAny) again();
   }
 
-  async #contentsOf(pack: Stocked): Promise<Set<string>> {
-    return new Set((await this.stock.copies.editions.piecesOf(pack)).keys());
+  async #contentsOf(pack: InventoryPack): Promise<Set<string>> {
+    return new Set((await this.inventory.copies.editions.piecesOf(pack)).keys());
   }
 
   /** Without those that an unfinished drain has yet to remove. */
-  #keysOf(pack: Stocked): number {
-    const names = this.stock.namesOf(pack);
+  #keysOf(pack: InventoryPack): number {
+    const names = this.inventory.namesOf(pack);
     return pack.locations.filter(({ target }) => names.includes(target.name)).length;
   }
 
-  #spareKeysOf(pack: Stocked): number {
-    return this.#keysOf(pack) - this.stock.namesOf(pack).length;
+  #spareKeysOf(pack: InventoryPack): number {
+    return this.#keysOf(pack) - this.inventory.namesOf(pack).length;
   }
 
-  #neededIn({ id, facts }: Stocked): number {
-    return Math.min(facts!.size, PACK_OVERHEAD + this.needs.bytesIn(id));
+  #neededIn({ id, facts }: InventoryPack): number {
+    return Math.min(facts!.size, PACK_OVERHEAD + this.live.bytesIn(id));
   }
 
   /**
@@ -266,15 +262,15 @@ export class Judgement {
    * Bad copies that were replaced count as dead.
    */
   async #chooseRepackings(): Promise<void> {
-    const { stock } = this, allowed = stock.agent.policy.reclaim.waste;
+    const { inventory } = this, allowed = inventory.agent.policy.reclaim.waste;
     let dead = this.#wastedBytes, added = this.#addedBytes();
     for (const candidate of this.#candidates.sort((a, b) => b.share - a.share)) {
       const { id, needed, waste, share } = candidate;
       const isMet = dead <= allowed * (dead + this.#neededBytes);
       if (isMet && share <= MOSTLY || allowed === 1) break;
-      const pack = this.spooled.get(id);
+      const pack = this.inventory.get(id);
       if (!this.#mayRepack(pack, needed)) continue;
-      const adds = needed * stock.namesOf(pack).length, chosen = this.repackings.length;
+      const adds = needed * inventory.namesOf(pack).length, chosen = this.repackings.length;
       // The first may be of any size, or a large pack would never be repacked.
       if (added > 0 && added + adds > REPACK_LIMIT * this.#neededBytes) {
         this.postponed.push(deedOf(pack));
@@ -295,7 +291,7 @@ export class Judgement {
       .reduce((sum, { bytes }) => sum + bytes, 0);
   }
 
-  #measureOrThaw(pack: Stocked, { needed, isYoung }: Candidate): Promise<void> {
+  #measureOrThaw(pack: InventoryPack, { needed, isYoung }: Candidate): Promise<void> {
     return this.#measure(pack, needed, isYoung).catch((e) => {
       if (!isColdFailure(e) || !this.judging.fetchesAll || isYoung) throw e;
       // Its manifest is cold too. Repacking orders the thaw, and the next pass measures it.
@@ -303,19 +299,20 @@ export class Judgement {
     });
   }
 
-  #mayRepack(pack: Stocked, needed: number): boolean {
-    const { stock, judging: { now, fetchesAll } } = this, names = stock.namesOf(pack);
-    const sources = names.filter((name) => stock.copies.isVerified(name, pack.record));
+  #mayRepack(pack: InventoryPack, needed: number): boolean {
+    const { inventory, judging: { now, fetchesAll } } = this, names = inventory.namesOf(pack);
+    const sources = names.filter((name) => inventory.copies.isVerified(name, pack.record));
     const isLean = needed > (1 - LEAST_GAIN) * (pack.record!.leanAt ?? Infinity) &&
       this.#spareKeysOf(pack) <= 0;
-    return !isLean && names.every((name) => stock.paidUntil(pack, name, now) <= now) &&
-      sources.some((name) => fetchesAll || isAtHand(stock.agent.targets.get(name)!));
+    return !isLean && names.every((name) => inventory.paidUntil(pack, name, now) <= now) &&
+      sources.some((name) => fetchesAll || isAtHand(inventory.agent.targets.get(name)!));
   }
 
   /** By the manifest, since the estimate knows neither long names nor files with equal contents. */
-  async #measure(pack: Stocked, estimate: number, isYoung: boolean): Promise<void> {
-    await this.needs.addFilesIn(pack.id);
-    const needed = this.needs.contentsIn(pack.id), { entries } = await this.stock.manifestOf(pack);
+  async #measure(pack: InventoryPack, estimate: number, isYoung: boolean): Promise<void> {
+    await this.live.addFilesIn(pack.id);
+    const needed = this.live.contentsIn(pack.id),
+      { entries } = await this.inventory.manifestOf(pack);
     const dead = entries.filter(({ piece }) => !needed.has(contentsOf(piece)));
     if (isYoung) {
       // An edition has equal contents once.
@@ -325,7 +322,7 @@ export class Judgement {
     const sum = (all: typeof entries) => all.reduce((n, { piece }) => n + spaceOf(piece), 0);
     const bytes = Math.round(pack.facts!.size * (1 - sum(dead) / (PACK_OVERHEAD + sum(entries))));
     const gain = 1 -
-      bytes * this.stock.namesOf(pack).length / (this.#keysOf(pack) * pack.facts!.size);
+      bytes * this.inventory.namesOf(pack).length / (this.#keysOf(pack) * pack.facts!.size);
     if (gain < LEAST_GAIN || dead.length === entries.length) this.lean.push([pack, estimate]);
     else this.repackings.push({ editions: [pack], bytes });
   }

@@ -45,14 +45,13 @@ import { restoreLostStamps } from "../verify/lost_stamps.ts";
 import { mendIncomplete } from "../verify/mend.ts";
 import { mendCatalog } from "../verify/mend_catalog.ts";
 import { isPassTooEarly, needsWholePass } from "./need_of_pass.ts";
-import { Needs } from "./needs.ts";
+import { LiveSet } from "../verify/live_set.ts";
 import { type Keeping, keepingOf } from "../points/kept.ts";
 import { markMissing, NewestCopies } from "../verify/reconcile.ts";
 import { Gate, type OnRefusal } from "./gate.ts";
 import { repack } from "./repack.ts";
 import { orderThaw } from "../read/thaw.ts";
-import { SpooledStock } from "../copies/spooled_stock.ts";
-import type { Stock, Stocked } from "../copies/stock.ts";
+import { type InventoryPack, PackInventory } from "../copies/inventory.ts";
 import { unreadableCatalog } from "../catalog/advice.ts";
 import { restamp, retag } from "../copies/stamped_files.ts";
 import { isFenceable, type Leftovers, removeSuperseded } from "./superseded.ts";
@@ -91,8 +90,8 @@ export async function reclaim(
   announce: (plan: Reclaiming) => void = () => {},
 ): Promise<Reclaiming | null> {
   using _lock = await archive.spool.lock("reclaim");
-  using needs = new Needs(archive);
-  using pass = new Pass(agentOf(archive), needs, options);
+  using live = new LiveSet(archive);
+  using pass = new Pass(agentOf(archive), live, options);
   const { clock, home } = archive;
   const { dryRun = false, audits = false } = options, at = clock.now();
   await pass.requireReady();
@@ -138,8 +137,7 @@ export async function reclaimIfDue(archive: Archive, term?: Term): Promise<void>
 interface Plan {
   readonly told: Reclaiming;
   readonly keepings: readonly Keeping[];
-  readonly stock: Stock;
-  readonly spooled: SpooledStock;
+  readonly inventory: PackInventory;
   readonly judgement: Judgement;
   /** Those of the judgement that this pass acts on. */
   readonly dead: readonly Dead[];
@@ -167,7 +165,7 @@ class Pass implements Disposable {
 
   constructor(
     private readonly agent: Agent,
-    private readonly needs: Needs,
+    private readonly live: LiveSet,
     private readonly options: ReclaimOptions,
   ) {
     this.#now = agent.clock.now();
@@ -211,8 +209,8 @@ class Pass implements Disposable {
     }).catch((e) => {
       throw unreadableCatalog(unreadable(e), !dryRun);
     });
-    if (!dryRun) await retag(agent.volume, this.needs.untagged);
-    const { unstamped } = this.needs;
+    if (!dryRun) await retag(agent.volume, this.live.untagged);
+    const { unstamped } = this.live;
     for (
       const { file, stamp, unread } of await restoreLostStamps(agent, unstamped, {
         dryRun: dryRun ?? false,
@@ -224,27 +222,26 @@ class Pass implements Disposable {
         } is offline without a stamp, and ${unread} that may hold it is cold or away`;
         throw new FsError(EIO, `nothing is removed: ${why}: thaw the pack, or delete the file`);
       }
-      if (stamp !== null) this.needs.addStamp(stamp);
+      if (stamp !== null) this.live.addStamp(stamp);
     }
-    const spooled = this.#held.use(new SpooledStock(agent));
-    await spooled.take([...agent.targets.keys()]);
-    const { stock } = spooled;
+    const inventory = this.#held.use(new PackInventory(agent));
+    await inventory.take([...agent.targets.keys()]);
     // One that was unmounted meanwhile has listed nothing.
     await this.#requireTargets();
     if (!dryRun) await forgetLosses(agent, unwritten !== null);
-    for (const id of this.#removing.keys()) spooled.mention(id);
+    for (const id of this.#removing.keys()) inventory.mention(id);
     const judging = {
       now,
       removing: new Set(this.#removing.keys()),
       fetchesAll: term === undefined,
-      dueAt: (pack: Stocked, death: Death) => this.#dueAt(stock, pack, death),
+      dueAt: (pack: InventoryPack, death: Death) => this.#dueAt(inventory, pack, death),
     };
-    const judgement = await Judgement.of(spooled, this.needs, judging);
+    const judgement = await Judgement.of(inventory, this.live, judging);
     for (const failure of judgement.failures) this.#failures.push(failure);
     const dead = judgement.dead.filter(({ pack, heir }) =>
       unwritten === null || heir === null && !unwritten.stems.has(stemOf(pack))
     );
-    const plan = { told: nothing(), keepings, stock, spooled, judgement, dead };
+    const plan = { told: nothing(), keepings, inventory, judgement, dead };
     this.#tell(plan);
     return plan;
   }
@@ -272,11 +269,11 @@ class Pass implements Disposable {
       shelves.push(shelf);
     }
     const keepings = keepingOf(shelves, catalog, this.#now);
-    for (const keeping of keepings) await this.needs.addPoints(keeping);
+    for (const keeping of keepings) await this.live.addPoints(keeping);
     return keepings;
   }
 
-  #tell({ told, keepings, stock, judgement, dead: all }: Plan): void {
+  #tell({ told, keepings, inventory, judgement, dead: all }: Plan): void {
     for (const { pack, bytes, until } of all) {
       if (until <= this.#now) told.remove.push({ pack, bytes });
       else told.wait.push({ pack, bytes, until });
@@ -286,13 +283,17 @@ class Pass implements Disposable {
       if (base !== null) told.merge.push({ target: target.name, points: live.indexOf(cut!) + 1 });
     }
     for (const { editions: [pack], bytes } of judgement.repackings) {
-      const frees = Math.max(0, heldBy(pack) - bytes * stock.namesOf(pack).length);
+      const frees = Math.max(0, heldBy(pack) - bytes * inventory.namesOf(pack).length);
       told.repack.push({ ...deedOf(pack), frees });
     }
     for (const deed of judgement.postponed) told.postpone.push(deed);
   }
 
-  async #dueAt(stock: Stock, pack: Stocked, { heir, mayBeYoung }: Death): Promise<number> {
+  async #dueAt(
+    inventory: PackInventory,
+    pack: InventoryPack,
+    { heir, mayBeYoung }: Death,
+  ): Promise<number> {
     let lockedUntil = 0;
     for (const { target: { locks }, key } of [...pack.locations, ...pack.manifests]) {
       if (locks !== undefined) lockedUntil = Math.max(lockedUntil, await locks.lockedUntil(key));
@@ -303,7 +304,7 @@ class Pass implements Disposable {
     return Math.max(
       lockedUntil,
       since + graceMs + (mayBeYoung ? policy.catalog.keepMs : 0),
-      ...pack.locations.map(({ target }) => stock.paidUntil(pack, target.name, since)),
+      ...pack.locations.map(({ target }) => inventory.paidUntil(pack, target.name, since)),
     );
   }
 
@@ -326,34 +327,34 @@ class Pass implements Disposable {
   }
 
   /** The targets were listed anyway. A copy that is needed and not among them is made again. */
-  async #findMissing({ stock, spooled, judgement, told }: Plan): Promise<void> {
+  async #findMissing({ inventory, judgement, told }: Plan): Promise<void> {
     const dead = new Set(judgement.dead.map(({ pack }) => pack));
     const leaving = new Set(told.remove.map(({ pack }) => pack));
-    const newest = new NewestCopies(stock, leaving);
-    for await (const packs of spooled.editions()) {
+    const newest = new NewestCopies(inventory, leaving);
+    for await (const packs of inventory.editions()) {
       for (const pack of packs.filter(({ id }) => !dead.has(id))) {
         await this.#attempt(
           pack.id,
-          async () => void (this.#missing += await markMissing(stock, pack)),
+          async () => void (this.#missing += await markMissing(inventory, pack)),
         );
       }
-      newest.add(stock);
+      newest.add(packs);
     }
     if (this.#failures.length === 0) await newest.renewLastStored();
   }
 
-  async #tendLiving({ stock, judgement }: Plan): Promise<void> {
-    for (const pack of judgement.unrecorded) await stock.copies.records.add(pack.facts!);
+  async #tendLiving({ inventory, judgement }: Plan): Promise<void> {
+    for (const pack of judgement.unrecorded) await inventory.copies.records.add(pack.facts!);
     if (judgement.unrecorded.length + this.#missing > 0) await mendIncomplete(this.agent);
     for (const [pack, bytes] of judgement.lean) {
-      await stock.copies.records.setLean(pack.record!, bytes);
+      await inventory.copies.records.setLean(pack.record!, bytes);
     }
     for (const { from, to } of judgement.restampings) {
-      await this.#attempt(to.id, () => restamp(stock, from, to));
+      await this.#attempt(to.id, () => restamp(inventory, from, to));
     }
     using phase = this.agent.monitor.begin("repacking", "pack");
     for (const { editions } of judgement.repackings) {
-      await this.#attempt(editions[0].id, () => this.#repack(stock, editions));
+      await this.#attempt(editions[0].id, () => this.#repack(inventory, editions));
       phase.count++;
     }
     for (const deed of judgement.postponed) this.#done.postpone.push(deed);
@@ -403,14 +404,14 @@ class Pass implements Disposable {
     }
   }
 
-  async #execute({ spooled }: Plan, { pack: id, bytes, heir, until }: Dead): Promise<void> {
+  async #execute({ inventory }: Plan, { pack: id, bytes, heir, until }: Dead): Promise<void> {
     const sentence = this.#removing.get(id) ?? this.#oldest.get(id);
     if (sentence === undefined) await this.#condemn(id);
     if (sentence === undefined || until > this.#now) {
       return void this.#done.wait.push({ pack: id, bytes, until });
     }
     const unused = { mark: sentence, replacedBy: heir, isBegun: this.#removing.has(id) };
-    if (!await this.#gate.removeUnused(spooled, this.needs, unused)) return;
+    if (!await this.#gate.removeUnused(inventory, this.live, unused)) return;
     this.#done.remove.push({ pack: id, bytes });
   }
 
@@ -419,14 +420,14 @@ class Pass implements Disposable {
     return this.#condemned.condemn({ id, since: Math.max(this.#now, this.agent.clock.now()) });
   }
 
-  async #repack(stock: Stock, editions: readonly Stocked[]): Promise<void> {
+  async #repack(inventory: PackInventory, editions: readonly InventoryPack[]): Promise<void> {
     const [latest] = editions;
     // A new edition would only add to such a target.
-    if (stock.namesOf(latest).some((name) => this.#gate.letsNothingGo(name))) return;
+    if (inventory.namesOf(latest).some((name) => this.#gate.letsNothingGo(name))) return;
     await this.#gate.requireTerm();
-    const made = await repack(stock, editions, this.needs.contentsIn(latest.id))
+    const made = await repack(inventory, editions, this.live.contentsIn(latest.id))
       .catch((e) => this.options.term === undefined ? orderThaw(this.agent, e) : Promise.reject(e));
-    await restamp(stock, editions.map(({ id }) => id), made);
+    await restamp(inventory, editions.map(({ id }) => id), made);
     // The pass that removes them judges them anew.
     for (const { id } of editions) await this.#condemn(id);
     this.#done.repack.push({

@@ -13,7 +13,7 @@ import { contentsOf, nextEditionId } from "../pack/editions.ts";
 import type { Manifest, ManifestEntry, Piece } from "../pack/manifest.ts";
 import { decodeMap } from "../pack/sparse_map.ts";
 import { PackWriter } from "../pack/writer.ts";
-import type { Stock, Stocked } from "../copies/stock.ts";
+import type { InventoryPack, PackInventory } from "../copies/inventory.ts";
 
 const CHUNK_BYTES = 1 << 20;
 
@@ -74,13 +74,13 @@ async function copyEntries(
 
 /** `editions`: the latest first. Returns the new one, recorded with at least one copy. */
 export async function repack(
-  stock: Stock,
-  editions: readonly Stocked[],
+  inventory: PackInventory,
+  editions: readonly InventoryPack[],
   needed: ReadonlySet<string>,
-): Promise<Stocked> {
-  const { agent: { spool, random, destinations, hashers }, copies: { records } } = stock;
+): Promise<InventoryPack> {
+  const { agent: { spool, random, destinations, hashers }, copies: { records } } = inventory;
   const wanted = new Set(needed), [{ id, facts }] = editions;
-  const targets = [...new Set(editions.flatMap((pack) => stock.namesOf(pack)))];
+  const targets = [...new Set(editions.flatMap((pack) => inventory.namesOf(pack)))];
   const repacked = {
     origin: facts!.repacked?.origin ?? id,
     edition: (facts!.repacked?.edition ?? 0) + 1,
@@ -90,7 +90,7 @@ export async function repack(
   for (const source of editions) {
     if (wanted.size === 0) break;
     using file = spool.create();
-    const manifest = await stock.spool(source, file).catch((e) => {
+    const manifest = await inventory.reader.spool(source, source.facts!, file).catch((e) => {
       if (!(e instanceof DamageError)) throw e;
       damage = e;
     });
@@ -100,7 +100,7 @@ export async function repack(
     await copyEntries(file, manifest, writer, wanted);
   }
   if (writer === null || wanted.size > 0 && damage !== null) throw damage;
-  const { pieces } = writer, sealed = await writer.finish(), pack = stock.get(sealed.id);
+  const { pieces } = writer, sealed = await writer.finish(), pack = inventory.get(sealed.id);
   let failure: FsError | undefined;
   for (const name of targets) {
     const stored = await destinations.store(name, sealed);
@@ -110,7 +110,7 @@ export async function repack(
     }
     pack.facts = pack.record ??= await records.add({ ...sealed, targets, pieces, repacked });
     await records.setCopy(pack.record, stored.id, stored.copy);
-    pack.locations.push({ target: stock.agent.targets.get(name)!, key: stored.copy.key });
+    pack.locations.push({ target: inventory.agent.targets.get(name)!, key: stored.copy.key });
   }
   if (failure !== undefined) throw failure;
   await records.setComplete(pack.record!);

@@ -10,7 +10,6 @@ import { FsError } from "../../fs/io/errors.ts";
 import { DamageError, isColdFailure, survivable } from "../base/errors.ts";
 import { isAtHand } from "../base/target.ts";
 import type { Copies } from "../copies/copies.ts";
-import { checkSize } from "../copies/copy_checks.ts";
 import type { Agent } from "../copies/destinations.ts";
 import type { CopyLocation } from "../copies/listing.ts";
 import { PackReader } from "../copies/pack_reader.ts";
@@ -49,8 +48,7 @@ export class Proofs {
     for (const record of await copies.packsOf(file.stamp!)) {
       for (const name of names) {
         const id = `${record!.id} ${name}`;
-        const isThere = ({ target, key }: CopyLocation) => checkSize(target, key, record!.size);
-        if (!this.#doubts.has(id)) this.#doubts.set(id, await this.#check(name, record!, isThere));
+        if (!this.#doubts.has(id)) this.#doubts.set(id, await this.#check(name, record!));
         if (this.#doubts.get(id) !== null) return this.#doubts.get(id)!;
       }
     }
@@ -83,14 +81,10 @@ export class Proofs {
   }
 
   /** A copy that fails it is marked as bad. */
-  async #check(name: string, record: PackRecord, check: (copy: CopyLocation) => Promise<void>) {
-    const { agent, copies } = this, target = agent.targets.get(name)!;
-    const copy = { target, key: copies.on(name, record)!.key };
-    try {
-      await new PackReader(agent, copies).readCopy(record, copy, check);
-      return null;
-    } catch (e) {
-      return e instanceof DamageError ? `its copy on ${name} is bad` : survivable(e).message;
-    }
+  #check(name: string, record: PackRecord, check?: (copy: CopyLocation) => Promise<void>) {
+    return new PackReader(this.agent, this.copies).requireCopy(record, name, check).then(
+      () => null,
+      (e) => e instanceof DamageError ? `its copy on ${name} is bad` : survivable(e).message,
+    );
   }
 }

@@ -16,7 +16,13 @@ import { FsError } from "../../fs/io/errors.ts";
 import type { InodeChange, InodeInfo, Position } from "../../fs/live/volume.ts";
 import { clockJump } from "../state/clock.ts";
 import type { Archive } from "../state/home.ts";
-import { changeAll, isDirectory, isFile, millisecondsOf } from "../state/inodes.ts";
+import {
+  changeAll,
+  describeReadable,
+  isDirectory,
+  isFile,
+  millisecondsOf,
+} from "../state/inodes.ts";
 import {
   Coverage,
   hasPins,
@@ -68,8 +74,7 @@ async function described({ volume, home, signal }: Archive, entries: readonly Po
   signal.throwIfAborted();
   // Storing the cursor changes the state's inode, which must not be a reason to store it again.
   const inos = [...new Set(entries.map(({ ino }) => ino))].filter((ino) => ino !== home.stateIno);
-  const found = inos.length === 0 ? [] : await volume.describe(inos);
-  return found.filter((info): info is InodeInfo => !(info instanceof FsError));
+  return await describeReadable(volume, inos);
 }
 
 async function walk(archive: Archive, roots: ReadonlySet<number>): Promise<void> {

@@ -19,6 +19,18 @@ export async function describeOne(volume: Volume, ino: number): Promise<InodeInf
   return info!;
 }
 
+/** Leaves out what is gone, and throws other failures. */
+export const describePresent = async (volume: Volume, inos: readonly number[]) =>
+  (await volume.describe(inos)).filter((info): info is InodeInfo => {
+    if (info instanceof FsError && info.errno !== ENOENT) throw info;
+    return !(info instanceof FsError);
+  });
+
+/** Leaves out all that cannot be read: the catalog has an alert for those. */
+export const describeReadable = async (volume: Volume, inos: readonly number[]) =>
+  (inos.length === 0 ? [] : await volume.describe(inos))
+    .filter((info): info is InodeInfo => !(info instanceof FsError));
+
 /** Throws the first failure, unless its inode is gone. */
 export async function changeAll(volume: Volume, changes: readonly InodeChange[]): Promise<void> {
   if (changes.length === 0) return;

@@ -14,7 +14,7 @@ import { survivable } from "../base/errors.ts";
 import { Copies } from "../copies/copies.ts";
 import type { Archive } from "../state/home.ts";
 import type { OfflineCursor } from "../state/home_values.ts";
-import { changeAll } from "../state/inodes.ts";
+import { changeAll, describeReadable } from "../state/inodes.ts";
 import { PackRecords } from "../state/pack_records.ts";
 import { START, UNSTAMPED } from "../state/queues.ts";
 import {
@@ -37,13 +37,6 @@ export const followedUpTo = async ({ home }: Archive): Promise<OfflineCursor> =>
   await home.get(KEY) ?? { next: START, hasOffline: false };
 
 export const isOffline = (info: InodeInfo): boolean => info.offlineBlocks > 0;
-
-/** Inodes that cannot be read are left out: the catalog has an alert for them. */
-export async function described({ volume, signal }: Archive, inos: readonly number[]) {
-  signal.throwIfAborted();
-  if (inos.length === 0) return [];
-  return (await volume.describe(inos)).filter((i): i is InodeInfo => !(i instanceof FsError));
-}
 
 /** The folders that exist, and those that should because a file names a pack of theirs. */
 export async function allFolders({ archive, folders }: Tallier): Promise<string[]> {
@@ -113,7 +106,7 @@ class Follower {
 
   async retally(inos: readonly number[]): Promise<void> {
     for (let at = 0; at < inos.length; at += BATCH) {
-      await this.#tally(await described(this.archive, inos.slice(at, at + BATCH)));
+      await this.#tally(await describeReadable(this.archive.volume, inos.slice(at, at + BATCH)));
     }
   }
 
@@ -127,7 +120,8 @@ class Follower {
       // A list from after `last` has the folders of all records that the walk gives.
       if (!knowsFolders) this.tallier = await Tallier.of(archive, await Copies.of(archive));
       knowsFolders = true;
-      const infos = await described(archive, inos), offline = infos.filter(isOffline);
+      archive.signal.throwIfAborted();
+      const infos = await describeReadable(volume, inos), offline = infos.filter(isOffline);
       await this.#change(infos.flatMap(queuing));
       await this.#tally(infos);
       await this.#checkRecordsOf(offline);

@@ -6,8 +6,6 @@
  * only earlier contents, their stamp keeps their pack for a restore, and is never staged.
  */
 
-import { ENOENT } from "../../format/errno.ts";
-import { FsError } from "../../fs/io/errors.ts";
 import type { InodeInfo } from "../../fs/live/volume.ts";
 import { batchesOf } from "../catalog/inode_set.ts";
 import { type InodeRecord, inodeRecord, storedTime } from "../catalog/record.ts";
@@ -16,7 +14,7 @@ import { type Inventory, isCopyOf } from "../restore/inventory.ts";
 import { replayedInventory } from "../restore/load.ts";
 import { findSources } from "../state/sources.ts";
 import type { Archive } from "../state/home.ts";
-import { changeAll, millisecondsOf } from "../state/inodes.ts";
+import { changeAll, describePresent, millisecondsOf } from "../state/inodes.ts";
 import { lacksStamp } from "../state/origin.ts";
 import { UNSTAMPED } from "../state/queues.ts";
 import { isChanging, newestStamp, type Stamp, stamping } from "../state/stamp.ts";
@@ -121,10 +119,7 @@ export async function restoreLostStamps(
 ): Promise<{ file: Subject; stamp: Stamp | null; unread: string | null }[]> {
   const { volume, home } = archive, files: Subject[] = [];
   for (const batch of batchesOf(inos, BATCH)) {
-    const infos = (await volume.describe(batch)).flatMap((info) => {
-      if (info instanceof FsError && info.errno !== ENOENT) throw info;
-      return !(info instanceof FsError) && lacksStamp(info) ? [info] : [];
-    });
+    const infos = (await describePresent(volume, batch)).filter(lacksStamp);
     const found = infos.length === 0 ? [] : (await subjectsOf(archive, infos)).files;
     // A restore builds its files in the archive's own directory, and stamps them there.
     files.push(...found.filter(({ paths, verdict }) => paths.length > 0 || verdict === null));

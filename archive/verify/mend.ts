@@ -12,14 +12,14 @@ import { Copies } from "../copies/copies.ts";
 import { verifyCopy } from "../copies/copy_checks.ts";
 import type { Agent } from "../copies/destinations.ts";
 import { PackReader } from "../copies/pack_reader.ts";
+import { dependentsOf, queueFilesOf } from "../copies/stamped_files.ts";
 import { type Subject, survey } from "../copies/survey.ts";
 import { orderThaw } from "../read/thaw.ts";
 import { packPrefix } from "../pack/manifest.ts";
-import { changeAll } from "../state/inodes.ts";
 import { requireOwned } from "../state/ownership.ts";
 import { type Copy, type PackRecord, recordOf } from "../state/pack_records.ts";
-import { FOREVER, INCOMPLETE, TO_COPY } from "../state/queues.ts";
-import { packTag, stampForStaging } from "../state/stamp.ts";
+import { FOREVER, INCOMPLETE } from "../state/queues.ts";
+import { stampForStaging } from "../state/stamp.ts";
 import { stateOn } from "../copies/safety.ts";
 
 /** Of one pack, or of the catalog (`pack` is "catalog"), on one target. */
@@ -169,32 +169,23 @@ export class Mending {
     return failure === null;
   }
 
+  /** Call it after `check`. Reclaiming removes the record first, and may have done so meanwhile. */
+  async wasReclaimed(): Promise<boolean> {
+    const { id, ino } = this.record, isSound = this.#with("good").length === this.findings.length;
+    return !isSound && ino !== 0 && await this.copies.records.reread(id) === null;
+  }
+
+  async files(): Promise<Subject[]> {
+    return (await Array.fromAsync(dependentsOf(this.agent, this.record.id))).flat();
+  }
+
   /** Whether it holds pieces that only the catalog's points refer to: no file takes them elsewhere. */
   async hasHistory(): Promise<boolean> {
     const { id, pieces, hadHistory } = this.record;
     if (hadHistory !== undefined) return hadHistory;
-    const files = (await Array.fromAsync(dependentsOf(this.agent, id))).flat();
-    const all = files.flatMap(({ info }) => stampForStaging(info)!.pieces);
+    const all = (await this.files()).flatMap(({ info }) => stampForStaging(info)!.pieces);
     // A file that shares a member may not need all of it.
     return all.filter(({ pack, within }) => pack === id && within === undefined).length !== pieces;
-  }
-}
-
-/** The files whose present contents are in the pack. */
-export async function* dependentsOf(agent: Agent, id: string): AsyncIterable<Subject[]> {
-  for await (const inos of agent.volume.search(packTag(id))) {
-    const { files } = await survey(agent, inos.map((ino) => ({ ino })));
-    yield files.filter(({ info }) => stampForStaging(info)?.pieces.some((p) => p.pack === id));
-  }
-}
-
-/** Has the files of a pack without a whole copy put into new packs. */
-export async function queueFilesOf(agent: Agent, id: string): Promise<void> {
-  for await (const files of dependentsOf(agent, id)) {
-    await changeAll(
-      agent.volume,
-      files.map(({ info }) => ({ ino: info.ino, set: [TO_COPY.entry(0)] })),
-    );
   }
 }
 

@@ -8,9 +8,12 @@
 import { EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { DamageError, isColdFailure, survivable } from "../base/errors.ts";
+import { unreadable } from "../base/first_readable.ts";
 import { nullIfLost } from "../catalog/objects.ts";
 import type { Agent } from "../copies/destinations.ts";
+import { type InventoryPack, PackInventory } from "../copies/inventory.ts";
 import { listingGap } from "../copies/listing.ts";
+import { filesIn, queueFilesOf, restamp } from "../copies/stamped_files.ts";
 import { latestFirst } from "../pack/editions.ts";
 import { packOfKey } from "../pack/manifest.ts";
 import { Condemned } from "../state/condemned.ts";
@@ -18,36 +21,31 @@ import { LastStored, NO_PACK } from "../state/last_stored.ts";
 import { requireOwned } from "../state/ownership.ts";
 import { type Copy, type PackRecord, storedAt } from "../state/pack_records.ts";
 import { packsInUse } from "../state/stamp.ts";
-import { unreadable } from "../base/first_readable.ts";
-import { queueFilesOf } from "./mend.ts";
-import type { Stock, Stocked } from "../copies/stock.ts";
-import { SpooledStock } from "../copies/spooled_stock.ts";
-import { filesIn, restamp } from "../copies/stamped_files.ts";
 
-/** The targets that are this volume's, answer, and list all that they have. */
-export async function listableTargets(agent: Agent): Promise<string[]> {
-  const names: string[] = [];
+/** Takes it from the targets that are this volume's, answer, and list all that they have. */
+export async function takeListable(inventory: PackInventory, onlyMentioned = false): Promise<void> {
+  const { agent } = inventory, names: string[] = [];
   for (const [name, target] of agent.targets) {
     if (await requireOwned(agent, name).catch(survivable) instanceof FsError) continue;
     if (await listingGap(target) === null) names.push(name);
   }
-  return names;
+  await inventory.take(names, { onlyMentioned, mayLeaveOut: true });
 }
 
 /** Marks the recorded copies of the pack as bad that their target does not have. Returns how many. */
-export async function markMissing(stock: Stock, pack: Stocked): Promise<number> {
-  const { copies } = stock;
+export async function markMissing(inventory: PackInventory, pack: InventoryPack): Promise<number> {
+  const { copies } = inventory;
   const isMissing = (name: string, record: PackRecord | null) =>
     copies.isVerified(name, record) &&
     !pack.locations.some(({ target, key }) =>
       target.name === name && key === copies.on(name, record)!.key
     );
   let missing = 0;
-  for (const name of stock.listed.filter((name) => isMissing(name, pack.record))) {
+  for (const name of inventory.listed.filter((name) => isMissing(name, pack.record))) {
     // It may have been reclaimed, drained or stored anew since it was listed.
     const record = await copies.records.reread(pack.id);
     if (!isMissing(name, record)) continue;
-    await stock.requireCopy(pack.record = record, name, false).catch((e: unknown) => {
+    await inventory.reader.requireCopy(pack.record = record, name).catch((e: unknown) => {
       if (!(e instanceof DamageError)) throw e;
       missing++;
     });
@@ -56,11 +54,8 @@ export async function markMissing(stock: Stock, pack: Stocked): Promise<number> 
 }
 
 /** Has mend.ts read the listed copies that the record lacks, if it has no good one left. */
-async function noteUnrecorded({ copies, agent }: Stock, pack: Stocked): Promise<void> {
-  const { record, locations } = pack;
-  if (record === null || agent.targets.keys().some((name) => copies.isVerified(name, record))) {
-    return;
-  }
+async function noteUnrecorded({ copies }: PackInventory, { record, locations }: InventoryPack) {
+  if (record === null || copies.names.some((name) => copies.isVerified(name, record))) return;
   const names = new Set(
     locations.map(({ target }) => target.name).filter((n) => !copies.on(n, record)),
   );
@@ -70,71 +65,75 @@ async function noteUnrecorded({ copies, agent }: Stock, pack: Stocked): Promise<
   for (const name of names) await copies.records.setUnread(record, name, true);
 }
 
-/** The copies of a pack without a record are then read, and recorded, by mend.ts. */
-async function addRecord(stock: Stock, pack: Stocked): Promise<void> {
-  const { records } = stock.copies;
-  pack.record ??= await records.reread(pack.id) ?? await records.add(await stock.learnFacts(pack));
-  pack.facts = pack.record;
-}
-
 /** Moves the files of a pack that was repacked and removed to its latest edition. False if it has none. */
-async function followEdition(stock: Stock, pack: Stocked): Promise<boolean> {
-  const editions: Stocked[] = [];
-  for (const other of stock.editionsOf(pack.id).filter(({ locations }) => locations.length > 0)) {
-    const facts = other.facts ?? await stock.learnFacts(other).catch(nullIfLost);
+async function followEdition(inventory: PackInventory, pack: InventoryPack, all: InventoryPack[]) {
+  const editions: InventoryPack[] = [];
+  for (const other of all.filter(({ locations }) => locations.length > 0)) {
+    const facts = other.facts ?? await inventory.learnFacts(other).catch(nullIfLost);
     if (facts?.repacked && latestFirst(facts, pack.facts ?? pack) < 0) editions.push(other);
   }
   const [latest] = editions.sort((a, b) => latestFirst(a.facts!, b.facts!));
   if (latest === undefined) return false;
-  await addRecord(stock, latest);
-  await restamp(stock, [pack.id], latest);
-  for await (const _ of filesIn(stock.agent.volume, pack.id)) return false;
-  if (pack.record !== null) await stock.copies.records.remove(pack.record);
+  await inventory.ensureRecord(latest);
+  await restamp(inventory, [pack.id], latest);
+  for await (const _ of filesIn(inventory.agent.volume, pack.id)) return false;
+  if (pack.record !== null) await inventory.copies.records.remove(pack.record);
   pack.record = null;
   return true;
 }
 
-async function reconcilePack(stock: Stock, pack: Stocked, isInUse: boolean): Promise<void> {
-  const isNowhere = stock.listed.length === stock.agent.targets.size && pack.locations.length === 0;
+async function reconcilePack(inventory: PackInventory, pack: InventoryPack, all: InventoryPack[]) {
+  const { agent, copies: { records }, listed } = inventory;
+  const isNowhere = listed.length === agent.targets.size && pack.locations.length === 0;
   // A pack that is newer than the listing has its record by now.
-  if (pack.record === null && (!isInUse || await stock.copies.records.reread(pack.id))) return;
-  if (isNowhere && await followEdition(stock, pack)) return;
+  if (pack.record === null && (!pack.isMentioned || await records.reread(pack.id))) return;
+  if (isNowhere && await followEdition(inventory, pack, all)) return;
   if (pack.record !== null) {
-    await markMissing(stock, pack);
-    return await noteUnrecorded(stock, pack);
+    await markMissing(inventory, pack);
+    return await noteUnrecorded(inventory, pack);
   }
   const isRecorded = pack.locations.length > 0 &&
-    await addRecord(stock, pack).catch(nullIfLost) !== null;
-  if (!isRecorded) await queueFilesOf(stock.agent, pack.id);
+    await inventory.ensureRecord(pack).catch(nullIfLost) !== null;
+  if (!isRecorded) await queueFilesOf(agent, pack.id);
 }
 
-/** `inUse`: the packs that files name. Returns the packs that could not be looked at, with the reason. */
-export async function reconcile(
-  stock: Stock,
-  inUse: ReadonlySet<string>,
-): Promise<Map<string, FsError>> {
-  const { agent } = stock, failures = new Map<string, FsError>();
+/** The packs that files name must be mentioned. Returns those that could not be looked at, and why. */
+export async function reconcile(inventory: PackInventory): Promise<Map<string, FsError>> {
+  const { agent } = inventory, failures = new Map<string, FsError>();
   const removing = new Set((await new Condemned(agent).list("removing")).map(({ id }) => id));
-  for (const pack of stock.all().filter(({ id }) => !removing.has(id))) {
-    agent.signal.throwIfAborted();
-    await reconcilePack(stock, pack, inUse.has(pack.id))
-      .catch((e) => failures.set(pack.id, survivable(e)));
+  const newest = new NewestCopies(inventory);
+  let areRecordsCompared = inventory.isWhole;
+  for await (const all of inventory.editions()) {
+    for (const pack of all.filter(({ id }) => !removing.has(id))) {
+      agent.signal.throwIfAborted();
+      await reconcilePack(inventory, pack, all).catch((e) => {
+        failures.set(pack.id, survivable(e));
+        // A pack without a record that keeps failing must not have all targets listed again and again.
+        areRecordsCompared &&= pack.record === null;
+      });
+    }
+    newest.add(all);
   }
+  if (areRecordsCompared) await newest.renewLastStored();
   return failures;
 }
 
-/** The newest copy on each listed target, of a stock that comes in parts. */
+/** The newest copy on each listed target. */
 export class NewestCopies {
   /** By the name of the target. */
   readonly #newest = new Map<string, Copy>();
 
   /** `leaving`: the packs that are about to be removed. */
-  constructor(private readonly stock: Stock, private readonly leaving = new Set<string>()) {}
+  constructor(
+    private readonly inventory: PackInventory,
+    private readonly leaving = new Set<string>(),
+  ) {}
 
-  add(part: Stock): void {
-    for (const { record } of part.all().filter(({ id }) => !this.leaving.has(id))) {
-      for (const name of part.listed.filter((name) => part.copies.isVerified(name, record))) {
-        const copy = part.copies.on(name, record)!, newest = this.#newest.get(name);
+  add(packs: readonly InventoryPack[]): void {
+    const { copies, listed } = this.inventory;
+    for (const { record } of packs.filter(({ id }) => !this.leaving.has(id))) {
+      for (const name of listed.filter((name) => copies.isVerified(name, record))) {
+        const copy = copies.on(name, record)!, newest = this.#newest.get(name);
         if (!newest || storedAt(copy) > storedAt(newest)) this.#newest.set(name, copy);
       }
     }
@@ -142,7 +141,7 @@ export class NewestCopies {
 
   /** Has each target watched by that copy, unless a later one has been stored there since. */
   async renewLastStored(): Promise<void> {
-    const { agent, copies, listed } = this.stock;
+    const { agent, copies, listed } = this.inventory;
     for (const name of listed) {
       const last = new LastStored(agent, agent.targets.get(name)!, copies.ids.get(name)!);
       const key = await last.get(), newest = this.#newest.get(name)?.key ?? NO_PACK;
@@ -158,23 +157,14 @@ export class NewestCopies {
 
 /** Compares all records with all targets that can be listed. Throws the first failure at the end. */
 export async function reconcileAll(agent: Agent): Promise<void> {
-  using spooled = new SpooledStock(agent);
-  for await (const pack of packsInUse(agent.volume)) spooled.mention(pack);
-  await spooled.take(await listableTargets(agent), { mayLeaveOut: true });
-  const newest = new NewestCopies(spooled.stock);
-  let failure: FsError | undefined, areRecordsCompared = true;
-  for await (const { stock, mentioned } of spooled.parts()) {
-    for (const [id, e] of await reconcile(stock, mentioned)) {
-      // A pack whose manifest is cold stays unknown, however often it is tried.
-      if (!isColdFailure(e)) failure ??= new FsError(e.errno, `pack ${id}: ${e.message}`);
-      // A pack without a record that keeps failing must not have all targets listed again and again.
-      areRecordsCompared &&= stock.get(id).record === null;
-    }
-    newest.add(stock);
+  using inventory = new PackInventory(agent);
+  for await (const pack of packsInUse(agent.volume)) inventory.mention(pack);
+  await takeListable(inventory);
+  for (const [id, e] of await reconcile(inventory)) {
+    // A pack whose manifest is cold stays unknown, however often it is tried.
+    if (!isColdFailure(e)) throw new FsError(e.errno, `pack ${id}: ${e.message}`);
   }
-  if (!spooled.isWhole) failure ??= new FsError(EIO, "a target could not be listed to its end");
-  else if (areRecordsCompared) await newest.renewLastStored();
-  if (failure) throw failure;
+  if (!inventory.isWhole) throw new FsError(EIO, "a target could not be listed to its end");
 }
 
 /** For the keeper. `ids`: by name, of the targets that were just found to be this volume's. */

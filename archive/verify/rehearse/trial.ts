@@ -5,19 +5,22 @@
  * should have, since the rules may send a file elsewhere and reclaiming removes what is old.
  */
 
-import { ENOENT } from "../../../format/errno.ts";
-import { FsError } from "../../../fs/io/errors.ts";
 import type { InodeInfo } from "../../../fs/live/volume.ts";
 import { DamageError } from "../../base/errors.ts";
 import { firstReadable, unreadable } from "../../base/first_readable.ts";
 import { readChecked } from "../../base/media.ts";
 import type { Target } from "../../base/target.ts";
 import type { Copies } from "../../copies/copies.ts";
-import { type ListedPack, PackListing, readListedManifest } from "../../copies/listing.ts";
-import { stemOf } from "../../pack/editions.ts";
+import {
+  type CopyLocation,
+  type ListedPack,
+  locationsOf,
+  readListedManifest,
+} from "../../copies/listing.ts";
 import type { ManifestEntry, Piece } from "../../pack/manifest.ts";
 import type { Archive } from "../../state/home.ts";
 import type { RehearsalFailure } from "../../state/home_values.ts";
+import { describePresent } from "../../state/inodes.ts";
 import { readPieceBack } from "../../read/piece.ts";
 
 /** They are kept in the volume. A target that fails so often is not tried any further. */
@@ -32,8 +35,7 @@ export interface Located {
 
 export class Trial {
   readonly failures: RehearsalFailure[] = [];
-  readonly #listing = new PackListing((pack) => pack);
-  readonly #listedStems = new Set<string>();
+  readonly #locations = new Map<string, CopyLocation[]>();
 
   constructor(
     readonly archive: Archive,
@@ -65,22 +67,18 @@ export class Trial {
 
   /** Null for an inode that is gone. */
   async describe(inos: readonly number[]): Promise<(InodeInfo | null)[]> {
-    return (await this.archive.volume.describe(inos)).map((info) => {
-      if (info instanceof FsError && info.errno !== ENOENT) throw info;
-      return info instanceof FsError ? null : info;
-    });
+    const infos = await describePresent(this.archive.volume, inos);
+    const byInode = new Map(infos.map((info) => [info.ino, info]));
+    return inos.map((ino) => byInode.get(ino) ?? null);
   }
 
   async manifestOf(id: string): Promise<readonly ManifestEntry[]> {
-    const pack = (await this.#editionsOf(id)).find((edition) => edition.id === id);
-    if (pack === undefined) throw new DamageError(`pack ${id} is missing`);
-    return (await readListedManifest(pack, this.archive.id)).manifest.entries;
+    return (await readListedManifest(await this.#listed(id), this.archive.id)).manifest.entries;
   }
 
   /** `current`: the pack that has the piece now. Restore points go on naming earlier editions. */
   async locate(named: Piece, current: string): Promise<Located> {
-    const pack = (await this.#editionsOf(current)).find(({ id }) => id === current);
-    if (pack === undefined) throw new DamageError(`pack ${current} is missing`);
+    const pack = await this.#listed(current);
     const piece = named.pack === current ? named : await this.copies.editions.find(named, [pack]);
     if (piece === null) throw new DamageError(`the manifest of pack ${current} does not list it`);
     return { piece, keys: pack.locations.map(({ key }) => key) };
@@ -103,9 +101,10 @@ export class Trial {
     });
   }
 
-  async #editionsOf(id: string): Promise<readonly ListedPack[]> {
-    if (!this.#listedStems.has(stemOf(id))) await this.#listing.list(this.target, id);
-    this.#listedStems.add(stemOf(id));
-    return this.#listing.editionsOf(id);
+  async #listed(id: string): Promise<ListedPack> {
+    const locations = this.#locations.get(id) ?? await locationsOf([this.target], id);
+    this.#locations.set(id, locations);
+    if (locations.length === 0) throw new DamageError(`pack ${id} is missing`);
+    return { id, facts: null, locations };
   }
 }

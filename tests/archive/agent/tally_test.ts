@@ -14,7 +14,7 @@ import { isArchiveXattr } from "../../../archive/state/stamp.ts";
 import { metricsText } from "../../../cli/archive/metrics.ts";
 import { SeededRandom } from "../../helpers/sim_reactor.ts";
 import type { ModelDisk } from "../model/disk.ts";
-import { SpooledStock } from "../../../archive/copies/spooled_stock.ts";
+import { PackInventory } from "../../../archive/copies/inventory.ts";
 import { Rig } from "./rig.ts";
 
 const statusOf = async (rig: Rig) => archiveStatus(await rig.archive());
@@ -248,10 +248,12 @@ Deno.test("status says how long a round of verifying takes, and stays ok when th
 });
 
 Deno.test("the inventory holds a part of the records at a time, and misses none", async () => {
-  const rig = await Rig.make(), sizes: number[] = [];
+  const rig = await Rig.make(), sizes = new Map<unknown, number>();
   await addRecords(rig, 2100);
-  using spooled = new SpooledStock(agentOf(await rig.archive()));
-  await spooled.take(["a"]);
-  for await (const { stock } of spooled.parts()) sizes.push(stock.all().length);
-  assert.deepEqual(sizes, [2048, 52]);
+  using inventory = new PackInventory(agentOf(await rig.archive()));
+  await inventory.take(["a"]);
+  for await (const editions of inventory.editions()) {
+    sizes.set(inventory.copies, (sizes.get(inventory.copies) ?? 0) + editions.length);
+  }
+  assert.deepEqual([...sizes.values()], [2048, 52]);
 });

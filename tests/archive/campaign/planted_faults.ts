@@ -10,7 +10,7 @@ export interface PlantedFault {
 
 export const PLANTED_FAULTS: Record<string, PlantedFault> = {
   "reclaim-ignores-points": {
-    file: "archive/reclaim/needs.ts",
+    file: "archive/verify/live_set.ts",
     right: 'this.#add(knownPieces(record.ino, xattrs, " in the catalog"));',
     wrong: "",
     symptom: /restore --at .* exit status 1|readfile '.*\/then\//,

@@ -14,7 +14,7 @@ import { newestStamp, packTag, type Stamp, type StampPiece } from "../state/stam
 import { type Keeping, requireHeads } from "../points/kept.ts";
 import { filesIn, knownPieces } from "../copies/stamped_files.ts";
 
-export class Needs implements Disposable {
+export class LiveSet implements Disposable {
   /** Inodes that some point has with a piece whose pack they have no tag of. */
   readonly untagged = new Set<number>();
   /** Files that some point has without a stamp of their version. */

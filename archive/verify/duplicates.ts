@@ -1,0 +1,128 @@
+/**
+ * A pack can hold bytes that are needed in another one: a file was copied again under another rule, or by
+ * two processes at once. Where the other has lost them, its files are led back to this pack, and copied
+ * anew from there. The gate asks that of a pack before it goes, and `verify` of all if files are lost.
+ */
+
+import { isColdFailure, RefusedObjectError } from "../base/errors.ts";
+import { unreadable } from "../base/first_readable.ts";
+import { inFlight } from "../base/in_flight.ts";
+import { isAtHand } from "../base/target.ts";
+import { isLost, nullIfLost } from "../catalog/objects.ts";
+import type { Agent } from "../copies/destinations.ts";
+import { type InventoryPack, PackInventory } from "../copies/inventory.ts";
+import { queueFilesOf, restamp } from "../copies/stamped_files.ts";
+import { contentsOf, stemOf } from "../pack/editions.ts";
+import type { ManifestEntry, Piece } from "../pack/manifest.ts";
+import { Condemned } from "../state/condemned.ts";
+import { readPieceBack } from "../read/piece.ts";
+import { LiveSet } from "./live_set.ts";
+import { takeListable } from "./reconcile.ts";
+
+const READS_AT_ONCE = 8;
+/** Common contents are in many packs, and one good one is enough. */
+const MOST_TRIED = 8;
+
+interface Duplicate {
+  readonly entry: ManifestEntry;
+  /** Of the packs in which it is needed. */
+  readonly stems: readonly string[];
+}
+
+/**
+ * None where the manifest is damaged, since nothing could be led back to such a pack, or would take a
+ * thaw. Throws for one that its target refuses.
+ */
+async function entriesOf(
+  inventory: PackInventory,
+  pack: InventoryPack,
+): Promise<readonly ManifestEntry[]> {
+  try {
+    return (await inventory.manifestOf(pack)).entries;
+  } catch (e) {
+    if (isColdFailure(e) || isLost(e) && !(e instanceof RefusedObjectError)) return [];
+    throw e;
+  }
+}
+
+/**
+ * A copy that would take a cartridge or a thaw is judged by its record and its size. Throws while it
+ * cannot be told, as for an object that its target refuses.
+ */
+async function holds(
+  inventory: PackInventory,
+  pack: InventoryPack,
+  piece: Piece,
+): Promise<boolean> {
+  const { agent, copies } = inventory, { id, record } = pack;
+  const locations = pack.locations.filter(({ target }) => isAtHand(target));
+  let others = inventory.namesOf(pack).filter((name) => !isAtHand(agent.targets.get(name)!));
+  try {
+    await inventory.reader.read(
+      { id, record, locations },
+      (location) => readPieceBack(location, piece, agent.hashers),
+    );
+    return true;
+  } catch (e) {
+    // A bucket's lifecycle rule can make any pack cold.
+    if (isColdFailure(e)) others = inventory.namesOf(pack);
+    else if (!isLost(e) || e instanceof RefusedObjectError) throw e;
+  }
+  for (const name of others.filter((name) => copies.isVerified(name, record))) {
+    if (await inventory.reader.requireCopy(record, name).catch(nullIfLost) !== null) return true;
+  }
+  return false;
+}
+
+/** Takes those out of `doubtful` that some edition of the pack holds. */
+async function dropProven(inventory: PackInventory, stem: string, doubtful: Set<Duplicate>) {
+  for (const edition of inventory.editionsOf(stem)) {
+    const own = [...doubtful].filter(({ stems }) => stems.includes(stem));
+    if (own.length === 0) return;
+    const entries = await entriesOf(inventory, edition);
+    const pieces = new Map(entries.map(({ piece }) => [contentsOf(piece), piece]));
+    await inFlight(READS_AT_ONCE, own, async (duplicate) => {
+      inventory.agent.signal.throwIfAborted();
+      const piece = pieces.get(contentsOf(duplicate.entry.piece));
+      if (piece && await holds(inventory, edition, piece)) doubtful.delete(duplicate);
+    });
+  }
+}
+
+const stemsOf = (all: Set<Duplicate>) => new Set(all.values().flatMap(({ stems }) => stems));
+
+/** Returns the path of a file whose last good copy the pack has, or null. Throws if it cannot tell. */
+export async function leadBackTo(inventory: PackInventory, live: LiveSet, pack: InventoryPack) {
+  const { agent } = inventory, doubtful = new Set<Duplicate>();
+  for (const entry of await entriesOf(inventory, pack)) {
+    const stems = entry.piece.length === 0 ? [] : live.stemsWith(entry.piece, MOST_TRIED);
+    // What its own later edition needs was read back with that.
+    if (stems.length > 0 && !stems.includes(stemOf(pack.id))) doubtful.add({ entry, stems });
+  }
+  for (const stem of stemsOf(doubtful)) await dropProven(inventory, stem, doubtful);
+  for (const one of doubtful) {
+    if (!await holds(inventory, pack, one.entry.piece)) doubtful.delete(one);
+  }
+  if (doubtful.size === 0) return null;
+  const entries = [...doubtful].map(({ entry }) => entry);
+  const tooLate = await new Condemned(agent).pardon(new Set([pack.id]));
+  if (tooLate.length === 0) {
+    await inventory.ensureRecord(pack);
+    const ids = [...stemsOf(doubtful)].flatMap((stem) =>
+      inventory.editionsOf(stem).map(({ id }) => id)
+    );
+    await restamp(inventory, ids, pack, new Set(entries.map(({ piece }) => contentsOf(piece))));
+    await queueFilesOf(agent, pack.id);
+  }
+  return entries[0].path;
+}
+
+/** Leads the files of packs without a whole copy to any that have their contents. It reads all manifests. */
+export async function rescueFilesOf(agent: Agent, ids: readonly string[]): Promise<void> {
+  using live = new LiveSet(agent), inventory = new PackInventory(agent);
+  for (const id of ids) await live.addFilesIn(id);
+  await takeListable(inventory);
+  for await (const editions of inventory.editions()) {
+    for (const pack of editions) await leadBackTo(inventory, live, pack).catch(unreadable);
+  }
+}
