@@ -133,6 +133,7 @@ export class FileCopy {
     pack.files.push({
       outcome: outcome(file, "done"),
       stamp: { dataVersion, dataSeq, size, pieces: this.#pieces },
+      isFirst: file.stamp === null && !this.isChanging,
       storedBytes: this.#storedBytes,
       had: [...new Set([...replaceableNames(file.info), ...this.#unfinished])],
       lastUse: placeAfterCopy(file, agent.clock.now()),

@@ -14,17 +14,20 @@
 import { SM_SIZE } from "../../format/constants.ts";
 import { EDQUOT, ENOENT, ENOSPC, errnoText, ETIMEDOUT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import type { InodeChange, Link, Position } from "../../fs/live/volume.ts";
+import type { InodeChange, Link, Position, Volume } from "../../fs/live/volume.ts";
 import { newId } from "../base/env.ts";
 import { SpoolError, survivable } from "../base/errors.ts";
+import { dataKeyOf } from "../pack/editions.ts";
 import { beginPackFile } from "../pack/pack_file.ts";
 import { MAX_PIECE_BYTES, PackWriter } from "../pack/writer.ts";
-import { changeAll } from "../state/inodes.ts";
+import { changeAll, describeReadable } from "../state/inodes.ts";
 import { originNames } from "../state/origin.ts";
 import { PackRecords } from "../state/pack_records.ts";
-import { CHANGED, CHANGING, isBefore, RELEASABLE, START } from "../state/queues.ts";
+import { CHANGED, CHANGING, isBefore, RELEASABLE, START, TO_COPY } from "../state/queues.ts";
 import {
+  currentStamp,
   isChanging,
+  replaceableNames,
   type Stamp,
   stamping,
   type StampPiece,
@@ -62,6 +65,8 @@ const OVER_QUOTA = "copy.over_quota";
 export interface Packed {
   readonly outcome: Outcome;
   readonly stamp: Stamp;
+  /** The version had no stamp when it was read, so nothing was compared. */
+  readonly isFirst: boolean;
   /** The data of the pieces that were stored for it, and not shared. */
   readonly storedBytes: number;
   /** The names of its attributes. */
@@ -451,7 +456,9 @@ export class OpenPacks implements AsyncDisposable {
     for (let i = 0; i < files.length; i += STAMP_BATCH) {
       const batch = files.slice(i, i + STAMP_BATCH);
       this.#requireUnreclaimed(batch);
-      (await volume.change(batch.map(changeOf))).forEach((failure, k) => {
+      const rivals = await rivalStamps(volume, batch);
+      const changes = batch.map((file) => rivals.get(file.outcome.ino) ?? changeOf(file));
+      (await volume.change(changes)).forEach((failure, k) => {
         if (failure?.errno === ENOENT) return;
         const { outcome, storedBytes } = batch[k];
         if (failure) {
@@ -493,6 +500,25 @@ export class OpenPacks implements AsyncDisposable {
     const unstored = [...this.#aside.map(({ pack }) => pack), ...this.#open.values()];
     for (const { writer } of unstored) await writer[Symbol.asyncDispose]();
   }
+}
+
+/**
+ * Another process may have stamped a version while we copied it. If its checksums are not ours, they stay:
+ * the data may have rotted between its reading and ours. Returns the changes for such files, by inode.
+ */
+async function rivalStamps(volume: Volume, files: readonly Packed[]) {
+  const firsts = files.filter(({ isFirst }) => isFirst), changes = new Map<number, InodeChange>();
+  const ours = new Map(firsts.map(({ outcome, stamp }) => [outcome.ino, stamp]));
+  const keyOf = ({ pieces }: Stamp) => pieces.map(dataKeyOf).join();
+  for (const info of await describeReadable(volume, [...ours.keys()])) {
+    const { ino } = info, own = ours.get(ino)!, rival = currentStamp(info);
+    const isSameVersion = rival?.dataVersion === own.dataVersion && rival.dataSeq === own.dataSeq;
+    if (!isSameVersion || keyOf(rival) === keyOf(own)) continue;
+    // Its packs may lack a target that ours have.
+    const { remove } = stamping(rival, replaceableNames(info));
+    changes.set(ino, { ino, set: [TO_COPY.entry(0)], remove });
+  }
+  return changes;
 }
 
 function changeOf({ outcome, stamp, had, lastUse }: Packed): InodeChange {

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { RefusedObjectError } from "../../../archive/base/errors.ts";
+import { sha256Of } from "../../../archive/pack/manifest.ts";
 import { drain } from "../../../archive/reclaim/drain.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
 import { Rig } from "../agent/rig.ts";
@@ -144,4 +145,17 @@ Deno.test("two names for one place are one target, whatever was recorded of them
   yard.use("old");
   assert.deepEqual(yard.everything(), had);
   assert.deepEqual(await yard.textsAt(), textsOf("x"));
+});
+
+Deno.test("a second copier leaves the first checksum, if the data has rotted between them", async () => {
+  const rig = await Rig.make(), file = rig.file("f", BLOCK), right = file.data;
+  const copyAndRot = async () => {
+    await rig.copy();
+    const block = rig.disk.get(file.ino).blocks.get(0)!;
+    rig.disk.damage(file.ino).blocks.set(0, block.with(0, block[0] ^ 1));
+  };
+  rig.before(/^read/, copyAndRot);
+  await rig.copy();
+  assert.equal(rig.places.a.packs().length, 2);
+  assert.equal(file.stamp()!.pieces[0].sha256, sha256Of(right));
 });

@@ -280,10 +280,6 @@ export class Mishaps {
       offlineBlocks(node) === 0 && currentStamp(node)?.dataSeq === node.dataSeq
     );
     if (node === undefined) return false;
-    if (!world.summed.has(world.versions.of(node))) {
-      world.count("excused: rot between two first copies");
-      return false;
-    }
     const nr = random.below(node.blocks.size), block = node.blocks.get(nr)!;
     const rotten = block.with(0, block[0] ^ 1);
     world.versions.rotten.add(rotten);

@@ -1,7 +1,6 @@
 /** What the parts of a life with mishaps share. */
 
 import { isFile } from "../../../../archive/state/inodes.ts";
-import { currentStamp } from "../../../../archive/state/stamp.ts";
 import { type ModelDisk, type Node, offlineBlocks } from "../../model/disk.ts";
 import { rule, Site } from "../../model/site.ts";
 import type { ModelPlace } from "../../model/target.ts";
@@ -9,7 +8,7 @@ import { headIn } from "../audit.ts";
 import { Holdings } from "./holdings.ts";
 import { checkRelease } from "./releases.ts";
 import { Source } from "./source.ts";
-import { filesOf, type Version, Versions } from "./versions.ts";
+import { filesOf, Versions } from "./versions.ts";
 
 export const MINUTE_MS = 60_000, HOUR_MS = 60 * MINUTE_MS;
 
@@ -30,8 +29,6 @@ export class World {
   names = ["a", "b"];
   /** The inodes that were moved while processes ran, which may go by their earlier rule. */
   readonly moved = new Set<number>();
-  /** The versions that had a checksum when the running processes began. */
-  summed = new Set<Version>();
 
   constructor(seed: number, private readonly tally: Map<string, number>) {
     const site = this.site = new Site(["a", "b"], seed);
@@ -115,8 +112,6 @@ export class World {
 
   /** Call it while no process runs. */
   rest(): void {
-    const stamped = this.files().filter(([, node]) => currentStamp(node)?.dataSeq === node.dataSeq);
-    this.summed = new Set(stamped.map(([, node]) => this.versions.of(node)));
     this.moved.clear();
     this.thaw();
   }
