@@ -55,20 +55,25 @@ export class PieceReader implements AsyncDisposable {
   /** As `fetchPiece`. */
   read<T>(read: Read, use: (fetched: Fetched) => Promise<T>): Promise<T> {
     const { piece } = read;
-    const from: FromCopies = (_span, readCopy) =>
-      this.#fromCopies(read, async (target, key, found) => {
-        if (this.#reader?.target !== target) await this.#endRequest();
-        // The schedule knows nothing of other packs.
-        if (found.pack !== piece.pack) return await readCopy(target, key, found);
-        const reader = this.#reader ??= new ForwardReader(target);
-        reader.aheadTo = () => this.schedule.endOfRun(read);
-        try {
-          return await readCopy(reader, key, found);
-        } catch (e) {
-          await this.#endRequest();
-          throw e;
-        }
-      });
+    const from: FromCopies = (spanOf, readCopy, ofAnyVersion) =>
+      this.#fromCopies(
+        read,
+        async (target, key, found) => {
+          if (this.#reader?.target !== target) await this.#endRequest();
+          // The schedule knows nothing of other packs.
+          if (found.pack !== piece.pack) return await readCopy(target, key, found);
+          const reader = this.#reader ??= new ForwardReader(target);
+          reader.aheadTo = () => this.schedule.endOfRun(read);
+          try {
+            return await readCopy(reader, key, found);
+          } catch (e) {
+            await this.#endRequest();
+            throw e;
+          }
+        },
+        spanOf,
+        ofAnyVersion,
+      );
     return fetchPiece(from, this.reading.env.hashers, piece, use);
   }
 
@@ -86,12 +91,22 @@ export class PieceReader implements AsyncDisposable {
     });
   }
 
-  async #fromCopies<T>({ piece, ino }: Read, read: ReadCopy<T>): Promise<T> {
+  async #fromCopies<T>(
+    { piece, ino }: Read,
+    read: ReadCopy<T>,
+    spanOf = dataSpan,
+    ofAnyVersion = false,
+  ): Promise<T> {
     const { env, mayThaw } = this.reading;
     env.signal.throwIfAborted();
     if (this.#pack !== piece.pack) await this.#begin(piece);
     try {
-      return await new Fetcher(env, this.#copies, ino, this.#via).fromCopies(piece, dataSpan, read);
+      return await new Fetcher(env, this.#copies, ino, this.#via).fromCopies(
+        piece,
+        spanOf,
+        read,
+        ofAnyVersion,
+      );
     } catch (e) {
       if (!(e instanceof ColdError) || !mayThaw) throw e;
       const outcome: unknown = await orderThaw(env, e).catch((outcome) => outcome);

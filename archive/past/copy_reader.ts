@@ -54,12 +54,23 @@ export class CopyReader {
   }
 
   /** As `Fetcher.fromCopies`. */
-  read<T>(ino: number, uid: number, piece: Piece, read: ReadCopy<T>): Promise<T> {
+  read<T>(
+    ino: number,
+    uid: number,
+    piece: Piece,
+    read: ReadCopy<T>,
+    ofAnyVersion = false,
+  ): Promise<T> {
     const via: Via = (target, _key, _span, work) => {
       this.#requireAllowed(target);
       return this.#slots.get(target.name)!.run(work, uid, true);
     };
-    return new Fetcher(this.env, this.#copies, ino, via).fromCopies(piece, dataSpan, read)
+    return new Fetcher(this.env, this.#copies, ino, via).fromCopies(
+      piece,
+      dataSpan,
+      read,
+      ofAnyVersion,
+    )
       .catch((e) => this.allowed.thaw ? orderThaw(this.env, e) : Promise.reject(e));
   }
 }

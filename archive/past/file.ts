@@ -182,7 +182,7 @@ export class PastFile implements TreeFile {
       reader.read(this.record.ino, this.uid, piece, (target, key, found) => {
         const at = found.at + chunk.at - piece.at;
         return take(dataOf(target, key, { ...chunk, at }, hashers));
-      });
+      }, true);
   }
 
   #layoutOf(piece: Piece): Promise<Layout> {

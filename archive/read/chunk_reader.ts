@@ -60,7 +60,7 @@ export async function readChunks(
       const chunks = chunksOf({ piece: found, ranges }, sums);
       const chosen = await user.choose(chunks, ranges, isAtHand(target));
       await readFromCopy(target, key, chosen, hashers, user);
-    });
+    }, true);
   try {
     await read();
   } catch (e) {

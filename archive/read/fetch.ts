@@ -1,7 +1,8 @@
 /**
  * The one search for a piece's bytes, for staging, repairing, copying, exporting and the past. It tries
  * the known copies of the piece's pack, then what the targets list of that pack and its other editions,
- * then what `ignore_writes` hides, and last the surplus packs that had the same contents of the file.
+ * then what `ignore_writes` hides, the surplus packs that had the same contents of the file, and last
+ * the file's other versions.
  *
  * Invariant: only the checksum of the caller's piece decides, so no place has to be trusted.
  */
@@ -9,9 +10,9 @@
 import type { Range } from "../../fs/live/volume.ts";
 import type { ReadingEnv } from "../base/env.ts";
 import { DamageError, damageFrom, TargetError } from "../base/errors.ts";
-import { firstReadable } from "../base/first_readable.ts";
+import { firstReadable, unreadable } from "../base/first_readable.ts";
 import { readChecked } from "../base/media.ts";
-import type { Target } from "../base/target.ts";
+import { isAtHand, type Target } from "../base/target.ts";
 import type { Editions } from "../copies/editions.ts";
 import type { CopyLocation } from "../copies/listing.ts";
 import { contentsOf, memberOf, movedTo, stemOf } from "../pack/editions.ts";
@@ -46,6 +47,9 @@ export type Via = <T>(
 /** Reads from one copy. `piece` is as it lies there, which may be in another pack. */
 export type ReadCopy<T> = (target: Target, key: string, piece: Piece) => Promise<T>;
 
+/** Of a piece without a table, no more is fetched from each other version in the hope that it fits. */
+const MOST_GUESSED_BYTES = 16 << 20;
+
 /** It serves the pieces of one file. */
 export class Fetcher {
   #earlier: Promise<Piece[]> | undefined;
@@ -59,7 +63,7 @@ export class Fetcher {
 
   /** As `fetchPiece`. */
   fetch<T>(piece: Piece, use: (fetched: Fetched) => Promise<T>): Promise<T> {
-    const from: FromCopies = (spanOf, read) => this.fromCopies(piece, spanOf, read);
+    const from: FromCopies = (...request) => this.fromCopies(piece, ...request);
     return fetchPiece(from, this.env.hashers, piece, use);
   }
 
@@ -68,11 +72,12 @@ export class Fetcher {
     return this.fetch(piece, ({ ranges }) => Promise.resolve(ranges));
   }
 
-  /** As `fetch`, for a caller that reads and checks by itself, within the bytes of `spanOf`. */
+  /** As `fetch`, for a caller that reads and checks by itself, as `FromCopies` says. */
   async fromCopies<T>(
     piece: Piece,
     spanOf: (piece: Piece) => Range,
     read: ReadCopy<T>,
+    ofAnyVersion = false,
   ): Promise<T> {
     const tried: CopyLocation[] = [];
     const use: ReadCopy<T> = (target, key, found) => {
@@ -89,6 +94,7 @@ export class Fetcher {
         () => listed(piece),
         () => this.#fromIgnored(piece, use),
         async () => await firstReadable(await this.#duplicatesOf(piece), listed),
+        ...ofAnyVersion ? [() => this.#fromOtherVersions(piece, spanOf, use)] : [],
       ];
       return await firstReadable(others, (read) => read()).catch((other: unknown) => {
         if (!(other instanceof DamageError)) throw other;
@@ -98,7 +104,12 @@ export class Fetcher {
   }
 
   /** The pack may have been drained or repacked since the caller has learnt of it. */
-  async #fromListed<T>(piece: Piece, tried: readonly CopyLocation[], use: ReadCopy<T>): Promise<T> {
+  async #fromListed<T>(
+    piece: Piece,
+    tried: readonly CopyLocation[],
+    use: ReadCopy<T>,
+    read: KnownCopies["read"] = (...request) => this.known.read(...request),
+  ): Promise<T> {
     const { known } = this, obstacles: TargetError[] = [];
     const untried: (CopyLocation & { id: string })[] = [];
     for (const target of this.env.targets.values()) {
@@ -118,7 +129,7 @@ export class Fetcher {
         ? piece
         : await known.editions.find(piece, [{ id, facts: null, locations }]);
       if (found === null) throw new DamageError(`pack ${id} has other contents`);
-      return await known.read(id, ({ target, key }) => use(target, key, found), locations);
+      return await read(id, ({ target, key }) => use(target, key, found), locations);
     };
     return await firstReadable(Map.groupBy(untried, ({ id }) => id), readFrom).catch((e) => {
       throw e instanceof DamageError ? obstacles.at(0) ?? e : e;
@@ -140,9 +151,39 @@ export class Fetcher {
     });
   }
 
+  /**
+   * Most of a file stays where it is when it changes. This is a guess: other bytes in that place make no
+   * copy bad, and it is worth no cartridge, no thaw and no wait for a target.
+   */
+  async #fromOtherVersions<T>(piece: Piece, spanOf: (piece: Piece) => Range, use: ReadCopy<T>) {
+    const own = memberOf(piece), end = piece.offset + piece.bytes;
+    const mayGuess = !own.map && (piece.table !== undefined || piece.length <= MOST_GUESSED_BYTES);
+    const others = (mayGuess ? await this.#piecesInPoints() : []).map(memberOf).filter((other) =>
+      !other.map && contentsOf(other) !== contentsOf(own) &&
+      other.offset < end && piece.offset < other.offset + other.bytes
+    );
+    const guess: KnownCopies["read"] = (_pack, read, copies) =>
+      firstReadable(copies!.filter(({ target }) => isAtHand(target)), read);
+    const useInPlace: ReadCopy<T> = (target, key, { pack, at, offset }) => {
+      const moved = movedTo(piece, { ...own, pack, at: at + own.offset - offset });
+      if (spanOf(moved).offset >= 0) return use(target, key, moved);
+      return Promise.reject(new DamageError("it begins later"));
+    };
+    const distinct = new Map(others.toReversed().map((other) => [contentsOf(other), other]));
+    return await firstReadable(
+      distinct.values(),
+      (one) => this.#fromListed(one, [], useInPlace, guess),
+    )
+      .catch((e) => Promise.reject(new DamageError(unreadable(e).message)));
+  }
+
+  #piecesInPoints(): Promise<Piece[]> {
+    return this.#earlier ??= this.known.piecesOf(this.ino);
+  }
+
   /** A file that was copied again under another rule has these until they are reclaimed. */
   async #duplicatesOf(piece: Piece): Promise<Piece[]> {
-    const earlier = await (this.#earlier ??= this.known.piecesOf(this.ino));
+    const earlier = await this.#piecesInPoints();
     const same = earlier.filter((other) => contentsOf(other) === contentsOf(piece));
     const byStem = new Map(same.map((other) => [stemOf(other.pack), other]));
     byStem.delete(stemOf(piece.pack));

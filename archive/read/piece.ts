@@ -57,11 +57,13 @@ export async function* dataOf(
 
 /**
  * Calls `read` with one copy after another until it returns. It stays within the bytes of `spanOf`, and
- * gets the piece as it lies in that copy, which may be in another edition of its pack.
+ * gets the piece as it lies in that copy, which may be in another edition of its pack. With
+ * `ofAnyVersion` it is also shown where other versions of the file have these bytes of it, so it must check them.
  */
 export type FromCopies = <T>(
   spanOf: (found: Piece) => Range,
   read: (target: Readable, key: string, found: Piece) => Promise<T>,
+  ofAnyVersion?: boolean,
 ) => Promise<T>;
 
 export const dataSpan = ({ at, length }: Piece): Range => ({ offset: at, length });
@@ -74,7 +76,7 @@ async function* chunkByChunk(from: FromCopies, hashers: Hashers, piece: Piece, r
       const range = spanOf(found), bytes = await readRange(target, key, range);
       if (bytes.length === length && await hashers.sha256Of(bytes, link) === sha256) return bytes;
       throw new DamageError(`the data at byte ${range.offset} has a wrong checksum`);
-    });
+    }, true);
   }
 }
 
@@ -94,9 +96,9 @@ export async function fetchPiece<T>(
       tried++;
       const ranges = await readRanges(target, key, found);
       return await use({ ranges, data: dataOf(target, key, found, hashers) });
-    });
+    }, piece.table === undefined);
   } catch (e) {
-    if (!(e instanceof DamageError) || piece.table === undefined || tried < 2) throw e;
+    if (!(e instanceof DamageError) || piece.table === undefined || tried === 0) throw e;
     const ranges = await from(dataSpan, readRanges);
     return await use({ ranges, data: chunkByChunk(from, hashers, piece, ranges) });
   }

@@ -57,6 +57,19 @@ const DAMAGE: Record<string, (one: Case) => unknown> = {
     assert.notEqual(packKey(pack), key);
     for (const place of [a, b]) place.spoil(packKey(pack), at + CHUNK);
   },
+  async "both have rotted in one chunk, which an earlier version has too"({ rig, file, a, b }) {
+    await rig.stage();
+    // Too much for the versions to share chunks.
+    for (const chunk of [0, 1, 3]) {
+      file.data.set(rig.bytes(100), chunk * CHUNK);
+      rig.disk.write(file.ino, chunk * CHUNK, file.data.slice(chunk * CHUNK, chunk * CHUNK + 100));
+    }
+    await rig.once();
+    await rig.release();
+    const [{ pack, at, bytes }] = file.stamp()!.pieces;
+    assert.equal(bytes, SIZE);
+    for (const place of [a, b]) place.spoil(packKey(pack), at + 2 * CHUNK);
+  },
   "both are hidden by ignore_writes"({ a, b, key }) {
     for (const place of [a, b]) {
       place.hidden = new ModelPlace();
