@@ -77,8 +77,11 @@ export async function noteChangedDuringCopy(
   await changeAll(volume, changes);
 }
 
-/** Call it after a copy pass, when that has stamped its files. */
-export async function noteChanges(archive: Archive): Promise<void> {
+/**
+ * Call it after a copy pass, when that has stamped its files. A look that `isOver` ends early does not
+ * count, and the next one begins where it did.
+ */
+export async function noteChanges(archive: Archive, isOver: () => boolean): Promise<void> {
   const { volume, clock, home } = archive, look = await lastLook(archive), at = clock.now();
   await volume.sync();
   const seq = await volume.committedSeq(), cursor = await copyCursor(archive);
@@ -91,11 +94,12 @@ export async function noteChanges(archive: Archive): Promise<void> {
   let hasSeenFiles = false;
   for (const walk of walks) {
     for await (const entries of walk) {
+      if (isOver()) return;
       await note(archive, entries, look);
       hasSeenFiles = true;
     }
   }
-  await reviewNames(archive);
+  await reviewNames(archive, isOver);
   if (hasSeenFiles || Math.abs(at - look.at) >= STORE_MS) await home.set(KEY, { at, seq });
 }
 

@@ -43,7 +43,7 @@ export interface PassOptions {
   /** Of a keeper, who shares the work with the other agents. */
   readonly member?: Member;
   /** While it is high no file need settle. While it is urgent the pass follows the writers. */
-  readonly pressure?: Pick<Pressure, "isHigh" | "isUrgent">;
+  readonly pressure?: Pick<Pressure, "isHigh" | "isUrgent" | "hasWriters">;
 }
 
 /** Returns whether files are left: they have not settled, or the configuration has changed. */
@@ -163,6 +163,8 @@ const behind = (entries: readonly Position[]): Position => (
 
 /** Then the queue of retries and the imports get their turn. */
 const MOST_FOLLOWING_MS = 60_000;
+/** While writers are held back, noting the ages of what a pass has left gets this share of its time. */
+const LOOK_SHARE = 1 / 4, LEAST_LOOK_MS = 1000;
 
 /**
  * The batches of the data_seq index from `from` on. Under pressure it goes on with what was written
@@ -189,7 +191,7 @@ async function* changedFrom(
 }
 
 async function copyChanged(agent: Agent, options: PassOptions, team?: Team): Promise<boolean> {
-  const { volume, monitor } = agent, { pressure } = options;
+  const { volume, monitor, clock } = agent, { pressure } = options, began = clock.now();
   const settleMs = pressure?.isHigh ? 0 : options.settleMs;
   await using cursor = new Cursor(agent, await copyCursor(agent));
   // A file that comes by again may still be in an open pack, so it is left to the next pass.
@@ -237,7 +239,10 @@ async function copyChanged(agent: Agent, options: PassOptions, team?: Team): Pro
   else monitor.raise("reading inodes", trouble);
   if (!cursor.isHeld) oldest = oldestOf(unsettled);
   await copyChanging(agent, logFailure(agent));
-  await noteChanges(agent);
+  // The look can chase a writer on another node for minutes, while nothing is copied or freed.
+  const copiedAt = clock.now(), mostMs = Math.max(LEAST_LOOK_MS, LOOK_SHARE * (copiedAt - began));
+  const mayCopy = () => pressure?.hasWriters === true && !packs.areAllBlocked;
+  await noteChanges(agent, () => mayCopy() && Math.abs(clock.now() - copiedAt) > mostMs);
   const times = [oldest, await oldestNote(agent)].filter((time) => time !== null);
   monitor.since.oldestUncopied = times.length > 0 ? Math.min(...times) : null;
   return unsettled.length > 0;

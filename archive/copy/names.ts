@@ -77,29 +77,35 @@ async function needyAmong(archive: Archive, names: readonly HeldName[]) {
 }
 
 /** Drops the notes that are due and no longer hold, and marks the names that were replaced. */
-export async function reviewNames(archive: Archive): Promise<void> {
+export async function reviewNames(archive: Archive, isOver: () => boolean): Promise<void> {
   const { volume, clock } = archive, due = NAMED.due(volume, clock.now(), MAX_PAUSE_MS);
-  for await (const { dir, names } of heldNames(volume, due)) {
-    const needy = await needyAmong(archive, names);
-    const notes = names.flatMap(({ note, holder }) => {
-      if (holder instanceof FsError) return [note];
-      if (holder === null || !needy.has(holder)) return [];
-      return [holder === note.ino ? note : { ...note, ino: null }];
+  for await (const dirs of heldNames(volume, due)) {
+    const needy = await needyAmong(archive, dirs.flatMap(({ names }) => names));
+    const changes = dirs.flatMap(({ dir, names }) => {
+      const notes = names.flatMap(({ note, holder }) => {
+        if (holder instanceof FsError) return [note];
+        if (holder === null || !needy.has(holder)) return [];
+        return [holder === note.ino ? note : { ...note, ino: null }];
+      });
+      const isSame = notes.length === names.length && notes.some(({ ino }) => ino === null) &&
+        notes.every(({ ino }, i) => ino === names[i].note.ino);
+      return isSame ? [] : [noting(dir, notes, reviewTime(archive, notes))];
     });
-    const isSame = notes.length === names.length && notes.some(({ ino }) => ino === null) &&
-      notes.every(({ ino }, i) => ino === names[i].note.ino);
-    if (!isSame) await changeAll(volume, [noting(dir, notes, reviewTime(archive, notes))]);
+    await changeAll(volume, changes);
+    if (isOver()) return;
   }
 }
 
 /**
- * For each directory that is queued up to `until`, the files that have inherited a time. `REPLACED`
+ * Of the directories that are queued up to `until`, the files that have inherited a time. `REPLACED`
  * gives all that the last pass has found.
  */
 export async function* heirsUpTo(archive: Archive, until: number): AsyncIterable<Waiting[]> {
   const { volume } = archive;
-  for await (const { names } of heldNames(volume, NAMED.walk(volume, until))) {
-    const replaced = names.filter(({ note, holder }) => holder !== note.ino);
+  for await (const dirs of heldNames(volume, NAMED.walk(volume, until))) {
+    const replaced = dirs.flatMap(({ names }) => names).filter(({ note, holder }) =>
+      holder !== note.ino
+    );
     const needy = await needyAmong(archive, replaced);
     yield replaced.flatMap(({ note: { since }, holder }) => {
       const file = typeof holder === "number" && needy.get(holder);

@@ -11,10 +11,11 @@
 
 import { LOCAL_PREFIX } from "../../format/archive_names.ts";
 import { bytesOfText } from "../../format/text.ts";
-import { FsError } from "../../fs/io/errors.ts";
+import type { FsError } from "../../fs/io/errors.ts";
 import type { InodeChange, InodeInfo, Position, Volume } from "../../fs/live/volume.ts";
 import { isCount, isListOf, parseJson } from "../base/json.ts";
 import { isName } from "../catalog/record.ts";
+import { describeReadable } from "./inodes.ts";
 import { NAMED } from "./queues.ts";
 
 export interface NameNote {
@@ -35,6 +36,7 @@ export const REPLACED = 0;
 const NOTES = `${LOCAL_PREFIX}names`;
 /** Whoever asks for the path of a file below the directory reads them too. */
 const MAX_BYTES = 32 << 10;
+const DIRECTORIES_AT_ONCE = 32;
 
 const isNote = ({ name, ino, since }: NameNote): boolean =>
   isName(name) && isCount(ino ?? 0) && isCount(since);
@@ -63,23 +65,29 @@ export function noting(dir: InodeInfo, notes: readonly NameNote[], reviewAt: num
   };
 }
 
-/** The directories of a walk of `NAMED`, each with its names. */
+/** The directories of a walk of `NAMED`, each with its names. Each call can take locks from a writer. */
 export async function* heldNames(volume: Volume, walk: AsyncIterable<Position[]>) {
   for await (const entries of walk) {
-    for (const dir of await volume.describe(entries.map(({ ino }) => ino))) {
-      // The restore points tell of an inode that cannot be read.
-      if (dir instanceof FsError) continue;
-      const notes = notesOf(dir);
-      const holders = await volume.lookupAll(notes.map(({ name }) => ({ parent: dir.ino, name })));
-      yield { dir, names: notes.map((note, i): HeldName => ({ note, holder: holders[i] })) };
+    for (let at = 0; at < entries.length; at += DIRECTORIES_AT_ONCE) {
+      const inos = entries.slice(at, at + DIRECTORIES_AT_ONCE).map(({ ino }) => ino);
+      const dirs = (await describeReadable(volume, inos)).map((dir) =>
+        [dir, notesOf(dir)] as const
+      );
+      const links = dirs.flatMap(([{ ino }, all]) =>
+        all.map(({ name }) => ({ parent: ino, name }))
+      );
+      const holders = await volume.lookupAll(links);
+      let next = 0;
+      const held = (note: NameNote): HeldName => ({ note, holder: holders[next++] });
+      yield dirs.map(([dir, notes]) => ({ dir, names: notes.map(held) }));
     }
   }
 }
 
 /** Batches of the inodes that have the replaced names now. No walk of an index is sure to meet them. */
 export async function* replacingInodes(volume: Volume): AsyncIterable<number[]> {
-  for await (const { names } of heldNames(volume, NAMED.walk(volume, REPLACED))) {
-    yield names.flatMap(({ note, holder }) =>
+  for await (const dirs of heldNames(volume, NAMED.walk(volume, REPLACED))) {
+    yield dirs.flatMap(({ names }) => names).flatMap(({ note, holder }) =>
       note.ino === null && typeof holder === "number" ? [holder] : []
     );
   }

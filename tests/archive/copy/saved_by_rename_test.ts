@@ -2,6 +2,9 @@
 
 import assert from "node:assert/strict";
 import { uncopied } from "../../../archive/agent/status.ts";
+import { agentOf } from "../../../archive/copies/destinations.ts";
+import { lastLook } from "../../../archive/copy/ages.ts";
+import { copyPass } from "../../../archive/copy/copy_pass.ts";
 import { notesOf } from "../../../archive/state/name_notes.ts";
 import { NAMED } from "../../../archive/state/queues.ts";
 import { Yard } from "../reclaim/yard.ts";
@@ -119,4 +122,22 @@ Deno.test("a restore falls back on the file that had the name, with that file's 
     const tree = y.disk.tree(), { uid, mode } = tree.get("d/saved")!;
     assert.deepEqual([uid, mode, tree.get("d/backed")!.links.length], [7, 0o100600, 1]);
   }
+});
+
+Deno.test("noting the names of unsettled files does not keep writers waiting for a copy pass", async () => {
+  const y = await unsettled();
+  y.batch = 3;
+  for (let nr = 0; nr < 300; nr++) y.put(`d${nr}/f`, "text");
+  y.disk.commit();
+  // Each call takes locks from a writer on another node.
+  const agent = agentOf(await y.open({ step: () => void (y.now += 100) }));
+  const passMs = async (hasWriters: boolean) => {
+    const began = y.now, pressure = { isHigh: false, isUrgent: false, hasWriters };
+    await copyPass(agent, { settleMs: Infinity, retriesAll: false, pressure });
+    return y.now - began;
+  };
+  const cutShort = await passMs(true), { seq } = await lastLook(agent), whole = await passMs(false);
+  assert.ok(cutShort < whole / 4, `${cutShort} ms against ${whole}`);
+  assert.equal(seq, 0);
+  assert.equal(y.disk.nodes.values().filter((node) => NAMED.has(node)).toArray().length, 300);
 });
