@@ -65,7 +65,7 @@ const command =
   (blocksOf: (file: Subject) => number, round: Round): Command =>
   async (archive, roots, options, tell) => {
     const agent = agentOf(archive), { monitor, clock } = agent, expected = { files: 0, bytes: 0 };
-    for await (const files of filesOf(agent, options.dryRun ? [] : roots)) {
+    for await (const files of filesOf(agent, monitor.showsProgress ? roots : [])) {
       for (const file of files.filter((file) => blocksOf(file) > 0)) {
         expected.files++;
         expected.bytes += Math.min(file.info.size, blocksOf(file) * SM_SIZE);

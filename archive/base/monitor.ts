@@ -62,6 +62,8 @@ export class Monitor {
   storingBytes = 0;
   /** What a command has before it, where it knows that. */
   expected: Amount | null = null;
+  /** Whether a progress line shows that. Only then is it worth a walk of its own. */
+  showsProgress = false;
   readonly failures = { copy: 0, stage: 0, badCopy: 0 };
   /** Times of the wall clock; null: there is none. */
   readonly since: Record<"oldestUncopied" | "oldestWaiter" | "newestPoint", number | null> = {

@@ -62,6 +62,7 @@ export class Report implements Disposable {
   /** On a terminal only. Without a verb it shows only the monitor's phases. */
   showProgress(verb?: keyof Monitor["done"]): void {
     if (!Deno.stderr.isTerminal()) return;
+    this.monitor.showsProgress = true;
     const began = performance.now();
     this.#timer = setInterval(() => {
       const line = progressLine(this.monitor, verb, performance.now() - began);

@@ -58,7 +58,8 @@ export class VolumeNames {
   }
 
   async *list(ino: number): AsyncGenerator<{ name: string; ino: number }[]> {
-    await using dir = await this.inodes.open(ino, O_DIRECTORY | O_NOATIME);
+    await using found = await this.inodes.directory(ino);
+    await using dir = await found.file.reopen(O_DIRECTORY | O_NOATIME);
     yield* entriesOf(dir);
   }
 
