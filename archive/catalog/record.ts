@@ -36,6 +36,8 @@ const DERIVED = /^scoutfs\.hide\.(indx\.archive\.(?!174\.)|totl\.archive\.)/;
 const { S_IFMT, S_IFREG, S_IFDIR, S_IFLNK, S_IFIFO, S_IFSOCK, S_IFCHR, S_IFBLK } = linux;
 const TYPES = [S_IFREG, S_IFDIR, S_IFLNK, S_IFIFO, S_IFSOCK, S_IFCHR, S_IFBLK];
 
+export const ACCESS_ACL = "system.posix_acl_access", DEFAULT_ACL = "system.posix_acl_default";
+
 export const storedTime = ({ sec, nsec }: Time): StoredTime => [sec, nsec];
 export const timeOf = ([sec, nsec]: StoredTime): Time => ({ sec, nsec });
 

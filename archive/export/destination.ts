@@ -8,9 +8,9 @@ import { EBUSY } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { Stat } from "../../fs/live/stat.ts";
 import { survivable } from "../base/errors.ts";
+import { ACCESS_ACL, DEFAULT_ACL } from "../catalog/record.ts";
 import { isWithin, namesOf } from "../restore/paths.ts";
 import { DirectoryHandle } from "./handles.ts";
-import { ACCESS_ACL, DEFAULT_ACL } from "./outcomes.ts";
 
 /** Of a directory that an export has made and not finished. The sticky bit tells it from others. */
 export const UNFINISHED_MODE = 0o1700;

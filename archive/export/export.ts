@@ -7,9 +7,9 @@ import { planPaths } from "../restore/plan_paths.ts";
 import type { RestoreRequest, Tell } from "../restore/results.ts";
 import { findSources } from "../state/sources.ts";
 import { Destination, UNFINISHED_MODE } from "./destination.ts";
-import { filesIn, type Job } from "./job.ts";
+import { filesOf, type Job } from "./job.ts";
 import { Outcomes } from "./outcomes.ts";
-import { PieceReader, tapePositionOf } from "./piece_reader.ts";
+import { PieceReader } from "./piece_reader.ts";
 import { Schedule } from "./schedule.ts";
 import { ChecksumList, type Sink } from "./streams.ts";
 import { TarWriter } from "./tar_writer.ts";
@@ -47,7 +47,7 @@ async function list(job: Job): Promise<void> {
       tell(dir.path);
       outcomes.exportedDirectory();
     }
-    for (const file of filesIn(job, dir)) {
+    for (const file of filesOf(job, [dir])) {
       await job.pause();
       file.paths.forEach(tell);
       outcomes.exported(file);
@@ -77,7 +77,7 @@ export async function exportPaths(
   const { inventory: { tables, packs }, result: { plan, pointTime } } = consulted;
   env.monitor.expected = plan.amount(JOINT);
 
-  const schedule = new Schedule(tables, (pack) => tapePositionOf(packs, pack));
+  const schedule = new Schedule(tables, packs);
   await using reader = new PieceReader(reading, consulted.inventory, schedule);
   const outcomes = new Outcomes(env.monitor, tell);
   const sums = request.sums === undefined ? null : new ChecksumList(request.sums);

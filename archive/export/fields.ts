@@ -5,29 +5,15 @@
  * without its ACL only the permissions that admit nobody whom the ACL kept out.
  */
 
-import { ACL_GROUP, ACL_GROUP_OBJ, ACL_USER, AclError, parseAcl } from "../../format/acl.ts";
 import { EACCES, EDQUOT, EIO, EPERM, EROFS } from "../../format/errno.ts";
-import { bytesOfText } from "../../format/text.ts";
 import { survivable } from "../base/errors.ts";
-import { type InodeRecord, timeOf } from "../catalog/record.ts";
+import { ACCESS_ACL, DEFAULT_ACL, type InodeRecord, timeOf } from "../catalog/record.ts";
+import { modeWithoutAcl } from "../restore/new_inodes.ts";
 import { isDirectory } from "../state/inodes.ts";
 import type { Inode } from "./handles.ts";
-import { ACCESS_ACL, DEFAULT_ACL, type Outcomes, portableXattrs } from "./outcomes.ts";
+import { type Outcomes, portableXattrs } from "./outcomes.ts";
 
 const SET_ID = 0o6000;
-
-/** The mode for an inode that has lost this ACL. With one, the group's bits are only its mask. */
-function withoutAcl(mode: number, value: string): number {
-  try {
-    const acl = parseAcl(bytesOfText(value)) ?? [];
-    const common = (...tags: number[]) =>
-      acl.reduce((bits, { tag, perm }) => tags.includes(tag) ? bits & perm & mode >> 3 : bits, 7);
-    return mode & (~0o77 | common(ACL_USER, ACL_GROUP_OBJ) << 3 | common(ACL_USER, ACL_GROUP));
-  } catch (e) {
-    if (e instanceof AclError) return mode & ~0o77;
-    throw e;
-  }
-}
 
 /** What is refused goes to `outcomes`. Only a failure of the filesystem itself is thrown. */
 export function setFields(inode: Inode, record: InodeRecord, path: string, outcomes: Outcomes) {
@@ -57,7 +43,7 @@ export function setFields(inode: Inode, record: InodeRecord, path: string, outco
       ? "the ACL"
       : `${/^(user|trusted|security|system)\./.exec(name)?.[0] ?? "other "}* attributes`;
     const isSet = attempt(what, () => inode.setXattr(name, value));
-    if (!isSet && name === ACCESS_ACL) mode = withoutAcl(mode, value);
+    if (!isSet && name === ACCESS_ACL) mode &= modeWithoutAcl(record);
   }
   if (record.target === undefined) attempt("the mode", () => inode.setMode(mode));
   attempt("the times", () => inode.setTimes(timeOf(record.atime), timeOf(record.mtime)));

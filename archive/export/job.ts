@@ -19,15 +19,16 @@ export interface Job {
   readonly pause: () => void | Promise<void>;
 }
 
-/** The files in a directory that have a copy; the others are reported. Each file comes once. */
-export function* filesIn({ plan, outcomes }: Job, dir: PlannedDirectory): Generator<PlannedFile> {
-  for (const batch of plan.takeFilesIn(dir, JOINT)) {
-    for (const file of batch) {
+/** The files that have a copy, in some directories or in all; the others are reported. Each comes once. */
+export function* filesOf(
+  { plan, outcomes }: Job,
+  dirs: Iterable<PlannedDirectory> = plan.directories("parents first"),
+): Generator<PlannedFile> {
+  const message = "not exported: it has no copy";
+  for (const dir of dirs) {
+    for (const file of plan.takeFilesIn(dir, JOINT).flatMap((batch) => batch)) {
       if (file.item.pieces !== null) yield file;
-      else {
-        const message = "not exported: it has no copy";
-        for (const path of file.paths) outcomes.tell({ kind: "no-copy", path, message });
-      }
+      else for (const path of file.paths) outcomes.tell({ kind: "no-copy", path, message });
     }
   }
 }

@@ -15,8 +15,6 @@ export const portableXattrs = ({ xattrs }: InodeRecord): (readonly [string, stri
   ...new Map(xattrs.filter(([name]) => !name.startsWith("scoutfs."))),
 ];
 
-export const ACCESS_ACL = "system.posix_acl_access", DEFAULT_ACL = "system.posix_acl_default";
-
 export class Outcomes {
   readonly counts = { exported: 0, bytes: 0, present: 0 };
   /** What can be the same for millions of paths, by its message. */

@@ -10,24 +10,13 @@ import type { Range } from "../../fs/live/volume.ts";
 import { ColdError, TargetError } from "../base/errors.ts";
 import { tapesOf } from "../base/media.ts";
 import { readRange, type Target } from "../base/target.ts";
-import type { Piece } from "../pack/manifest.ts";
 import { Fetcher, type ReadCopy, type Via } from "../read/fetch.ts";
 import { ForwardReader } from "../read/forward_reader.ts";
 import { dataSpan, type Fetched, fetchPiece, type FromCopies, readRanges } from "../read/piece.ts";
 import { orderThaw } from "../read/thaw.ts";
 import type { Inventory, Reading } from "../restore/inventory.ts";
-import type { KnownPacks } from "../restore/known_packs.ts";
 import { ListedCopies } from "../restore/listed_copies.ts";
-import type { Read, Schedule, TapePosition } from "./schedule.ts";
-
-/** Of the first copy on tape. Even if it is not read first, the others may turn out to be cold. */
-export function tapePositionOf(packs: KnownPacks, pack: string): TapePosition | null {
-  for (const { target, key } of packs.get(pack).locations) {
-    const place = tapesOf(target)?.placeOf(key);
-    if (place) return { cartridge: `${target.name} ${place.barcode}`, file: place.file };
-  }
-  return null;
-}
+import type { Read, Schedule } from "./schedule.ts";
 
 export class PieceReader implements AsyncDisposable {
   readonly #copies: ListedCopies;
@@ -99,7 +88,11 @@ export class PieceReader implements AsyncDisposable {
   ): Promise<T> {
     const { env, mayThaw } = this.reading;
     env.signal.throwIfAborted();
-    if (this.#pack !== piece.pack) await this.#begin(piece);
+    if (this.#pack !== piece.pack) {
+      await this.#endRequest();
+      this.#obstacles.clear();
+      this.#pack = piece.pack;
+    }
     try {
       return await new Fetcher(env, this.#copies, ino, this.#via).fromCopies(
         piece,
@@ -114,12 +107,6 @@ export class PieceReader implements AsyncDisposable {
       for (const { target, key } of e.copies) this.#obstacles.set(`${target} ${key}`, outcome);
       throw outcome;
     }
-  }
-
-  async #begin({ pack }: Piece): Promise<void> {
-    await this.#endRequest();
-    this.#obstacles.clear();
-    this.#pack = pack;
   }
 
   readonly #via: Via = async (target, key, _span, read) => {

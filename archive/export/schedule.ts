@@ -5,9 +5,11 @@
  * Invariant: packs come by cartridge and front to back on each, and a pack's pieces front to back.
  */
 
+import { tapesOf } from "../base/media.ts";
 import type { Tables } from "../base/tables.ts";
 import { memberOf } from "../pack/editions.ts";
 import type { Piece } from "../pack/manifest.ts";
+import type { KnownPacks } from "../restore/known_packs.ts";
 import type { PlannedFile } from "../restore/plan.ts";
 
 /** One piece of one file. */
@@ -20,12 +22,6 @@ export interface Read {
   readonly piece: Piece;
   /** Its file, if that has no other piece. Most have none, and need no row of their own. */
   readonly whole: PlannedFile | null;
-}
-
-export interface TapePosition {
-  /** With the name of its target. */
-  readonly cartridge: string;
-  readonly file: number;
 }
 
 /** Skipping more than this costs more than a new request. */
@@ -44,10 +40,7 @@ export class Schedule {
   /** The reads from `first` to `last` follow each other in one pack, up to the byte `end`. */
   #run = { first: 0, last: 0, end: 0 };
 
-  constructor(
-    private readonly tables: Tables,
-    private readonly positionOf: (pack: string) => TapePosition | null,
-  ) {
+  constructor(private readonly tables: Tables, private readonly packs: KnownPacks) {
     tables.define(`
       CREATE TABLE export_files (id INTEGER PRIMARY KEY, unread INT, file TEXT);
       CREATE TABLE export_packs (pack TEXT PRIMARY KEY, cartridge TEXT, position INT) WITHOUT ROWID;
@@ -69,10 +62,18 @@ export class Schedule {
         texts = isWhole ? [null, text] : [JSON.stringify(piece), null];
       const row = [id, file.item.record.ino, nr, pack, startOf(piece), at + length, ...texts];
       tables.run("INSERT INTO export_pieces VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?)", ...row);
-      if (pack === this.#lastPack) continue;
-      const { cartridge = null, file: place = null } = this.positionOf(this.#lastPack = pack) ?? {};
-      tables.run("INSERT OR IGNORE INTO export_packs VALUES (?, ?, ?)", pack, cartridge, place);
+      if (pack !== this.#lastPack) this.#addPack(this.#lastPack = pack);
     }
+  }
+
+  /** By its first copy on tape. Even if that is not read first, the others may turn out to be cold. */
+  #addPack(pack: string): void {
+    const places = this.packs.get(pack).locations.values().flatMap(({ target, key }) => {
+      const place = tapesOf(target)?.placeOf(key);
+      return place ? [[`${target.name} ${place.barcode}`, place.file]] : [];
+    });
+    const [place = [null, null]] = places;
+    this.tables.run("INSERT OR IGNORE INTO export_packs VALUES (?, ?, ?)", pack, ...place);
   }
 
   /**

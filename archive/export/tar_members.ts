@@ -3,10 +3,10 @@
 import * as acls from "../../format/acl.ts";
 import { S_IFBLK, S_IFCHR, S_IFDIR, S_IFIFO, S_IFLNK, S_IFMT } from "../../format/linux.ts";
 import { bytesOfText } from "../../format/text.ts";
-import { type InodeRecord, timeOf } from "../catalog/record.ts";
+import { ACCESS_ACL, DEFAULT_ACL, type InodeRecord, timeOf } from "../catalog/record.ts";
 import * as tar from "../pack/tar.ts";
 import { isDirectory } from "../state/inodes.ts";
-import { ACCESS_ACL, DEFAULT_ACL, portableXattrs } from "./outcomes.ts";
+import { portableXattrs } from "./outcomes.ts";
 
 const TYPES = new Map([
   [S_IFDIR, tar.TYPE_DIRECTORY],

@@ -14,18 +14,18 @@ import { FsError } from "../../fs/io/errors.ts";
 import type { Range } from "../../fs/live/volume.ts";
 import type { Spool, SpoolFile } from "../base/env.ts";
 import { unreadable } from "../base/first_readable.ts";
-import type { Piece } from "../pack/manifest.ts";
 import { endOf } from "../pack/sparse_map.ts";
 import { headerOf, type Member, paddingOf, TAR_BLOCK, TYPE_DIRECTORY } from "../pack/tar.ts";
+import { placerOf } from "../read/piece.ts";
 import type { PlannedFile } from "../restore/plan.ts";
 import { isFile } from "../state/inodes.ts";
-import { filesIn, type Job, knownChecksum } from "./job.ts";
+import { filesOf, type Job, knownChecksum } from "./job.ts";
 import type { Read } from "./schedule.ts";
 import { BufferedSink, type Sink } from "./streams.ts";
 import { hardLinkOf, memberOf } from "./tar_members.ts";
 
 const MEMORY_BYTES = 8 << 20;
-const ZEROS = new Uint8Array(1 << 20);
+const ZEROS = new Uint8Array(1 << 20), NOTHING = new Uint8Array(0);
 
 /** Bytes that cannot go out yet: the first in memory, the rest in the spool. */
 class Waiting implements Disposable {
@@ -63,39 +63,21 @@ class Waiting implements Disposable {
 class FileHash {
   readonly #hash: Hash = createHash("sha256");
   #position = 0;
-  /** Where in the file the data that comes next belongs; the last range first. */
-  #ranges: Range[] = [];
 
   constructor(private readonly pause: Job["pause"]) {}
 
-  expect(piece: Piece, ranges: readonly Range[]): void {
-    this.#ranges = ranges.map(({ offset, length }) => ({ offset: piece.offset + offset, length }))
-      .reverse();
-  }
-
-  async update(data: Uint8Array): Promise<void> {
-    while (data.length > 0) {
-      const range = this.#ranges.at(-1)!;
-      await this.#zerosUpTo(range.offset);
-      const part = data.subarray(0, endOf(range) - this.#position);
-      this.#hash.update(part);
-      data = data.subarray(part.length);
-      if ((this.#position += part.length) === endOf(range)) this.#ranges.pop();
+  async add(part: Uint8Array, offset: number): Promise<void> {
+    for (; this.#position < offset; this.#position += ZEROS.length) {
+      this.#hash.update(ZEROS.subarray(0, offset - this.#position));
+      await this.pause();
     }
+    this.#hash.update(part);
+    this.#position = offset + part.length;
   }
 
   async finish(size: number): Promise<string> {
-    await this.#zerosUpTo(size);
+    await this.add(NOTHING, size);
     return this.#hash.digest("hex");
-  }
-
-  async #zerosUpTo(end: number): Promise<void> {
-    while (this.#position < end) {
-      const part = ZEROS.subarray(0, end - this.#position);
-      this.#hash.update(part);
-      this.#position += part.length;
-      await this.pause();
-    }
   }
 }
 
@@ -112,12 +94,10 @@ export class TarWriter implements Disposable {
 
   async run(): Promise<void> {
     const { job } = this, { plan, schedule, outcomes } = job;
-    for (const dir of plan.directories("parents first")) {
-      for (const file of filesIn(job, dir)) {
-        await job.pause();
-        if (file.item.pieces!.length > 0) schedule.add(file);
-        else await this.#addWithoutData(file);
-      }
+    for (const file of filesOf(job)) {
+      await job.pause();
+      if (file.item.pieces!.length > 0) schedule.add(file);
+      else await this.#addWithoutData(file);
     }
     const reads = schedule.reads("file");
     for (const first of reads) {
@@ -161,7 +141,7 @@ export class TarWriter implements Disposable {
     const member = memberOf(path, record), known = knownChecksum(file);
     const hash = sums !== null && known === null ? new FileHash(pause) : null;
     const isSparse = reads.some(({ piece }) => piece.map !== undefined);
-    let ranges: readonly Range[], mapHead: Uint8Array = new Uint8Array(0);
+    let ranges: readonly Range[], mapHead: Uint8Array = NOTHING;
     this.#map.size = 0;
     try {
       if (reads.length > 1) await this.#requireAtHand(reads);
@@ -183,9 +163,9 @@ export class TarWriter implements Disposable {
     await this.#pad();
     for (const read of reads) {
       if (read !== reads[0]) ranges = await this.#fetch(read).catch((e) => this.#breakOff(path, e));
-      hash?.expect(read.piece, ranges);
+      const place = placerOf(read.piece, ranges);
       await this.#data.sendTo(async (bytes) => {
-        await hash?.update(bytes);
+        for (const [part, offset] of hash ? place(bytes) : []) await hash!.add(part, offset);
         await this.#out.write(bytes);
       });
     }

@@ -15,17 +15,16 @@ import { FsError } from "../../fs/io/errors.ts";
 import type { Stat } from "../../fs/live/stat.ts";
 import { SpoolError, survivable } from "../base/errors.ts";
 import { type InodeRecord, timeOf } from "../catalog/record.ts";
-import type { Piece } from "../pack/manifest.ts";
+import { placerOf } from "../read/piece.ts";
 import { isWithin, nameOf, parentOf } from "../restore/paths.ts";
 import type { PlannedDirectory, PlannedFile } from "../restore/plan.ts";
 import { isDirectory, isFile } from "../state/inodes.ts";
 import { type Destination, dropAcls, STAGING, UNFINISHED_MODE } from "./destination.ts";
 import { setFields } from "./fields.ts";
 import type { FileHandle, Inode } from "./handles.ts";
-import { filesIn, type Job, knownChecksum } from "./job.ts";
+import { filesOf, type Job, knownChecksum } from "./job.ts";
 import type { Read } from "./schedule.ts";
 import { SinkError } from "./streams.ts";
-import type { Fetched } from "../read/piece.ts";
 
 /** In the staging directory, of what is made in one go. The schedule numbers its files from 1. */
 const WITHOUT_DATA = "0";
@@ -46,6 +45,8 @@ const isUnfinished = ({ mode, uid }: Stat, { uid: stagingUid }: Stat): boolean =
 export class TreeWriter {
   /** Its owner is whom the filesystem takes this process for. */
   readonly #stagingStat: Stat;
+  /** Whether this run has made all directories below the root, so that no name in them is taken. */
+  #hasMadeAll = false;
   readonly #buffer = new Uint8Array(HASH_BYTES);
 
   constructor(private readonly job: Job, private readonly to: Destination) {
@@ -54,14 +55,13 @@ export class TreeWriter {
 
   async run(): Promise<void> {
     const { job, to } = this, { plan, schedule } = job;
+    let belowRoot = -1;
     for (const dir of plan.directories("parents first")) {
       await this.#attempt([dir.path], () => this.#beginDirectory(dir));
+      belowRoot++;
     }
-    for (const dir of plan.directories("parents first")) {
-      for (const file of filesIn(job, dir)) {
-        await this.#attempt(file.paths, () => this.#begin(file));
-      }
-    }
+    this.#hasMadeAll = job.outcomes.counts.exported === belowRoot;
+    for (const file of filesOf(job)) await this.#attempt(file.paths, () => this.#begin(file));
     for (const read of schedule.reads("pack")) await this.#addPiece(read);
     this.#orEnd(() => to.removeStaging());
     for (const dir of plan.directories("children first")) {
@@ -146,7 +146,8 @@ export class TreeWriter {
     const free: string[] = [], same: string[] = [];
     for (const path of planned.paths) {
       try {
-        const stat = this.#parentOf(path).stat(nameOf(path));
+        const isFree = this.#hasMadeAll && parentOf(path) !== "";
+        const stat = isFree ? null : this.#parentOf(path).stat(nameOf(path));
         if (stat === null) free.push(path);
         else if (isSame(stat, item.record)) same.push(path);
         else outcomes.tell({ kind: "differs", path, message: "something else has its name" });
@@ -195,7 +196,7 @@ export class TreeWriter {
   }
 
   async #addPiece(read: Read): Promise<void> {
-    const { to: { staging }, job: { schedule, reader, pause } } = this, name = `${read.file}`;
+    const { to: { staging }, job: { env, schedule, reader, pause } } = this, name = `${read.file}`;
     const unread = schedule.unread(read);
     await pause();
     // Its other packs are thawed all the same, so that the file waits for all of them at once.
@@ -204,7 +205,13 @@ export class TreeWriter {
     }
     try {
       using handle = staging.file(name, "write");
-      await reader.read(read, (fetched) => this.#writePiece(handle, read.piece, fetched));
+      await reader.read(read, async ({ ranges, data }) => {
+        const place = placerOf(read.piece, ranges);
+        for await (const bytes of data) {
+          for (const [part, offset] of place(bytes)) handle.write(part, offset);
+          env.monitor.done.restored.bytes += bytes.length;
+        }
+      });
       if (unread > 1) {
         handle.close();
         return schedule.setUnread(read, unread - 1);
@@ -214,19 +221,6 @@ export class TreeWriter {
       schedule.setUnread(read, null);
       this.#fail(schedule.fileOf(read).paths, e);
       staging.remove(name);
-    }
-  }
-
-  async #writePiece(handle: FileHandle, piece: Piece, { ranges, data }: Fetched): Promise<void> {
-    let nr = 0, filled = 0;
-    for await (let rest of data) {
-      this.job.env.monitor.done.restored.bytes += rest.length;
-      while (rest.length > 0) {
-        const { offset, length } = ranges[nr], part = rest.subarray(0, length - filled);
-        handle.write(part, piece.offset + offset + filled);
-        rest = rest.subarray(part.length);
-        if ((filled += part.length) === length) [nr, filled] = [nr + 1, 0];
-      }
     }
   }
 

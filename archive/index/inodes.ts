@@ -170,6 +170,13 @@ export class InodeTables {
     return row === undefined || row.until > 0 && row.until <= nr ? null : recordedOf(row);
   }
 
+  /** For an inode that the point is known to have. */
+  requireAt(place: Place, ino: number): Recorded {
+    const found = this.recordAt(place, ino);
+    if (found === null) throw this.db.damage(`a restore point lacks inode ${ino}`);
+    return found;
+  }
+
   /** By inode, the records of some that have a name at the point. */
   recordsOfNamed({ eraNr, nr }: Place, named: readonly { ino: number }[]): Map<number, Recorded> {
     const where = `era = ? AND ino IN (SELECT value FROM json_each(?)) AND ${HOLDS}`;

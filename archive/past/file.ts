@@ -15,6 +15,7 @@ import type { Hashers } from "../base/hasher.ts";
 import type { InodeRecord } from "../catalog/record.ts";
 import { type Chunk, type ChunkPiece, chunksOf } from "../pack/chunks.ts";
 import type { Piece } from "../pack/manifest.ts";
+import { clipped } from "../pack/sparse_map.ts";
 import { isChanging, newestStamp } from "../state/stamp.ts";
 import type { ChunkCache, Fetch } from "./chunk_cache.ts";
 import type { CopyReader } from "./copy_reader.ts";
@@ -43,17 +44,6 @@ const LAYOUTS_KEPT = 4;
 const STREAM_BYTES = 16 << 20, CHUNKS_AHEAD = 3;
 /** The kernel has several reads of a stream under way, which can overtake each other. */
 const STREAM_SLACK = 4 << 20;
-
-/** The index of the last item that begins at `offset` or before. */
-function indexAt<T>(items: readonly T[], offset: number, startOf: (item: T) => number): number {
-  let low = 0;
-  for (let high = items.length; high - low > 1;) {
-    const middle = (low + high) >> 1;
-    if (startOf(items[middle]) <= offset) low = middle;
-    else high = middle;
-  }
-  return low;
-}
 
 /** The pieces of the record's contents, if its own stamp has them. */
 export function ownPieces({ xattrs, version, size }: InodeRecord): readonly Piece[] | null {
@@ -112,14 +102,11 @@ export class PastFile implements TreeFile {
     return this.#attempt(async (pieces) => {
       const into = new Uint8Array(Math.max(0, end - offset));
       for (let at = offset; at < end;) {
-        const layout = await this.#layoutOf(pieces[indexAt(pieces, at, (piece) => piece.offset)]);
-        const nr = indexAt(layout.chunks, at, ({ piece }) => piece.offset),
+        const layout = await this.#layoutOf(pieces.findLast((piece) => piece.offset <= at)!);
+        const nr = layout.chunks.findLastIndex(({ piece }) => piece.offset <= at),
           chunk = layout.chunks[nr];
-        const hasData = chunk.ranges.some((range) => {
-          const start = chunk.piece.offset + range.offset;
-          return start < end && start + range.length > at;
-        });
-        const copying = hasData &&
+        const rest = { offset: at - chunk.piece.offset, length: end - at };
+        const copying = clipped(chunk.ranges, rest).length > 0 &&
           this.parts.cache.use(
             chunk.piece,
             this.#fetchOf(layout, chunk.piece),
@@ -138,7 +125,7 @@ export class PastFile implements TreeFile {
     return this.#attempt(async (pieces) => {
       if (offset >= size) return null;
       let at = offset;
-      for (const piece of pieces.slice(indexAt(pieces, offset, (piece) => piece.offset))) {
+      for (const piece of pieces.values().filter((piece) => piece.offset + piece.bytes > offset)) {
         for (const [start, end] of await this.#dataIn(piece, at)) {
           if (end <= at) continue;
           if (wanted === "data") return Math.max(start, at);
@@ -156,7 +143,7 @@ export class PastFile implements TreeFile {
     if (piece.length === 0) return [];
     if (piece.map === undefined) return [[piece.offset, piece.offset + piece.bytes]];
     const { chunks } = await this.#layoutOf(piece);
-    return chunks.values().drop(indexAt(chunks, from, ({ piece }) => piece.offset)).flatMap((
+    return chunks.values().filter(({ piece }) => piece.offset + piece.bytes > from).flatMap((
       { piece: { offset: base }, ranges },
     ) =>
       ranges.map(({ offset, length }): [number, number] => [base + offset, base + offset + length])

@@ -13,8 +13,8 @@ import { ESTALE } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { InodeRecord } from "../catalog/record.ts";
 import type { CatalogIndex } from "../index/catalog_index.ts";
-import { isUnfinished, type Named, type Recorded } from "../index/inodes.ts";
-import { newestOf, type Point } from "../restore/history.ts";
+import { isUnfinished, type Named } from "../index/inodes.ts";
+import type { Point } from "../restore/history.ts";
 import type { Inventory } from "../restore/inventory.ts";
 
 export interface NamedPoint extends Point {
@@ -70,7 +70,7 @@ export class View implements Disposable {
   }
 
   recordAt(point: Point, ino: number): InodeRecord {
-    return this.#recorded(point, ino).record;
+    return this.index.inodes.requireAt(point, ino).record;
   }
 
   child(point: Point, dir: number, name: string): InodeRecord | null {
@@ -85,23 +85,10 @@ export class View implements Disposable {
     return { children: this.#winners(point, dir, named), next };
   }
 
-  /** Of several inodes that claim one name, the one that a restore would take. */
   #winners(point: Point, dir: number, claims: readonly Named[]): [string, InodeRecord][] {
-    // One search for many is faster, but passes over all records of each. Directories have the most.
-    const files = claims.length === 1 ? [] : claims.filter(({ kind }) => kind !== "directory");
-    const found = files.length === 0 ? null : this.index.inodes.recordsOfNamed(point, files);
-    const recorded = ({ ino }: Named) => found?.get(ino) ?? this.#recorded(point, ino);
-    return [...Map.groupBy(claims, ({ name }) => name)]
-      .map(([name, same]): [string, InodeRecord] => [name, newestOf(same.map(recorded))])
-      .filter(([name, record]) =>
-        !isUnfinished(record) && (dir !== ROOT_INO || name !== HOME_NAME)
-      );
-  }
-
-  #recorded(point: Point, ino: number): Recorded {
-    const found = this.index.inodes.recordAt(point, ino);
-    if (found === null) throw this.index.db.damage(`restore point ${point.id} lacks inode ${ino}`);
-    return found;
+    return this.inventory.history.winners(point, claims).filter(([name, record]) =>
+      !isUnfinished(record) && (dir !== ROOT_INO || name !== HOME_NAME)
+    );
   }
 
   [Symbol.dispose](): void {

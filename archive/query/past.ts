@@ -6,7 +6,7 @@
 import { ROOT_INO } from "../../format/constants.ts";
 import { EACCES, ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { type InodeRecord, timeOf } from "../catalog/record.ts";
+import { ACCESS_ACL, type InodeRecord, timeOf } from "../catalog/record.ts";
 import { isUnfinished } from "../index/inodes.ts";
 import type { History, Point } from "../restore/history.ts";
 import { consult, type Consulted } from "../restore/load.ts";
@@ -16,7 +16,7 @@ import { type Archive, isInHome } from "../state/home.ts";
 import { isDirectory, isFile } from "../state/inodes.ts";
 import { findSources } from "../state/sources.ts";
 import { newestStamp } from "../state/stamp.ts";
-import { ACCESS_ACL, aclText, bounded, boundedTime, type Facts, packsText } from "./tree/entry.ts";
+import { aclText, bounded, boundedTime, type Facts, packsText } from "./tree/entry.ts";
 import { mayList, maySearch, pathError, type Viewer } from "./access.ts";
 import type { Matcher } from "./matcher.ts";
 import { descend } from "./walk.ts";

@@ -3,6 +3,7 @@
 import { ROOT_INO } from "../../format/constants.ts";
 import type { InodeInfo, Link } from "../../fs/live/volume.ts";
 import { batchesOf } from "../catalog/inode_set.ts";
+import { ACCESS_ACL } from "../catalog/record.ts";
 import { Copies } from "../copies/copies.ts";
 import { safetyOf } from "../copies/safety.ts";
 import { survey } from "../copies/survey.ts";
@@ -10,7 +11,7 @@ import type { Archive } from "../state/home.ts";
 import { Coverage } from "../state/pins.ts";
 import { mayList, mayRead, maySearch, type Viewer } from "./access.ts";
 import type { Send } from "./question.ts";
-import { ACCESS_ACL, aclText, type Rights } from "./tree/entry.ts";
+import { aclText, type Rights } from "./tree/entry.ts";
 
 const BATCH = 1024;
 

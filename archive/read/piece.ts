@@ -20,6 +20,19 @@ export interface Fetched {
   readonly data: AsyncIterable<Uint8Array>;
 }
 
+/** The result takes a piece's data in its order, and gives each part between holes with its place in the file. */
+export function placerOf(piece: Piece, ranges: readonly Range[]) {
+  let nr = 0, filled = 0;
+  return function* (rest: Uint8Array): Generator<[part: Uint8Array, offset: number]> {
+    while (rest.length > 0) {
+      const { offset, length } = ranges[nr], part = rest.subarray(0, length - filled);
+      yield [part, piece.offset + offset + filled];
+      rest = rest.subarray(part.length);
+      if ((filled += part.length) === length) [nr, filled] = [nr + 1, 0];
+    }
+  };
+}
+
 /** Where the piece has data, from the map in one copy of its pack. */
 export async function readRanges(target: Readable, key: string, piece: Piece): Promise<Range[]> {
   if (piece.map === undefined) return [{ offset: 0, length: piece.length }];

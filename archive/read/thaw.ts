@@ -5,7 +5,6 @@
  * Invariant: a pack is thawed on one target only, and only if no copy of it can be read without.
  */
 
-import { SM_SIZE } from "../../format/constants.ts";
 import type { InodeInfo, Range } from "../../fs/live/volume.ts";
 import { ColdError, isColdFailure, obstacleAmong, TargetError } from "../base/errors.ts";
 import { inFlight } from "../base/in_flight.ts";
@@ -16,6 +15,7 @@ import { clipped } from "../pack/sparse_map.ts";
 import type { Archive } from "../state/home.ts";
 import { stampForStaging } from "../state/stamp.ts";
 import type { Copies } from "../copies/copies.ts";
+import { blocksOf } from "./compare.ts";
 
 const PACKS_AT_ONCE = 8;
 
@@ -86,7 +86,7 @@ async function offlinePacks({ volume }: Archive, info: InodeInfo, range: Range):
   if (pieces.every(({ pack }) => pack === pieces[0].pack)) return [];
   await using open = await volume.open(info.ino);
   for (const { pack, offset, bytes } of pieces.filter(({ bytes }) => bytes > 0)) {
-    const blocks = { offset, length: Math.ceil(bytes / SM_SIZE) * SM_SIZE };
+    const blocks = blocksOf({ offset, bytes });
     if (packs.has(pack) || clipped([blocks], range).length === 0) continue;
     if ((await open.offlineRanges(blocks)).length > 0) packs.add(pack);
   }

@@ -40,7 +40,7 @@ const overlapOf = (a: Span, b: Span): Span => (
 );
 const isSome = ({ since, until }: Span): boolean => since < until;
 const byRecording = (a: Recorded, b: Recorded): number => a.since - b.since || a.line - b.line;
-export const newestOf = (all: Recorded[]): InodeRecord => all.sort(byRecording).at(-1)!.record;
+const newestOf = (all: Recorded[]): InodeRecord => all.sort(byRecording).at(-1)!.record;
 
 /** Gives each time without a holder to the inode that got the path next. */
 function withFormer(holders: readonly Holder[]): Holder[] {
@@ -112,14 +112,18 @@ export class History {
     return this.#tables.highestIno(eraNr);
   }
 
-  /** A point is no snapshot: of several records with one name the newest counts. */
   *children(point: Point, dir: number): Generator<[name: string, InodeRecord]> {
-    for (const batch of this.#tables.namesIn(point, dir)) {
-      const records = this.#tables.recordsOfNamed(point, batch);
-      for (const [name, claims] of Map.groupBy(batch, ({ name }) => name)) {
-        yield [name, newestOf(claims.map(({ ino }) => records.get(ino)!))];
-      }
-    }
+    for (const batch of this.#tables.namesIn(point, dir)) yield* this.winners(point, batch);
+  }
+
+  /** A point is no snapshot: of several records with one name the newest counts. */
+  winners(point: Point, claims: readonly Named[]): [name: string, InodeRecord][] {
+    // One search for many is faster, but passes over all records of each. Directories have the most.
+    const files = claims.length === 1 ? [] : claims.filter(({ kind }) => kind !== "directory");
+    const found = files.length === 0 ? null : this.#tables.recordsOfNamed(point, files);
+    const recorded = ({ ino }: Named) => found?.get(ino) ?? this.#tables.requireAt(point, ino);
+    return [...Map.groupBy(claims, ({ name }) => name)]
+      .map(([name, same]) => [name, newestOf(same.map(recorded))]);
   }
 
   /**

@@ -9,15 +9,15 @@ import { ACL_GROUP, ACL_GROUP_OBJ, ACL_USER, AclError, parseAcl } from "../../fo
 import { S_IFDIR } from "../../format/linux.ts";
 import { bytesOfText } from "../../format/text.ts";
 import type { Link, NewXattr, OwnFields, WholeInode } from "../../fs/live/volume.ts";
-import { type InodeRecord, timeOf } from "../catalog/record.ts";
+import { ACCESS_ACL, type InodeRecord, timeOf } from "../catalog/record.ts";
 import { PINS } from "../state/queues.ts";
 import { isArchiveXattr, stampOfNewFile } from "../state/stamp.ts";
 import { UNFINISHED } from "../index/inodes.ts";
 import type { Item } from "./inventory.ts";
 
 const MARK = [UNFINISHED, ""] as const;
-const ACCESS_ACL = "system.posix_acl_access";
-const GROUP_PASSES = 0o010, OTHERS_PASS = 0o001;
+/** The search bits of group and others. */
+const PASSAGE = 0o011;
 
 /** Pins come back only on a new volume, or an old copy of a pinned tree would be staged at once. */
 export function keptXattrs({ xattrs }: InodeRecord, isNewVolume: boolean): [string, string][] {
@@ -36,21 +36,19 @@ export const fieldsOf = (record: InodeRecord): OwnFields => ({
   crtime: timeOf(record.crtime),
 });
 
-/** The search bits for group and others that admit nobody whom the record's ACL keeps out. */
-function passageOf({ mode, xattrs }: InodeRecord): number {
-  const bits = mode & (GROUP_PASSES | OTHERS_PASS);
+/** A mode that admits nobody whom the record's ACL keeps out, for an inode that lacks the ACL. */
+export function modeWithoutAcl({ mode, xattrs }: InodeRecord): number {
   const text = xattrs.findLast(([name]) => name === ACCESS_ACL)?.[1];
-  if (text === undefined) return bits;
+  if (text === undefined) return mode;
   try {
     const acl = parseAcl(bytesOfText(text)) ?? [];
     // With an ACL, the group's bits of the mode are the mask.
-    const passes = (...tags: number[]) =>
-      acl.every(({ tag, perm }) => !tags.includes(tag) || (perm & mode >> 3 & 1) !== 0);
-    if (!passes(ACL_USER, ACL_GROUP)) return 0;
-    return passes(ACL_GROUP_OBJ) ? bits : bits & OTHERS_PASS;
+    const common = (...tags: number[]) =>
+      acl.reduce((bits, { tag, perm }) => tags.includes(tag) ? bits & perm & mode >> 3 : bits, 7);
+    return mode & (~0o77 | common(ACL_USER, ACL_GROUP_OBJ) << 3 | common(ACL_USER, ACL_GROUP));
   } catch (e) {
-    // Finishing the directory will report it.
-    if (e instanceof AclError) return 0;
+    // Setting the ACL reports it.
+    if (e instanceof AclError) return mode & ~0o77;
     throw e;
   }
 }
@@ -60,7 +58,7 @@ export function newDirectory(link: Link, record: InodeRecord | null, nowMs: numb
   const now = { sec: Math.floor(nowMs / 1000), nsec: 0 };
   return {
     link,
-    mode: S_IFDIR | 0o700 | (record === null ? 0 : passageOf(record)),
+    mode: S_IFDIR | 0o700 | (record === null ? 0 : modeWithoutAcl(record) & PASSAGE),
     uid: 0,
     gid: record?.gid ?? 0,
     atime: now,

@@ -21,7 +21,7 @@ import {
   type WholeInode,
 } from "../../fs/live/volume.ts";
 import { punchHoles } from "../stage/stage_file.ts";
-import { type InodeRecord, timeOf } from "../catalog/record.ts";
+import { DEFAULT_ACL, type InodeRecord, timeOf } from "../catalog/record.ts";
 import { newId } from "../base/env.ts";
 import { type Archive, PRIVATE_DIRECTORY } from "../state/home.ts";
 import { changeOne, describeOne, ensure, unlessRetained } from "../state/inodes.ts";
@@ -29,7 +29,6 @@ import { currentStamp } from "../state/stamp.ts";
 import { UNFINISHED } from "../index/inodes.ts";
 import { fieldsOf, keptXattrs } from "./new_inodes.ts";
 
-const DEFAULT_ACL = "system.posix_acl_default";
 /** Each restore sweeps once, so only a directory that is gone fails again and again. */
 const TRIES = 10;
 

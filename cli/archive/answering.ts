@@ -8,7 +8,8 @@ import { maySearch, pathError, type Viewer } from "../../archive/query/access.ts
 import { answer } from "../../archive/query/answer.ts";
 import { QUESTION, type Question } from "../../archive/query/question.ts";
 import { openArchive } from "../../archive/state/home.ts";
-import { ACCESS_ACL, aclText } from "../../archive/query/tree/entry.ts";
+import { ACCESS_ACL } from "../../archive/catalog/record.ts";
+import { aclText } from "../../archive/query/tree/entry.ts";
 import { EACCES, EINVAL, EOPNOTSUPP } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { nullFor } from "../../fs/live/descriptor.ts";

@@ -1,10 +1,10 @@
 /** What the tree index keeps of one name, and how that follows from an inode. */
 
 import { ROOT_INO, SM_SIZE } from "../../../format/constants.ts";
-import { bytesOfText, textOfBytes } from "../../../format/text.ts";
-import { XATTR_NAME_ACL_ACCESS } from "../../../format/xattr_tags.ts";
+import { bytesOfText } from "../../../format/text.ts";
 import type { InodeInfo, MeasuredInode, Time } from "../../../fs/live/volume.ts";
 import { escaped } from "../../base/tables.ts";
+import { ACCESS_ACL } from "../../catalog/record.ts";
 import { isDirectory, isFile, isUnlinked, millisecondsOf } from "../../state/inodes.ts";
 import { stampForStaging, trustedStamp } from "../../state/stamp.ts";
 import { holderOf, HOLDERS, type Space } from "./holders.ts";
@@ -51,7 +51,6 @@ export interface Entry extends Facts, Space {
 export const NO_PARENT = 0;
 /** The name in the entries of those files. */
 const NO_NAME = "/";
-export const ACCESS_ACL = textOfBytes(XATTR_NAME_ACL_ACCESS);
 
 /** Users can give a file any size and time, and the runtime reads no larger number from SQLite. */
 export const bounded = (n: number): number =>
