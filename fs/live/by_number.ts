@@ -4,7 +4,7 @@
  *
  * Invariants:
  * - All goes through the descriptor of the root, so nothing reaches a later mount at the same path.
- * - An inode is first opened with O_PATH and checked: opening a device or FIFO has effects.
+ * - An inode is first opened with O_PATH and checked, or with O_DIRECTORY: opening a device or FIFO has effects.
  * - ENOENT means that the inode is gone, and nothing else.
  */
 
@@ -23,7 +23,7 @@ import { isMountLost } from "./volume.ts";
 const FUSE_SUPER_MAGIC = 0x65735546;
 const HANDLE_TYPE = 0x81;
 
-/** An inode that is open with O_PATH. */
+/** An inode that is open, with O_PATH unless other flags were asked for. */
 export interface Located extends AsyncDisposable {
   readonly file: LiveFile;
   readonly stat: Stat;
@@ -66,27 +66,28 @@ export class InodeOpener {
 
   async locate(ino: number): Promise<Located> {
     if (this.way === "handle") return this.#byHandle(ino);
-    return await this.#try(ino, `.scoutfs/${this.way}/${ino}`, O_NOFOLLOW) ?? this.directory(ino);
+    return await this.#try(ino, `.scoutfs/${this.way}/${ino}`, O_PATH | O_NOFOLLOW) ??
+      this.directory(ino);
   }
 
-  /** Faster for what should be a directory. */
-  async directory(ino: number): Promise<Located> {
-    if (this.way === "handle") return this.#byHandle(ino);
+  /** Faster for what should be a directory. `flags` have O_PATH or O_DIRECTORY. */
+  async directory(ino: number, flags = O_PATH): Promise<Located> {
+    if (this.way === "handle") return this.#byHandle(ino, flags);
     // Its entry is a link to its path, which may be too long, renamed by now or under another mount.
     // A handle has none of these limits, but the kernel searches its parents for its name.
     const path = ino === ROOT_INO ? "." : `.scoutfs/${this.way}/${ino}`;
-    const found = await this.#try(ino, path, O_DIRECTORY).catch((e) => {
+    const found = await this.#try(ino, path, flags | O_DIRECTORY).catch((e) => {
       if (isMountLost(e) || !(e instanceof FsError)) throw e;
     });
-    return found ?? this.#byHandle(ino);
+    return found ?? this.#byHandle(ino, flags);
   }
 
-  async #byHandle(ino: number): Promise<Located> {
+  async #byHandle(ino: number, flags = O_PATH): Promise<Located> {
     const high = Math.floor(ino / 2 ** 32), low = ino >>> 0;
     // FUSE's has the node's number and a generation.
     const words = this.way === "handle" ? [low, high] : [high, low, 0];
     const handle = new Uint8Array(Uint32Array.of(4 * words.length, HANDLE_TYPE, ...words).buffer);
-    const found = await this.#try(ino, handle, 0).catch(nullFor(ESTALE, ENOENT));
+    const found = await this.#try(ino, handle, flags).catch(nullFor(ESTALE, ENOENT));
     if (found !== null) return found;
     // The kernel says ESTALE whatever went wrong.
     if (ino !== ROOT_INO && (await referringEntries(this.root, ino).next()).done) {
@@ -100,7 +101,7 @@ export class InodeOpener {
     let file: LiveFile | undefined;
     try {
       const opened = file = new LiveFile(
-        await this.root.openAt(where, O_PATH | flags, `inode ${ino}`),
+        await this.root.openAt(where, flags, `inode ${ino}`),
       );
       const stat = await file.stat();
       if (stat.ino !== ino || stat.device !== this.device) return null;

@@ -58,9 +58,8 @@ export class VolumeNames {
   }
 
   async *list(ino: number): AsyncGenerator<{ name: string; ino: number }[]> {
-    await using found = await this.inodes.directory(ino);
-    await using dir = await found.file.reopen(O_DIRECTORY | O_NOATIME);
-    yield* entriesOf(dir);
+    await using dir = await this.inodes.directory(ino, O_DIRECTORY | O_NOATIME);
+    yield* entriesOf(dir.file);
   }
 
   /** The umask or the directory's default ACL applies, as for any new file. */

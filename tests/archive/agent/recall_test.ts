@@ -1,6 +1,7 @@
 /** Recall for many users: neighbours, fair shares, limits, and readers that are killed. */
 
 import assert from "node:assert/strict";
+import { stageFiles } from "../../../archive/agent/commands.ts";
 import type { Rule } from "../../../archive/policy/policy.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
@@ -277,4 +278,18 @@ Deno.test("the recall of a killed program ends; that of a served reader goes on"
     assert.deepEqual([done.staged.bytes, alerts.size], [20 * BLOCK, 0]);
     assert.equal(await readAt(rig, read, 0), 0);
   });
+});
+
+Deno.test("a command walks its tree a second time only for a progress line", async () => {
+  for (const showsProgress of [false, true]) {
+    const { rig, online } = await released(["d/a", "d/b"]), archive = await rig.archive();
+    const { volume, monitor } = archive, listed: number[] = [];
+    const list = (ino: number) => (listed.push(ino), volume.list(ino));
+    monitor.showsProgress = showsProgress;
+    const options = { wait: false, dryRun: false };
+    await stageFiles({ ...archive, volume: { ...volume, list } }, [1], options, () => {});
+    assert.equal(online(), 2);
+    assert.equal(listed.filter((ino) => ino === 1).length, showsProgress ? 2 : 1);
+    assert.equal(monitor.expected?.files, showsProgress ? 2 : 0);
+  }
 });
