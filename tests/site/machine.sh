@@ -3,7 +3,8 @@
 #
 # A host is a container of systemd-nspawn with its own root disk, boot id, control group, network
 # card and pair of loop devices over the site's two images. It is on while SITE/shared/power/NR.on
-# exists, and loses its power when somebody makes NR.cut there. Hosts see SITE/shared as /site.
+# exists: it boots when somebody makes that file, and loses its power when somebody makes NR.cut. Hosts
+# see SITE/shared as /site.
 set -eu
 shopt -s nullglob
 verb=$1 site=$2 nr=${3:-}
@@ -58,12 +59,12 @@ run() {
     [ ! -e "$power.cut" ] || break
   done
   rmdir $(groups) || true
-  rm -f "$power.on"
+  rm -f "$power.cut" "$power.on"
 }
 
 case $verb in
 build) # NR is the number of hosts, and the layers of their root disks follow.
-  mkdir -p "$site"/shared/{power,archive}
+  mkdir -p "$site"/shared/{power,archive,bin}
   truncate -s 4G "$site"/{meta,data}.img
   ip netns add "$name"
   ip -n "$name" link add lan up type bridge
@@ -71,15 +72,15 @@ build) # NR is the number of hosts, and the layers of their root disks follow.
     mkdir -p "$host"/{root,upper,work}
     mount -t overlay root -o "lowerdir=$4,upperdir=$host/upper,workdir=$host/work" "$host/root"
     for disk in meta data; do losetup -f --show "$site/$disk.img" >"$host/$disk"; done
+    setsid -f "$0" standby "$site" "${host##*host}" </dev/null >>"$host/console" 2>&1
   done
   ;;
-on)
-  [ ! -e "$power.on" ] || exit 0
-  rm -f "$power.cut"
-  : >"$power.on"
-  setsid -f "$0" run "$site" "$nr" </dev/null >>"$host/console" 2>&1
+standby)
+  while [ -d "$host" ]; do
+    if [ -e "$power.on" ]; then run; else rm -f "$power.cut"; fi
+    sleep 0.2
+  done
   ;;
-run) run ;;
 remove)
   for on in "$site"/shared/power/*.on; do
     : >"${on%on}cut"

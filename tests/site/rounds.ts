@@ -7,7 +7,7 @@ import assert from "node:assert/strict";
 import { pause } from "../../fs/sys/pause.ts";
 import { SeededRandom } from "../helpers/sim_reactor.ts";
 import { Load } from "./load.ts";
-import { type Host, type Site, until, withSite } from "./site.ts";
+import { type Host, type Site, withSite } from "./site.ts";
 
 const EVENTS = ["poweroff", "reboot", "cut", "kill"] as const;
 type Event = typeof EVENTS[number];
@@ -23,14 +23,14 @@ export function rounds(count: number, seed: number): Promise<void> {
       const hosts = site.hosts.filter((_, i) => chosen >> i & 1);
       const title = `round ${round}: ${event} of ${hosts.map((host) => host.name).join(", ")}`;
       const before = site.fenced().length;
+      // Only a majority that runs on may fence, and only the mount that lost its power.
+      const dead = event === "cut" && hosts.length === 1 ? await hosts[0].rid() : null;
       const remark = await strike(site, event, hosts, random).catch((e) => {
         throw new Error(title, { cause: e });
       });
-      // Only a host without power may be fenced.
-      const fenced = site.fenced().slice(before);
-      const isFair = (line: string) => event === "cut" && line.endsWith(" off");
-      assert.deepEqual(fenced.filter((line) => !isFair(line)), [], `${title}: fenced`);
-      console.log(`${title}${remark}${fenced.length > 0 ? "; fenced while off" : ""}`);
+      const fenced = site.fenced().slice(before).map((line) => line.split(" "));
+      assert.deepEqual(fenced.filter(([, rid]) => rid !== dead), [], `${title}: fenced`);
+      console.log(title + remark + fenced.map(([, , power]) => `; fenced while ${power}`).join(""));
       await load.check(event === "cut" || event === "kill" ? hosts : []);
     }
     await load.finish();
@@ -55,15 +55,12 @@ async function strike(site: Site, event: Event, hosts: Host[], random: SeededRan
   else if (event === "poweroff") {
     await all((host) => host.poweroff());
     remark = `; off after ${seconds()} s, the slowest service took ${slowSeconds} s`;
-  } else {
-    const before = site.fenced().length;
-    await all((host) => host.cutPower());
-    // A majority that still runs fences the host, and rightly so if that is only booting by then.
-    if (hosts.length === 1) await until("it is fenced", () => site.fenced().length > before);
-  }
-  // With two of three hosts there is a majority, which gives the third 30 s.
+  } else await all((host) => host.cutPower());
+  // With two of three hosts there is a majority, which gives the third 30 s. One host that loses its
+  // power is fenced within 44 s: before it boots, meanwhile, or not at all.
+  const mostMs = event === "cut" && hosts.length === 1 && random.below(2) === 0 ? 50_000 : 8000;
   await all(async (host) => {
-    await pause(random.below(8000));
+    await pause(random.below(mostMs));
     await host.boot();
   });
   await site.each((host) => host.mounted());

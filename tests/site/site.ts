@@ -1,6 +1,6 @@
 /**
  * A site of hosts with real systemd, set up by the commands of the manual: one volume at /mnt/vol on
- * shared disks, a cluster key, a fence command that switches hosts off, and an archive.
+ * shared disks, a cluster key, a fence command that restarts hosts, and an archive.
  *
  * All of its state is in its directory, so that one process can make it and another use it. The
  * hosts share this machine's kernel: a power cut loses what processes held in memory, but nothing
@@ -38,12 +38,20 @@ export async function until(what: string, holds: () => boolean | Promise<boolean
   }
 }
 
-/** Notes the request, and cuts the power of the host. */
+/** Notes the request, and does as docs/filesystem/fencing.md advises. */
 const FENCE = `#!/bin/sh
-power=/site/power/\${SCOUTFS_FENCED_REQ_IP##*.}
-echo "host\${power##*/} $SCOUTFS_FENCED_REQ_RID $([ -e $power.on ] && echo on || echo off)" >>/site/fenced
-: >$power.cut
-while [ -e $power.on ]; do sleep 0.1; done
+nr=\${SCOUTFS_FENCED_REQ_IP##*.}
+echo "host$nr $SCOUTFS_FENCED_REQ_RID $([ -e /site/power/$nr.on ] && echo on || echo off)" >>/site/fenced
+PATH=/site/bin:$PATH SCOUTFS_FENCE_DIR=/site exec /usr/lib/scoutfs/packaging/fence/ipmi --restart
+`;
+/** A host's controller is named by the host's number. */
+const IPMITOOL = `#!/bin/sh
+power=/site/power/$(echo "$*" | sed 's/.* -H \\([0-9]*\\) .*/\\1/')
+case $* in
+*off) [ ! -e $power.on ] || : >$power.cut ;;
+*on) : >>$power.on ;;
+*status) echo Chassis Power is $([ -e $power.on ] && echo on || echo off) ;;
+esac
 `;
 
 export class Host {
@@ -52,7 +60,7 @@ export class Host {
   readonly root: string;
   readonly #power: string;
 
-  constructor(private readonly site: string, readonly nr: number) {
+  constructor(site: string, readonly nr: number) {
     this.name = `host${nr}`;
     this.root = `${site}/${this.name}/root`;
     this.#power = `${site}/shared/power/${nr}`;
@@ -93,7 +101,7 @@ export class Host {
 
   /** Returns when users can log in. */
   async boot(): Promise<void> {
-    await bash('"$@"', MACHINE, "on", this.site, `${this.nr}`);
+    Deno.writeTextFileSync(`${this.#power}.on`, "", { append: true });
     await this.until("systemctl is-active systemd-user-sessions");
   }
 
@@ -116,6 +124,11 @@ export class Host {
   async cutPower(): Promise<void> {
     Deno.writeTextFileSync(`${this.#power}.cut`, "");
     await until(`${this.name} is off`, () => !this.isOn);
+  }
+
+  /** The id of its mount. */
+  rid(): Promise<string> {
+    return this.sh(`grep -ho '"rid":"[0-9a-f]*' /run/scoutfs/mounts/*.json | cut -d'"' -f4`);
   }
 
   /** `kill -9` of the mount's process. Returns when it is gone. */
@@ -167,7 +180,12 @@ export class Site implements AsyncDisposable {
 
   async #setUp({ hosts: ways, archive }: SiteOptions): Promise<void> {
     const [first] = this.hosts;
-    Deno.writeTextFileSync(`${this.dir}/shared/fence`, FENCE, { mode: 0o755 });
+    const share = (name: string, text: string) =>
+      Deno.writeTextFileSync(`${this.dir}/shared/${name}`, text, { mode: 0o755 });
+    share("fence", FENCE);
+    share("bin/ipmitool", IPMITOOL);
+    share("bmc", this.hosts.map(({ nr }) => `10.77.0.${nr} ${nr}\n`).join(""));
+    share("bmc.password", "none\n");
     await first.sh(`(umask 077; head -c 32 /dev/urandom | base64 >/site/cluster.key)
       scoutfs mkfs -A -Q ${ways.length < 3 ? 1 : 2} /dev/sdb /dev/sdc`);
     for (const host of this.hosts) await host.sh(mounting(host, ways[host.nr - 1]));

@@ -1,7 +1,11 @@
 /** What hosts with systemd must do at boots, shutdowns and crashes: `deno task site test`. */
 
 import assert from "node:assert/strict";
+import { extentKey } from "../../format/items.ts";
+import { openDevice } from "../../fs/sys/device.ts";
 import { pause } from "../../fs/sys/pause.ts";
+import { Surgeon } from "../helpers/damage/repair_support.ts";
+import { onOwnKernel } from "./own_kernel.ts";
 import { type Host, type Site, type SiteOptions, until, type Way, withSite } from "./site.ts";
 
 const ALL_WAYS: Way[] = ["unit", "fstab", "nofail"];
@@ -26,6 +30,12 @@ function stepAlone(name: string, ways: Way[], body: (host: Host, site: Site) => 
   for (const way of ways) {
     step(`${name} (${way})`, { hosts: [way], archive: true }, (site) => body(site.hosts[0], site));
   }
+}
+
+/** By the last time that each was said. */
+function assertInOrder(said: string, texts: readonly string[]): void {
+  const at = (text: string) => said.lastIndexOf(text);
+  assert.deepEqual(texts.filter((text) => at(text) >= 0).sort((a, b) => at(a) - at(b)), texts);
 }
 
 const closeFiles = (host: Host) =>
@@ -90,15 +100,13 @@ step("2: users, agent, mount and network stop in this order", {
     await closeFiles(host);
     await host.poweroff();
     const said = await host.journal("-ocat");
-    const order = [
+    assertInOrder(said, [
       "Stopped user.",
       "Stopping scoutfs-archive.",
       ": unmounting",
       ": unmounted\n",
       "Stopping link.",
-    ];
-    const places = order.map((text) => said.lastIndexOf(text));
-    assert.deepEqual(places, places.filter((at) => at > 0).toSorted((a, b) => a - b));
+    ]);
     assert.doesNotMatch(said, /Failed unmounting mnt-vol|asked to unmount, but/);
     await site.boot();
     await findFiles(host);
@@ -215,6 +223,57 @@ stepAlone("7: who waits for offline data after that gets an error", ["fstab"], a
   assert.match(await host.journal("-tscoutfs"), /waits for offline data ended[^]*: unmounted$/m);
 });
 
+/** More than the server has threads. */
+const READERS = 12;
+
+stepAlone(
+  "8, 9: the kernel's NFS server and offline files",
+  ["unit", "fstab"],
+  async (host, site) => {
+    await host.sh(`mkdir -p /mnt/vol/p/apart /srv/plain; head -c 100000 /dev/urandom >/srv/original
+    for name in $(seq ${READERS}); do cp /srv/original /mnt/vol/p/$name; done
+    scoutfs archive release --wait -r /mnt/vol/p
+    # In a pack of its own, or it would be staged with the others.
+    echo last >/mnt/vol/p/apart/last; scoutfs archive release --wait /mnt/vol/p/apart/last
+    printf '%s 127.0.0.1(rw,no_root_squash,no_subtree_check,fsid=%s)\\n' /mnt/vol/p 1 /srv/plain 2 >/etc/exports
+    printf '[nfsd]\\nthreads=8\\ngrace-time=10\\nlease-time=10\\n' >/etc/nfs.conf.d/test.conf
+    systemctl enable nfs-server; systemctl disable scoutfs-archive`);
+    const said = await onOwnKernel(
+      site,
+      host,
+      `systemctl start nfs-server
+    mkdir -p /nfs/{p,plain}
+    mount -t nfs4 127.0.0.1:/mnt/vol/p /nfs/p; mount -t nfs4 127.0.0.1:/srv/plain /nfs/plain
+    recalls() {
+      until [ $(scoutfs data-waiting -I 0 -B 0 /mnt/vol | grep -o 'ino [0-9]*' | sort -u | wc -l) = $1 ]; do
+        kill -0 $!; sleep 1
+      done
+    }
+    # 8a. No agent runs, which stands for a slow tape.
+    for name in $(seq ${READERS}); do cmp /srv/original /nfs/p/$name & readers+=($!); done
+    recalls ${READERS}
+    stat -f /nfs/plain; echo served >/nfs/plain/f; ls /nfs/p
+    [ $(jobs -r | wc -l) = ${READERS} ]
+    systemctl start scoutfs-archive
+    for reader in \${readers[@]}; do wait $reader; done
+    # 8b. The client goes on asking, as one on another host would.
+    mv /site/archive /site/away
+    cat /nfs/p/apart/last >/dev/null & recalls 1
+    kill -9 $!; umount -l /nfs/p /nfs/plain`,
+    );
+    const complaints = [GIVEN_UP, /Failed unmounting|asked to unmount, but|exportfs: Failed/];
+    assert.deepEqual(said.split("\n").filter((line) => complaints.some((c) => c.test(line))), []);
+    assertInOrder(said, [
+      ": mounted\n",
+      "Starting nfs-server.",
+      "Stopped nfs-server.",
+      "Stopping scoutfs-archive.",
+      ": unmounted\n",
+    ]);
+    await site.fsck();
+  },
+);
+
 stepAlone(
   "9: a mount waits for its devices, and exports for it",
   ["unit", "fstab"],
@@ -269,6 +328,60 @@ step("after a power cut the cluster returns by itself", { hosts: ALL_WAYS }, asy
   await site.boot();
   await site.each(findFiles);
 });
+
+Deno.test("a host that is fenced while it boots comes back by itself", () =>
+  withSite({ hosts: ALL_WAYS }, async (site) => {
+    for (const host of site.hosts.slice(0, 2)) {
+      await closeFiles(host);
+      await host.sh("sync /mnt/vol");
+      const rid = await host.rid(), before = site.fenced().length;
+      await host.cutPower();
+      // Its first boot gets no further than to the wait for this device.
+      const link = `${host.root}/srv/disks/meta`;
+      Deno.removeSync(link);
+      await host.boot();
+      await until("it is fenced", () => site.fenced().length > before);
+      await until("it has booted again", () => host.succeeds("journalctl -q -b -2 -n1 | grep ."));
+      Deno.symlinkSync("/dev/sdb", link);
+      await host.mounted();
+      await findFiles(host);
+      assert.deepEqual(site.fenced().slice(before), [`${host.name} ${rid} on`]);
+    }
+  }));
+
+stepAlone(
+  "the timer's check finds damage, and a mount that it ends is not restarted",
+  ["unit", "fstab"],
+  async (host, site) => {
+    const inos = await host.sh(`systemctl disable --now scoutfs-archive
+    cd /mnt/vol; echo 1 >one; echo 2 >two; stat -c %i one two`);
+    await host.sh("systemctl start scoutfs-fsck; scoutfs status");
+    await host.poweroff();
+    // Both files get the same block, which cannot be freed twice.
+    const meta = openDevice(Deno.readTextFileSync(`${site.dir}/host1/meta`).trim(), {
+      write: true,
+    });
+    const [one, two] = inos.split("\n").map((ino) => extentKey(Number(ino), 0, 1));
+    const surgeon = new Surgeon(meta);
+    surgeon.replaceItem(two, surgeon.value(one)!);
+    meta.close();
+    await site.boot();
+    await host.sh("systemctl list-timers | grep 'Sun .* scoutfs-fsck.service'");
+    assert.match(
+      await host.sh("! systemctl start scoutfs-fsck && ! scoutfs status"),
+      /^critical: .*damaged/m,
+    );
+    await host.sh("cd /mnt/vol; truncate -s 0 one two; sync . || true");
+    await host.until("journalctl -b -p warning | grep 'is not mounted again'");
+    assert.equal(await host.sh("journalctl -b | grep -c ': mounting '"), "1");
+    await host.sh("! findmnt /mnt/vol || exit; ! touch /mnt/vol/beneath");
+    await host.sh(`scoutfs fsck -y /dev/sdb /dev/sdc || [ $? = 1 ]
+    if [ -s /etc/fstab ]; then mount /mnt/vol; else systemctl start scoutfs@v; fi`);
+    // From then on a crash is a crash again.
+    await host.killMount();
+    await host.mounted();
+  },
+);
 
 step("a mount that is killed in a cluster comes back", { hosts: ALL_WAYS }, async (site) => {
   for (const host of site.hosts) {

@@ -4,13 +4,14 @@
  * site runs.
  */
 
+import { createHash } from "node:crypto";
 import { existsSync } from "node:fs";
 
 export const HOME = "/var/tmp/scoutfs-site";
 const ROOT = new URL("../..", import.meta.url).pathname;
-const SYSTEM = `${HOME}/debian`;
 const PACKAGES =
-  "systemd,systemd-sysv,dbus,iproute2,procps,libisal2,python3-minimal,plocate,nfs-kernel-server";
+  "systemd,systemd-sysv,dbus,iproute2,procps,libisal2,python3-minimal,plocate,nfs-kernel-server,udev,kmod";
+const SYSTEM = `${HOME}/debian-${createHash("sha1").update(PACKAGES).digest("hex").slice(0, 12)}`;
 
 /** Runs a script on this machine and returns what it prints. Throws if it fails. */
 export async function bash(script: string, ...args: string[]): Promise<string> {
@@ -45,6 +46,14 @@ const system = (): Promise<string> =>
     debootstrap --variant=minbase --include=${PACKAGES} $VERSION_CODENAME $new "$mirror"`,
   );
 
+/** The files of Debian's package. It is not installed, which would start a virtual switch. */
+export const userModeLinux = (): Promise<string> =>
+  made(
+    `${HOME}/user-mode-linux`,
+    "a kernel",
+    "cd $new; apt-get -qq download user-mode-linux; dpkg -x *.deb .; rm *.deb",
+  );
+
 /** A hash of the program's files, taken once: they may be edited while tests run. */
 let checkout: string | undefined;
 
@@ -70,7 +79,9 @@ export async function debianPackage(commit?: string): Promise<string> {
 export async function rootLayers(deb: string): Promise<string> {
   const lower = await system();
   const installed = await made(
-    `${HOME}/installed-${(await bash('sha1sum <"$1"', deb)).slice(0, 12)}`,
+    `${HOME}/installed-${
+      (await bash('echo "$2" | cat - "$1" | sha1sum', deb, lower)).slice(0, 12)
+    }`,
     "a root disk with that package",
     `mkdir $new/{upper,work,root}; cp "${deb}" $new/upper/scoutfs.deb
     unshare -m sh -ec "mount -t overlay root -o lowerdir=${lower},upperdir=$new/upper,workdir=$new/work $new/root

@@ -21,7 +21,8 @@ export async function upgrade(commit: string): Promise<void> {
         systemctl start scoutfs-archive load`);
       assert.equal(await site.hosts[host.nr % 3].sh(`cat ${file}`), host.name);
       await site.each((each) => each.until("scoutfs status"));
-      console.log(`${host.name} is upgraded`);
+      await load.check();
+      console.log(`${host.name} is upgraded, and ${load.kept.length} files are whole`);
     }
     // Without a boot in between, the new order of the shutdown holds already.
     await load.goesOn();
