@@ -15,6 +15,8 @@ const FILES_FROM = [
   "also the paths in this list, by lines or zero bytes; - is standard input",
 ] as const;
 
+const repeated = (value: string, earlier: string[] = []) => [...earlier, value];
+
 const FILE_COMMANDS = [
   ["copy", "Copy files to their targets now", "wait for targets that are away"],
   ["release", "Free the blocks of files whose copies are verified", "copy first what lacks a copy"],
@@ -209,12 +211,23 @@ function catalogCommands(c: Command, perform: Perform): void {
 }
 
 function importCommand(c: Command, perform: Perform): void {
-  c.command("import").description("Add a directory, a bucket or tar files as offline files")
+  c.command("import").description("Bring in a directory, a bucket, or tar and zip files")
     .usage("[options] <source...> <path>").argument("<paths...>")
     .option(
       "--checksums <file>",
-      "a list of sha256sum or md5sum, or a BagIt manifest; may be repeated",
-      (path: string, earlier: string[] = []) => [...earlier, path],
+      "a list of sha256sum or its kin, or a BagIt manifest; may be repeated",
+      repeated,
+    )
+    .option("--drop-checksums", "take back the lists of earlier imports")
+    .option(
+      "--exclude <pattern>",
+      "leave these paths out, as in .gitignore; may be repeated",
+      repeated,
+    )
+    .option("--delete", "remove what was imported, and the source no longer has")
+    .option(
+      "--max-unpacked <size>",
+      "of a compressed source; default: 1 GiB and 1,000 times its size",
     )
     .option("--credentials <file>", "of a bucket: the file with its keys")
     .option("--region <name>", "of a bucket, where its address does not tell")
@@ -231,7 +244,7 @@ function exportCommand(c: Command, perform: Perform): void {
   c.command("export").description(
     "Write files of the archive to any filesystem, or as a tar stream",
   )
-    .argument("[path...]", "default: all")
+    .argument("[path...]", "default: all").option(...FILES_FROM)
     .option("--to <directory>", "it takes the place of the volume's root; nothing is replaced")
     .option("--tar <file>", "write one tar stream instead; - is standard output")
     .option("--sums <file>", "also write a list for `sha256sum -c`")

@@ -76,6 +76,7 @@ function say(name: string, lines: readonly string[]): number {
 
 async function runCommand(entry: CommandEntry, args: string[]): Promise<number> {
   let statuses = { usage: STATUSES.usage, failure: entry.unloadable ?? STATUSES.failure };
+  let typed = entry.name;
   try {
     const { command: spec } = await entry.load();
     statuses = spec.statuses ?? STATUSES;
@@ -88,6 +89,7 @@ async function runCommand(entry: CommandEntry, args: string[]): Promise<number> 
     spec.setup(command as Command);
     command.addHelpText("after", `\nExample:\n  scoutfs ${entry.example}`);
     const sub = command.commands.find((c) => c.name() === args[0]);
+    typed = wholeName(command as Command, args);
     const long = [...command.options, ...sub?.options ?? []].flatMap((o) =>
       o.long === undefined ? [] : [o.long]
     );
@@ -99,8 +101,19 @@ async function runCommand(entry: CommandEntry, args: string[]): Promise<number> 
     await command.parseAsync(expanded, { from: "user" });
     return Number(Deno.exitCode);
   } catch (e) {
-    return report(entry.name, e, statuses);
+    return report(entry.name, e, statuses, typed);
   }
+}
+
+/** With the subcommands among `args`. Commands of the reference have none, and keep its wording. */
+function wholeName(command: Command, args: readonly string[]): string {
+  if (command.commands.length === 0) return command.name();
+  const names = ["scoutfs", command.name()];
+  for (const arg of args) {
+    const sub = command.commands.find((c) => c.name() === arg);
+    if (sub !== undefined) names.push((command = sub as Command).name());
+  }
+  return names.join(" ");
 }
 
 /** Completes long options that were given as an unambiguous prefix, as GNU programs do. */
@@ -138,7 +151,7 @@ function splitOnce(text: string, separator: string): [string, string | undefined
 }
 
 /** Says on standard error why a command ended, if anybody takes it; returns the exit status. */
-function report(name: string, e: unknown, statuses: typeof STATUSES): number {
+function report(name: string, e: unknown, statuses: typeof STATUSES, typed = name): number {
   exitIfNotPermitted(e);
   if (e instanceof CommanderError && e.exitCode === 0) return 0;
   if (Deno.env.get("SCOUTFS_DEBUG") === "1" && e instanceof Error) {
@@ -146,8 +159,8 @@ function report(name: string, e: unknown, statuses: typeof STATUSES): number {
   }
   if (e instanceof CommanderError || e instanceof UsageError) {
     const lines = e.message.replace(/^error: /, "").split(/\n(?=\(Did you mean)/);
-    complain(`${name}: ${lines.map(printable).join("\n")}`);
-    complain(`Try \`${name} --help' or \`${name} --usage' for more information.`);
+    complain(`${typed}: ${lines.map(printable).join("\n")}`);
+    complain(`Try \`${typed} --help' or \`${typed} --usage' for more information.`);
     return statuses.usage;
   }
   const known = errnoOfFailure(e);

@@ -126,7 +126,7 @@ Maintainer: ${MAINTAINER}
 Installed-Size: ${kib}
 Depends: libc6 (>= 2.27), libgcc-s1, e2fsprogs
 Recommends: libisal2, libssl3 | libssl1.1, kmod
-Suggests: fuse3
+Suggests: fuse3, libarchive-tools, xz-utils, zstd, bzip2
 Section: admin
 Priority: optional
 Description: ${SUMMARY}

@@ -75,6 +75,7 @@ const PACKAGES = {
   debootstrap: { name: "debootstrap", probes: program("debootstrap") },
   iproute: { name: "iproute2", probes: program("ip") },
   xz: { name: "xz-utils", probes: program("xz") },
+  zip: { name: "zip", probes: program("zip") },
 } satisfies Record<string, Package>;
 
 export type PackageName = keyof typeof PACKAGES;

@@ -16,9 +16,14 @@ export interface DirectoryAddress {
   readonly directory: string;
   /** Of that directory. Another one means that its filesystem is not mounted. */
   readonly ino: number;
+  /** Where `ino` is rounded. */
+  readonly exactIno?: string | undefined;
   /** When that directory was made, if its filesystem tells. */
   readonly born?: string | undefined;
 }
+
+export const hasSameInode = (stored: DirectoryAddress, now: DirectoryAddress): boolean =>
+  stored.ino === now.ino && (stored.exactIno ?? now.exactIno) === now.exactIno;
 
 /** The keys of an S3 target. */
 export interface BucketSourceAddress {
@@ -70,13 +75,41 @@ export interface SourceEntry extends Fields {
   readonly location: SourceLocation | null;
   /** The same for all names of one inode. Absent: it has one name. */
   readonly inode?: string | undefined;
+  /**
+   * While the first text stays the same, the second changes at least whenever the contents do. If the
+   * first is empty, each change of the second means new contents.
+   */
+  readonly revision?: readonly [of: string, at: string] | undefined;
+  /** Of a directory below the root. */
+  readonly isMountPoint?: boolean | undefined;
+  /** Of a regular file in a stream. It can be read once, before the next entry is asked for. */
+  readonly data?: {
+    /** Without its holes. */
+    readonly bytes: number;
+    read(): AsyncIterable<readonly [offset: number, bytes: Uint8Array]>;
+  } | undefined;
+  /** What could not be taken over. The entry then gives less access than its source. */
+  readonly flaw?: string | undefined;
 }
+
+/** The entry as its owner's alone, since what should restrict its access cannot be applied. */
+export const closed = <T extends Pick<SourceEntry, "mode" | "xattrs" | "target">>(
+  entry: T,
+  why: string,
+): T => ({
+  ...entry,
+  mode: entry.target === null ? entry.mode & ~0o6077 : entry.mode,
+  xattrs: entry.xattrs.filter(([name]) => !name.startsWith("system.posix_acl_")),
+  flaw: `${why}: only its owner has access`,
+});
 
 /** Something in a source that cannot be imported. */
 export interface SourceProblem {
   /** As the user would name it. */
   readonly where: string;
   readonly problem: string;
+  /** All that it concerns is at or below this. Absent: the source may have anything else. */
+  readonly path?: string | undefined;
 }
 
 /** A directory comes before what is in it, if it comes at all. Nothing is below it after its end. */
@@ -90,11 +123,14 @@ export interface SourceListing extends AsyncDisposable {
   /** The same whenever this source is listed. Others have it only if they take its place. */
   readonly key: string;
   readonly address: SourceAddress;
+  /** A `tree` can change after it was listed. The others are files that hold a tree. */
+  readonly kind: "tree" | "tar" | "stream";
   /** The directories where a BagIt bag could begin. */
   readonly tops: readonly string[];
   /** Null unless that is a regular file. */
   find(path: string): Promise<SourceLocation | null>;
   /** What stays the same of a file when its source is mounted again, with other inode numbers. */
   traitsOf(location: SourceLocation): string;
-  entries(): AsyncIterable<Listed>;
+  /** It need not enter the directories that are excluded. */
+  entries(isExcluded?: (path: string) => boolean): AsyncIterable<Listed>;
 }

@@ -2,7 +2,7 @@
  * Gives an exported inode its owner, attributes, mode and times.
  *
  * Invariant: what cannot be set never widens access. Without its owner a file gets no set-id bits, and
- * without its ACL only the permissions that admit nobody whom the ACL kept out.
+ * without its group or its ACL only the permissions that admit nobody whom the ACL kept out.
  */
 
 import { EACCES, EDQUOT, EIO, EPERM, EROFS } from "../../format/errno.ts";
@@ -14,16 +14,19 @@ import type { Inode } from "./handles.ts";
 import { type Outcomes, portableXattrs } from "./outcomes.ts";
 
 const SET_ID = 0o6000;
+/** For chown(2). */
+const SAME = 2 ** 32 - 1;
 
 /** What is refused goes to `outcomes`. Only a failure of the filesystem itself is thrown. */
 export function setFields(inode: Inode, record: InodeRecord, path: string, outcomes: Outcomes) {
-  const attempt = (what: string, set: () => void): boolean => {
+  const attempt = (what: string, set: () => void, tells = true): boolean => {
     try {
       set();
       return true;
     } catch (e) {
       const { errno, message } = survivable(e);
       if (errno === EIO || errno === EROFS || errno === EDQUOT) throw e;
+      if (!tells) return false;
       const needsRoot = Deno.uid() !== 0 && (errno === EPERM || errno === EACCES);
       if (needsRoot) outcomes.common("note", path, `only root can set ${what}`);
       else outcomes.common("failed", path, `cannot set ${what}: ${message}`);
@@ -34,6 +37,7 @@ export function setFields(inode: Inode, record: InodeRecord, path: string, outco
   // First: a change of owner drops set-id bits and capabilities.
   const isOwned = attempt("the owner", () => inode.setOwner(record.uid, record.gid));
   if (!isOwned && !isDirectory(record)) mode &= ~SET_ID;
+  const hasGroup = isOwned || attempt("the owner", () => inode.setOwner(SAME, record.gid), false);
   // The ACL comes last, since it can take away the permission to set the others.
   const xattrs = portableXattrs(record).sort(([a], [b]) =>
     +(a === ACCESS_ACL) - +(b === ACCESS_ACL)
@@ -42,9 +46,12 @@ export function setFields(inode: Inode, record: InodeRecord, path: string, outco
     const what = name === ACCESS_ACL || name === DEFAULT_ACL
       ? "the ACL"
       : `${/^(user|trusted|security|system)\./.exec(name)?.[0] ?? "other "}* attributes`;
-    const isSet = attempt(what, () => inode.setXattr(name, value));
+    const isSet = (hasGroup || name !== ACCESS_ACL) &&
+      attempt(what, () => inode.setXattr(name, value));
     if (!isSet && name === ACCESS_ACL) mode &= modeWithoutAcl(record);
   }
+  // Another group would get the rights of its own, whose members would count among the others.
+  if (!hasGroup) mode &= ~0o77 | (mode >> 3 & mode & 7) * 0o11;
   if (record.target === undefined) attempt("the mode", () => inode.setMode(mode));
   attempt("the times", () => inode.setTimes(timeOf(record.atime), timeOf(record.mtime)));
 }

@@ -16,7 +16,7 @@ import type { Stat } from "../../fs/live/stat.ts";
 import { SpoolError, survivable } from "../base/errors.ts";
 import { type InodeRecord, timeOf } from "../catalog/record.ts";
 import { placerOf } from "../read/piece.ts";
-import { isWithin, nameOf, parentOf } from "../restore/paths.ts";
+import { isWithin, join, nameOf, parentOf } from "../restore/paths.ts";
 import type { PlannedDirectory, PlannedFile } from "../restore/plan.ts";
 import { isDirectory, isFile } from "../state/inodes.ts";
 import { type Destination, dropAcls, STAGING, UNFINISHED_MODE } from "./destination.ts";
@@ -47,6 +47,7 @@ export class TreeWriter {
   readonly #stagingStat: Stat;
   /** Whether this run has made all directories below the root, so that no name in them is taken. */
   #hasMadeAll = false;
+  #listed: { dir: string; names: Set<string> } | null = null;
   readonly #buffer = new Uint8Array(HASH_BYTES);
 
   constructor(private readonly job: Job, private readonly to: Destination) {
@@ -105,7 +106,7 @@ export class TreeWriter {
       return plan.setDirectory(dir, null, true);
     }
     const stat = parent.stat(name);
-    if (stat === null || !isDirectory(stat)) {
+    if (stat === null || !isDirectory(stat) || this.#isOfTwin(path)) {
       throw new FsError(EEXIST, "something else has its name");
     }
     outcomes.present(1);
@@ -140,6 +141,26 @@ export class TreeWriter {
     return this.to.directoryAt(parentOf(path));
   }
 
+  /** Whether what answers to the path has another name: some filesystems ignore case or Unicode's forms. */
+  #isOfTwin(path: string): boolean {
+    const dir = parentOf(path), parent = this.#parentOf(path), name = nameOf(path);
+    const forms = new Set([
+      name.normalize("NFC"),
+      name.normalize("NFD"),
+      name.replace(/[. ]+$/, ""),
+    ]);
+    const twin = [name.toUpperCase(), name.toLowerCase(), ...forms].find((one) =>
+      one && one !== name
+    );
+    if (twin === undefined || parent.stat(twin) === null) return false;
+    if (this.#listed?.dir !== dir) this.#listed = { dir, names: new Set(parent.names()) };
+    const { names } = this.#listed;
+    // Such a filesystem may also change the form of a name that has no twin.
+    const isOwn = (form: string) =>
+      names.has(form) && this.job.plan.typeAt(join(dir, form)) === null;
+    return !names.has(name) && ![...forms].some(isOwn);
+  }
+
   /** Deals with the names that are taken. If no name has the file yet, it is made or scheduled. */
   async #begin(planned: PlannedFile): Promise<void> {
     const { outcomes, schedule } = this.job, { item } = planned;
@@ -149,7 +170,7 @@ export class TreeWriter {
         const isFree = this.#hasMadeAll && parentOf(path) !== "";
         const stat = isFree ? null : this.#parentOf(path).stat(nameOf(path));
         if (stat === null) free.push(path);
-        else if (isSame(stat, item.record)) same.push(path);
+        else if (isSame(stat, item.record) && !this.#isOfTwin(path)) same.push(path);
         else outcomes.tell({ kind: "differs", path, message: "something else has its name" });
       } catch (e) {
         this.#fail([path], e);

@@ -1,68 +1,42 @@
 /**
- * Lists of checksums: what `sha256sum`, `md5sum` and their kin print, and the manifests of BagIt bags
- * (RFC 8493). They are kept in a table, and each file gets its own when it is made.
+ * Lists of checksums: what `sha256sum`, `md5sum`, hashdeep and their kin print, and the manifests of BagIt
+ * bags (RFC 8493). They are kept in a table, and each file gets its own when it is made.
  */
 
-import { Buffer } from "node:buffer";
 import { EINVAL } from "../../format/errno.ts";
-import { textOfBytes } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { survivable } from "../base/errors.ts";
-import type { SourceFile, SourceListing, SourceReader } from "../base/import_source.ts";
+import type { SourceListing, SourceLocation, SourceReader } from "../base/import_source.ts";
+import { linesOf, type List, spellingOf } from "../base/lists.ts";
 import { escaped, type Tables, unescaped } from "../base/tables.ts";
+import { checkListed } from "../read/origins.ts";
 import { isWithin, join, nameOf, parentOf } from "../restore/paths.ts";
 import type { Checksums } from "../state/origin.ts";
+import { algorithmsOf, BAG_ALGORITHMS, type ListedSum, sumsIn } from "./checksum_lines.ts";
 
-export interface ChecksumList {
-  /** Its path, for messages. A manifest of BagIt is known by its name. */
-  readonly name: string;
-  readonly size: number;
-  readonly file: Pick<SourceFile, "read">;
-}
-
-/** By the number of hexadecimal digits. */
-const ALGORITHMS = new Map([
-  [32, "md5"],
-  [40, "sha1"],
-  [56, "sha224"],
-  [64, "sha256"],
-  [96, "sha384"],
-  [128, "sha512"],
-]);
 const MANIFEST = /^(tag)?manifest-\w+\.txt$/;
 const READ_BYTES = 1 << 20;
-const ESCAPES: Readonly<Record<string, string>> = { n: "\n", r: "\r", "\\": "\\" };
+/** Of the first lines, the smallest few files are read to find the algorithm of a list. */
+const PROBED_LINES = 100, PROBED_FILES = 3, MOST_PROBED_BYTES = 1 << 30;
 
-async function* linesOf({ name, size, file }: ChecksumList): AsyncIterable<string> {
-  let rest: Uint8Array = new Uint8Array(0);
-  for (let offset = 0; offset < size; offset += READ_BYTES) {
-    const chunk = new Uint8Array(Math.min(READ_BYTES, size - offset));
-    await file.read(chunk, offset);
-    const bytes = Buffer.concat([rest, chunk]), end = bytes.lastIndexOf(0x0a) + 1;
-    if (end > 0) yield* textOfBytes(bytes.subarray(0, end - 1)).split("\n");
-    rest = bytes.subarray(end);
-    if (rest.length > READ_BYTES) throw new FsError(EINVAL, `${name}: not a list of checksums`);
+const listIn = (reader: SourceReader, name: string, location: SourceLocation): List => ({
+  name,
+  async *chunks() {
+    await using file = await reader.open(location);
+    for (let offset = 0; offset < location.size; offset += READ_BYTES) {
+      const chunk = new Uint8Array(Math.min(READ_BYTES, location.size - offset));
+      await file.read(chunk, offset);
+      yield chunk;
+    }
+  },
+});
+
+async function encodingOfBag(declaration: List): Promise<string | undefined> {
+  for await (const { text } of linesOf(declaration)) {
+    const [, encoding] = /^Tag-File-Character-Encoding\s*:\s*(\S+)/i.exec(text) ?? [];
+    if (encoding !== undefined) return encoding;
   }
-  yield textOfBytes(rest);
-}
-
-type Line = { readonly path: string; readonly digits: string } | null;
-
-/** `DIGITS  PATH`, or `SHA256 (PATH) = DIGITS`. A backslash in front means that the path has escapes. */
-function parseSumLine(line: string): Line {
-  const { groups } = /^\\?(?<digits>[\da-f]+)(?: [ *]?|\t)(?<path>.+)$/is.exec(line) ??
-    /^\\?(?:MD5|SHA(?:2-)?\d+) ?\((?<path>.+)\) ?= (?<digits>[\da-f]+)$/is.exec(line) ?? {};
-  if (groups === undefined) return null;
-  const { path, digits } = groups;
-  return {
-    digits,
-    path: line[0] === "\\" ? path.replace(/\\([nr\\])/g, (_, c) => ESCAPES[c]) : path,
-  };
-}
-
-function parseManifestLine(line: string): Line {
-  const [, digits, path] = /^([\da-f]+)[ \t]+\*?(.+)$/is.exec(line) ?? [];
-  return digits ? { digits, path } : null;
+  return undefined;
 }
 
 export class ChecksumTable {
@@ -81,23 +55,32 @@ export class ChecksumTable {
   }
 
   /** A list that the user has named. Its paths begin at the source's root, or where it lies in that. */
-  add(list: ChecksumList): Promise<void> {
+  add(list: List, reader: SourceReader): Promise<void> {
     const own = this.#withinSource(list.name);
-    return this.#add(list, own === null ? "" : parentOf(own), own);
+    return this.#add(list, reader, own === null ? "" : parentOf(own), own);
   }
 
   /** Adds the manifests of the source, if that is a bag. Returns their names. */
   async addBags(reader: SourceReader): Promise<string[]> {
     const { listing } = this, found: string[] = [];
-    const names = [...ALGORITHMS.values()].flatMap((a) => [`manifest-${a}`, `tagmanifest-${a}`]);
+    const names = BAG_ALGORITHMS.flatMap((a) => [`manifest-${a}`, `tagmanifest-${a}`]);
     for (const top of listing.tops) {
-      if (await listing.find(join(top, "bagit.txt")) === null) continue;
+      const declaration = await listing.find(join(top, "bagit.txt"));
+      if (declaration === null) continue;
+      const encoding = await encodingOfBag(
+        listIn(reader, `${listing.name}/bagit.txt`, declaration),
+      );
       this.#payloads.add(join(top, "data"));
       for (const path of names.map((name) => join(top, `${name}.txt`))) {
         const location = await listing.find(path);
         if (location === null) continue;
-        await using file = await reader.open(location);
-        await this.#add({ name: `${listing.name}/${path}`, size: location.size, file }, top, path);
+        await this.#add(
+          listIn(reader, `${listing.name}/${path}`, location),
+          reader,
+          top,
+          path,
+          encoding,
+        );
         found.push(path);
       }
     }
@@ -113,37 +96,73 @@ export class ChecksumTable {
   async #decoded(path: string): Promise<string> {
     const strict = path.replace(/%(0a|0d|25)/gi, decodeURIComponent);
     const lax = path.replace(/%(0a|0d)/gi, decodeURIComponent);
-    const has = async (path: string) => {
-      const found = await this.listing.find(path).catch(survivable);
-      return found !== null && !(found instanceof FsError);
+    return strict !== lax && !await this.#find(strict) && await this.#find(lax) ? lax : strict;
+  }
+
+  async #find(path: string): Promise<SourceLocation | null> {
+    const found = await this.listing.find(path).catch(survivable);
+    return found instanceof FsError ? null : found;
+  }
+
+  /** From the source's root. `dir` is where the list's relative paths begin. */
+  async #pathOf({ path: written, where }: ListedSum, dir: string, isManifest: boolean) {
+    const resolved = (path: string) => {
+      const given = path.startsWith("/") ? this.#withinSource(path) ?? path : join(dir, path);
+      return given.split("/").filter((name) => name !== "" && name !== ".").join("/");
     };
-    return strict !== lax && !await has(strict) && await has(lax) ? lax : strict;
+    const exists = async (path: string) => await this.#find(resolved(path)) !== null;
+    const path = resolved(await spellingOf(written, where, exists));
+    return isManifest ? await this.#decoded(path) : path;
+  }
+
+  /** Lines of `b2sum` look like those of `sha512sum`, and the wrong one would make all files unreadable. */
+  async #probe(name: string, sums: readonly ListedSum[], reader: SourceReader): Promise<string> {
+    const candidates = algorithmsOf(sums[0].digits), files = [];
+    for (const { path, digits } of sums) {
+      const location = await this.#find(path);
+      if (location && location.size <= MOST_PROBED_BYTES) files.push({ location, digits });
+    }
+    const probed = files.sort((a, b) => a.location.size - b.location.size).slice(0, PROBED_FILES);
+    for (const algorithm of candidates) {
+      for (const { location, digits } of probed) {
+        await using file = await reader.open(location);
+        const origin = { ...location, checksums: { [algorithm]: digits } };
+        if (!await checkListed(file, origin, () => {}).catch(survivable)) return algorithm;
+      }
+    }
+    if (probed.length === 0) return candidates[0];
+    const what = `the files that were tried do not have their checksums by ${
+      candidates.join(" or ")
+    }`;
+    throw new FsError(EINVAL, `${name}: ${what}: is it a list of another algorithm?`);
   }
 
   /** `own` is the list's path in the source, if it lies there. */
-  async #add(list: ChecksumList, dir: string, own: string | null): Promise<void> {
-    const isManifest = MANIFEST.test(nameOf(list.name));
-    let nr = 0, count = 0;
-    for await (const whole of linesOf(list)) {
-      const line = (nr++ === 0 ? whole.replace(/^\ufeff/, "") : whole).replace(/\r$/, "");
-      if (line === "" || line.startsWith("#")) continue;
-      const mistake = (why: string) => new FsError(EINVAL, `${list.name}:${nr}: ${why}`);
-      const parsed = isManifest ? parseManifestLine(line) : parseSumLine(line);
-      const algorithm = ALGORITHMS.get(parsed?.digits.length ?? 0);
-      if (parsed === null || algorithm === undefined) {
-        throw mistake("expected a checksum and a path, as sha256sum and md5sum print them");
+  async #add(list: List, reader: SourceReader, dir: string, own: string | null, encoding?: string) {
+    const isManifest = MANIFEST.test(nameOf(list.name)), waiting: ListedSum[] = [];
+    const probed = new Map<number, string>();
+    const insertAll = async () => {
+      for (const sum of waiting) {
+        const { path, digits, digits: { length }, where } = sum;
+        if (sum.algorithm === null && !probed.has(length)) {
+          const alike = waiting.filter((other) =>
+            !other.algorithm && other.digits.length === length
+          );
+          probed.set(length, await this.#probe(list.name, alike, reader));
+        }
+        if (this.#insert(path, sum.algorithm ?? probed.get(length)!, digits)) continue;
+        throw new FsError(EINVAL, `${where}: ${path} was listed before with another checksum`);
       }
-      const given = parsed.path.startsWith("/")
-        ? this.#withinSource(parsed.path) ?? parsed.path
-        : join(dir, parsed.path);
-      const plain = given.split("/").filter((name) => name !== "" && name !== ".").join("/");
-      const path = isManifest ? await this.#decoded(plain) : plain;
+      waiting.length = 0;
+    };
+    let count = 0;
+    for await (const sum of sumsIn(list, isManifest, encoding)) {
+      const path = await this.#pathOf(sum, dir, isManifest);
       // `find . -type f -exec sha256sum {} + >SUMS` lists SUMS as it was when half written.
-      if (path !== own && !this.#insert(path, algorithm, parsed.digits.toLowerCase())) {
-        throw mistake(`${parsed.path} was listed before with another checksum`);
-      }
+      if (path !== own && waiting.push({ ...sum, path }) === PROBED_LINES) await insertAll();
       count++;
     }
+    await insertAll();
     // The manifest of a bag without files is empty.
     if (count === 0 && !isManifest) throw new FsError(EINVAL, `${list.name}: it has no checksum`);
     if (isManifest) this.#manifestDirectories.add(dir);

@@ -6,31 +6,48 @@
  */
 
 import { ROOT_INO } from "../../format/constants.ts";
+import { EINVAL } from "../../format/errno.ts";
 import { S_IFDIR } from "../../format/linux.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { InodeInfo, Link } from "../../fs/live/volume.ts";
 import { escaped, type Tables, unescaped } from "../base/tables.ts";
-import { type InodeRecord, timeOf } from "../catalog/record.ts";
+import { type InodeRecord, storedTime, timeOf } from "../catalog/record.ts";
 import { UNFINISHED } from "../index/inodes.ts";
 import { wouldExpose } from "../restore/builder.ts";
 import { differenceOf } from "../restore/existing.ts";
 import { newDirectory } from "../restore/new_inodes.ts";
-import { nameOf, parentOf } from "../restore/paths.ts";
+import { isWithin, nameOf, parentOf } from "../restore/paths.ts";
 import { isDirectory } from "../state/inodes.ts";
-import type { Making } from "./making.ts";
+import {
+  type Baseline,
+  baselineAt,
+  baselineAttribute,
+  baselineOf,
+  changesOf,
+  hasSide,
+  merged,
+} from "./baseline.ts";
+import { CONFLICT, type Making, UNMOUNTED } from "./making.ts";
 
-/** `record` is null for one that is only on the way to other paths. */
-interface Wanted {
-  readonly path: string;
-  readonly record: InodeRecord | null;
+/** A directory that the source describes. */
+export interface GivenDirectory {
+  readonly record: InodeRecord;
+  readonly baseline: Baseline;
 }
 
-/** `ino` is null if nothing can be made in it; `record` if it needs no finishing. */
+/** `given` is absent for one that is only on the way to other paths. */
+interface Wanted {
+  readonly path: string;
+  readonly given: GivenDirectory | undefined;
+}
+
+/** `ino` is null if nothing can be made in it. `due`: what it has yet to get from `record`. */
 interface Row {
   readonly id: number;
   readonly path: string;
   readonly ino: number | null;
   readonly record: string | null;
+  readonly due: "all" | "times" | null;
 }
 
 const depthOf = ({ path }: Wanted): number => path.split("/").length;
@@ -39,16 +56,17 @@ export class Directories {
   /** Most paths are in the same directory as the one before. */
   #last: Row | undefined;
 
-  /** `umask` is for the directories that the source says nothing of. */
+  /** `umask` is for the directories that the source says nothing of. `onUnusable`: nothing goes there. */
   constructor(
     private readonly making: Making,
     private readonly tables: Tables,
-    private readonly umask: number,
+    private readonly request: { readonly to: string; readonly umask: number },
+    private readonly onUnusable: (path: string) => void,
   ) {
     tables.define(
-      "CREATE TABLE directories(id INTEGER PRIMARY KEY, path TEXT UNIQUE, ino, record)",
+      "CREATE TABLE directories(id INTEGER PRIMARY KEY, path TEXT UNIQUE, ino, record, due)",
     );
-    this.#keep("", ROOT_INO, null);
+    this.#keep("", ROOT_INO);
   }
 
   /** Where a path's name goes, after `ensure`. Null if its directory was reported as unusable. */
@@ -58,11 +76,19 @@ export class Directories {
   }
 
   /** Makes the `given` directories, and those that lead to them and to `others`. */
-  async ensure(given: ReadonlyMap<string, InodeRecord>, others: readonly string[]): Promise<void> {
+  async ensure(
+    given: ReadonlyMap<string, GivenDirectory>,
+    others: readonly string[],
+  ): Promise<void> {
+    // A stream can describe a directory after what is in it.
+    for (const path of given.keys()) {
+      if (path !== "") this.tables.run("DELETE FROM directories WHERE path = ?", escaped(path));
+    }
+    this.#last = undefined;
     const wanted = new Map<string, Wanted>();
     for (let path of [...given.keys(), ...others.map(parentOf)]) {
       for (; !wanted.has(path) && this.#row(path) === undefined; path = parentOf(path)) {
-        wanted.set(path, { path, record: given.get(path) ?? null });
+        wanted.set(path, { path, given: given.get(path) });
       }
     }
     const levels = [...Map.groupBy(wanted.values(), depthOf)].sort(([a], [b]) => a - b);
@@ -72,51 +98,119 @@ export class Directories {
   async #ensureLevel(all: readonly Wanted[]): Promise<void> {
     const { making } = this, now = making.archive.clock.now();
     const reachable = all.flatMap((dir) => {
-      const link = this.linkOf(dir.path);
-      if (link === null) this.#keep(dir.path, null, null);
-      return link === null ? [] : [{ ...dir, link, fields: dir.record ?? this.#plainRecord(now) }];
+      const link = this.linkOf(dir.path), fields = dir.given?.record ?? this.#plainRecord(now);
+      if (link === null) this.#keep(dir.path, null);
+      return link === null ? [] : [{ ...dir, link, fields }];
     });
     const found = await making.find(reachable.map(({ link }) => link));
-    const missing = reachable.filter((_, i) => found[i] === null);
+    for (const [i, { path, link }] of reachable.entries()) {
+      if (await this.#givesWay(path, link, found[i]).catch((e) => making.fail(path, e))) {
+        found[i] = null;
+      }
+    }
     const made = await making.make(
-      missing.map(({ link, fields }) => newDirectory(link, fields, now)),
+      reachable.filter((_, i) => found[i] === null).map((dir) => {
+        const inode = newDirectory(dir.link, dir.fields, now), baseline = this.#baselineOf(dir);
+        return baseline
+          ? { ...inode, xattrs: [...inode.xattrs, baselineAttribute(baseline)] }
+          : inode;
+      }),
     );
     for (const [i, dir] of reachable.entries()) {
       const one = found[i] ?? made.shift()!;
+      const fail = (e: unknown) => {
+        this.#keep(dir.path, null);
+        making.fail(dir.path, e);
+      };
       if (typeof one === "number") {
-        this.#keep(dir.path, one, dir.fields);
+        this.#keep(dir.path, one, dir.fields, "all");
+        this.touch(dir.path);
         making.countImported(dir.path, 0);
-      } else if (one instanceof FsError) {
-        this.#keep(dir.path, null, null);
-        making.fail(dir.path, one);
-      } else this.#useExisting(dir, dir.fields, one);
+      } else if (one instanceof FsError) fail(one);
+      else await this.#useExisting(dir, one).catch(fail);
     }
   }
 
+  /** Null above the place of the import. */
+  #baselineOf({ path, given, fields }: Wanted & { fields: InodeRecord }): Baseline | null {
+    const { making } = this;
+    if (!isWithin(path, this.request.to)) return null;
+    return given?.baseline ?? baselineOf(making.nr, { path: making.inSource(path) }, fields);
+  }
+
+  /** Removes an imported file whose name the source has given to a directory. */
+  async #givesWay(path: string, link: Link, found: InodeInfo | FsError | null): Promise<boolean> {
+    if (found === null || found instanceof FsError || isDirectory(found)) return false;
+    const { making } = this;
+    const base = isWithin(path, this.request.to) &&
+      baselineAt(found, making.nr, making.inSource(path));
+    if (!base) return false;
+    return !hasSide(changesOf(base, found, base), "volume") &&
+      await making.removeIfStill(link, found);
+  }
+
   #plainRecord(nowMs: number): InodeRecord {
-    const now = timeOf([Math.floor(nowMs / 1000), 0]), mode = S_IFDIR | 0o777 & ~this.umask;
+    const now = timeOf([Math.floor(nowMs / 1000), 0]), mode = S_IFDIR | 0o777 & ~this.request.umask;
     const rest = { rdev: 0, target: null, xattrs: [], location: null };
     return this.making.recordOf({ mode, uid: 0, gid: 0, atime: now, mtime: now, ...rest });
   }
 
-  #useExisting({ path, record }: Wanted, fields: InodeRecord, info: InodeInfo): void {
-    const { making } = this;
-    if (!isDirectory(info) || record !== null && wouldExpose(info, record)) {
-      const what = isDirectory(info) ? "has another owner" : "is not a directory";
-      this.#keep(path, null, null);
-      return making.problem(path, `it ${what}, so nothing below it was imported`);
+  async #useExisting(dir: Wanted & { fields: InodeRecord }, info: InodeInfo): Promise<void> {
+    const { making } = this, { path, given, fields } = dir;
+    const base = given && baselineAt(info, making.nr, making.inSource(path));
+    const obstacle = !isDirectory(info)
+      ? "it is not a directory"
+      : given && !base && wouldExpose(info, given.record)
+      ? "it has another owner"
+      : base?.isMountPoint && !given?.baseline.isMountPoint
+      ? UNMOUNTED
+      : null;
+    if (obstacle !== null) {
+      throw new FsError(EINVAL, `${obstacle}, so nothing below it was imported`);
     }
-    const isUnfinished = info.xattrs.has(UNFINISHED);
-    this.#keep(path, info.ino, isUnfinished ? fields : null);
-    if (record === null) return;
-    making.counts.present++;
-    const difference = isUnfinished ? null : differenceOf(info, record);
-    if (difference !== null) making.note(path, `exists with ${difference}, and was left as it is`);
+    if (info.xattrs.has(UNFINISHED)) {
+      const baseline = this.#baselineOf(dir);
+      if (baseline !== null) await making.setBaseline(info, baseline);
+      if (given) making.counts.present++;
+      return this.#keep(path, info.ino, fields, "all");
+    }
+    if (given === undefined) return this.#keep(path, info.ino);
+    const { record, baseline } = given, changes = base && changesOf(base, info, baseline);
+    const difference = changes ? null : differenceOf(info, record);
+    if (difference !== null) {
+      making.counts.present++;
+      making.note(path, `exists with ${difference}, and was left as it is`);
+      return this.#keep(path, info.ino);
+    }
+    // The source may have closed it, and its new files must not be open here.
+    if (changes?.access === "both") {
+      throw new FsError(EINVAL, `${CONFLICT}. Nothing below it was imported`);
+    }
+    if (changes?.attributes === "both") making.problem(path, CONFLICT);
+    else {
+      const isDue = changes && hasSide(changes, "source");
+      await making.update(path, info, isDue ? merged(record, info, changes) : null, baseline);
+    }
+    this.#keep(
+      path,
+      info.ino,
+      record,
+      `${storedTime(info.mtime)}` === `${record.mtime}` ? null : "times",
+    );
   }
 
-  #keep(path: string, ino: number | null, record: InodeRecord | null): void {
-    const sql = "INSERT INTO directories(path, ino, record) VALUES(?, ?, ?)";
-    this.tables.run(sql, escaped(path), ino, record && JSON.stringify(record));
+  /** For a path that was made or removed, which has changed the time of its directory. */
+  touch(path: string): void {
+    const row = this.#row(parentOf(path));
+    if (row === undefined || row.due !== null || row.record === null) return;
+    this.tables.run("UPDATE directories SET due = 'times' WHERE id = ?", row.id);
+    this.#last = undefined;
+  }
+
+  #keep(path: string, ino: number | null, record?: InodeRecord, due: Row["due"] = null): void {
+    const sql = "INSERT INTO directories(path, ino, record, due) VALUES(?, ?, ?, ?)";
+    this.tables.run(sql, escaped(path), ino, record ? JSON.stringify(record) : null, due);
+    if (ino === null) this.onUnusable(path);
   }
 
   #row(path: string): Row | undefined {
@@ -131,18 +225,22 @@ export class Directories {
     if (row !== undefined) await this.#finish(row);
   }
 
-  /** The last one first, so that each is finished before the one that it is in. */
+  /** Each is finished before the one that it is in. */
   async finishAll(): Promise<void> {
-    const sql = "SELECT * FROM directories ORDER BY id DESC LIMIT 1";
+    const sql = "SELECT * FROM directories ORDER BY path DESC LIMIT 1";
     for (let row; (row = this.tables.one<Row>(sql)) !== undefined;) await this.#finish(row);
   }
 
-  async #finish({ id, path, ino, record }: Row): Promise<void> {
-    const { making } = this;
+  async #finish({ id, path, ino, record, due }: Row): Promise<void> {
+    const { making, making: { workshop, archive: { volume } } } = this;
     this.tables.run("DELETE FROM directories WHERE id = ?", id);
     this.#last = undefined;
-    if (record === null) return;
-    await making.workshop?.finishDirectory(ino!, JSON.parse(record))
+    if (due === null || workshop === null) return;
+    const fields: InodeRecord = JSON.parse(record!);
+    const times = { atime: timeOf(fields.atime), mtime: timeOf(fields.mtime) };
+    await (due === "all"
+      ? workshop.finishDirectory(ino!, fields)
+      : volume.setFields(ino!, { times }))
       .catch((e) => making.fail(unescaped(path), e));
   }
 }

@@ -1,33 +1,48 @@
 /**
- * Makes all but the directories of an import. A file is offline, and has its origin.
+ * Makes all but the directories of an import, and takes over what the source has changed. A file is
+ * offline and has its origin, unless it comes from a stream.
  *
- * Invariant: nothing that is there is changed, with one exception. A file that still needs its source,
- * and cannot be read because that has changed or moved, gives way to a new inode.
+ * Invariants:
+ * - What has changed in the volume is never overwritten.
+ * - Contents are never written in place: the inode gives way to a new one.
  */
 
 import { S_IFMT } from "../../format/linux.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { InodeInfo, Link, WholeInode } from "../../fs/live/volume.ts";
-import { newId } from "../base/env.ts";
 import { survivable } from "../base/errors.ts";
+import type { SourceEntry } from "../base/import_source.ts";
 import type { Tables } from "../base/tables.ts";
 import type { InodeRecord } from "../catalog/record.ts";
 import { differenceOf } from "../restore/existing.ts";
 import { newFile } from "../restore/new_inodes.ts";
 import { Imports } from "../state/imports.ts";
-import { isFile } from "../state/inodes.ts";
+import { describeOne, isDirectory, isFile } from "../state/inodes.ts";
 import { IMPORTED_VERSION, type Origin, originAttributes, originOf } from "../state/origin.ts";
-import type { Making } from "./making.ts";
+import {
+  type Baseline,
+  baselineAt,
+  baselineAttribute,
+  changesOf,
+  hasSide,
+  merged,
+  storedBaseline,
+  withName,
+} from "./baseline.ts";
+import type { Deletions } from "./deletions.ts";
+import { CONFLICT, type Making } from "./making.ts";
+import { unpack } from "./unpacking.ts";
 
-export interface WantedFile {
+export interface WantedFile extends Pick<SourceEntry, "inode" | "data"> {
   /** From the volume's root. */
   readonly path: string;
   readonly link: Link;
   readonly record: InodeRecord;
+  readonly baseline: Baseline;
   /** Of a regular file that is not empty. */
   readonly origin: Origin | null;
-  /** The same for all names of one inode. */
-  readonly inode: string | undefined;
+  /** Of a file with `data`: what has its name until that is written. */
+  readonly replaces?: InodeInfo;
 }
 
 /** The inode that the first of several names has. */
@@ -36,11 +51,13 @@ interface First {
   readonly origin: Origin | null;
 }
 
-function inodeOf({ link, record, origin }: WantedFile): WholeInode {
+function inodeOf({ link, record, origin, baseline, data }: WantedFile): WholeInode {
   const inode = newFile(link, { record, pieces: [] }, true);
-  if (origin === null) return inode;
+  if (origin === null) return { ...inode, xattrs: [...inode.xattrs, baselineAttribute(baseline)] };
+  if (data !== undefined) return inode;
   const offline = { size: origin.size, dataVersion: IMPORTED_VERSION };
-  return { ...inode, offline, xattrs: [...inode.xattrs, ...originAttributes(origin)] };
+  const own = baselineAttribute({ ...baseline, version: `${IMPORTED_VERSION}` });
+  return { ...inode, offline, xattrs: [...inode.xattrs, own, ...originAttributes(origin)] };
 }
 
 const haveSameChecksums = (a: Origin | null, b: Origin): boolean =>
@@ -49,15 +66,7 @@ const haveSameChecksums = (a: Origin | null, b: Origin): boolean =>
 const haveSameContents = (a: Origin, b: Origin): boolean =>
   a.identity === b.identity && a.at === b.at && a.member === b.member;
 
-/** Whether a file waits for what the source had earlier, or with other checksums than are given now. */
-function isOutdated(own: Origin, wanted: Origin): boolean {
-  if (own.import !== wanted.import || own.path !== wanted.path) return false;
-  if (own.identity !== wanted.identity) return true;
-  return haveSameContents(own, wanted) && wanted.checksums !== undefined &&
-    !haveSameChecksums(own, wanted);
-}
-
-/** Files count as the same by size and mtime, as for rsync. */
+/** Without a baseline, files count as the same by size and mtime, as for rsync. */
 function contentsDiffer(info: InodeInfo, record: InodeRecord): string | null {
   const { mode, size, mtime: [sec, nsec], target = null, rdev } = record;
   if ((info.mode ^ mode) & S_IFMT) return "another type";
@@ -68,8 +77,15 @@ function contentsDiffer(info: InodeInfo, record: InodeRecord): string | null {
 }
 
 export class Files {
-  constructor(private readonly making: Making, private readonly tables: Tables) {
-    tables.define("CREATE TABLE firsts(inode TEXT PRIMARY KEY, first) WITHOUT ROWID");
+  /** `onChange` gets the paths that are made or removed, which changes their directory's time. */
+  constructor(
+    private readonly making: Making,
+    private readonly tables: Tables,
+    private readonly deletions: Deletions | null,
+    private readonly onChange: (path: string) => void,
+  ) {
+    tables.define(`CREATE TABLE firsts(inode TEXT PRIMARY KEY, first, ino INT) WITHOUT ROWID;
+      CREATE INDEX by_ino ON firsts(ino)`);
   }
 
   async add(files: readonly WantedFile[]): Promise<void> {
@@ -92,25 +108,47 @@ export class Files {
     const { making } = this, found = await making.find(files.map(({ link }) => link));
     const missing: WantedFile[] = [];
     for (const [i, file] of files.entries()) {
-      const isFree = found[i] === null || await this.#givesWay(file, found[i]).catch(survivable);
-      if (isFree instanceof FsError) making.fail(file.path, isFree);
-      else if (isFree) missing.push(file);
+      const due = found[i] === null ? file : await this.#judge(file, found[i]).catch(survivable);
+      if (due instanceof FsError) making.fail(file.path, due);
+      else if (due !== null) missing.push(due);
     }
-    for (const [i, ino] of (await making.make(missing.map(inodeOf))).entries()) {
+    const made = missing.some(({ data }) => data !== undefined)
+      ? await Array.fromAsync(missing, (file) => unpack(making, file, inodeOf(file)))
+      : await making.make(missing.map(inodeOf));
+    for (const [i, result] of made.entries()) {
       const file = missing[i];
-      if (ino instanceof FsError) making.fail(file.path, ino);
-      else {
-        making.countImported(file.path, file.record.size);
-        this.#remember(file, { ino, origin: file.origin });
-      }
+      const ino = result instanceof FsError ? await this.#makeBare(file, result) : result;
+      if (ino === null) continue;
+      this.onChange(file.path);
+      making.countImported(file.path, file.record.size);
+      this.#remember(file, { ino, origin: file.origin });
     }
   }
 
+  /** Where the volume refuses its attributes, the file keeps its data and is its owner's alone. */
+  async #makeBare(file: WantedFile, failure: FsError): Promise<number | null> {
+    const { making } = this, { record, path } = file;
+    const bare = { ...file, record: { ...record, mode: record.mode & ~0o6077, xattrs: [] } };
+    const mayHelp = record.xattrs.length > 0 && file.data === undefined;
+    const [ino] = mayHelp ? await making.make([inodeOf(bare)]) : [failure];
+    if (ino instanceof FsError) return making.fail(path, failure), null;
+    making.problem(path, `only its owner has access, and it has no attributes: ${failure.message}`);
+    return ino;
+  }
+
   async #addName(file: WantedFile, first: First): Promise<void> {
-    const { making } = this, [found] = await making.find([file.link]);
-    const named = { ...file, origin: first.origin, inode: undefined };
-    if (found !== null && !await this.#givesWay(named, found)) return;
-    if (making.workshop !== null) await making.archive.volume.link(first.ino, file.link);
+    const { making } = this, { volume } = making.archive, [found] = await making.find([file.link]);
+    const named = { ...file, origin: first.origin, inode: undefined, data: undefined };
+    if (found !== null && !(found instanceof FsError) && found.ino === first.ino) {
+      making.counts.present++;
+      return await this.#noteName(file, found);
+    }
+    if (found !== null && await this.#judge(named, found, true) === null) return;
+    if (making.workshop !== null) {
+      await this.#noteName(file, await describeOne(volume, first.ino));
+      await volume.link(first.ino, file.link);
+    }
+    this.onChange(file.path);
     making.countImported(file.path, 0);
     if (file.origin?.checksums === undefined) return;
     // An inode has only the checksums of its first name.
@@ -120,34 +158,95 @@ export class Files {
     } else if (listed.some(([name]) => own[name] === undefined)) making.counts.unchecked++;
   }
 
-  /** Judges what has the file's name. Returns whether that was removed. */
-  async #givesWay(file: WantedFile, found: InodeInfo | FsError): Promise<boolean> {
-    const { making } = this, { path, record, origin } = file;
+  async #noteName({ path }: WantedFile, info: InodeInfo): Promise<void> {
+    const { making } = this, base = storedBaseline(info, making.nr);
+    if (base !== null) await making.setBaseline(info, withName(base, making.inSource(path)));
+  }
+
+  /**
+   * Judges what has the file's name. If that is to go, it returns what is to take its place.
+   * `isFurther`: the source has it as a name of another inode.
+   */
+  async #judge(file: WantedFile, found: InodeInfo | FsError, isFurther = false) {
     if (found instanceof FsError) throw found;
+    const { making } = this, base = baselineAt(found, making.nr, making.inSource(file.path));
+    if (isDirectory(found) && await this.deletions?.remove(file.path, file.link, found)) {
+      return file;
+    }
+    if (base === null || isDirectory(found)) return await this.#judgeUnknown(file, found);
+    const changes = changesOf(base, found, file.baseline), own = originOf(found);
+    // It may wait for another of its names, which is gone.
+    const isStale = changes.contents === "source" || this.#isOutdated(own, file.origin) ||
+      own?.import === making.nr && own.path !== file.origin?.path;
+    const isMislinked = (isFurther || this.#isTaken(found)) && !hasSide(changes, "volume");
+    if (hasSide(changes, "both") || isStale && changes.contents === "volume") {
+      return making.problem(file.path, CONFLICT), null;
+    }
+    const record = merged(file.record, found, changes);
+    if (isStale || isMislinked) {
+      const successor = await this.#replace(found, { ...file, record });
+      if (successor === null) making.problem(file.path, CONFLICT);
+      return successor;
+    }
+    const baseline = { ...file.baseline, names: base.names, version: base.version };
+    await making.update(file.path, found, hasSide(changes, "source") ? record : null, baseline);
+    this.#keep(file, found, true);
+    return null;
+  }
+
+  /** Of what this import has not made, or an older version of it has. */
+  async #judgeUnknown(file: WantedFile, found: InodeInfo): Promise<WantedFile | null> {
+    const { making } = this, { path, record, origin } = file;
     const difference = contentsDiffer(found, record), own = originOf(found);
     const isOfOtherImport = own !== null && own.import !== origin?.import;
     const obstacle = isOfOtherImport && difference === null ? await this.#obstacleTo(own) : null;
     // The second case is a source that has moved, or a later snapshot of one that is gone.
-    const isReplaced = own !== null && origin !== null &&
-      (isOutdated(own, origin) || obstacle !== null && haveSameContents(own, origin));
-    if (isReplaced && await this.#removeIfStill(file.link, own)) {
-      making.counts.replaced++;
-      return true;
-    }
+    const isReplaced = this.#isOutdated(own, origin) ||
+      obstacle !== null && origin !== null && haveSameContents(own!, origin);
+    const successor = isReplaced ? await this.#replace(found, file) : null;
+    if (successor !== null) return successor;
     if (difference !== null) {
-      making.problem(path, `exists with ${difference}, and was left as it is`);
-      return false;
+      return making.problem(path, `exists with ${difference}, and was left as it is`), null;
     }
     if (obstacle !== null) {
       const advice = "to get this source's file, remove it and repeat the import";
       making.problem(path, `exists, but an earlier import cannot read it (${obstacle}): ${advice}`);
-      return false;
+      return null;
     }
+    const fields = differenceOf(found, record), version = `${found.dataVersion}`;
+    if (fields !== null) making.note(path, `exists with ${fields}, and was left as it is`);
+    else if (!isOfOtherImport) await making.setBaseline(found, { ...file.baseline, version });
     making.counts.present++;
-    if (origin?.checksums && !haveSameChecksums(own, origin)) making.counts.unchecked++;
     // Or a user could get a file of their own linked into the directories of others.
-    if (differenceOf(found, record) === null) this.#remember(file, { ino: found.ino, origin });
-    return false;
+    this.#keep(file, found, fields === null);
+    return null;
+  }
+
+  #keep(file: WantedFile, found: InodeInfo, mayGetNames: boolean): void {
+    const { origin } = file;
+    if (origin?.checksums && !haveSameChecksums(originOf(found), origin)) {
+      this.making.counts.unchecked++;
+    }
+    const inode = file.inode ?? (found.links.length > 1 ? `/${file.path}` : undefined);
+    if (mayGetNames) this.#remember({ inode }, { ino: found.ino, origin });
+  }
+
+  /** Returns what is to be made in its place, or null if it has changed meanwhile. */
+  async #replace(found: InodeInfo, file: WantedFile): Promise<WantedFile | null> {
+    const { making } = this;
+    // A stream may break off.
+    if (file.data && file.origin && making.workshop) return { ...file, replaces: found };
+    if (!await making.removeIfStill(file.link, found)) return null;
+    making.counts.replaced++;
+    return file;
+  }
+
+  /** Whether a file waits for what the source had earlier, or with other checksums than are given now. */
+  #isOutdated(own: Origin | null, wanted: Origin | null): boolean {
+    if (!own || own.import !== wanted?.import || own.path !== wanted.path) return false;
+    if (own.identity !== wanted.identity) return true;
+    const areGiven = wanted.checksums !== undefined || this.making.dropsChecksums;
+    return haveSameContents(own, wanted) && areGiven && !haveSameChecksums(own, wanted);
   }
 
   /** Returns why a file cannot be opened in its source, or null if it can. */
@@ -163,22 +262,15 @@ export class Files {
     }
   }
 
-  /** It is moved aside and judged again, since a user may just have written it or taken its name. */
-  async #removeIfStill(link: Link, origin: Origin): Promise<boolean> {
-    const { making } = this, { volume, random } = making.archive;
-    if (making.workshop === null) return true;
-    const aside = { ...link, name: `.scoutfs-import-${newId(random)}` };
-    await volume.rename(link, aside);
-    const [moved] = await making.find([aside]);
-    const isStill = moved !== null && !(moved instanceof FsError) &&
-      JSON.stringify(originOf(moved)) === JSON.stringify(origin);
-    await (isStill ? volume.remove(aside) : volume.rename(aside, link));
-    return isStill;
+  #remember({ inode }: Pick<WantedFile, "inode">, first: First): void {
+    if (inode === undefined) return;
+    this.tables.run("REPLACE INTO firsts VALUES(?, ?, ?)", inode, JSON.stringify(first), first.ino);
   }
 
-  #remember({ inode }: WantedFile, first: First): void {
-    if (inode === undefined) return;
-    this.tables.run("INSERT INTO firsts VALUES(?, ?)", inode, JSON.stringify(first));
+  /** Whether the inode already stands for another one of the source, which has broken a hard link. */
+  #isTaken({ ino, links }: InodeInfo): boolean {
+    return links.length > 1 &&
+      this.tables.one("SELECT 1 FROM firsts WHERE ino = ?", ino) !== undefined;
   }
 
   #first(inode: string): First | null {

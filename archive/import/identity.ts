@@ -7,7 +7,7 @@
  */
 
 import { survivable } from "../base/errors.ts";
-import type { SourceListing, SourceLocation } from "../base/import_source.ts";
+import { hasSameInode, type SourceListing, type SourceLocation } from "../base/import_source.ts";
 import { type Holdings, importNumber, type ImportRecord, type Imports } from "../state/imports.ts";
 
 /** A record is one attribute, so its paths are few and short. */
@@ -53,11 +53,11 @@ const find = (listing: SourceListing, path: string): Promise<SourceLocation | nu
 
 async function isSameSource({ address, holds }: ImportRecord, listing: SourceListing) {
   const now = listing.address;
-  if (!("directory" in address && "directory" in now)) return true;
+  if (listing.kind === "stream" || !("directory" in address && "directory" in now)) return true;
   // The roots of all filesystems of one kind have the same inode number.
   const isBornAlike = address.born !== undefined && address.born === now.born;
-  if (address.ino === now.ino && isBornAlike) return true;
-  if (!holds?.sample.length) return address.ino === now.ino && address.born === undefined;
+  if (hasSameInode(address, now) && isBornAlike) return true;
+  if (!holds?.sample.length) return hasSameInode(address, now) && address.born === undefined;
   for (const path of holds.leftOut) if (await find(listing, path) === null) return false;
   let alike = 0;
   for (const [path, traits] of holds.sample) {

@@ -1,5 +1,6 @@
 /**
- * Makes the tree of a source in the volume, with all of its files offline. No contents are read.
+ * Makes the tree of a source in the volume, with all of its files offline. Only a stream has its
+ * contents read. A repeated import takes over what has changed in the source.
  *
  * Invariants:
  * - The import's record is committed before its first file, and says that it has ended only after its
@@ -7,13 +8,22 @@
  * - No `scoutfs.` attribute of a source gets into the volume: it could be a forged stamp or origin.
  */
 
+import { Buffer } from "node:buffer";
 import { setImmediate } from "node:timers/promises";
 import { EBUSY, EINVAL, ENOENT } from "../../format/errno.ts";
+import { bytesOfText } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { survivable } from "../base/errors.ts";
-import type { Listed, SourceEntry, SourceListing } from "../base/import_source.ts";
+import {
+  closed,
+  type Listed,
+  type SourceEntry,
+  type SourceListing,
+} from "../base/import_source.ts";
+import type { List } from "../base/lists.ts";
 import { Tables } from "../base/tables.ts";
 import type { InodeRecord } from "../catalog/record.ts";
+import { globMatcher } from "../policy/globs.ts";
 import { ListedChecksums } from "../read/origins.ts";
 import { isUsersPath, isWithin, join, parentOf } from "../restore/paths.ts";
 import { Workshop } from "../restore/workshop.ts";
@@ -21,8 +31,10 @@ import type { Archive } from "../state/home.ts";
 import { Imports } from "../state/imports.ts";
 import { isDirectory } from "../state/inodes.ts";
 import type { Origin } from "../state/origin.ts";
-import { type ChecksumList, ChecksumTable } from "./checksums.ts";
-import { Directories } from "./directories.ts";
+import { baselineOf, isImportable } from "./baseline.ts";
+import { ChecksumTable } from "./checksums.ts";
+import { Deletions } from "./deletions.ts";
+import { Directories, type GivenDirectory } from "./directories.ts";
 import { Files, type WantedFile } from "./files.ts";
 import { identify, Sampler } from "./identity.ts";
 import { type ImportCounts, type ImportEvent, Making } from "./making.ts";
@@ -31,7 +43,13 @@ export interface ImportRequest {
   readonly listing: SourceListing;
   /** From the volume's root. */
   readonly to: string;
-  readonly lists: readonly ChecksumList[];
+  readonly lists: readonly List[];
+  /** Files that still need their source lose the checksums of earlier lists. */
+  readonly dropsChecksums?: boolean | undefined;
+  /** Patterns of paths from the source's root, as in a rule. */
+  readonly excludes?: readonly string[] | undefined;
+  /** Removes what the source no longer has. */
+  readonly deletes?: boolean | undefined;
   /** For the directories that the source says nothing of. */
   readonly umask: number;
   readonly dryRun: boolean;
@@ -39,20 +57,37 @@ export interface ImportRequest {
 
 const BATCH = 1024, BATCH_CHARS = 8 << 20;
 const ENTRIES_PER_PAUSE = 16;
-const KEPT_XATTRS = /^((user|trusted|security)\.|system\.posix_acl_(access|default)$)/;
 const MAX_NAMED_XATTRS = 20;
 
 const charsOf = (one: Listed): number =>
-  "path" in one
+  "xattrs" in one
     ? one.xattrs.reduce((sum, [name, value]) => sum + name.length + value.length, one.path.length)
     : 0;
+
+/** Whether an ACL of NFSv4, as XDR or as text, keeps out somebody whom the mode may admit. */
+function hasDenial([name, value]: readonly [string, string]): boolean {
+  if (name !== "system.nfs4_acl") return false;
+  const bytes = Buffer.from(bytesOfText(value));
+  if (bytes[0] !== 0) return /(^|[,\n])(user|group):[^,\n]*:deny/.test(value);
+  // After the count, each entry has its type, flags, rights, and the length of a padded name.
+  for (
+    let at = 4;
+    at + 16 <= bytes.length;
+    at += 16 + Math.ceil(bytes.readUInt32BE(at + 12) / 4) * 4
+  ) {
+    const who = bytes.toString("latin1", at + 16, at + 16 + bytes.readUInt32BE(at + 12));
+    if (bytes.readUInt32BE(at) === 1 && !/^(OWNER|GROUP|EVERYONE)@$/.test(who)) return true;
+  }
+  return false;
+}
 
 async function* batchesOf(entries: AsyncIterable<Listed>): AsyncIterable<Listed[]> {
   let batch: Listed[] = [], chars = 0;
   for await (const one of entries) {
     // A listing may make its calls in this thread, and the mount's replies must get through.
     if (batch.push(one) % ENTRIES_PER_PAUSE === 0) await setImmediate();
-    if (batch.length < BATCH && (chars += charsOf(one)) < BATCH_CHARS) continue;
+    const hasData = "data" in one && one.location!.size > 0;
+    if (!hasData && batch.length < BATCH && (chars += charsOf(one)) < BATCH_CHARS) continue;
     yield batch;
     [batch, chars] = [[], 0];
   }
@@ -63,18 +98,36 @@ class Importer {
   readonly checksums: ChecksumTable;
   readonly #directories: Directories;
   readonly #files: Files;
+  readonly #deletions: Deletions | null;
+  readonly #isExcluded: (path: string) => boolean;
+  /** Something could not be listed, of which not even the path is known. */
+  #hasGap = false;
   readonly #droppedXattrs = new Set<string>();
 
   constructor(
     private readonly making: Making,
     tables: Tables,
     private readonly request: ImportRequest,
-    private readonly nr: number,
     private readonly sampler: Sampler,
   ) {
     this.checksums = new ChecksumTable(tables, request.listing);
-    this.#directories = new Directories(making, tables, request.umask);
-    this.#files = new Files(making, tables);
+    const patterns = request.excludes?.map((one) => globMatcher(one, "")) ?? [];
+    const isExcluded = this.#isExcluded = (path) =>
+      path !== "" && patterns.some((matches) => matches(path));
+    const deletions = this.#deletions = request.deletes
+      ? new Deletions(
+        making,
+        tables,
+        (path) => isExcluded(making.inSource(path)) || !isUsersPath(path),
+      )
+      : null;
+    this.#directories = new Directories(
+      making,
+      tables,
+      request,
+      (path) => deletions?.note(path, false),
+    );
+    this.#files = new Files(making, tables, deletions, (path) => this.#directories.touch(path));
   }
 
   /** `onSample` is called once, before the first regular file is made. */
@@ -84,19 +137,24 @@ class Importer {
     // The mount makes one batch while the next is listed.
     let adding = Promise.resolve();
     try {
-      for await (const batch of batchesOf(listing.entries())) {
+      for await (const batch of batchesOf(listing.entries(this.#isExcluded))) {
         await adding;
         signal.throwIfAborted();
         phase.count = making.counts.imported + making.counts.present;
         if (this.#sample(batch)) await onSample();
         adding = this.#add(batch);
         adding.catch(() => {}); // Thrown where it is awaited.
+        if (listing.kind === "stream") await adding;
       }
     } finally {
       await adding;
     }
     await this.#directories.finishAll();
+    if (this.#hasGap && this.#deletions) {
+      making.note(null, "nothing is deleted, since not all of the source could be listed");
+    } else await this.#deletions?.run(to);
     for (const path of this.checksums.untaken()) {
+      if (this.#isExcluded(path)) continue;
       making.problem(join(to, path), "it has a listed checksum, but the source has no such file");
     }
   }
@@ -105,28 +163,38 @@ class Importer {
   #sample(batch: readonly Listed[]): boolean {
     const { sampler } = this, wasEmpty = sampler.isEmpty;
     for (const one of batch) {
-      if ("path" in one && one.location) sampler.offer(one.path, one.location);
+      if ("location" in one && one.location) sampler.offer(one.path, one.location);
     }
     return wasEmpty && !sampler.isEmpty;
   }
 
   async #add(batch: readonly Listed[]): Promise<void> {
     const { making, request: { to } } = this, ends: string[] = [];
-    const directories = new Map<string, InodeRecord>(), files: Omit<WantedFile, "link">[] = [];
+    const directories = new Map<string, GivenDirectory>(), files: Omit<WantedFile, "link">[] = [];
     for (const one of batch) {
-      if ("problem" in one) making.problem(null, `${one.where}: ${one.problem}`);
-      else if ("endOf" in one) ends.push(join(to, one.endOf));
-      else if (this.#mayBeMade(one)) {
-        const path = join(to, one.path), record = this.#recordOf(one);
-        if (isDirectory(one)) directories.set(path, record);
-        else files.push({ path, record, origin: this.#originOf(one), inode: one.inode });
+      if ("problem" in one) {
+        making.problem(null, `${one.where}: ${one.problem}`);
+        if (one.path === undefined) this.#hasGap = true;
+        else this.#deletions?.note(join(to, one.path), false);
+      } else if ("endOf" in one) ends.push(join(to, one.endOf));
+      else if (!this.#isExcluded(one.path) && this.#mayBeMade(one)) {
+        const path = join(to, one.path), record = this.#recordOf(one), { inode, data } = one;
+        const baseline = baselineOf(making.nr, one, record);
+        this.#deletions?.note(path, isDirectory(one));
+        if (isDirectory(one)) directories.set(path, { record, baseline });
+        else files.push({ path, record, baseline, origin: this.#originOf(one), inode, data });
       }
     }
     await this.#directories.ensure(directories, files.map(({ path }) => path));
-    await this.#files.add(files.flatMap((file) => {
+    const placed = files.flatMap((file) => {
       const link = this.#directories.linkOf(file.path);
       return link === null ? [] : [{ ...file, link }];
-    }));
+    });
+    // A member of a stream can replace the one before it.
+    const isStream = this.request.listing.kind === "stream";
+    for (const part of isStream ? placed.map((file) => [file]) : [placed]) {
+      await this.#files.add(part);
+    }
     for (const path of ends) await this.#directories.finish(path);
   }
 
@@ -137,10 +205,14 @@ class Importer {
     return false;
   }
 
-  #recordOf(entry: SourceEntry): InodeRecord {
+  #recordOf(given: SourceEntry): InodeRecord {
     const { making } = this, dropped = this.#droppedXattrs;
+    const entry = given.xattrs.some(hasDenial)
+      ? closed(given, "its NFSv4 ACL keeps somebody out")
+      : given;
+    if (entry.flaw !== undefined) making.problem(join(this.request.to, entry.path), entry.flaw);
     const xattrs = entry.xattrs.filter(([name]) => {
-      if (KEPT_XATTRS.test(name)) return true;
+      if (isImportable(name)) return true;
       if (dropped.size < MAX_NAMED_XATTRS && !dropped.has(name) && dropped.add(name)) {
         const what = `the attribute ${name} is left out, here and on all other files`;
         making.note(join(this.request.to, entry.path), what);
@@ -166,7 +238,7 @@ class Importer {
       if (this.checksums.isPayload(path)) complain("no manifest of its bag lists it");
       making.counts.unchecked++;
     }
-    const origin = { import: this.nr, ...location, checksums };
+    const origin = { import: making.nr, ...location, checksums };
     if (location.size > 0) return origin;
     try {
       new ListedChecksums(origin).finish();
@@ -193,20 +265,27 @@ export async function importTree(
   using tables = new Tables(archive.spool);
   const imports = new Imports(archive), sampler = new Sampler(listing);
   const { nr, earlier, hasOthers } = await identify(imports, listing);
-  const making = new Making(archive, dryRun ? null : await Workshop.open(archive), (event) => {
-    const { kind, path } = event;
-    if (kind === "problem" && path !== null) {
-      sampler.noteProblem(path.slice(to === "" ? 0 : to.length + 1));
-    }
-    tell(event);
-  });
+  const orders = { nr, to, dropsChecksums: request.dropsChecksums ?? false },
+    began = archive.clock.now();
+  const making = new Making(
+    archive,
+    dryRun ? null : await Workshop.open(archive),
+    orders,
+    (event) => {
+      const { kind, path } = event;
+      if (kind === "problem" && path !== null) {
+        sampler.noteProblem(making.inSource(path));
+      }
+      tell(event);
+    },
+  );
   if (hasOthers && earlier === null) {
     const what = `${name} does not hold what was imported from there before`;
     making.note(null, `${what}, and counts as another source: is the right one mounted?`);
   }
-  const importer = new Importer(making, tables, request, nr, sampler);
-  for (const list of request.lists) await importer.checksums.add(list);
+  const importer = new Importer(making, tables, request, sampler);
   await using reader = archive.openSource(address);
+  for (const list of request.lists) await importer.checksums.add(list, reader);
   const manifests = await importer.checksums.addBags(reader);
   if (manifests.length > 0) making.note(null, `files are checked by ${manifests.join(", ")}`);
   const record = { nr, name, scope, address, to, ended: null, problems: 0, holds: earlier?.holds };
@@ -219,8 +298,12 @@ export async function importTree(
   if (dryRun) return making.counts;
   // A restore point that begins after `ended` must find all files committed.
   await archive.volume.sync();
-  const { problems } = making.counts, holds = await sampler.holdings();
-  await imports.put({ ...record, ended: archive.clock.now(), problems, holds });
+  const { problems, imported, updated, deleted } = making.counts, holds = await sampler.holdings();
+  const isQuiet = imported + updated + deleted === 0;
+  // A run without news needs no further restore point.
+  const ended = (isQuiet && earlier?.to === to ? earlier.ended : null) ?? archive.clock.now();
+  const checked = isQuiet || listing.kind !== "tree" ? began : undefined;
+  await imports.put({ ...record, ended, checked, problems, holds });
   return making.counts;
 }
 

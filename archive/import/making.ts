@@ -1,19 +1,22 @@
-/** What the parts of an import share: its counts, and looking up and making many names at once. */
+/** What the parts of an import share: its counts, and looking up, making, updating and removing inodes. */
 
 import { ENOSPC, EROFS } from "../../format/errno.ts";
-import type { FsError } from "../../fs/io/errors.ts";
+import { FsError } from "../../fs/io/errors.ts";
 import type { InodeInfo, Link, WholeInode } from "../../fs/live/volume.ts";
+import { newId } from "../base/env.ts";
 import { SpoolError, survivable } from "../base/errors.ts";
 import type { SourceEntry } from "../base/import_source.ts";
 import { type InodeRecord, storedTime } from "../catalog/record.ts";
 import { IMAGINED } from "../restore/building.ts";
 import type { Workshop } from "../restore/workshop.ts";
 import type { Archive } from "../state/home.ts";
+import { changeOne } from "../state/inodes.ts";
 import { IMPORTED_VERSION } from "../state/origin.ts";
+import { type Baseline, baselineAttribute, isImportable, isStoredOn } from "./baseline.ts";
 
 export interface ImportEvent {
-  /** `imported` is told only in a dry run. */
-  readonly kind: "imported" | "note" | "problem";
+  /** The first three are told only in a dry run. */
+  readonly kind: "imported" | "updated" | "deleted" | "note" | "problem";
   /** From the volume's root. Null: the message says where. */
   readonly path: string | null;
   readonly message: string;
@@ -23,19 +26,53 @@ export interface ImportCounts {
   /** Paths that were made, and the bytes of their files. */
   imported: number;
   bytes: number;
-  /** Of those, the paths whose earlier file could not be read any more. */
+  /** Of those, the paths whose earlier file has given way. */
   replaced: number;
+  /** Paths that have got the source's new owner, mode or attributes. */
+  updated: number;
+  deleted: number;
   present: number;
   /** Files that will not be compared with a checksum, although lists were given. */
   unchecked: number;
   problems: number;
 }
 
+export const UNMOUNTED = "a filesystem was mounted there in the source, and is not now";
+export const CONFLICT =
+  "it has changed both in the source and in the volume, and was left as it is: " +
+  "to get the source's, move it away and repeat the import";
+
+interface Orders {
+  /** Of the import. */
+  readonly nr: number;
+  readonly to: string;
+  readonly dropsChecksums: boolean;
+}
+
+/** All that a user can change of a file. */
+const stateOf = ({ ino, dataVersion, size, mtime, mode, uid, gid, xattrs }: InodeInfo): string =>
+  JSON.stringify([
+    ino,
+    `${dataVersion}`,
+    size,
+    mtime,
+    mode,
+    uid,
+    gid,
+    [...xattrs].filter(([name]) => isImportable(name)),
+  ]);
+
 export class Making {
+  readonly nr: number;
+  readonly dropsChecksums: boolean;
+  readonly #to: string;
+  #deviceBytes: number | undefined;
   readonly counts: ImportCounts = {
     imported: 0,
     bytes: 0,
     replaced: 0,
+    updated: 0,
+    deleted: 0,
     present: 0,
     unchecked: 0,
     problems: 0,
@@ -45,8 +82,20 @@ export class Making {
   constructor(
     readonly archive: Archive,
     readonly workshop: Workshop | null,
+    orders: Orders,
     private readonly tell: (event: ImportEvent) => void,
-  ) {}
+  ) {
+    ({ nr: this.nr, to: this.#to, dropsChecksums: this.dropsChecksums } = orders);
+  }
+
+  /** From the source's root, of a path of the volume that is within the import. */
+  inSource(path: string): string {
+    return this.#to === "" ? path : path.slice(this.#to.length + 1);
+  }
+
+  async deviceBytes(): Promise<number> {
+    return this.#deviceBytes ??= (await this.archive.volume.dataSpace()).total;
+  }
 
   note(path: string | null, message: string): void {
     this.tell({ kind: "note", path, message });
@@ -65,9 +114,54 @@ export class Making {
   }
 
   countImported(path: string, bytes: number): void {
-    this.counts.imported++;
     this.counts.bytes += bytes;
-    if (this.workshop === null) this.tell({ kind: "imported", path, message: "would be imported" });
+    this.count("imported", path);
+  }
+
+  count(kind: "imported" | "updated" | "deleted", path: string): void {
+    this.counts[kind]++;
+    if (this.workshop === null) this.tell({ kind, path, message: `would be ${kind}` });
+  }
+
+  async setBaseline(info: InodeInfo, baseline: Baseline): Promise<void> {
+    if (this.workshop === null || isStoredOn(info, baseline)) return;
+    await changeOne(this.archive.volume, { ino: info.ino, set: [baselineAttribute(baseline)] });
+  }
+
+  /** Gives an inode that stays the owner, mode and attributes of `record`, if there is one. */
+  async update(path: string, info: InodeInfo, record: InodeRecord | null, baseline: Baseline) {
+    const { volume } = this.archive, { ino } = info;
+    if (record === null) {
+      this.counts.present++;
+      return await this.setBaseline(info, baseline);
+    }
+    this.count("updated", path);
+    if (this.workshop === null) return;
+    const { uid, gid, mode, xattrs } = record, kept = new Set(xattrs.map(([name]) => name));
+    const remove = [...info.xattrs.keys()].filter((name) => isImportable(name) && !kept.has(name));
+    const isOwned = uid === info.uid && gid === info.gid, names = [...kept, ...remove];
+    // An import that ends between these steps must not take them for a user's.
+    await this.setBaseline(info, { ...baseline, access: null, attributes: null });
+    // No mix of the old and the new may admit somebody whom both keep out.
+    const mayMix = !isOwned || names.some((name) => name.startsWith("system."));
+    if (mayMix) await volume.setFields(ino, { mode: info.mode & mode & 0o700 });
+    if (!isOwned) await volume.setFields(ino, { owner: { uid, gid } });
+    if (names.length > 0) await changeOne(volume, { ino, set: xattrs, remove });
+    await volume.setFields(ino, { mode: mode & 0o7777 });
+    await changeOne(volume, { ino, set: [baselineAttribute(baseline)] });
+  }
+
+  /** It is moved aside and judged again, since a user may just have written it or taken its name. */
+  async removeIfStill(link: Link, info: InodeInfo): Promise<boolean> {
+    const { volume, random } = this.archive;
+    if (this.workshop === null) return true;
+    const aside = { ...link, name: `.scoutfs-import-${newId(random)}` };
+    await volume.rename(link, aside);
+    const [moved] = await this.find([aside]);
+    const isStill = moved !== null && !(moved instanceof FsError) &&
+      stateOf(moved) === stateOf(info);
+    await (isStill ? volume.remove(aside) : volume.rename(aside, link));
+    return isStill;
   }
 
   /** The inode is new, and so are its ctime and crtime: the archive judges its copies by them. */

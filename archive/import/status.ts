@@ -2,7 +2,8 @@
  * Whether the source of each import is still needed.
  *
  * Invariant: a source can go only when the targets alone could give its tree back: all of it was
- * imported, each file has its copies, and a restore point has the directories and links.
+ * imported, a whole pass has found nothing new, each file has its copies, and a restore point has the
+ * directories and links.
  */
 
 import type { Amount } from "../base/monitor.ts";
@@ -19,6 +20,8 @@ export interface ImportStatus {
   readonly neededFor: Need | null;
   /** How many things its last run could not import. */
   readonly problems: number;
+  /** When a whole pass last found nothing new; null if the last one found something. */
+  readonly checked: number | null;
 }
 
 export type Need =
@@ -27,6 +30,7 @@ export type Need =
   | "too_few_copies"
   | "restore_point"
   | "problems"
+  | "repeat"
   | "other_import";
 
 /** What the status says of the archive as a whole. */
@@ -36,12 +40,16 @@ export interface Safety {
   readonly newestPoint: number | null;
 }
 
-function needOf({ ended, problems }: ImportRecord, uncopied: Amount, safety: Safety): Need | null {
+function needOf(
+  { ended, checked, problems }: ImportRecord,
+  uncopied: Amount,
+  safety: Safety,
+): Need | null {
   if (ended === null) return "unfinished";
   if (uncopied.files > 0) return "uncopied";
   if (!safety.hasAllCopies) return "too_few_copies";
   if ((safety.newestPoint ?? 0) <= ended) return "restore_point";
-  return problems > 0 ? "problems" : null;
+  return problems > 0 ? "problems" : checked === undefined ? "repeat" : null;
 }
 
 const overlap = (a: string, b: string): boolean =>
@@ -56,10 +64,10 @@ export async function importStatuses(archive: Archive, safety: Safety): Promise<
   const needed = all.filter(({ need }) => need !== null).map(({ record }) => record.scope);
   // What an import found already there may still wait for another source, which can fail.
   const waiting = all.filter(({ uncopied }) => uncopied.files > 0).map(({ record }) => record.to);
-  return all.map(({ record: { name, scope, to, problems }, uncopied, need }) => {
+  return all.map(({ record: { name, scope, to, problems, checked = null }, uncopied, need }) => {
     const isShared = needed.some((other) => overlap(scope, other)) ||
       waiting.some((other) => overlap(to, other));
     const neededFor = need ?? (isShared ? "other_import" : null);
-    return { source: name, path: to, uncopied, neededFor, problems };
+    return { source: name, path: to, uncopied, neededFor, problems, checked };
   });
 }

@@ -23,18 +23,6 @@ export function globMatcher(pattern: string, mount: string): (path: string) => b
   return (path) => expressions.some((expression) => expression.test(path));
 }
 
-/** For one name, as `find -name` reads a pattern. */
-export function nameMatcher(pattern: string): (name: string) => boolean {
-  const glob = pattern.replace(/(?<!\\)[()|+"]/g, "\\$&");
-  const expression: RegExp = picomatch.makeRe(glob, {
-    ...OPTIONS,
-    nobrace: true,
-    literalBrackets: false,
-    noglobstar: true,
-  });
-  return (name) => expression.test(name);
-}
-
 /**
  * Whether a part between two slashes is `**`, or is sure to match exactly one name. Others may match
  * a slash, as `[+-9]` does, or are cut in two, as `{a/b,c}` is.

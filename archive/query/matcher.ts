@@ -5,7 +5,7 @@ import { S_IFMT } from "../../format/linux.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { escaped } from "../base/tables.ts";
 import { Copies } from "../copies/copies.ts";
-import { nameMatcher } from "../policy/globs.ts";
+import { nameMatcher } from "../policy/name_pattern.ts";
 import type { Archive } from "../state/home.ts";
 import type { Facts } from "./tree/entry.ts";
 import type { Condition } from "./tree/tree_index.ts";

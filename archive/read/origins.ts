@@ -81,7 +81,7 @@ export function* chunked(ranges: Iterable<Range>, chunkBytes: number): Iterable<
 /** Reads all of the file, and throws a DamageError unless it has the listed checksums. */
 export async function checkListed(
   file: SourceFile,
-  origin: Origin,
+  origin: Pick<Origin, "path" | "size" | "checksums">,
   onData: (bytes: number) => void,
 ): Promise<void> {
   const checksums = new ListedChecksums(origin);

@@ -15,6 +15,8 @@ import { S_IFLNK, S_IFMT } from "../../format/linux.ts";
 import { errnoOf } from "../../fs/io/errors.ts";
 import {
   type InodeFields,
+  type Link,
+  type NewXattr,
   type OwnFields,
   valueOf,
   type Volume,
@@ -23,6 +25,7 @@ import {
 import { punchHoles } from "../stage/stage_file.ts";
 import { DEFAULT_ACL, type InodeRecord, timeOf } from "../catalog/record.ts";
 import { newId } from "../base/env.ts";
+import { survivable } from "../base/errors.ts";
 import { type Archive, PRIVATE_DIRECTORY } from "../state/home.ts";
 import { changeOne, describeOne, ensure, unlessRetained } from "../state/inodes.ts";
 import { currentStamp } from "../state/stamp.ts";
@@ -40,6 +43,14 @@ const changesOf = ({ mode, uid, gid, atime, mtime, crtime, project }: OwnFields)
   project,
   crtime,
 });
+
+/** For a file that gets its data at once. */
+interface Filling {
+  /** Writes the data, and returns further attributes. */
+  fill(link: Link, ino: number): Promise<NewXattr[]>;
+  /** Removes what has its name, when all else is done. */
+  makeRoom(): Promise<void>;
+}
 
 export class Workshop {
   readonly #volume: Volume;
@@ -68,29 +79,37 @@ export class Workshop {
   }
 
   /** As `Volume.make`, but without ctime and retention, which `finishFile` sets. */
-  async makeInSteps(inode: WholeInode): Promise<number> {
+  async makeInSteps(inode: WholeInode, filling?: Filling): Promise<number> {
     for (let tries = 1;; tries++) {
       try {
-        return await this.#build(inode);
+        return await this.#build(inode, filling);
       } catch (e) {
         if (errnoOf(e) !== ENOENT || tries === TRIES) throw e;
       }
     }
   }
 
-  async #build(inode: WholeInode): Promise<number> {
-    const { mode, offline, xattrs } = inode;
+  async #build(inode: WholeInode, filling?: Filling): Promise<number> {
+    const { mode, offline } = inode;
     const volume = this.#volume, link = { parent: this.dir, name: newId(this.archive.random) };
     const isLink = (mode & S_IFMT) === S_IFLNK;
     const ino = await volume.create(link, {
       ...inode,
       mode: mode & S_IFMT | (isLink ? 0o777 : 0o600),
     });
+    const discard = async (e: unknown): Promise<never> => {
+      await volume.remove(link).catch(survivable);
+      throw e;
+    };
+    const more = await filling?.fill(link, ino).catch(discard);
     await volume.setFields(ino, { ...offline && { offline }, ...changesOf(inode) });
     // Attributes follow the owner, whose change would remove capabilities.
     const dataSeq = offline ? (await describeOne(volume, ino)).dataSeq : 0;
-    const set = xattrs.map((xattr) => [xattr[0], valueOf(xattr, dataSeq)] as const);
+    const set = [...inode.xattrs, ...more ?? []].map((xattr) =>
+      [xattr[0], valueOf(xattr, dataSeq)] as const
+    );
     if (set.length > 0) await changeOne(volume, { ino, set });
+    await filling?.makeRoom().catch(discard);
     await volume.rename(link, inode.link);
     return ino;
   }

@@ -144,6 +144,7 @@ export class BucketListing implements SourceListing {
   readonly scope: string;
   readonly key: string;
   readonly tops = [""];
+  readonly kind = "tree";
   readonly #connection: Connection;
 
   /** Fails unless the bucket can be listed, and has an object there. */
@@ -193,13 +194,22 @@ export class BucketListing implements SourceListing {
       return { where, problem: "its key is no path: a part of it is empty, . or .." };
     }
     if (location.identity === "" && location.size > 0) {
-      return { where, problem: "the server gives no ETag, by which a change would be noticed" };
+      return {
+        where,
+        path,
+        problem: "the server gives no ETag, by which a change would be noticed",
+      };
     }
     const sec = Math.floor(modifiedMs / 1000),
       mtime = { sec, nsec: (modifiedMs - 1000 * sec) * 1e6 };
     const mode = (isFolder ? S_IFDIR | 0o777 : S_IFREG | 0o666) & ~this.umask;
     const fields = { mode, uid: 0, gid: 0, rdev: 0, atime: mtime, mtime, target: null, xattrs: [] };
-    return { path, ...fields, location: isFolder ? null : location };
+    return {
+      path,
+      ...fields,
+      location: isFolder ? null : location,
+      revision: isFolder ? undefined : ["", location.identity],
+    };
   }
 
   async *#objects(wanted: string): AsyncIterable<ListedObject> {

@@ -28,11 +28,12 @@ import { callInThread } from "../../fs/sys/call_threads.ts";
 import { O_NONBLOCK } from "../../fs/sys/libc.ts";
 import type { SystemCalls } from "../../fs/sys/system_calls.ts";
 import { DamageError, SourceAwayError } from "../base/errors.ts";
-import type {
-  DirectoryAddress,
-  SourceFile,
-  SourceLocation,
-  SourceReader,
+import {
+  type DirectoryAddress,
+  hasSameInode,
+  type SourceFile,
+  type SourceLocation,
+  type SourceReader,
 } from "../base/import_source.ts";
 import { together } from "../base/together.ts";
 import { wholeBlocks } from "./holes.ts";
@@ -52,18 +53,20 @@ export const TO_READ = O_NOFOLLOW | O_NOATIME | O_NONBLOCK;
 /** Directories with a call that is past its deadline. Further calls would each use up a thread. */
 const hanging = new Set<string>();
 
-const timeText = ({ sec, nsec }: Time): string => `${sec}.${`${nsec}`.padStart(9, "0")}`;
+export const timeText = ({ sec, nsec }: Time): string => `${sec}.${`${nsec}`.padStart(9, "0")}`;
 
-export const identityOf = ({ ino, size, mtime, ctime }: Stat): string =>
+export const identityOf = ({ exactIno, size, mtime, ctime }: Stat, ino = `${exactIno}`): string =>
   `${ino} ${size} ${timeText(mtime)} ${timeText(ctime)}`;
 
 /** The size and the mtime. */
 export const lastingPartOf = (identity: string): string =>
   identity.split(" ").slice(1, 3).join(" ");
 
-export const addressOf = (directory: string, { ino, crtime }: Stat): DirectoryAddress => (
-  { directory, ino, born: crtime.sec === 0 ? undefined : timeText(crtime) }
-);
+export const addressOf = (directory: string, { exactIno, crtime }: Stat): DirectoryAddress => {
+  const ino = Number(BigInt.asIntN(64, exactIno)),
+    born = crtime.sec === 0 ? undefined : timeText(crtime);
+  return { directory, ino, exactIno: Number.isSafeInteger(ino) ? undefined : `${exactIno}`, born };
+};
 
 function callsWithDeadline(directory: string, { calls, deadlineMs }: Calling): SystemCalls {
   const silence = () =>
@@ -139,10 +142,11 @@ export class DirectoryReader implements SourceReader {
   }
 
   async #requireMounted(): Promise<void> {
-    const { directory, ino } = this.address;
+    const { directory } = this.address;
     let why = "it is not the directory that was imported";
     try {
-      if ((await (await this.#directory(this.#root)).stat()).ino === ino) return;
+      const stat = await (await this.#directory(this.#root)).stat();
+      if (hasSameInode(this.address, addressOf(directory, stat))) return;
     } catch (e) {
       if (!(e instanceof FsError) || e instanceof SourceAwayError) throw e;
       why = strerror(e.errno);
@@ -189,7 +193,12 @@ class DirectoryFile implements SourceFile {
 
   async requireUnchanged(): Promise<void> {
     const stat = await this.#stat(null).catch(this.#fail);
-    if (identityOf(stat) !== this.location.identity) throw this.#changed();
+    // Older versions have rounded the inode number of a tar file.
+    const identities = [
+      identityOf(stat),
+      identityOf(stat, `${Number(BigInt.asIntN(64, stat.exactIno))}`),
+    ];
+    if (!identities.includes(this.location.identity)) throw this.#changed();
   }
 
   async read(into: Uint8Array, offset: number): Promise<void> {

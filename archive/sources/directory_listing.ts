@@ -28,7 +28,7 @@ import type {
   SourceListing,
   SourceLocation,
 } from "../base/import_source.ts";
-import { identityOf, lastingPartOf } from "./directory.ts";
+import { identityOf, lastingPartOf, timeText } from "./directory.ts";
 
 /** The kernel's limit for a value, and for a list of names. */
 const XATTR_BYTES = 65536;
@@ -36,11 +36,20 @@ const XATTR_BYTES = 65536;
 const locationOf = (path: string, stat: Stat): SourceLocation | null =>
   (stat.mode & S_IFMT) === S_IFREG ? { path, identity: identityOf(stat), size: stat.size } : null;
 
+/** A directory that is being listed. */
+interface Level {
+  readonly path: string;
+  readonly dir: Descriptor;
+  readonly device: number;
+  readonly names: AsyncIterator<string>;
+}
+
 export class DirectoryListing implements SourceListing {
   readonly name: string;
   readonly scope: string;
   readonly key: string;
   readonly tops = [""];
+  readonly kind = "tree";
   readonly #buffer = new Uint8Array(XATTR_BYTES);
 
   /** It closes `root`. `volumeDevice`: of the mount that the files go to, which is left out. */
@@ -61,13 +70,9 @@ export class DirectoryListing implements SourceListing {
     return lastingPartOf(identity);
   }
 
-  entries(): AsyncIterable<Listed> {
-    return this.#walk();
-  }
-
   /** Depth first, without nested generators: each level of those would handle every entry. */
-  async *#walk(): AsyncIterable<Listed> {
-    const levels: { path: string; dir: Descriptor; names: AsyncIterator<string> }[] = [];
+  async *entries(isExcluded = (_path: string) => false): AsyncIterable<Listed> {
+    const levels: Level[] = [];
     const visit = async (parent: Descriptor, name: string, path: string): Promise<Listed> => {
       const flags = O_PATH | O_NOFOLLOW;
       await using inode = new Descriptor(await parent.openAt(name, flags, path));
@@ -76,8 +81,12 @@ export class DirectoryListing implements SourceListing {
       const entry = await this.#describe(inode, stat, path);
       if ((stat.mode & S_IFMT) !== S_IFDIR) return entry;
       const dir = new Descriptor(await inode.openAt(".", O_DIRECTORY | O_NOATIME, path));
-      levels.push({ path, dir, names: namesIn(dir) });
-      return entry;
+      const above = levels.at(-1);
+      levels.push({ path, dir, device: stat.device, names: namesIn(dir) });
+      return {
+        ...entry,
+        isMountPoint: above && (stat.isMountRoot || stat.device !== above.device),
+      };
     };
     try {
       yield await visit(this.root, ".", "");
@@ -90,6 +99,7 @@ export class DirectoryListing implements SourceListing {
           yield { endOf: path };
         } else {
           const below = path === "" ? next.value : `${path}/${next.value}`;
+          if (isExcluded(below)) continue;
           yield await visit(dir, next.value, below).catch((e) => this.#failure(below, e));
         }
       }
@@ -99,7 +109,7 @@ export class DirectoryListing implements SourceListing {
   }
 
   #problem(path: string, problem: string) {
-    return { where: `${this.name.replace(/\/$/, "")}/${path}`, problem };
+    return { where: `${this.name.replace(/\/$/, "")}/${path}`, path, problem };
   }
 
   #failure(path: string, e: unknown) {
@@ -126,7 +136,24 @@ export class DirectoryListing implements SourceListing {
       ? `${stat.device} ${identityOf(stat)}`
       : undefined;
     const location = locationOf(path, stat);
-    return { path, mode, uid, gid, rdev, atime, mtime, target, xattrs, location, inode: shared };
+    // Adding or removing a name moves the ctime too, and a copy of the source has other ctimes.
+    const revision = location
+      ? [`${this.address.ino} ${stat.links}`, timeText(stat.ctime)] as const
+      : undefined;
+    return {
+      path,
+      mode,
+      uid,
+      gid,
+      rdev,
+      atime,
+      mtime,
+      target,
+      xattrs,
+      location,
+      inode: shared,
+      revision,
+    };
   }
 
   [Symbol.asyncDispose](): Promise<void> {

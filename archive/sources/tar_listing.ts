@@ -7,6 +7,7 @@
 
 import { EINVAL } from "../../format/errno.ts";
 import { S_IFDIR, S_IFMT, S_IFREG } from "../../format/linux.ts";
+import { textOfBytes } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { ArchiveEnv } from "../base/env.ts";
 import { DamageError, SpoolError } from "../base/errors.ts";
@@ -21,7 +22,8 @@ import { escaped, Tables, unescaped } from "../base/tables.ts";
 import { TAR_BLOCK } from "../pack/tar.ts";
 import { entryOf, type IdLookup, pathOf } from "./tar_entries.ts";
 import { lastingPartOf } from "./directory.ts";
-import { isHeader, readHeader, type ReadTar, type TarHeader } from "./tar_headers.ts";
+import { isTar } from "./streams.ts";
+import { readHeader, type ReadTar, type TarHeader } from "./tar_headers.ts";
 
 /** A tar file that is open. `path` and `identity` are those of its members' locations. */
 export interface TarFile extends SourceLocation {
@@ -34,15 +36,7 @@ export interface TarFile extends SourceLocation {
 /** So much is read at once: the next headers are often near. */
 const WINDOW_BYTES = 32 << 10;
 const MAX_GLOBAL_CHARS = 64 << 10;
-const COMPRESSIONS = Object.entries({
-  gzip: "1f8b",
-  compress: "1f9d",
-  bzip2: "425a68",
-  xz: "fd377a585a00",
-  zstd: "28b52ffd",
-  lz4: "04224d18",
-  lzip: "4c5a4950",
-});
+const MAX_DUMPDIR_BYTES = 16 << 20;
 
 function readerOf(tar: TarFile): ReadTar {
   let from = 0, window = new Uint8Array(0);
@@ -57,23 +51,62 @@ function readerOf(tar: TarFile): ReadTar {
 }
 
 async function requireTar(tar: TarFile): Promise<void> {
-  const block = new Uint8Array(TAR_BLOCK), length = await tar.read(block, 0);
-  if (length === TAR_BLOCK && (isHeader(block) || block.every((byte) => byte === 0))) return;
-  const [tool] = COMPRESSIONS.find(([, magic]) => block.toHex().startsWith(magic)) ?? [];
-  const why = tool === undefined
-    ? "it is neither a directory nor a tar file"
-    : `it is compressed, so its members cannot be read where they lie: run \`${tool} -d\` on it first`;
-  throw new FsError(EINVAL, `${tar.name}: ${why}`);
+  const block = new Uint8Array(TAR_BLOCK);
+  if (isTar(block.subarray(0, await tar.read(block, 0)))) return;
+  throw new FsError(EINVAL, `${tar.name}: it is neither a directory nor a tar file`);
 }
 
-type Names = Pick<SourceListing, "name" | "scope" | "key" | "address">;
+/** GNU tar lists each directory of a dump: `N` is a file of an earlier dump, `R` and `T` are a rename. */
+async function isIncremental(read: ReadTar, header: TarHeader, isFirst: boolean): Promise<boolean> {
+  const { type, at, size, records } = header;
+  if (type !== "D" && !records.has("GNU.dumpdir")) return false;
+  const list = records.get("GNU.dumpdir") ??
+    textOfBytes(await read(at, Math.min(size, MAX_DUMPDIR_BYTES)));
+  return !isFirst || /(^|\0)[NRT]/.test(list);
+}
+
+/** The members of a tar file or stream, and where each begins. `isFirst`: no other one is unpacked before. */
+export async function* membersOf(
+  { monitor, signal }: Pick<ArchiveEnv, "monitor" | "signal">,
+  name: string,
+  read: ReadTar,
+  isFirst: boolean,
+) {
+  using phase = monitor.begin(`reading ${name}`, "member");
+  let globals: TarHeader["records"] = new Map(), hasWarned = false;
+  for (
+    let start = 0, header;
+    (header = await readHeader(read, start, globals));
+    start = header.next
+  ) {
+    signal.throwIfAborted();
+    phase.count++;
+    if (header.path.startsWith("/") && !hasWarned) {
+      monitor.log(`warning: ${name}: absolute names lose their first slash, as in tar`);
+      hasWarned = true;
+    }
+    if (await isIncremental(read, header, isFirst)) {
+      const why = "it is an incremental dump, whose renames and deletions are not applied";
+      throw new FsError(
+        EINVAL,
+        `${name}: ${why}: unpack the dumps with \`tar -G\`, and import that`,
+      );
+    }
+    if (header.type === "g") globals = globalsOf(header, start);
+    else if (header.type !== "V") yield { header, start };
+  }
+}
+
+export type Names = Pick<SourceListing, "name" | "scope" | "key" | "address">;
 
 export class TarListing implements SourceListing {
   readonly name;
   readonly scope;
   readonly key;
   readonly address;
+  readonly kind = "tar";
   readonly #tables: Tables;
+  #files = 0;
 
   constructor(
     names: Names,
@@ -102,22 +135,16 @@ export class TarListing implements SourceListing {
 
   /** Returns where the members end. */
   async #addMembers(tar: TarFile, read: ReadTar): Promise<number> {
-    const { monitor, signal } = this.env;
-    using phase = monitor.begin(`reading ${tar.name}`, "member");
-    let globals: TarHeader["records"] = new Map(), hasWarned = false;
-    for (let start = 0;; phase.count++) {
-      signal.throwIfAborted();
-      const header = await readHeader(read, start, globals);
-      if (header === null) return start;
+    let last = 0;
+    // The last read is that of the block of zeros.
+    const noting: ReadTar = (offset, length) => read(last = offset, length);
+    for await (
+      const { header, start } of membersOf(this.env, tar.name, noting, this.#files++ === 0)
+    ) {
       if (header.next > tar.size) throw new DamageError(`it is cut off within ${header.path}`);
-      if (header.path.startsWith("/") && !hasWarned) {
-        monitor.log(`warning: ${tar.name}: absolute names lose their first slash, as in tar`);
-        hasWarned = true;
-      }
-      if (header.type === "g") globals = globalsOf(header, start);
-      else if (header.type !== "V") this.#addOrNote(tar, header, start);
-      start = header.next;
+      this.#addOrNote(tar, header, start);
     }
+    return last;
   }
 
   /** What tar would pass over in silence must not be lost with the source. */

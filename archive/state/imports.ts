@@ -23,8 +23,10 @@ export interface ImportRecord extends Pick<SourceListing, "name" | "scope" | "ad
   readonly nr: number;
   /** Where its last run has put the tree, from the volume's root. */
   readonly to: string;
-  /** When that run ended. Null: it goes on, or was interrupted. */
+  /** When the last run with news ended. Null: a run goes on, or was interrupted. */
   readonly ended: number | null;
+  /** When the last run began, if the source then had nothing that was not imported. */
+  readonly checked?: number | undefined;
   /** How many things of the source that run could not import. */
   readonly problems: number;
   /** Absent before its first file was listed, and in the records of older versions. */

@@ -19,7 +19,7 @@ const isBelow = (path: string, dir: string): boolean =>
   `${path}/`.startsWith(dir.replace(/\/?$/, "/"));
 
 /** Absolute, and without links as far as it exists. */
-function physical(path: string): string {
+export function physical(path: string): string {
   if (exists(path)) return resolvePath(path);
   const parent = dirname(path);
   return parent === path ? path : resolve(physical(parent), basename(path));

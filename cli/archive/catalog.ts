@@ -81,7 +81,7 @@ export async function restorePaths(
     at = options.at === undefined ? undefined : timeOption("at", options.at);
   const share = options.share === undefined ? undefined : shareOf(options.share);
   const since = options.since === undefined ? 0 : timeOption("since", options.since);
-  const listed = await withListed(given, options);
+  const listed = await withListed(given, options, { mayBeGone: true });
   if (listed.length === 0 && !all && !options.dropped) {
     return report.note("the list is empty: nothing is restored");
   }

@@ -14,12 +14,13 @@ import { invalidValue, UsageError } from "../terminal/command.ts";
 import { openTargets, readConfig } from "./env.ts";
 import { temporarySpool } from "./export_spool.ts";
 import { OutputFile } from "./output_file.ts";
+import { type ListOption, withListed } from "./path_list.ts";
 import { archivedPath } from "./paths.ts";
 import { amountText, counted, timeText } from "./progress.ts";
 import type { DryRun, Report } from "./report.ts";
 import { timeOption } from "./times.ts";
 
-interface ExportOptions extends DryRun {
+interface ExportOptions extends DryRun, ListOption {
   readonly to?: string;
   readonly tar?: string;
   readonly sums?: string;
@@ -48,6 +49,11 @@ function checkOptions({ to, tar, sums, spool, dryRun }: ExportOptions): void {
     if (value === "") throw new UsageError(`--${option}: the path is empty`);
   }
   if (to === "-") throw new UsageError("--to takes a directory; for a stream give --tar -");
+  if (/\.(t?(gz|bz2?|xz|zst|lz4?)|zip|7z|Z)$/i.test(tar ?? "")) {
+    throw new UsageError(
+      `--tar: ${tar} would not be compressed: give --tar -, and pipe it through a compressor`,
+    );
+  }
   if (tar !== undefined && tar === sums) throw new UsageError("--tar and --sums need two files");
   if (tar === "-" && !dryRun && Deno.stdout.isTerminal()) {
     throw new UsageError("--tar -: standard output is a terminal");
@@ -68,7 +74,11 @@ export async function exportTo(
   if (from !== undefined && !config.targets.has(from)) {
     throw invalidValue(`unknown target '${from}'; ${suggestion(from, [...config.targets.keys()])}`);
   }
-  const paths = given.map((path) => archivedPath(config, path));
+  const listed = await withListed(given, options, { mayBeGone: true });
+  if (listed.length === 0 && options.filesFrom !== undefined) {
+    return report.note("the list is empty: nothing is exported");
+  }
+  const paths = listed.map((path) => archivedPath(config, path));
   for (const path of [options.to, options.tar, options.sums]) {
     if (path !== undefined && path !== "-") requireOutsideTargets(config, path);
   }

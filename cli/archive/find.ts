@@ -1,6 +1,6 @@
 /** `scoutfs archive find`: from its options to a question, and from the answer to lines. */
 
-import type { Filter, Found } from "../../archive/query/question.ts";
+import type { Filter, Found, Send } from "../../archive/query/question.ts";
 import { parseBytes } from "../../archive/policy/units.ts";
 import * as linux from "../../format/linux.ts";
 import { jsonText, printable } from "../../format/text.ts";
@@ -144,7 +144,7 @@ function jsonOf(found: Found, path: string, isPresent: boolean): object {
   };
 }
 
-export async function find(report: Report, given: string | undefined, options: FindOptions) {
+export async function find(report: Report, paths: readonly string[], options: FindOptions) {
   const question = questionOf(options), isPresent = question.kind === "find", out = new Output();
   if (report.options.json && (options.print0 || options.long)) {
     throw new UsageError("--json excludes --print0 and --long");
@@ -154,7 +154,7 @@ export async function find(report: Report, given: string | undefined, options: F
     if (report.options.json) return `${JSON.stringify(jsonOf(found, path, isPresent))}\n`;
     return `${printable(options.long ? longLine(found, path, isPresent) : path)}\n`;
   };
-  await ask(report, given, question, (shown) => (reply) => {
+  const show = (shown: string): Send => (reply) => {
     if ("asOf" in reply) {
       const source = isPresent ? "" : "the restore point of ";
       if (report.options.json) report.result({ kind: "summary", asOf: reply.asOf });
@@ -166,5 +166,8 @@ export async function find(report: Report, given: string | undefined, options: F
       out.write(textOf(one, one.path === "" ? shown : prefix + one.path));
     }
     out.flush();
-  });
+  };
+  for (const path of paths.length > 0 ? paths : [undefined]) {
+    await report.attempt(() => ask(report, path, question, show));
+  }
 }

@@ -2,27 +2,28 @@
 
 import { resolve } from "node:path";
 import type { SourceListing } from "../../archive/base/import_source.ts";
-import type { ChecksumList } from "../../archive/import/checksums.ts";
 import { forgetImports, importTree } from "../../archive/import/import.ts";
 import type { ImportCounts, ImportEvent } from "../../archive/import/making.ts";
-import { listLocal } from "../../archive/sources/open.ts";
+import { parseBytes } from "../../archive/policy/units.ts";
+import { listLocal, listPipe } from "../../archive/sources/open.ts";
 import type { IdLookup } from "../../archive/sources/tar_entries.ts";
 import { openArchive } from "../../archive/state/home.ts";
-import { isFile } from "../../archive/state/inodes.ts";
-import { EINVAL } from "../../format/errno.ts";
 import { jsonText } from "../../format/text.ts";
-import { FsError } from "../../fs/io/errors.ts";
-import { openFile } from "../../fs/live/file.ts";
-import { O_NONBLOCK } from "../../fs/sys/libc.ts";
-import { realPath } from "../../fs/sys/paths.ts";
+import { exists, realPath } from "../../fs/sys/paths.ts";
 import { UsageError } from "../terminal/command.ts";
+import { physical } from "./ask.ts";
 import { envOf, type HostEnv } from "./env.ts";
+import { listAt } from "./path_list.ts";
 import { shownPath, volumePath } from "./paths.ts";
 import { amountText, counted } from "./progress.ts";
 import type { DryRun, Report } from "./report.ts";
 
 interface ImportOptions extends DryRun {
   readonly checksums?: readonly string[];
+  readonly dropChecksums?: boolean;
+  readonly exclude?: readonly string[];
+  readonly delete?: boolean;
+  readonly maxUnpacked?: string;
   readonly credentials?: string;
   readonly region?: string;
   readonly ca?: string;
@@ -30,7 +31,13 @@ interface ImportOptions extends DryRun {
   readonly forget?: boolean;
 }
 
-const isUrl = (source: string): boolean => /^[a-z\d]+:\/\//i.test(source);
+const VERBS: Readonly<Record<string, string>> = {
+  imported: "import",
+  updated: "update",
+  deleted: "delete",
+};
+
+const isUrl = (source: string): boolean => /^[a-z\d]+:\/\//i.test(source) && !exists(source);
 
 function idLookup(): IdLookup {
   const known = new Map<string, number | null>();
@@ -47,6 +54,22 @@ function idLookup(): IdLookup {
 function checkUsage(sources: readonly string[], options: ImportOptions): void {
   const { credentials, region, ca, virtualHosted } = options;
   if (sources.length === 0) throw new UsageError("give a source, and then a path in the volume");
+  const pipes = [...sources, ...options.checksums ?? []].filter((path) => path === "-").length;
+  if (pipes > 1 || sources.includes("-") && sources.length > 1) {
+    throw new UsageError("- is standard input, and can be the only source or one list");
+  }
+  if (sources[0] === "-" && Deno.stdin.isTerminal()) {
+    throw new UsageError("standard input is a terminal");
+  }
+  if (options.exclude?.some((pattern) => /^[./]*$/.test(pattern))) {
+    throw new UsageError("--exclude: the pattern is empty");
+  }
+  if (options.exclude?.some((pattern) => pattern.startsWith("!"))) {
+    throw new UsageError("--exclude: no pattern takes another back; write \\! for that character");
+  }
+  if (sources[0] === "-" && options.delete) {
+    throw new UsageError("--delete: a stream does not tell what its maker could not read");
+  }
   if (!sources.some(isUrl)) {
     if ((credentials ?? region ?? ca ?? virtualHosted) === undefined) return;
     throw new UsageError("--credentials, --region, --ca and --virtual-hosted are for a bucket");
@@ -61,11 +84,19 @@ function checkUsage(sources: readonly string[], options: ImportOptions): void {
 async function listingOf(
   env: HostEnv,
   sources: readonly string[],
-  { credentials, region, ca, virtualHosted }: ImportOptions,
+  to: string,
+  { credentials, region, ca, virtualHosted, maxUnpacked: limit }: ImportOptions,
 ): Promise<SourceListing> {
+  const maxUnpacked = limit === undefined ? undefined : parseBytes(limit), idOf = idLookup();
+  if (maxUnpacked === null) {
+    throw new UsageError(`--max-unpacked: '${limit}' is not a size such as 10TiB`);
+  }
+  if (sources[0] === "-") {
+    return await listPipe(env, () => Deno.stdin.readable, to, { idOf, maxUnpacked });
+  }
   if (!isUrl(sources[0])) {
     const volumeDevice = (await env.volume.mount.stat()).device;
-    return await listLocal(env, sources, { volumeDevice, idOf: idLookup() });
+    return await listLocal(env, sources, { volumeDevice, idOf, maxUnpacked });
   }
   const { BucketListing } = await import("../../archive/sources/bucket.ts");
   const files = { credentials: resolve(credentials!), ca: ca && resolve(ca) };
@@ -73,18 +104,13 @@ async function listingOf(
   return await BucketListing.open(address, env, Deno.umask());
 }
 
-async function openList(path: string, held: AsyncDisposableStack): Promise<ChecksumList> {
-  const file = held.use(await openFile(path, { flags: O_NONBLOCK, blocking: true }));
-  const stat = await file.stat();
-  if (!isFile(stat)) throw new FsError(EINVAL, `${path}: a list must be a regular file`);
-  const read = async (into: Uint8Array, offset: number) => void await file.read(into, offset);
-  return { name: realPath(path), size: stat.size, file: { read } };
-}
-
 function summaryOf(counts: ImportCounts, dryRun: boolean): string {
-  const { imported: files, bytes, replaced, present, unchecked, problems } = counts;
+  const { imported: files, bytes, replaced, updated, deleted, present, unchecked, problems } =
+    counts;
   const parts = [`${dryRun ? "would import" : "imported"} ${amountText({ files, bytes }, "path")}`];
   if (replaced > 0) parts.push(`${replaced} of them replaced`);
+  if (updated > 0) parts.push(`${updated} with another owner, mode or attributes`);
+  if (deleted > 0) parts.push(`${deleted} ${dryRun ? "to be " : ""}deleted`);
   if (present > 0) parts.push(`${present} already there`);
   if (unchecked > 0) parts.push(`${unchecked} not checked by a list`);
   if (problems > 0) parts.push(counted(problems, "problem"));
@@ -95,7 +121,9 @@ async function forget(report: Report, sources: readonly string[], dryRun: boolea
   await using env = await envOf(report);
   const archive = await openArchive(env);
   for (const given of sources) {
-    const source = isUrl(given) ? given.replace(/\/+$/, "") : realPath(resolve(given));
+    const source = isUrl(given) || given === "-"
+      ? given.replace(/\/+$/, "")
+      : realPath(resolve(given));
     await report.attempt(async () => {
       await forgetImports(archive, source, dryRun);
       report.result(
@@ -116,24 +144,22 @@ export async function importSources(
   checkUsage(sources, options);
   await using env = await envOf(report);
   await using held = new AsyncDisposableStack();
-  const archive = await openArchive(env), lists: ChecksumList[] = [];
-  const to = volumePath(env, paths.at(-1)!, { orFromRoot: false });
-  for (const path of options.checksums ?? []) lists.push(await openList(path, held));
+  const archive = await openArchive(env), given = paths.at(-1)!;
+  const to = volumePath(env, given && physical(given), { orFromRoot: false });
+  const lists = options.checksums?.map((path) => listAt("--checksums", path, realPath(path))) ?? [];
   report.showProgress();
-  const listing = held.use(await listingOf(env, sources, options));
+  const listing = held.use(await listingOf(env, sources, to, options));
   const tell = (event: ImportEvent) => {
     const { kind, message } = event, path = event.path === null ? null : shownPath(env, event.path);
-    const lines = kind === "imported" ? [`would import ${path}`] : [];
+    const lines = kind in VERBS ? [`would ${VERBS[kind]} ${path}`] : [];
     report.result({ ...event, ...path && jsonText("path", path) }, ...lines);
     const line = path === null ? message : `${path}: ${message}`;
     if (kind === "note") report.note(line);
     else if (kind === "problem") report.problem(line);
   };
-  const counts = await importTree(
-    archive,
-    { listing, to, lists, umask: Deno.umask(), dryRun },
-    tell,
-  );
+  const { dropChecksums: dropsChecksums, exclude: excludes, delete: deletes } = options;
+  const request = { listing, to, lists, dropsChecksums, excludes, deletes, dryRun };
+  const counts = await importTree(archive, { ...request, umask: Deno.umask() }, tell);
   report.result({ kind: "summary", ...counts }, summaryOf(counts, dryRun));
   if (!dryRun) {
     report.result(null, "keep the source until `scoutfs archive status` says that it can go");

@@ -1,29 +1,39 @@
 /** The paths of a command: its arguments, and those of `--files-from`. */
 
+import { linesOf, type List, spellingOf } from "../../archive/base/lists.ts";
 import { errnoOfCall } from "../../archive/targets/disk_file.ts";
 import { strerror } from "../../format/errno.ts";
-import { textOfBytes } from "../../format/text.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { runtimePath } from "../../fs/sys/paths.ts";
+import { exists, runtimePath } from "../../fs/sys/paths.ts";
 
 export interface ListOption {
   readonly filesFrom?: string;
 }
 
-/** No path has a zero byte, so a list that has one is separated by them. Others have a path a line. */
-function pathsInList(bytes: Uint8Array): string[] {
-  const text = textOfBytes(bytes);
-  const paths = text.includes("\0") ? text.split("\0") : text.replace(/^\ufeff/, "").split(/\r?\n/);
-  return paths.filter((path) => path !== "");
-}
+/** Of any kind of file. `-` is standard input. `option` is for messages. */
+export const listAt = (option: string, path: string, name = path): List => ({
+  name: path === "-" ? "standard input" : name,
+  async *chunks() {
+    try {
+      yield* (path === "-" ? Deno.stdin : await Deno.open(runtimePath(path))).readable;
+    } catch (e) {
+      throw new FsError(errnoOfCall(e), `${option}: ${path}: ${strerror(errnoOfCall(e))}`);
+    }
+  },
+});
 
-export async function withListed(paths: readonly string[], { filesFrom }: ListOption) {
+/** `mayBeGone`: the paths need not exist, so only `# ` tells a comment from a name such as `#draft#`. */
+export async function withListed(
+  paths: readonly string[],
+  { filesFrom }: ListOption,
+  { mayBeGone = false } = {},
+): Promise<readonly string[]> {
   if (filesFrom === undefined) return paths;
-  const reading = filesFrom === "-"
-    ? new Response(Deno.stdin.readable).bytes()
-    : Deno.readFile(runtimePath(filesFrom));
-  const bytes = await reading.catch((e: unknown) => {
-    throw new FsError(errnoOfCall(e), `--files-from: ${filesFrom}: ${strerror(errnoOfCall(e))}`);
-  });
-  return paths.concat(pathsInList(bytes));
+  const list = listAt("--files-from", filesFrom), all = [...paths];
+  for await (const { text, nr, isExact } of linesOf(list)) {
+    const path = isExact ? text : await spellingOf(text, `${list.name}:${nr}`, exists);
+    const isComment = !isExact && (mayBeGone ? /^#+(\s|$)/ : /^#/).test(path) && !exists(path);
+    if (!isComment) all.push(path);
+  }
+  return all;
 }

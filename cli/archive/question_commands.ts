@@ -19,7 +19,7 @@ export function questionCommands(
   const perform = (work: Work) => performAs(work, work);
   const past = ["deleted", "at"];
   c.command("find").description("List files by name, owner, size, time and state, without a walk")
-    .argument(...PATH)
+    .argument("[path...]", PATH[1])
     .option("--name <pattern>", "as in `find`: '*.mov'; may be repeated", repeated)
     .option("--type <letters>", "f, d, l, p, s, b or c, with commas", repeated)
     .option("--size <bytes>", "+1G: larger; -10k: smaller; give both for a range", repeated)
@@ -44,7 +44,7 @@ export function questionCommands(
     .option("--cartridge <barcode>", "some of it has a copy there")
     .addOption(new Option("-0, --print0", "end each path with a zero byte").conflicts("long"))
     .option("-l, --long", "also print mode, owner, size, time and state")
-    .action((path, o) => perform(async (r) => (await import("./find.ts")).find(r, path, o)));
+    .action((paths, o) => perform(async (r) => (await import("./find.ts")).find(r, paths, o)));
   const by = new Option("--by <what>", "a row for each")
     .choices(["dir", "user", "group", "project", "age"] as const).default("dir" as const);
   c.command("du").description("Sum up files and bytes: online, offline, and without a copy")

@@ -22,6 +22,7 @@ import { namedInodes, shownPath } from "./paths.ts";
 import { pinJson, pinText } from "./pin.ts";
 import { amountText, counted, durationText, timeText } from "./progress.ts";
 import { failureText, rehearsalJson, rehearsalText } from "./rehearsals.ts";
+import { localTime } from "./times.ts";
 import type { Report } from "./report.ts";
 import { writersJson, writersText } from "./writers.ts";
 
@@ -67,12 +68,13 @@ function verifyingText({ bytes, ms, bytesPerSecond, everyMs, isTooSlow }: Verify
   return `${round}: too slow for verify.every (${durationText(everyMs)}), which needs ${needed}`;
 }
 
-function needText({ neededFor, uncopied, problems }: ImportStatus): string {
-  if (neededFor === null) return "the source can go";
+function needText({ neededFor, uncopied, problems, checked }: ImportStatus): string {
+  if (neededFor === null) return `the source can go, as it was at ${localTime(checked!)}`;
   const why: Record<Need, string> = {
     unfinished: "the import goes on, or was interrupted and must be repeated",
     uncopied: `${amountText(uncopied)} to be copied`,
     problems: `its import had ${counted(problems, "problem")}: repeat it to see them`,
+    repeat: "stop its writers, and repeat the import until that finds nothing new",
     too_few_copies: "a target fails, or a copy is missing",
     restore_point: "no restore point has its tree yet",
     other_import: "another import needs it",

@@ -1,12 +1,13 @@
 /** The names of a mounted `Volume`. Each call acts on one entry of a directory known by number. */
 
-import { getU64 } from "../../format/bytes.ts";
 import { EINVAL, EISDIR, ENOENT } from "../../format/errno.ts";
 import {
   AT_EMPTY_PATH,
   AT_REMOVEDIR,
   O_DIRECTORY,
   O_NOATIME,
+  O_NOFOLLOW,
+  O_WRONLY,
   S_IFDIR,
   S_IFLNK,
   S_IFMT,
@@ -15,7 +16,8 @@ import { printable, textOfBytes } from "../../format/text.ts";
 import { FsError } from "../io/errors.ts";
 import type { InodeOpener, Located } from "./by_number.ts";
 import { type Descriptor, nullFor } from "./descriptor.ts";
-import type { Link, NewInode } from "./volume.ts";
+import { LiveFile } from "./file.ts";
+import type { Link, NewInode, ScratchFile } from "./volume.ts";
 
 const RENAME_NOREPLACE = 1;
 /** In struct linux_dirent64. */
@@ -23,7 +25,7 @@ const DIRENT_LENGTH = 16, DIRENT_NAME = 19;
 
 const isName = (name: string): boolean => !/^\.{0,2}$|[/\0]/.test(name);
 
-/** Batches of the entries of an open directory. */
+/** Batches of the entries of an open directory. Only a ScoutFS is sure to have exact numbers. */
 export async function* entriesOf(dir: Descriptor): AsyncGenerator<{ name: string; ino: number }[]> {
   const bytes = new Uint8Array(32768), v = new DataView(bytes.buffer);
   for (let end; (end = await dir.call("getdents64", dir.fd, bytes, bytes.length)) > 0;) {
@@ -31,7 +33,7 @@ export async function* entriesOf(dir: Descriptor): AsyncGenerator<{ name: string
     for (let at = 0; at < end; at += v.getUint16(at + DIRENT_LENGTH, true)) {
       const start = at + DIRENT_NAME;
       const name = textOfBytes(bytes.subarray(start, bytes.indexOf(0, start)));
-      if (isName(name)) entries.push({ name, ino: getU64(v, at) });
+      if (isName(name)) entries.push({ name, ino: Number(v.getBigUint64(at, true)) });
     }
     if (entries.length > 0) yield entries;
   }
@@ -70,6 +72,11 @@ export class VolumeNames {
     else if (type === S_IFDIR) await dir.call("mkdirat", dir.fd, name, mode & ~S_IFMT);
     else await dir.call("mknodat", dir.fd, name, mode, rdev);
     return (await dir.stat(name)).ino;
+  }
+
+  async openToWrite(link: Link): Promise<ScratchFile> {
+    await using dir = await this.#parentOf(link);
+    return new LiveFile(await dir.file.openAt(link.name, O_WRONLY | O_NOFOLLOW, link.name));
   }
 
   async link(ino: number, to: Link): Promise<void> {

@@ -5,14 +5,19 @@ import type { InodeInfo, Time } from "./volume.ts";
 export const STATX_BYTES = 256;
 /** STATX_BASIC_STATS and STATX_BTIME. */
 export const STATX_FIELDS = 0xfff;
+const STATX_ATTR_MOUNT_ROOT = 0x2000;
 
 type Shared = "ino" | "mode" | "uid" | "gid" | "rdev" | "size" | "atime" | "mtime" | "ctime";
 
 export interface Stat extends Pick<InodeInfo, Shared> {
+  /** `ino` with all its digits: other filesystems use all 64 bits. */
+  readonly exactIno: bigint;
   /** How many names it has. */
   readonly links: number;
   /** Of the filesystem. */
   readonly device: number;
+  /** Linux tells it from 5.8 on. */
+  readonly isMountRoot: boolean;
   /** Zero where the kernel does not tell it. */
   readonly crtime: Time;
 }
@@ -28,7 +33,8 @@ export function decodeStatx(bytes: Uint8Array): Stat {
     uid: u32(20),
     gid: u32(24),
     mode: v.getUint16(28, true),
-    ino: i64(32),
+    ino: Number(v.getBigUint64(32, true)),
+    exactIno: v.getBigUint64(32, true),
     size: i64(40),
     atime: time(64),
     crtime: time(80),
@@ -36,5 +42,6 @@ export function decodeStatx(bytes: Uint8Array): Stat {
     mtime: time(112),
     rdev: device(128),
     device: device(136),
+    isMountRoot: (u32(8) & STATX_ATTR_MOUNT_ROOT) !== 0,
   };
 }

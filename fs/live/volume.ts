@@ -280,6 +280,8 @@ export interface Volume {
   lookup(link: Link): Promise<number | null>;
   list(dir: number): AsyncIterable<{ name: string; ino: number }[]>;
   create(link: Link, inode: NewInode): Promise<number>;
+  /** Of a regular file. Its writes wait for space as any program's do. */
+  openToWrite(link: Link): Promise<ScratchFile>;
   link(ino: number, to: Link): Promise<void>;
   rename(from: Link, to: Link): Promise<void>;
   /** Also an empty directory. */

@@ -24,12 +24,13 @@ for (const [stranger, make] of Object.entries(STRANGERS)) {
     rig.sh(`mv src away; ${make}`);
     assert.deepEqual(await rig.import(), []);
     assert.match(rig.notes.join(), /counts as another source/);
+    await rig.import();
     await rig.once();
     assert.deepEqual((await rig.status()).needs.split(", ").sort(), ["other_import", "problems"]);
     rig.sh("rm -r src; mv away src");
     assert.deepEqual([await rig.import(), rig.notes, rig.counts.imported], [[], [], 1]);
     await rig.once();
-    assert.equal((await rig.status()).needs, "can go, can go");
+    assert.equal(await rig.needsAfterRepeat(), "can go, can go");
   });
 }
 
@@ -41,7 +42,7 @@ Deno.test("files that wait for a source are still read from it after an import o
   await rig.import();
   rig.sh("rmdir src; mv away src");
   assert.equal(await rig.once(), "");
-  assert.equal((await rig.status()).needs, "can go, can go");
+  assert.equal(await rig.needsAfterRepeat(), "can go, can go");
 });
 
 Deno.test("a source that comes back with other inode numbers is the same source", async () => {
@@ -51,7 +52,7 @@ Deno.test("a source that comes back with other inode numbers is the same source"
   rig.sh("mv src away; cp -a away src");
   assert.deepEqual([await rig.import(), rig.notes, rig.counts.replaced], [[], [], 3]);
   assert.equal(await rig.once(), "");
-  assert.equal((await rig.status()).needs, "can go");
+  assert.equal(await rig.needsAfterRepeat(), "can go");
 });
 
 Deno.test("a snapshot from before the copies reads its files after their source has gone", async () => {
@@ -60,7 +61,7 @@ Deno.test("a snapshot from before the copies reads its files after their source 
   await rig.import();
   const snapshot = rig.disk.snapshot(), { ino, data } = rig.known("two");
   await rig.once();
-  assert.equal((await rig.status()).needs, "can go");
+  assert.equal(await rig.needsAfterRepeat(), "can go");
   rig.sh("rm -r src");
   rig.disk = snapshot;
   assert.equal((await restore(rig.env(), { all: true }, () => {})).problems, 0);

@@ -48,7 +48,8 @@ Deno.test("a tree is copied from its source past the data device, and then needs
   rig.step = () => {};
   assert.equal(rig.disk.usedBytes, 0);
   assert.equal(rig.sh(files), before, "the source is only read");
-  assert.deepEqual([(await rig.status()).needs, originsOn(rig)], ["can go", []]);
+  assert.deepEqual([(await rig.status()).needs, originsOn(rig)], ["repeat", []]);
+  assert.equal(await rig.needsAfterRepeat(), "can go");
   const wanted = rig.place.listing("src");
   rig.sh("rm -r src");
   assert.deepEqual(linesWith(await rig.stage(), ": "), []);
@@ -110,7 +111,7 @@ Deno.test("a changed source file gives an error, and a repeated import its new c
   const { "": _, d, ...files } = rig.place.listing("src"),
     { "": __, d: e, ...ours } = rig.listing();
   assert.deepEqual([ours, e.slice(0, 3)], [files, d.slice(0, 3)]);
-  assert.equal((await rig.status()).needs, "can go");
+  assert.equal((await rig.status()).needs, "repeat");
 });
 
 Deno.test("a source file that changes while it is copied gets no stamp", async () => {
@@ -126,7 +127,7 @@ Deno.test("an import replaces nothing that a user has written, also at the last 
   const ino = rig.ino("in/d/large");
   rig.sh("echo more >>src/d/large");
   rig.before(/^rename/, () => rig.disk.truncate(ino, 0));
-  assert.match(`${await rig.import()}`, /^in\/d\/large: exists with another size/);
+  assert.match(`${await rig.import()}`, /^in\/d\/large: it has changed both in the source and/);
   assert.equal(rig.ino("in/d/large"), ino);
   await rig.once();
   assert.equal((await rig.status()).needs, "problems");
@@ -179,7 +180,7 @@ Deno.test("a source that is away gives one alert, and readers and copying wait f
       assert.equal(await reading, 0);
     });
     assert.equal(await rig.once(), "");
-    assert.equal((await rig.status()).needs, "can go");
+    assert.equal((await rig.status()).needs, "repeat");
   }
 });
 
@@ -189,7 +190,8 @@ Deno.test("a source that has moved takes over the files that waited for its old 
   rig.sh("mv src moved");
   assert.deepEqual([await rig.import("moved"), rig.counts.replaced], [[], 5]);
   assert.equal(await rig.once(), "");
-  assert.equal((await rig.status()).needs, "can go, can go");
+  assert.equal((await rig.status()).needs, "repeat, repeat");
+  assert.equal(await rig.needsAfterRepeat("moved"), "can go, repeat");
   rig.sh("rm -r moved");
   await rig.stage();
   assert.deepEqual([rig.disk.read(rig.ino("in/d/large")), rig.ino("in/a")], [
@@ -209,7 +211,7 @@ Deno.test("a second source cannot go while the files that it found wait for the 
   assert.match((await rig.import("copy")).join(), /^in\/f: exists, but .*source src.*remove it/);
   rig.disk.remove(rig.disk.at("in/f"));
   await rig.once();
-  assert.equal((await rig.status()).needs, "problems, can go");
+  assert.equal((await rig.status()).needs, "problems, repeat");
 });
 
 Deno.test("renamed, rewritten and removed files, and those that no rule copies", async () => {
@@ -227,7 +229,7 @@ Deno.test("renamed, rewritten and removed files, and those that no rule copies",
   await rig.stage();
   assert.deepEqual([disk.read(a), disk.read(large.ino)], [data, large.data]);
   await rig.once();
-  assert.equal((await rig.status()).needs, "can go");
+  assert.equal((await rig.status()).needs, "repeat");
   await forgetImports(await rig.archive(), `${rig.place.dir}/src`, false);
   assert.deepEqual((await rig.status()).imports, []);
 });
@@ -235,10 +237,10 @@ Deno.test("renamed, rewritten and removed files, and those that no rule copies",
 Deno.test("a source is needed until all copies and a restore point are there", async () => {
   using rig = await imported(["a", "b"]);
   await rig.copy();
-  assert.equal((await rig.status()).needs, "restore_point");
+  assert.equal(await rig.needsAfterRepeat(), "restore_point");
   await rig.once();
   assert.equal((await rig.status()).needs, "can go");
-  await rig.import("src/d", { to: "again" });
+  for (const _ of [1, 2]) await rig.import("src/d", { to: "again" });
   assert.equal((await rig.status()).needs, "other_import, uncopied");
   rig.places.b.fault = "away";
   await rig.once();

@@ -102,6 +102,7 @@ async function trial(v: TestVolume, name: string, { script, kept = (all) => all 
   await archive("import", ...source, `${v.mnt}/in`);
   const imports = async () => JSON.parse((await attempt("status", "--json")).out).imports;
   assert.equal((await imports())[0].neededFor, "uncopied");
+  assert.match(await archive("import", ...source, `${v.mnt}/in`), /^imported 0 paths/);
   {
     const args = ["run", "-A", "--no-check", PROGRAM, "archive", "run", "-c", config];
     await using agent = new Deno.Command(Deno.execPath(), { args, env: v.env }).spawn();

@@ -1,15 +1,16 @@
 /** A model site that imports from real sources. */
 
+import assert from "node:assert/strict";
 import { archiveStatus } from "../../../archive/agent/status.ts";
 import { verdictOf } from "../../../archive/agent/verdict.ts";
 import type { SourceListing } from "../../../archive/base/import_source.ts";
-import { sourceOf } from "../../../archive/base/target.ts";
 import { importTree } from "../../../archive/import/import.ts";
 import type { ImportCounts } from "../../../archive/import/making.ts";
 import type { Policy } from "../../../archive/policy/policy.ts";
 import { listLocal, sourceOpener } from "../../../archive/sources/open.ts";
 import { openArchive } from "../../../archive/state/home.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
+import { listAt } from "../../../cli/archive/path_list.ts";
 import { Rig } from "../agent/rig.ts";
 import { type Listing, listingOf, Place } from "../export/place.ts";
 import type { ModelMount } from "../model/volume.ts";
@@ -18,6 +19,10 @@ interface Options {
   readonly to?: string;
   readonly lists?: readonly string[];
   readonly dryRun?: boolean;
+  readonly deletes?: boolean;
+  readonly dropsChecksums?: boolean;
+  readonly excludes?: readonly string[];
+  readonly maxUnpacked?: number;
   readonly mount?: ModelMount;
 }
 
@@ -46,13 +51,15 @@ export class ImportRig extends Rig implements Disposable {
     const idOf = (_: string, name: string) => ({ root: 0, daemon: 1 })[name] ?? null;
     const paths = typeof source === "string" ? source.split(" ").map((s) => `${dir}/${s}`) : [];
     await using listing = typeof source === "string"
-      ? await listLocal(archive, paths, { volumeDevice: -1, idOf })
+      ? await listLocal(archive, paths, {
+        volumeDevice: -1,
+        idOf,
+        maxUnpacked: options.maxUnpacked,
+      })
       : source;
-    const lists = (options.lists ?? []).map((name) => {
-      const file = sourceOf(Deno.readFileSync(`${dir}/${name}`));
-      return { name: `${dir}/${name}`, size: file.size, file };
-    });
-    const problems: string[] = [], request = { listing, to, lists, umask: 0o022, dryRun };
+    const lists = (options.lists ?? []).map((name) => listAt("--checksums", `${dir}/${name}`));
+    const problems: string[] = [],
+      request = { ...options, listing, to, lists, umask: 0o022, dryRun };
     this.notes = [];
     this.counts = await importTree(archive, request, ({ kind, path, message }) => {
       const line = this.short(path === null ? message : `${path}: ${message}`);
@@ -81,6 +88,12 @@ export class ImportRig extends Rig implements Disposable {
       all.filter(([path]) => `${path}/`.startsWith(`${root}/`))
         .map(([path, fields]) => [path.slice(root.length + 1), fields]),
     );
+  }
+
+  /** The needs after the pass that finds nothing new, without which no tree can go. */
+  async needsAfterRepeat(source = "src", options: Options = {}): Promise<string> {
+    assert.deepEqual(await this.import(source, options), []);
+    return (await this.status()).needs;
   }
 
   async status() {

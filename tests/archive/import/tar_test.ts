@@ -94,29 +94,36 @@ with T.open("x.tar", "w") as tar:
     add("forged", pax_headers={"SCHILY.xattr.scoutfs.hide.archive.origin": "{}"})`));
   assert.deepEqual(await rig.import("x.tar"), [
     "in/a\0b: the volume cannot have a file with this name",
+    "in/acl: its ACL names the unknown user stranger, who is left out",
+    "in/odd: it has the unknown type 'Q', and becomes a regular file: only its owner has access",
     "in/out: exists with another type, and was left as it is",
     "in: the volume cannot have a file with this name",
     "x.tar: ../up: the name ../up has .. in it",
-    "x.tar: acl: its ACL names the unknown user stranger",
     "x.tar: d/../../up: the name d/../../up has .. in it",
     "x.tar: hard2: it is a hard link to /secret, which is no earlier file",
     "x.tar: hard: the name ../secret has .. in it",
-    "x.tar: odd: it has the unknown type 'Q'",
   ]);
   assert.match(`${rig.log}`, /absolute names lose their first slash/);
   assert.match(`${rig.notes}`, /forged: the attribute scoutfs.hide.archive.origin is left out/);
-  const paths = ["in", "in/absolute", "in/forged", "in/out", "in/out/through", "secret"];
-  assert.deepEqual([...rig.disk.tree().keys()].sort(), paths);
-  assert.equal(rig.disk.get(rig.ino("in/forged")).xattrs.size, 0);
+  const paths = ["absolute", "acl", "forged", "odd", "out", "out/through"].map((name) =>
+    `in/${name}`
+  );
+  assert.deepEqual([...rig.disk.tree().keys()].sort(), ["in", ...paths, "secret"]);
+  assert.deepEqual(["acl", "odd"].map((name) => rig.disk.get(rig.ino(`in/${name}`)).mode & 0o777), [
+    0o640,
+    0o600,
+  ]);
+  assert.ok(
+    rig.disk.get(rig.ino("in/forged")).xattrs.keys().every((name) => name.endsWith(".imported")),
+  );
   assert.equal(rig.disk.get(secret.ino).links.length, 1);
 });
 
 Deno.test("what is no tar file is refused, and of a damaged one the source must stay", async () => {
   using rig = await ImportRig.begin();
-  rig.sh(`mkdir src; seq 999 | tee src/a >src/b; tar cf t.tar -C src a b; gzip -k t.tar; : >empty
+  rig.sh(`mkdir src; seq 999 | tee src/a >src/b; tar cf t.tar -C src a b; : >empty
     head -c 6000 t.tar >cut.tar; cat t.tar t.tar >two.tar; cp t.tar bad.tar
     echo x | dd of=bad.tar bs=1 seek=4608 conv=notrunc 2>&1`);
-  await assert.rejects(rig.import("t.tar t.tar.gz"), /gz: it is compressed, .* run `gzip -d`/);
   await assert.rejects(rig.import("src/a"), /neither a directory nor a tar file/);
   await assert.rejects(rig.import("empty"), /neither a directory nor a tar file/);
   await assert.rejects(rig.import("t.tar src"), /give one directory, or only tar files/);
@@ -187,7 +194,7 @@ Deno.test("whatever a tar file holds, its members lie within it and within their
       seen.refused++;
     });
     for await (const one of listing.entries()) {
-      if (!("path" in one)) {
+      if (!("location" in one)) {
         seen.problems++;
         continue;
       }
@@ -208,4 +215,114 @@ Deno.test("whatever a tar file holds, its members lie within it and within their
     }
   }
   assert.ok(Object.values(seen).every((count) => count > CASES / 1000), JSON.stringify(seen));
+});
+
+Deno.test("compressed tar files give the same tree, and their source goes when it is copied", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh(`(${TREE}); ${ATTRIBUTES}\n${WITH_ATTRIBUTES.pax}; gzip -k pax.tar; zstd -q pax.tar`);
+  const wanted = rig.place.listing("src");
+  for (const to of ["gz", "zst"]) {
+    assert.deepEqual([await rig.import(`pax.tar.${to}`, { to }), rig.notes], [[], []]);
+    assert.deepEqual(rig.listing(to), wanted);
+    assert.equal(onlineBlocks(rig.disk.get(rig.ino(`${to}/holes`))), 31);
+    assert.deepEqual([await rig.import(`pax.tar.${to}`, { to }), rig.counts.imported], [[], 0]);
+  }
+  assert.equal((await rig.status()).needs, "uncopied, uncopied");
+  await rig.once();
+  assert.equal((await rig.status()).needs, "can go, can go");
+});
+
+Deno.test("a zip file gives its files, and in a stream a later member replaces an earlier", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh(`python3 -c 'import zipfile as Z
+with Z.ZipFile("x.zip", "w", Z.ZIP_DEFLATED) as z:
+    z.writestr("d/café", "text" * 999); z.writestr("../up", "x")'
+  ${
+    python(`
+with T.open("x.tgz", "w:gz") as tar:
+    add("d/f", b"first"); add("kept", type=T.LNKTYPE, linkname="d/f"); add("d/f", b"other", mode=0o600)
+    add("d", type=T.DIRTYPE, mode=0o750); add("out", type=T.SYMTYPE, linkname=".."); add("out/f", b"x")`)
+  }`);
+  assert.deepEqual(await rig.import("x.zip"), ["x.zip: ../up: the name ../up has .. in it"]);
+  assert.match(`${await rig.import("x.tgz")}`, /^in\/out: exists with another type[^:]*$/);
+  const texts = ["d/café", "kept", "d/f", "out/f"].map((path) =>
+    new TextDecoder().decode(rig.disk.read(rig.ino(`in/${path}`)))
+  );
+  assert.deepEqual(texts, ["text".repeat(999), "first", "other", "x"]);
+  assert.deepEqual([...rig.disk.tree().keys()].filter((path) => !path.startsWith("in")), []);
+});
+
+Deno.test("a stream that is cut, spoilt or too large gets one line, and leaves no part of a file", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh(`mkdir src; echo a >src/a; head -c 300000 /dev/urandom >src/b; tar czf big.tgz -C src a b
+    head -c 200000 big.tgz >cut.tgz; cp big.tgz sum.tgz
+    printf 1234 | dd of=sum.tgz bs=1 seek=$(($(stat -c %s big.tgz) - 8)) conv=notrunc 2>&1`);
+  const reasons = {
+    cut: /cannot be unpacked .*end of file/,
+    sum: /crc error.*may be damaged/,
+    big: /with b it unpacks to more than 9000/,
+  };
+  for (const [to, reason] of Object.entries(reasons)) {
+    const problems = await rig.import(`${to}.tgz`, {
+      to,
+      ...to === "big" && { maxUnpacked: 9000 },
+    });
+    assert.equal(problems.length, 1, `${problems}`);
+    assert.match(problems[0], reason);
+    assert.deepEqual(["a", "b"].map((name) => rig.disk.tree().has(`${to}/${name}`)), [
+      true,
+      to === "sum",
+    ]);
+  }
+  await rig.once();
+  assert.equal((await rig.status()).needs, "problems, problems, problems");
+});
+
+Deno.test("a stream that breaks off leaves the file that it would have replaced", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh("mkdir src; head -c 300000 /dev/urandom >src/f; tar czf x.tgz -C src f");
+  await rig.import("x.tgz");
+  rig.sh("truncate -s 200000 x.tgz");
+  assert.match(`${await rig.import("x.tgz")}`, /cannot be unpacked/);
+  assert.deepEqual(rig.disk.read(rig.ino("in/f")), rig.known("f").data);
+});
+
+Deno.test("a zip file is refused without its end, and reported with a wrong CRC", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh(`python3 -c 'import zipfile as Z
+with Z.ZipFile("x.zip", "w") as z: z.writestr("f", "sound")
+with Z.ZipFile("outer.zip", "w") as z: z.write("x.zip")'
+  head -c -30 x.zip >cut.zip; head -c -30 outer.zip >nested.zip; sed s/sound/round/ x.zip >crc.zip`);
+  for (const name of ["cut.zip", "nested.zip"]) await assert.rejects(rig.import(name), /its end/);
+  assert.equal(rig.disk.tree().size, 0);
+  assert.match(`${await rig.import("crc.zip")}`, /bad CRC.*may be damaged/);
+});
+
+Deno.test("an incremental dump is refused in words, in both of its formats", async () => {
+  for (const format of ["gnu", "posix"]) {
+    using rig = await ImportRig.begin();
+    rig.sh(`mkdir -p src/d; : >src/d/kept; : >src/gone; touch -d 2020-01-01 src/d/kept
+      dump() { tar -g snapshot --format=${format} -cf $1.tar -C src .; }
+      sleep 0.1; dump 0; mv src/d src/e; rm src/gone; dump 1`);
+    for (const files of ["0.tar 1.tar", "1.tar"]) {
+      await assert.rejects(rig.import(files), /1.tar: it is an incremental dump/);
+    }
+    assert.equal(rig.disk.tree().size, 0);
+  }
+});
+
+Deno.test("what cannot be applied keeps its data, and is closed to all but its owner", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh(python(`
+with T.open("x.tar", "w") as tar:
+    add("d", type=T.DIRTYPE, mode=0o755, pax_headers={"SCHILY.acl.default": "nonsense"}); add("d/f", b"x")
+    add("owner", b"x", mode=0o6755, pax_headers={"uid": "4294967295"})
+    add("nfs", b"x", mode=0o644, pax_headers={"SCHILY.acl.ace": "user:eve:r::deny,everyone@:r::allow"})`));
+  assert.equal((await rig.import("x.tar")).length, 3);
+  await rig.stage();
+  const nodes = ["d", "owner", "nfs"].map((name) => rig.disk.get(rig.ino(`in/${name}`)));
+  assert.deepEqual(nodes.map(({ mode }) => mode & 0o7777), [0o700, 0o700, 0o600]);
+  for (const name of ["d/f", "owner", "nfs"]) {
+    assert.equal(rig.disk.read(rig.ino(`in/${name}`))[0], 0x78);
+  }
 });

@@ -340,6 +340,14 @@ export function modelVolume(
       return true;
     },
     open: (ino) => call("open", () => fileOf(disk, call, disk.get(ino).ino)),
+    openToWrite: (link) =>
+      call("openToWrite", () => {
+        const ino = disk.lookup(link)!;
+        return {
+          write: (data, offset) => call("write", () => disk.write(ino, offset, data)),
+          [Symbol.asyncDispose]: async () => {},
+        };
+      }),
     scratchFile: () =>
       call("scratchFile", (): Scratch => {
         disk.requireNewInode();

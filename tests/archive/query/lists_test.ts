@@ -16,8 +16,14 @@ adminTest(
   has "$(archive stage --files-from list)" '^staged 1 file'
   has "$(archive restore --files-from /dev/null 2>&1)" 'nothing is restored'
   refused 'files-from: none: No such file' archive copy --files-from none
+  is "$(archive find $d/sub $MNT/outside --name '[to]*[eo]' | sort | xargs)" "$d/sub/one $d/sub/two $MNT/outside"
+  fails 64 "Try .scoutfs archive find --help" archive find --nmae x
 
-  archive run --once; rm $d/{early,sub/one}; archive run --once
+  archive run --once
+  printf '# two files\r\n%s\r\n' $d/late $d/sub/two | iconv -t utf-16 | archive export --to out --files-from -
+  is "$(cd out; find . -type f | sort | xargs)" './d/late ./d/sub/two'
+  fails 64 'would not be compressed' archive export --tar out.tgz; test ! -e out.tgz
+  rm $d/{early,sub/one}; archive run --once
   rm -r $d/{late,sub,"$odd"}; mv $d $MNT/renamed; d=$MNT/renamed
   archive run --once; rm $d/last
   has "$(archive restore --deleted $d)" '^restored 7 paths'

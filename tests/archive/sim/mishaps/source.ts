@@ -55,6 +55,7 @@ export class Source {
     const listing: SourceListing = {
       ...nothingToClose,
       ...{ name: "/old", scope: "/old", key: "/old", address: { directory: "/old", ino: 2 } },
+      kind: "tar",
       tops: [],
       find: () => Promise.resolve(null),
       traitsOf: ({ identity }) => identity,
