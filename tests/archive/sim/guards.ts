@@ -15,14 +15,14 @@ const PINS = "archive/state/pins.ts";
 /** The text that is the guard, and what takes its place. */
 const GUARDS: Record<string, [file: string, right: string, wrong: string]> = {
   "later-edition-is-read": [GATE, "if (replacedBy !== null) {", "if (false) {"],
-  "duplicates-are-read": [GATE, "if (!isBegun) await requireDup", "if (false) await requireDup"],
-  "drained-copy-is-read": [GATE, "!this.#readBack.has(`${name} ${key}`)", "false"],
+  "duplicates-are-read": [GATE, "!isBegun && await leadBackTo", "false && await leadBackTo"],
+  "drained-copy-is-read": [GATE, "isRead ? undefined : read", "undefined"],
   "copies-are-verified": [
     PROOFS,
     "if (reason !== null) return reason;",
     "if (reason) return null;",
   ],
-  "copies-are-there": [PROOFS, "checkSize(target, key, record!.size)", "Promise.resolve()"],
+  "copies-are-there": [PROOFS, "await this.#check(name, record!))", "null)"],
   "shared-chunks-are-read": [PROOFS, "this.dryRun ? null :", "true ? null :"],
   "pins-hold": [PINS, "if (infos.length === 0", "if (true"],
 };
