@@ -9,9 +9,8 @@
 
 import { S_IFMT } from "../../format/linux.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import type { InodeInfo, Link, WholeInode } from "../../fs/live/volume.ts";
+import type { InodeInfo, WholeInode } from "../../fs/live/volume.ts";
 import { survivable } from "../base/errors.ts";
-import type { SourceEntry } from "../base/import_source.ts";
 import type { Tables } from "../base/tables.ts";
 import type { InodeRecord } from "../catalog/record.ts";
 import { differenceOf } from "../restore/existing.ts";
@@ -20,7 +19,6 @@ import { Imports } from "../state/imports.ts";
 import { describeOne, isDirectory, isFile } from "../state/inodes.ts";
 import { IMPORTED_VERSION, type Origin, originAttributes, originOf } from "../state/origin.ts";
 import {
-  type Baseline,
   baselineAt,
   baselineAttribute,
   changesOf,
@@ -30,20 +28,8 @@ import {
   withName,
 } from "./baseline.ts";
 import type { Deletions } from "./deletions.ts";
-import { CONFLICT, type Making } from "./making.ts";
+import { CONFLICT, type Making, type WantedFile } from "./making.ts";
 import { unpack } from "./unpacking.ts";
-
-export interface WantedFile extends Pick<SourceEntry, "inode" | "data"> {
-  /** From the volume's root. */
-  readonly path: string;
-  readonly link: Link;
-  readonly record: InodeRecord;
-  readonly baseline: Baseline;
-  /** Of a regular file that is not empty. */
-  readonly origin: Origin | null;
-  /** Of a file with `data`: what has its name until that is written. */
-  readonly replaces?: InodeInfo;
-}
 
 /** The inode that the first of several names has. */
 interface First {

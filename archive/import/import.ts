@@ -35,9 +35,9 @@ import { baselineOf, isImportable } from "./baseline.ts";
 import { ChecksumTable } from "./checksums.ts";
 import { Deletions } from "./deletions.ts";
 import { Directories, type GivenDirectory } from "./directories.ts";
-import { Files, type WantedFile } from "./files.ts";
+import { Files } from "./files.ts";
 import { identify, Sampler } from "./identity.ts";
-import { type ImportCounts, type ImportEvent, Making } from "./making.ts";
+import { type ImportCounts, type ImportEvent, Making, type WantedFile } from "./making.ts";
 
 export interface ImportRequest {
   readonly listing: SourceListing;

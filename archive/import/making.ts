@@ -11,7 +11,7 @@ import { IMAGINED } from "../restore/building.ts";
 import type { Workshop } from "../restore/workshop.ts";
 import type { Archive } from "../state/home.ts";
 import { changeOne } from "../state/inodes.ts";
-import { IMPORTED_VERSION } from "../state/origin.ts";
+import { IMPORTED_VERSION, type Origin } from "../state/origin.ts";
 import { type Baseline, baselineAttribute, isImportable, isStoredOn } from "./baseline.ts";
 
 export interface ImportEvent {
@@ -35,6 +35,18 @@ export interface ImportCounts {
   /** Files that will not be compared with a checksum, although lists were given. */
   unchecked: number;
   problems: number;
+}
+
+export interface WantedFile extends Pick<SourceEntry, "inode" | "data"> {
+  /** From the volume's root. */
+  readonly path: string;
+  readonly link: Link;
+  readonly record: InodeRecord;
+  readonly baseline: Baseline;
+  /** Of a regular file that is not empty. */
+  readonly origin: Origin | null;
+  /** Of a file with `data`: what has its name until that is written. */
+  readonly replaces?: InodeInfo;
 }
 
 export const UNMOUNTED = "a filesystem was mounted there in the source, and is not now";

@@ -16,8 +16,7 @@ import { describeOne } from "../state/inodes.ts";
 import { importTag } from "../state/origin.ts";
 import { TO_COPY } from "../state/queues.ts";
 import { baselineAttribute } from "./baseline.ts";
-import type { WantedFile } from "./files.ts";
-import { CONFLICT, type Making } from "./making.ts";
+import { CONFLICT, type Making, type WantedFile } from "./making.ts";
 
 /** Null: the stream has broken off, and its listing tells of that. */
 export async function unpack(making: Making, file: WantedFile, inode: WholeInode) {
