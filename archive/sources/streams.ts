@@ -113,8 +113,8 @@ export async function openStream(stream: Stream): Promise<OpenStream> {
   }
   const stack = new AsyncDisposableStack();
   const run = (child: Deno.ChildProcess, feeding?: Promise<unknown>) =>
-    stack.adopt(outputOf(stack.use(child), feeding), (output) => output.return());
-  const opened = (output: AsyncIterable<Uint8Array>) => (
+    stack.adopt(outputOf(stack.use(child), feeding), async (output) => void await output.return());
+  const opened = (output: AsyncIterator<Uint8Array>) => (
     { tar: new Bytes(output), packedBytes, [Symbol.asyncDispose]: () => stack.disposeAsync() }
   );
   if (command !== undefined) {
