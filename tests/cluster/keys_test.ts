@@ -80,8 +80,11 @@ hostsTest("mounts without the key are refused; keys change while mounted", {
   assert.deepEqual([...members, ...clients].map(({ key }) => key), [next, next, next]);
   assert.notEqual(next, first);
 
+  // Its log has the refusals of the first mounts too.
+  const refusals = () => count(Deno.readTextFileSync(`${c.run}/mount.log`), "refuses this mount");
+  const earlier = refusals();
   keys(c, KEY);
-  await until(() => c.logged("refuses this mount"), "the refusal");
+  await until(() => refusals() > earlier, "the refusal");
   const cause =
     `^critical: .*the leader at 127.0.0.1 refuses the cluster key ${first} of this mount`;
   assert.match((await c.scoutfs("status")).out, new RegExp(cause, "m"));
