@@ -96,7 +96,7 @@ async function describe(
   const { file } = found, xattrs = new Map<string, string>();
   // meta_seq is read first, so that it never stands for a change that the rest lacks.
   const more = await opened?.attributes(formatVersion < 2 ? VERSION_1 : ATTRIBUTES);
-  const { device: _, ...stat } = await file.stat();
+  const { device: _device, exactIno: _ino, isMountRoot: _root, ...stat } = await file.stat();
   const hidden = opened === null ? [] : await collect(opened.hiddenXattrNames());
   for (const name of [...await file.xattrNames(), ...hidden]) {
     const value = await file.getXattr(name);
