@@ -17,6 +17,10 @@ const SET_ID = 0o6000;
 /** For chown(2). */
 const SAME = 2 ** 32 - 1;
 
+/** Whether its ACL gives all but the owner the same rights, so that its group does not matter. */
+const treatsAllAlike = (record: InodeRecord): boolean =>
+  [record.mode, modeWithoutAcl(record)].every((mode) => (mode & 0o77) === (record.mode & 7) * 0o11);
+
 /** What is refused goes to `outcomes`. Only a failure of the filesystem itself is thrown. */
 export function setFields(inode: Inode, record: InodeRecord, path: string, outcomes: Outcomes) {
   const attempt = (what: string, set: () => void, tells = true): boolean => {
@@ -46,8 +50,9 @@ export function setFields(inode: Inode, record: InodeRecord, path: string, outco
     const what = name === ACCESS_ACL || name === DEFAULT_ACL
       ? "the ACL"
       : `${/^(user|trusted|security|system)\./.exec(name)?.[0] ?? "other "}* attributes`;
-    const isSet = (hasGroup || name !== ACCESS_ACL) &&
-      attempt(what, () => inode.setXattr(name, value));
+    const mayWiden = name === ACCESS_ACL && !hasGroup && !treatsAllAlike(record);
+    if (mayWiden) outcomes.common("note", path, "the ACL is left out, since the group is another");
+    const isSet = !mayWiden && attempt(what, () => inode.setXattr(name, value));
     if (!isSet && name === ACCESS_ACL) mode &= modeWithoutAcl(record);
   }
   // Another group would get the rights of its own, whose members would count among the others.
