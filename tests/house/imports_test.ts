@@ -51,6 +51,7 @@ const MAY_IMPORT: Record<string, string[]> = {
   "archive/past/": archive(...DATA, "restore"),
   "archive/import/": archive(...DATA, "restore"),
   "archive/query/": archive(...DATA, "restore"),
+  "archive/requests/": archive(...DATA, "nodes", "query"),
   "archive/verify/": archive(...DATA, "points", "copy", "restore"),
   "archive/reclaim/": archive(...DATA, "points", "copy", "restore", "verify"),
   "archive/agent/": archive(
@@ -63,6 +64,7 @@ const MAY_IMPORT: Record<string, string[]> = {
     "verify",
     "reclaim",
     "query",
+    "requests",
   ),
   "cli/": ["format/", "fs/", "net/", "archive/", "mod.ts"],
   "packaging/": ["cli/"],

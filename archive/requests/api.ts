@@ -1,0 +1,95 @@
+/**
+ * Stage requests as their users see them. The volume, the agent's socket and a server all offer this.
+ *
+ * Invariants:
+ * - All of it travels as JSON. Times are milliseconds since 1970.
+ * - One `Requests` has one user's rights. Another user's request is ENOENT, as one that never was.
+ */
+
+/** A file or directory that is asked for. */
+export interface AskedPath {
+  /** From the volume's root. */
+  readonly path: string;
+  /** What answers call it. Default: `path`. */
+  readonly shown?: string | undefined;
+  /** A program has listed it: a link is not followed, and what is no regular file is left out. */
+  readonly isListed?: boolean | undefined;
+}
+
+export interface SubmitOptions {
+  /** Takes all files below directories. Without it a directory fails by itself. */
+  readonly recursive?: boolean | undefined;
+  /** How long the files stay online after the last has arrived. Default: the site's. */
+  readonly keepMs?: number | undefined;
+}
+
+export interface Amount {
+  readonly files: number;
+  readonly bytes: number;
+}
+
+export interface RequestedFile {
+  readonly path: string;
+  /** 0 if the path has led to no file. */
+  readonly ino: number;
+  readonly bytes: number;
+  /** `online` stays when the hold has ended, although the file may be released again. */
+  readonly state: "waiting" | "online" | "failed" | "cancelled";
+  readonly reason: string | null;
+  /** It was online when it was asked for. */
+  readonly wasOnline: boolean;
+}
+
+export interface RequestStatus {
+  readonly id: string;
+  readonly uid: number;
+  /**
+   * - `queued`: no agent has begun it.
+   * - `done`: each file has arrived, failed or was cancelled, and those that have arrived are held.
+   * - `expired`: it was done, and its hold has ended.
+   */
+  readonly state: "queued" | "staging" | "done" | "expired" | "cancelled";
+  readonly createdAt: number;
+  readonly startedAt: number | null;
+  /** When it was done or cancelled. */
+  readonly completedAt: number | null;
+  readonly keepMs: number;
+  /** When its hold ends. Null until it is done or cancelled. */
+  readonly heldUntil: number | null;
+  readonly asked: Amount;
+  readonly online: Amount;
+  readonly failed: Amount;
+  /** The first few. `Requests.files` has all. */
+  readonly failures: readonly Pick<RequestedFile, "path" | "reason">[];
+  /** Why some files have to wait, such as a thaw or a target that is away. */
+  readonly obstacle: string | null;
+  /** At its rate so far. Null if that is not known. */
+  readonly msLeft: number | null;
+}
+
+export interface Requests {
+  /**
+   * Resolves when the request is durable. A bad path fails alone. ENOSPC, EDQUOT, E2BIG or EINVAL: the
+   * request is past a limit, and nothing is recorded.
+   */
+  submit(
+    paths: Iterable<AskedPath> | AsyncIterable<AskedPath>,
+    options?: SubmitOptions,
+  ): Promise<RequestStatus>;
+  /** Its cost does not depend on the number of files. */
+  status(id: string): Promise<RequestStatus>;
+  /** The oldest first. Root gets those of all users. */
+  list(): Promise<RequestStatus[]>;
+  /** In the order in which they were asked for. */
+  files(id: string): AsyncIterable<RequestedFile>;
+  /**
+   * Ends the staging and the hold: of all files, or of those that `files` calls by these paths. EINVAL,
+   * and no effect, if one of them is not of the request.
+   */
+  cancel(id: string, paths?: readonly string[]): Promise<void>;
+  /** Cancels it, and drops it from the list. */
+  forget(id: string): Promise<void>;
+}
+
+export const isOver = ({ state }: RequestStatus): boolean =>
+  state !== "queued" && state !== "staging";
