@@ -97,7 +97,9 @@ function fileCommands(c: Command, perform: Perform): void {
       if (o.space && paths.length > 0) throw new UsageError("--space takes no paths: use du");
       return perform(
         async (r) => (await import("./archive/status.ts")).status(r, paths, o),
-        paths.length === 0 ? refuseUser : async (r) => (await user()).status(r, paths),
+        paths.length === 0
+          ? refuseUser
+          : async (r) => (await import("./archive/user_status.ts")).status(r, paths),
       );
     });
   for (const [verb, description, wait] of FILE_COMMANDS) {
