@@ -12,3 +12,8 @@ export const LOCAL_PREFIX = "scoutfs.hide.archive.local.";
 
 /** An attribute of the volume's root, with the effect of the mount option `archive_root_only`. */
 export const ROOT_ONLY_XATTR = "scoutfs.hide.archive.root_only";
+
+/** The first number of the totals that hold the usage of quotas (docs/spec/archive-format.md). */
+export const QUOTA_TOTALS = 1095910219n;
+/** The second number of those that count a project's files. */
+export const PROJECT_FILES_TOTAL = 4n;

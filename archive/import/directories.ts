@@ -17,7 +17,7 @@ import { wouldExpose } from "../restore/builder.ts";
 import { differenceOf } from "../restore/existing.ts";
 import { newDirectory } from "../restore/new_inodes.ts";
 import { isWithin, nameOf, parentOf } from "../restore/paths.ts";
-import { isDirectory } from "../state/inodes.ts";
+import { describeOne, isDirectory } from "../state/inodes.ts";
 import {
   type Baseline,
   baselineAt,
@@ -46,6 +46,7 @@ interface Row {
   readonly id: number;
   readonly path: string;
   readonly ino: number | null;
+  readonly project: string;
   readonly record: string | null;
   readonly due: "all" | "times" | null;
 }
@@ -64,9 +65,8 @@ export class Directories {
     private readonly onUnusable: (path: string) => void,
   ) {
     tables.define(
-      "CREATE TABLE directories(id INTEGER PRIMARY KEY, path TEXT UNIQUE, ino, record, due)",
+      "CREATE TABLE directories(id INTEGER PRIMARY KEY, path TEXT UNIQUE, ino, project, record, due)",
     );
-    this.#keep("", ROOT_INO);
   }
 
   /** Where a path's name goes, after `ensure`. Null if its directory was reported as unusable. */
@@ -75,11 +75,19 @@ export class Directories {
     return parent === null ? null : { parent, name: nameOf(path) };
   }
 
+  /** What a new inode at this path inherits, as if a user had made it. */
+  projectOf(path: string): string {
+    return this.#row(parentOf(path))!.project;
+  }
+
   /** Makes the `given` directories, and those that lead to them and to `others`. */
   async ensure(
     given: ReadonlyMap<string, GivenDirectory>,
     others: readonly string[],
   ): Promise<void> {
+    if (this.#row("") === undefined) {
+      this.#keep("", await describeOne(this.making.archive.volume, ROOT_INO));
+    }
     // A stream can describe a directory after what is in it.
     for (const path of given.keys()) {
       if (path !== "") this.tables.run("DELETE FROM directories WHERE path = ?", escaped(path));
@@ -100,7 +108,9 @@ export class Directories {
     const reachable = all.flatMap((dir) => {
       const link = this.linkOf(dir.path), fields = dir.given?.record ?? this.#plainRecord(now);
       if (link === null) this.#keep(dir.path, null);
-      return link === null ? [] : [{ ...dir, link, fields }];
+      return link === null
+        ? []
+        : [{ ...dir, link, fields, project: BigInt(this.projectOf(dir.path)) }];
     });
     const found = await making.find(reachable.map(({ link }) => link));
     for (const [i, { path, link }] of reachable.entries()) {
@@ -110,7 +120,8 @@ export class Directories {
     }
     const made = await making.make(
       reachable.filter((_, i) => found[i] === null).map((dir) => {
-        const inode = newDirectory(dir.link, dir.fields, now), baseline = this.#baselineOf(dir);
+        const inode = { ...newDirectory(dir.link, dir.fields, now), project: dir.project };
+        const baseline = this.#baselineOf(dir);
         return baseline
           ? { ...inode, xattrs: [...inode.xattrs, baselineAttribute(baseline)] }
           : inode;
@@ -123,7 +134,7 @@ export class Directories {
         making.fail(dir.path, e);
       };
       if (typeof one === "number") {
-        this.#keep(dir.path, one, dir.fields, "all");
+        this.#keep(dir.path, { ino: one, project: dir.project }, dir.fields, "all");
         this.touch(dir.path);
         making.countImported(dir.path, 0);
       } else if (one instanceof FsError) fail(one);
@@ -172,15 +183,15 @@ export class Directories {
       const baseline = this.#baselineOf(dir);
       if (baseline !== null) await making.setBaseline(info, baseline);
       if (given) making.counts.present++;
-      return this.#keep(path, info.ino, fields, "all");
+      return this.#keep(path, info, fields, "all");
     }
-    if (given === undefined) return this.#keep(path, info.ino);
+    if (given === undefined) return this.#keep(path, info);
     const { record, baseline } = given, changes = base && changesOf(base, info, baseline);
     const difference = changes ? null : differenceOf(info, record);
     if (difference !== null) {
       making.counts.present++;
       making.note(path, `exists with ${difference}, and was left as it is`);
-      return this.#keep(path, info.ino);
+      return this.#keep(path, info);
     }
     // The source may have closed it, and its new files must not be open here.
     if (changes?.access === "both") {
@@ -193,7 +204,7 @@ export class Directories {
     }
     this.#keep(
       path,
-      info.ino,
+      info,
       record,
       `${storedTime(info.mtime)}` === `${record.mtime}` ? null : "times",
     );
@@ -207,10 +218,17 @@ export class Directories {
     this.#last = undefined;
   }
 
-  #keep(path: string, ino: number | null, record?: InodeRecord, due: Row["due"] = null): void {
-    const sql = "INSERT INTO directories(path, ino, record, due) VALUES(?, ?, ?, ?)";
-    this.tables.run(sql, escaped(path), ino, record ? JSON.stringify(record) : null, due);
-    if (ino === null) this.onUnusable(path);
+  #keep(
+    path: string,
+    dir: Pick<InodeInfo, "ino" | "project"> | null,
+    record?: InodeRecord,
+    due: Row["due"] = null,
+  ): void {
+    const sql = "INSERT INTO directories(path, ino, project, record, due) VALUES(?, ?, ?, ?, ?)";
+    const project = `${dir?.project ?? 0}`,
+      text = record ? JSON.stringify({ ...record, project }) : null;
+    this.tables.run(sql, escaped(path), dir?.ino ?? null, project, text, due);
+    if (dir === null) this.onUnusable(path);
   }
 
   #row(path: string): Row | undefined {

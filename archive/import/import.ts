@@ -188,7 +188,8 @@ class Importer {
     await this.#directories.ensure(directories, files.map(({ path }) => path));
     const placed = files.flatMap((file) => {
       const link = this.#directories.linkOf(file.path);
-      return link === null ? [] : [{ ...file, link }];
+      const record = { ...file.record, project: this.#directories.projectOf(file.path) };
+      return link === null ? [] : [{ ...file, link, record }];
     });
     // A member of a stream can replace the one before it.
     const isStream = this.request.listing.kind === "stream";

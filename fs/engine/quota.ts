@@ -12,6 +12,7 @@ import {
   QUOTA_SOURCE_PROJ,
   QUOTA_SOURCE_UID,
 } from "../../format/constants.ts";
+import { PROJECT_FILES_TOTAL, QUOTA_TOTALS } from "../../format/archive_names.ts";
 import { EDQUOT } from "../../format/errno.ts";
 import { quotaRuleKey, xattrTotlKey } from "../../format/item_keys.ts";
 import { QuotaRuleVal, XattrTotlVal } from "../../format/items.ts";
@@ -81,6 +82,7 @@ export class Quota {
   #rules: QuotaRuleVal[] | null = null;
   #loading: Promise<void> | null = null;
   readonly #results = new Map<string, Result>();
+  readonly #counted = new Map<bigint, { readonly until: number; readonly isCounted: boolean }>();
 
   constructor(private readonly fs: QuotaEnv) {}
 
@@ -88,6 +90,7 @@ export class Quota {
   drop(): void {
     this.#rules = null;
     this.#results.clear();
+    this.#counted.clear();
   }
 
   /** Gather: are there rules at all? Reads them if need be; EIO when one is damaged. */
@@ -110,6 +113,24 @@ export class Quota {
       result = this.#keep(name, false);
     }
     if (result.refused) throw errnoError(EDQUOT);
+  }
+
+  /** Gather: whether the archive keeps a quota for a project. Its rules exist only while it is full. */
+  countsProject(op: Op, proj: bigint): boolean {
+    const known = this.#counted.get(proj);
+    if (known === undefined || known.until <= this.fs.clock.now()) {
+      op.waitPinned(this.#findTotal(proj));
+    }
+    return known.isCounted;
+  }
+
+  async #findTotal(proj: bigint): Promise<void> {
+    const total = await this.fs.committed.item(
+      xattrTotlKey(QUOTA_TOTALS, PROJECT_FILES_TOTAL, proj),
+    );
+    const isCounted = total !== null && XattrTotlVal.at(total.val).count !== 0n;
+    if (this.#counted.size >= RESULT_LIMIT) this.#counted.clear();
+    this.#counted.set(proj, { until: this.fs.clock.now() + WEAK_MS, isCounted });
   }
 
   /** Reads the rules in an operation of its own: it needs the quota lock only for a moment. */

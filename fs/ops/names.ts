@@ -67,6 +67,7 @@ import {
   type OldLink,
   removeLink,
 } from "./entries.ts";
+import { refuseForeignLink } from "./projects.ts";
 import { S_IFLNK, S_IFMT } from "../../format/linux.ts";
 
 const DOT = 0x2e;
@@ -381,6 +382,7 @@ export function link(op: Op, fs: Fs, ino: number, dir: number, name: Uint8Array)
   const hash = direntHash(name);
   if (findEntry(op, fs, parent.lock, dir, name, hash) !== null) throw errnoError(EEXIST);
   if (target.inode.nlink >= LINK_MAX) throw errnoError(EMLINK);
+  refuseForeignLink(op, fs, target, parent);
   const wasOrphan = target.inode.nlink === 0;
   if (wasOrphan) op.lock(fs.locks.orphan(), LOCK_WRITE_ONLY);
   const entry = newLink(parent, hash, target);

@@ -33,6 +33,7 @@ import {
 } from "./names.ts";
 import { refuseMovingHome } from "./archive_home.ts";
 import { LoopCheck } from "./paths.ts";
+import { joinsProject } from "./projects.ts";
 
 /** renameat2's flags. */
 export const RENAME_NOREPLACE = 1;
@@ -43,7 +44,8 @@ const RENAME_ITEMS = 30;
 /**
  * Moves `name` of `oldDir` to `newName` of `newDir`. Errors: EINVAL (other flags than NOREPLACE, a
  * directory below itself or over one that holds it), ENOENT, ENOTEMPTY, EEXIST (NOREPLACE), EISDIR,
- * ENOTDIR, EPERM (retention, the archive's directory), ENAMETOOLONG, ENOSPC.
+ * ENOTDIR, EPERM (retention, the archive's directory), ENAMETOOLONG, ENOSPC, and those of
+ * projects.ts.
  */
 export function rename(
   op: Op,
@@ -83,6 +85,7 @@ export function rename(
   refuseMovingHome(op, oldDir, name, oi);
   refuseRetained(oi);
   if (ni !== null) refuseRetained(ni);
+  const joins = across && joinsProject(op, fs, oi, oldDir, nd);
 
   if (oi.isDir && across && nd.inode.nlink >= LINK_MAX) throw errnoError(EMLINK);
   const oldLink = gatherRemoval(op, fs, od, from, oi);
@@ -103,6 +106,7 @@ export function rename(
   addLink(op, fs, link, direntType(oi.inode.mode), newName);
   removeLink(op, fs, oldLink);
 
+  if (joins) oi.edit().proj = nd.inode.proj;
   od.edit().size -= name.length;
   if (ni === null) nd.inode.size += newName.length;
   else {

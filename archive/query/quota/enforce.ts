@@ -9,6 +9,7 @@
  * filesystem asks only one, so a user's rule that allows it would hide her project's that does not.
  */
 
+import { QUOTA_TOTALS } from "../../../format/archive_names.ts";
 import {
   QUOTA_NAME_SELECT,
   QUOTA_OP_DATA,
@@ -37,8 +38,6 @@ import {
   readQuotas,
 } from "../../state/quotas.ts";
 
-/** The first number of our totals (docs/spec/archive-format.md). */
-const TOTALS = 1095910219n;
 const HIGHEST_PRIORITY = 255;
 const SOURCES = { user: QUOTA_SOURCE_UID, group: QUOTA_SOURCE_GID, project: QUOTA_SOURCE_PROJ };
 const OPERATIONS = { files: QUOTA_OP_INODE, bytes: QUOTA_OP_DATA };
@@ -68,7 +67,7 @@ function ruleOf(state: QuotaState, measure: Measure): QuotaRuleVal {
     op: OPERATIONS[measure],
     limit: BigInt(state.limits[measure]!),
   });
-  for (const [i, value] of [TOTALS, numberOf(state, measure), state.id].entries()) {
+  for (const [i, value] of [QUOTA_TOTALS, numberOf(state, measure), state.id].entries()) {
     rule.setNameVal(i, BigInt(value));
   }
   rule.setNameSource(2, SOURCES[state.kind]);
@@ -111,7 +110,9 @@ export async function quotaStates(
 
 function totalsChange({ ino, xattrs }: Quota, { state, charged }: Count): InodeChange[] {
   const set = MEASURES.map((measure) => {
-    const name = `scoutfs.hide.totl.archive.${TOTALS}.${numberOf(state, measure)}.${state.id}`;
+    const name = `scoutfs.hide.totl.archive.${QUOTA_TOTALS}.${
+      numberOf(state, measure)
+    }.${state.id}`;
     return [name, `${charged[measure]}`] as const;
   }).filter(([name, value]) => xattrs.get(name) !== value);
   return set.length === 0 ? [] : [{ ino, set }];
@@ -124,7 +125,9 @@ export async function enforceQuotas(archive: Archive): Promise<QuotaState[]> {
   const { counts } = await countsOf(archive, quotas), states = counts.map(({ state }) => state);
   await changeAll(volume, quotas.flatMap((quota, i) => totalsChange(quota, counts[i])));
   const byText = (rules: QuotaRuleVal[]) => new Map(rules.map((rule) => [textOf(rule), rule]));
-  const present = byText((await volume.quotaRules()).filter((rule) => rule.nameVal(0) === TOTALS));
+  const present = byText(
+    (await volume.quotaRules()).filter((rule) => rule.nameVal(0) === QUOTA_TOTALS),
+  );
   const wanted = byText(states.flatMap((state) => state.reached.map((one) => ruleOf(state, one))));
   // A rule must find its total: the filesystem remembers for some seconds what it has allowed.
   await volume.sync();

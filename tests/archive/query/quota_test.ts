@@ -64,3 +64,31 @@ adminTest(
   down; scoutfs fsck -n $META $DATA
 `,
 );
+
+adminTest(
+  "what is imported or moved into a project's directory counts for its quota",
+  String.raw`
+  . '${new URL("../../cli/archive.sh", import.meta.url).pathname}'
+  chmod 755 .; configure nas; archive init
+  project() { scoutfs get-attr-x -p "$1" | tr -dc 0-9; }
+  install -d -o 1234 $MNT/{own,lab,free}; scoutfs set-attr-x -p 5 $MNT/lab; scoutfs set-attr-x -p 6 $MNT/free
+  mkdir -p old/sub; echo scan >old/sub/scan; archive import old $MNT/lab/old
+  echo later >old/sub/later; archive import old $MNT/lab/old
+  for path in old old/sub old/sub/{scan,later}; do is "$(project $MNT/lab/$path)" 5; done
+  archive quota set --project 5 --bytes 4M
+  as_user sh -c "cd $MNT/own; mkdir d; touch d/f linked stays late; ln linked twin; cp $PWD/original big"
+  archive release --wait $MNT/own/big; ino=$(stat -c %i $MNT/own/big)
+
+  as_user mv $MNT/own/stays $MNT/free; is "$(project $MNT/free/stays)" 0
+  as_user mv $MNT/own/{big,d,linked} $MNT/lab
+  for path in big d d/f linked; do is "$(project $MNT/lab/$path)" 5; done
+  is "$(project $MNT/own/twin)" 0
+  is "$(stat -c %i $MNT/lab/big)" $ino; is "$(online_blocks $MNT/lab/big)" 0
+  refused 'cross-device' as_user ln $MNT/own/twin $MNT/lab/twin
+  as_user ln $MNT/lab/linked $MNT/lab/d/twin
+  has "$(archive quota set --project 5 --bytes 2M)" '2.86 MB .* 5 .*full: no writing'
+  refused 'quota exceeded' as_user mv $MNT/own/late $MNT/lab
+  as_user mv $MNT/lab/big $MNT/lab/d
+  down; scoutfs fsck -n $META $DATA
+`,
+);
