@@ -32,7 +32,8 @@ type Perform = (asRoot: Work, asUser?: Work) => Promise<void>;
 type Work = (report: Report) => Promise<void>;
 
 function refuseUser(): never {
-  const allowed = "`scoutfs archive status PATH`, `stage PATH`, `find`, `du` and `quota`";
+  const allowed =
+    "`scoutfs archive status PATH`, `stage PATH`, `compare`, `find`, `du` and `quota`";
   throw new FsError(EPERM, `only root can do this; other users can run ${allowed}`);
 }
 
@@ -114,6 +115,17 @@ function fileCommands(c: Command, perform: Perform): void {
       );
     });
   }
+  c.command("compare").description(
+    "Check that a file or tree is in the archive, with all its copies",
+  )
+    .argument("<original>", "a file or directory anywhere else")
+    .argument("<path>", "its counterpart in the volume; nothing is staged")
+    .addHelpText("after", "\nExit status: 0 only if all is equal and has all its copies.")
+    .action((original, path) => {
+      const work: Work = async (r) =>
+        (await import("./archive/compare.ts")).compare(r, original, path);
+      return perform(work, work);
+    });
   c.command("rescan").description("Apply changed rules to all files; it may order thaws").option(
     ...DRY_RUN,
   )

@@ -12,7 +12,7 @@ import type { Hashers } from "../base/hasher.ts";
 import { DamageError, TargetError } from "../base/errors.ts";
 import { type Piece, sha256Of } from "../pack/manifest.ts";
 import { clipped, encodeMap, endOf, lengthOf } from "../pack/sparse_map.ts";
-import { CutReader } from "./cuts.ts";
+import { CutReader, type Readable } from "./cuts.ts";
 
 /** The file's data is not what the checksum says. No `DamageError`: the copies may be good. */
 export class MismatchError extends FsError {
@@ -48,8 +48,8 @@ export class OnlinePieces {
   #dataRanges: Range[] | undefined;
 
   constructor(
-    private readonly open: VolumeFile,
-    private readonly info: InodeInfo,
+    private readonly open: Readable & Pick<VolumeFile, "dataRanges" | "offlineRanges">,
+    private readonly info: Pick<InodeInfo, "dataVersion" | "offlineBlocks">,
     private readonly readMap: MapReader,
     private readonly hashers: Hashers,
     private readonly reader = new CutReader(),

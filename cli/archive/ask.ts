@@ -1,12 +1,16 @@
 /** Puts a question about a path: root to this host's indexes, any other user to the agent. */
 
 import { basename, dirname, resolve } from "node:path";
-import type { Question, Send } from "../../archive/query/question.ts";
-import { EACCES, EINVAL, ENOENT, ENOTDIR } from "../../format/errno.ts";
+import { survivable } from "../../archive/base/errors.ts";
+import type { Question, Send, ShownSafety } from "../../archive/query/question.ts";
+import { EACCES, EAGAIN, EINVAL, ENOENT, ENOTDIR } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { type MountEntry, mountTable } from "../../fs/sys/mount_table.ts";
 import { exists, realPath, resolvePath } from "../../fs/sys/paths.ts";
+import { pause } from "../../fs/sys/pause.ts";
 import type { Report } from "./report.ts";
+
+const BUSY_TRIES = 20, BUSY_MS = 500;
 
 type Without<T, Key extends string> = T extends unknown ? Omit<T, Key> : never;
 export type PathlessQuestion = Without<Question, "path">;
@@ -83,4 +87,18 @@ export function ask(
 ): Promise<void> {
   if (Deno.uid() === 0) return asRoot(report, path, question, to);
   return asUser(report, path ?? ".", question, to(path ?? "."));
+}
+
+/** What the judge says of inodes of the volume that has `path`, and why it has not said all. */
+export async function askSafety(report: Report, path: string, inos: number[]) {
+  const judged = new Map<number, ShownSafety>();
+  const keep: Send = (reply) => void ("safety" in reply && judged.set(reply.ino, reply));
+  const attempt = () => ask(report, path, { kind: "safety", inos }, () => keep).catch(survivable);
+  let failure = await attempt();
+  // The agent takes only a few questions of each user at once.
+  for (let tries = 1; failure?.errno === EAGAIN && tries < BUSY_TRIES; tries++) {
+    await pause(BUSY_MS);
+    failure = await attempt();
+  }
+  return { judged, failure: failure ?? null };
 }

@@ -6,6 +6,8 @@ import { formatSize } from "../terminal/sizes.ts";
 /** What a file says by itself, without the configuration or the records of packs. */
 export type OwnStatus = Omit<FileStatus, "rules" | "safety" | "copies" | "failure">;
 
+type Judged = Pick<FileStatus, "safety" | "copies">;
+
 const SAFETY = {
   safe: null,
   unknown: "not known",
@@ -13,18 +15,27 @@ const SAFETY = {
   lost: "lost: no good copy is known",
 };
 
-export const safetyRows = ({ copies, safety }: Pick<FileStatus, "safety" | "copies">) => ({
+export const safetyRows = ({ copies, safety }: Judged) => ({
   copies: copies.map(({ target, state }) => `${target} (${state})`).join(", ") || "none",
   safety: SAFETY[safety],
 });
 
-export function fileLines(file: OwnStatus, more: Record<string, string | null> = {}): string[] {
+/** A stamp says only that a copy was once made. */
+function copiedText({ pieces, safety, copies = [] }: OwnStatus & Partial<Judged>): string {
+  if (safety === "lost") return "lost";
+  if (pieces.length === 0) return "not copied";
+  const isGone = ({ state }: Judged["copies"][number]) => state === "bad" || state === "missing";
+  return copies.length > 0 && copies.every(isGone) ? "no good copy" : "copied";
+}
+
+export function fileLines(
+  file: OwnStatus & Partial<Judged>,
+  more: Record<string, string | null>,
+): string[] {
   const { path, data, size, pieces, sha256 } = file;
   const pack = [...new Set(pieces.map((piece) => piece.pack))].join(" ");
   return [
-    `${path}: ${data}, ${formatSize(size, " ")}${
-      size === 0 ? "" : pack ? ", copied" : ", not copied"
-    }`,
+    `${path}: ${data}, ${formatSize(size, " ")}${size === 0 ? "" : `, ${copiedText(file)}`}`,
     ...Object.entries({ ...more, pack, sha256 }).filter(([, value]) => value)
       .map(([name, value]) => `  ${name.padEnd(8)}${value}`),
   ];

@@ -1,19 +1,14 @@
 /** `scoutfs archive status` for ordinary users. */
 
 import { Slots } from "../../archive/base/slots.ts";
-import { survivable } from "../../archive/base/errors.ts";
-import { EAGAIN } from "../../format/errno.ts";
 import { jsonText } from "../../format/text.ts";
 import type { LiveFile } from "../../fs/live/file.ts";
-import { pause } from "../../fs/sys/pause.ts";
-import { MOST_INODES, type ShownSafety } from "../../archive/query/question.ts";
-import { asUser } from "./ask.ts";
+import { MOST_INODES } from "../../archive/query/question.ts";
+import { askSafety } from "./ask.ts";
 import { fileLines, type OwnStatus, safetyRows } from "./file_lines.ts";
 import { stampOfOpen } from "./open_stamp.ts";
 import type { Report } from "./report.ts";
 import { type Info, visitAll, type Walk } from "./user_walk.ts";
-
-const BUSY_TRIES = 20, BUSY_MS = 500;
 
 async function statusOf(file: LiveFile, info: Info): Promise<OwnStatus> {
   const { ino, size, onlineBlocks, offlineBlocks } = info;
@@ -25,21 +20,14 @@ async function statusOf(file: LiveFile, info: Info): Promise<OwnStatus> {
 
 /** Only the agent knows the rules and the copies. Returns why it has not answered, or null. */
 async function printJudged(report: Report, files: readonly OwnStatus[]): Promise<string | null> {
-  const judged = new Map<number, ShownSafety>(), inos = files.map(({ ino }) => ino);
-  const ask = () =>
-    asUser(report, files[0].path, { kind: "safety", inos }, (reply) => {
-      if ("safety" in reply) judged.set(reply.ino, reply);
-    }).catch(survivable);
-  let failure = await ask();
-  // The agent takes only a few questions of each user at once.
-  for (let tries = 1; failure?.errno === EAGAIN && tries < BUSY_TRIES; tries++) {
-    await pause(BUSY_MS);
-    failure = await ask();
-  }
+  const { judged, failure } = await askSafety(report, files[0].path, files.map(({ ino }) => ino));
   for (const own of files) {
     const known = judged.get(own.ino), json = { ...own, ...jsonText("path", own.path) };
     const rows = known ? safetyRows(known) : { safety: "not known" };
-    report.result({ ...json, safety: "unknown", ...known }, ...fileLines(own, rows));
+    report.result(
+      { ...json, safety: "unknown", ...known },
+      ...fileLines({ ...own, ...known }, rows),
+    );
   }
   return failure?.message ?? null;
 }

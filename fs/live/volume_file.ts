@@ -14,7 +14,7 @@ import {
 import { assert, FsError } from "../io/errors.ts";
 import { O_EXCL } from "../sys/libc.ts";
 import type { InodeOpener } from "./by_number.ts";
-import { nullFor } from "./descriptor.ts";
+import { type Descriptor, nullFor } from "./descriptor.ts";
 import { LiveFile } from "./file.ts";
 import type { Range, ScratchFile, VolumeFile } from "./volume.ts";
 import { SCRATCH_PREFIX } from "../../format/archive_names.ts";
@@ -23,6 +23,22 @@ import { SCRATCH_PREFIX } from "../../format/archive_names.ts";
 const WRITE_AND_WAIT = 7;
 
 const wholeBlocks = (bytes: number): number => Math.ceil(bytes / SM_SIZE) * SM_SIZE;
+
+/** What is no hole, of a file on any filesystem. */
+export async function* dataRangesOf(file: Descriptor): AsyncGenerator<Range> {
+  const seek = (from: number, whence: number) =>
+    file.call("lseek", file.fd, from, whence).catch(nullFor(ENXIO));
+  for (let from = 0, empty = -1;;) {
+    const offset = await seek(from, SEEK_DATA);
+    const end = offset === null ? null : await seek(offset, SEEK_HOLE);
+    if (offset === null || end === null) return;
+    if (end > offset) yield { offset, length: end - offset };
+    // A change between the two calls explains it once.
+    else if (offset !== empty) empty = offset;
+    else throw new FsError(EIO, `${file.path} has both data and a hole at byte ${offset}`);
+    from = wholeBlocks(end);
+  }
+}
 
 export class MountedFile implements VolumeFile {
   /** Opened when needed: it breaks leases, and can fail where reading works. */
@@ -54,19 +70,8 @@ export class MountedFile implements VolumeFile {
     return (await reader.statMore()).dataVersion;
   }
 
-  async *dataRanges(): AsyncGenerator<Range> {
-    const seek = (from: number, whence: number) =>
-      this.reader.call("lseek", this.reader.fd, from, whence).catch(nullFor(ENXIO));
-    for (let from = 0, empty = -1;;) {
-      const offset = await seek(from, SEEK_DATA);
-      const end = offset === null ? null : await seek(offset, SEEK_HOLE);
-      if (offset === null || end === null) return;
-      if (end > offset) yield { offset, length: end - offset };
-      // A change between the two calls explains it once.
-      else if (offset !== empty) empty = offset;
-      else throw new FsError(EIO, `${this.reader.path} has both data and a hole at byte ${offset}`);
-      from = wholeBlocks(end);
-    }
+  dataRanges(): AsyncGenerator<Range> {
+    return dataRangesOf(this.reader);
   }
 
   /** One range for each extent. */
