@@ -5,6 +5,7 @@ import type { WallClock } from "../base/env.ts";
 import { endOf } from "../pack/sparse_map.ts";
 import type { Verdict } from "../policy/policy.ts";
 import { DAY_MS } from "../policy/units.ts";
+import type { Archive } from "../state/home.ts";
 import type { Subject } from "../copies/survey.ts";
 
 const HOUR_MS = 3_600_000;
@@ -19,14 +20,18 @@ export class Allowances {
   /** By rule and user, and then by the hour. */
   readonly #spent = new Map<string, Map<number, number>>();
 
-  constructor(private readonly clock: WallClock) {}
+  constructor(private readonly archive: Archive) {}
 
   /** Returns null, and charges nothing, if the user would exceed the limit of the file's rule. */
-  charge(user: number, verdict: Verdict | null, bytes: number): Settle | null {
+  charge(user: number, verdict: Verdict | null, bytes: number): Promise<Settle | null> {
+    return Promise.resolve(this.#charge(user, verdict, bytes));
+  }
+
+  #charge(user: number, verdict: Verdict | null, bytes: number): Settle | null {
     const limit = verdict?.stagePerDay;
     if (limit === undefined) return () => {};
     const key = `${limit.rule} ${user}`, hours = this.#spent.get(key) ?? new Map<number, number>();
-    const hour = Math.floor(this.clock.now() / HOUR_MS);
+    const hour = Math.floor(this.archive.clock.now() / HOUR_MS);
     this.#spent.set(key, hours);
     for (const other of hours.keys()) if (Math.abs(hour - other) > HOURS) hours.delete(other);
     if (hours.values().reduce((sum, spent) => sum + spent, bytes) > limit.bytes) return null;

@@ -10,6 +10,7 @@ import { changeAll } from "../state/inodes.ts";
 import { TO_STAGE } from "../state/queues.ts";
 import { Copies } from "../copies/copies.ts";
 import { type Agent, renewedAgent } from "../copies/destinations.ts";
+import { Allowances } from "./allowances.ts";
 import { outcomeOfStaging, Scheduler } from "./scheduler.ts";
 import { stageFile } from "./stage_file.ts";
 import { type Outcome, outcome, type Subject, survey, type Tell } from "../copies/survey.ts";
@@ -22,6 +23,7 @@ const MAX_GATHERED = 100_000;
 
 export class Stager {
   readonly #scheduler: Scheduler;
+  readonly #allowances: Allowances;
   readonly #waiterService: WaiterService;
   /** Batches of requests that are under way, and their files. */
   readonly #batches = new Set<Promise<void>>();
@@ -30,7 +32,8 @@ export class Stager {
 
   constructor(private readonly first: Agent, waiters: Waiters = first.volume) {
     this.#scheduler = new Scheduler(first);
-    this.#waiterService = new WaiterService(first, this.#scheduler, waiters);
+    this.#allowances = new Allowances(first);
+    this.#waiterService = new WaiterService(first, this.#scheduler, waiters, this.#allowances);
   }
 
   private get agent(): Agent {

@@ -18,7 +18,7 @@ import type { Policy } from "../policy/policy.ts";
 import { lacksStamp, originOf } from "../state/origin.ts";
 import { isAskedFor } from "../state/stage_lock.ts";
 import { stampForStaging } from "../state/stamp.ts";
-import { Allowances, Orders, type Settle } from "./allowances.ts";
+import { type Allowances, Orders, type Settle } from "./allowances.ts";
 import { Copies } from "../copies/copies.ts";
 import { type Agent, renewedAgent } from "../copies/destinations.ts";
 import type { Via } from "../read/fetch.ts";
@@ -94,7 +94,6 @@ interface Case {
 
 export class WaiterService {
   readonly #waits = new Waits();
-  readonly #allowances: Allowances;
   readonly #orders: Orders;
   readonly #neighbours: Neighbours;
   /** Files that are to be fetched ahead, and have no slot yet. */
@@ -109,8 +108,8 @@ export class WaiterService {
     private readonly first: Agent,
     private readonly scheduler: Scheduler,
     private readonly waiters: Waiters,
+    private readonly allowances: Allowances,
   ) {
-    this.#allowances = new Allowances(first.clock);
     this.#orders = new Orders(first.clock);
     this.#neighbours = new Neighbours(first.volume, first.clock);
   }
@@ -315,7 +314,7 @@ export class WaiterService {
     stage: (options: Required<StageOptions>) => Promise<void>,
   ): Promise<FsError | null> {
     const { agent, waiter, recall: { end: { signal } }, file, copies, user } = one;
-    const settle = this.#charge(one, extent);
+    const settle = await this.#charge(one, extent);
     if (settle === null) return overLimit();
     // A user under a limit gets no more thawed than was charged.
     const thawed = file.verdict?.stagePerDay ? extent : WHOLE_FILE;
@@ -346,7 +345,8 @@ export class WaiterService {
 
   /** The keeper stages the whole file, so it is asked only if the user's allowance covers that. */
   async #relay(one: Case, failure: TargetError): Promise<FsError> {
-    const { wait, waiter, file, user } = one, all = allOf(file), settle = this.#charge(one, all);
+    const { wait, waiter, file, user } = one, all = allOf(file);
+    const settle = await this.#charge(one, all);
     if (settle === null) return this.#isElsewhere(failure) ? overLimit() : failure;
     let isAsked = false;
     try {
@@ -363,9 +363,9 @@ export class WaiterService {
       this.agent.targets.get(failure.target) instanceof ElsewhereTarget;
   }
 
-  #charge({ wait, waiter, file, user }: Case, extent: Extent): Settle | null {
+  #charge({ wait, waiter, file, user }: Case, extent: Extent): Promise<Settle | null> {
     const isFree = waiter.isRelayed || this.#orders.covers(user, file, extent, wait.since);
-    return this.#allowances.charge(user, isFree ? null : file.verdict, extent.bytes);
+    return this.allowances.charge(user, isFree ? null : file.verdict, extent.bytes);
   }
 
   /** Stages the small files that the waiter's program is likely to read after `file`. */
@@ -399,15 +399,16 @@ export class WaiterService {
     const { info, verdict } = file, bytes = bytesLacking(info);
     if (!this.#queuedAhead.delete(info.ino) || this.#waits.has(info.ino)) return;
     using room = spareRoomFor(agent, info.ino, bytes);
-    const settle = room && this.#allowances.charge(user, verdict, bytes);
-    if (room === null || settle === null) return;
+    if (room === null) return;
     const recall = this.#waits.begin(info.ino, { last: null, neighbour: file });
-    let fetched = 0;
+    let fetched = 0, settle: Settle | null = null;
     try {
+      settle = await this.allowances.charge(user, verdict, bytes);
+      if (settle === null) return;
       await copyFirst(agent, info);
       await stageInto(agent, file, copies, room, { via, onData: (length) => fetched += length });
     } finally {
-      settle(fetched);
+      settle?.(fetched);
       this.#waits.forget(recall);
     }
   }
