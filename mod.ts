@@ -1,6 +1,6 @@
 /**
  * ScoutFS volumes as a library: open devices or image files for reading, without a mount, and look
- * at everything in them; or call a running mount (docs/developers/library.md).
+ * at everything in them; call a running mount; or use its archive (docs/developers/library.md).
  *
  * @example List the root directory and read a file
  * ```ts
@@ -56,6 +56,7 @@ export type { LiveMount, StatfsMore, Waiter, WaitFailure } from "./fs/live/mount
 export { type MountedVolume, openMountedVolume } from "./fs/live/mounted_volume.ts";
 export { stageCopy } from "./fs/live/stage_copy.ts";
 export * from "./fs/live/volume.ts";
+export * from "./cli/archive/library.ts";
 
 /**
  * Opens a volume for reading. The devices may be in use: the reader sees the state that was last

@@ -4,6 +4,7 @@ import { EPERM } from "../format/errno.ts";
 import { FsError } from "../fs/io/errors.ts";
 import { questionCommands } from "./archive/question_commands.ts";
 import { type Common, Report } from "./archive/report.ts";
+import { requestCommands } from "./archive/request_commands.ts";
 import { exitOnUncaughtErrors } from "./archive/uncaught.ts";
 import { type Command, type CommandSpec, UsageError } from "./terminal/command.ts";
 
@@ -20,11 +21,6 @@ const repeated = (value: string, earlier: string[] = []) => [...earlier, value];
 const FILE_COMMANDS = [
   ["copy", "Copy files to their targets now", "wait for targets that are away"],
   ["release", "Free the blocks of files whose copies are verified", "copy first what lacks a copy"],
-  [
-    "stage",
-    "Bring the data of offline files back",
-    "wait for thawing, and for targets that are away",
-  ],
 ] as const;
 
 /** Runs a subcommand; `asUser` for all but root. */
@@ -33,7 +29,8 @@ type Work = (report: Report) => Promise<void>;
 
 function refuseUser(): never {
   const allowed =
-    "`scoutfs archive status PATH`, `stage PATH`, `compare`, `find`, `du` and `quota`";
+    "`scoutfs archive status PATH`, `stage`, `requests`, `wait`, `cancel`, `compare`, `find`, " +
+    "`du` and `quota`";
   throw new FsError(EPERM, `only root can do this; other users can run ${allowed}`);
 }
 
@@ -89,7 +86,7 @@ function watchCommands(c: Command, perform: Perform): void {
 }
 
 function fileCommands(c: Command, perform: Perform): void {
-  const files = () => import("./archive/files.ts"), user = () => import("./archive/user.ts");
+  const files = () => import("./archive/files.ts");
   c.command("status").description("Show the state of the archive, or of files")
     .argument("[path...]").option(RECURSIVE[0], "the default: take all files below directories")
     .option("--space", "say what holds the data device, however full it is")
@@ -109,10 +106,7 @@ function fileCommands(c: Command, perform: Perform): void {
     if (verb === "release") sub.option("-f, --force", "also what pins and rules keep online");
     sub.action((paths, o) => {
       requirePaths(paths, o);
-      return perform(
-        async (r) => (await files()).act(r, verb, paths, o),
-        verb === "stage" ? async (r) => (await user()).stage(r, paths, o) : refuseUser,
-      );
+      return perform(async (r) => (await files()).act(r, verb, paths, o));
     });
   }
   c.command("compare").description(
@@ -377,6 +371,7 @@ export const command: CommandSpec = {
         agentCommands,
         watchCommands,
         fileCommands,
+        requestCommands,
         pinCommands,
         questionCommands,
         catalogCommands,

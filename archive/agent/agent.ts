@@ -15,6 +15,8 @@ import { ElsewhereTarget } from "../base/elsewhere.ts";
 import { catchUp, copyPass, copyQueued } from "../copy/copy_pass.ts";
 import { type Agent, agentOf, tendTapes } from "../copies/destinations.ts";
 import { releasePass } from "../space/release.ts";
+import { RequestService, STEP_MS } from "../requests/service.ts";
+import { StageQueue } from "../stage/queue.ts";
 import { Stager } from "../stage/stager.ts";
 import { inBackground } from "./background.ts";
 import { judging } from "./judging.ts";
@@ -43,6 +45,7 @@ import { storeConfiguration } from "../state/configurations.ts";
 
 /** A mover whose targets or spool fail leaves the jobs to the others for so long. */
 const MOVER_REST_MS = 60_000;
+const REQUESTS_JOB = "stage requests";
 
 /**
  * Copies all that is due, keeps to the watermarks and writes a catalog point. What went wrong stands in
@@ -68,7 +71,9 @@ export async function runOnce(archive: Archive): Promise<{ hasUnsettled: boolean
   const hasUnsettled = await attempt(agent, "copying", () => copyPass(agent, options)) ?? false;
   await copyExtended();
   const isStuck = await release() ?? false;
-  await attempt(agent, "requests", () => new Stager(agent).serveRequests());
+  const stager = new Stager(agent);
+  await attempt(agent, REQUESTS_JOB, () => new RequestService(agent, stager).serveOnce());
+  await attempt(agent, "requests", () => new StageQueue(agent, stager).serve());
   await catchUp(agent);
   // It changes the records of new packs, which would otherwise be in the next point once more.
   await follow(agent, { isThorough: true });
@@ -110,12 +115,14 @@ export async function runAgent(archive: Archive, options: AgentOptions = {}): Pr
   const agent = agentOf(endedBy(archive, stop.signal));
   await using member = new Member(agent, { host, pid, stageOnly });
   const relay = new Relay(agent, member), stager = new Stager(agent, relay);
+  await using requests = new RequestService(agent, stager);
   const failures = options.failures ??
     new FailureLog(agent.monitor, agent.clock.now, { host, pid });
   const { onVerdict, wantsVerdict = () => true } = options, isKeeper = () => member.term !== null;
   const jobs = new Jobs([
     { ...step(SERVING_STEP, () => stager.serveWaiters()), pauseMs: 0, retryMs: 0 },
     { ...step("asking the keeper", () => relay.step()), pauseMs: 0 },
+    { ...step(REQUESTS_JOB, () => requests.step(member.servesRequests)), pauseMs: STEP_MS },
     { name: "asking targets", run: (agent) => recheckTargets(agent, member), pauseMs: CHORES_MS },
     { name: "keeping", run: () => keepWhenDue(agent, member, stager, options), pauseMs: 0 },
     ...stageOnly ? [] : [takingJobs(member)],

@@ -15,7 +15,7 @@ import { type Agent, agentOf } from "../copies/destinations.ts";
 import { releaseBatch } from "../space/release.ts";
 import { thawPacks } from "../read/thaw.ts";
 import { requeue } from "../copy/requeue.ts";
-import { Stager } from "../stage/stager.ts";
+import { stagingHere } from "../requests/here.ts";
 import {
   outcome,
   type Subject,
@@ -60,11 +60,32 @@ async function* filesOf(agent: Agent, roots: readonly number[], tell: Tell = () 
   }
 }
 
+/** With `wait`, repeats `round` until it leaves no file for `later`. */
+async function inRounds(
+  { monitor, volume, clock }: Agent,
+  { wait, dryRun }: CommandOptions,
+  tell: Tell,
+  round: (tell: Tell) => Promise<void>,
+): Promise<void> {
+  for (let pause = FIRST_PAUSE_MS;; pause = Math.min(2 * pause, MAX_PAUSE_MS)) {
+    let later = 0;
+    await round((result) => {
+      if (result.result !== "later" || !wait) return tell(result);
+      if (dryRun) return tell({ ...result, result: "done", reason: null });
+      const isFirst = ++later === 1 && pause === FIRST_PAUSE_MS;
+      if (isFirst) monitor.log(`waiting for ${result.path}: ${result.reason}`);
+    });
+    await volume.sync();
+    if (later === 0) return;
+    await clock.sleep(pause);
+  }
+}
+
 /** `blocksOf`: the work that a file means, for the progress line. */
 const command =
   (blocksOf: (file: Subject) => number, round: Round): Command =>
   async (archive, roots, options, tell) => {
-    const agent = agentOf(archive), { monitor, clock } = agent, expected = { files: 0, bytes: 0 };
+    const agent = agentOf(archive), { monitor } = agent, expected = { files: 0, bytes: 0 };
     for await (const files of filesOf(agent, monitor.showsProgress ? roots : [])) {
       for (const file of files.filter((file) => blocksOf(file) > 0)) {
         expected.files++;
@@ -72,18 +93,14 @@ const command =
       }
     }
     monitor.expected = expected;
-    for (let pause = FIRST_PAUSE_MS;; pause = Math.min(2 * pause, MAX_PAUSE_MS)) {
+    await inRounds(agent, options, tell, async (tell) => {
       const later: number[] = [];
       await round(agent, roots, options, (result) => {
-        if (result.result !== "later" || !options.wait) return tell(result);
-        if (options.dryRun) return tell({ ...result, result: "done", reason: null });
-        const isFirst = later.push(result.ino) === 1 && pause === FIRST_PAUSE_MS;
-        if (isFirst) monitor.log(`waiting for ${result.path}: ${result.reason}`);
+        if (result.result === "later") later.push(result.ino);
+        tell(result);
       });
-      await agent.volume.sync();
-      if ((roots = later).length === 0) return;
-      await clock.sleep(pause);
-    }
+      roots = later;
+    });
   };
 
 async function copyNow(agent: Agent, roots: readonly number[], tell: Tell): Promise<void> {
@@ -147,16 +164,20 @@ export const releaseFiles: Command = command(
   },
 );
 
-/** What is left for `later` is queued for the agent. */
-export const stageFiles: Command = command(
-  ({ info }) => info.offlineBlocks,
-  async (agent, roots, { dryRun }, tell) => {
-    if (!dryRun) return await new Stager(agent).requestAll(filesOf(agent, roots, tell), tell);
-    for await (const files of filesOf(agent, roots, tell)) {
-      for (const f of files) tell(outcome(f, f.info.offlineBlocks > 0 ? "done" : "already"));
-    }
-  },
-);
+const dryStaging = command(({ info }) => info.offlineBlocks, async (agent, roots, _, tell) => {
+  for await (const files of filesOf(agent, roots, tell)) {
+    for (const f of files) tell(outcome(f, f.info.offlineBlocks > 0 ? "done" : "already"));
+  }
+});
+
+/** As a request that holds the files until all have come. What has to wait is left to the agents. */
+export const stageFiles: Command = async (archive, roots, options, tell) => {
+  if (options.dryRun) return await dryStaging(archive, roots, options, tell);
+  const agent = agentOf(archive);
+  await using staging = await stagingHere(agent, roots);
+  await inRounds(agent, options, tell, staging.round);
+  await staging.end();
+};
 
 /** Applies the rules to all files, whatever that costs, and tells of those that the agent is to copy. */
 export async function rescan(archive: Archive, { dryRun }: { dryRun: boolean }, tell: Tell) {

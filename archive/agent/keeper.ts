@@ -18,7 +18,8 @@ import { Gateway } from "./gateway.ts";
 import { FAILURE_REST, type Job, Jobs } from "./jobs.ts";
 import { Pressure } from "../space/pressure.ts";
 import { releasePass } from "../space/release.ts";
-import { Stager } from "../stage/stager.ts";
+import { StageQueue } from "../stage/queue.ts";
+import type { Stager } from "../stage/stager.ts";
 import {
   attempt,
   CHORES_MS,
@@ -64,8 +65,8 @@ export async function keep(
   term: Term,
   end: AbortController,
 ) {
-  await using gateway = new Gateway(agent, stager);
-  const jobs = new Jobs(new Keeper(stager, gateway, member, term).table());
+  await using queue = new StageQueue(agent, stager);
+  const jobs = new Jobs(new Keeper(queue, member, term).table());
   agent.monitor.keeperJobs = () => jobs.states;
   await jobs.run(agent, end);
   agent.monitor.keeperJobs = () => [];
@@ -75,6 +76,7 @@ export async function keep(
 /** The work of one agent in a cluster. Its jobs end with a `DeposedError` when another takes over. */
 class Keeper {
   readonly #pressure = new Pressure();
+  readonly #gateway = new Gateway();
   readonly #forecaster: Forecaster;
   /** When there was room or a release last, and the count of released files then. */
   #hadRoomAt: number | null = null;
@@ -91,8 +93,7 @@ class Keeper {
   #isApplying = false;
 
   constructor(
-    private readonly stager: Stager,
-    private readonly gateway: Gateway,
+    private readonly queue: StageQueue,
     private readonly member: Member,
     private readonly term: Term,
   ) {
@@ -123,7 +124,7 @@ class Keeper {
         ...step("looking for files to release", (agent) => forecaster.search(agent)),
         pauseMs: BEAT_MS,
       },
-      { ...step("requests", () => this.stager.takeRequests()), pauseMs: CHORES_MS },
+      { ...step("requests", () => this.queue.take()), pauseMs: CHORES_MS },
       { name: GATEWAY_ALERT, run: (agent) => this.#flags(agent), pauseMs: GATEWAY_MS },
       { name: "following pins", run: tendPins, pauseMs: CHORES_MS },
       {
@@ -245,7 +246,9 @@ class Keeper {
 
   async #flags(agent: Agent): Promise<unknown> {
     if (!agent.policy.samFlags) return agent.monitor.clear(GATEWAY_ALERT);
-    return await attempt(agent, GATEWAY_ALERT, () => this.gateway.step());
+    return await attempt(agent, GATEWAY_ALERT, async () => {
+      if (await this.#gateway.step(agent)) await this.queue.take();
+    });
   }
 
   async #point(agent: Agent): Promise<unknown> {

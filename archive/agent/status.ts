@@ -18,6 +18,7 @@ import { requireOwnedByListing } from "../state/ownership.ts";
 import { awaitsItsImport, originOf } from "../state/origin.ts";
 import { recordOf } from "../state/pack_records.ts";
 import { hasPins } from "../state/pins.ts";
+import { waitingInRequests } from "../requests/records.ts";
 import { CHANGED, FOREVER, INCOMPLETE, TO_COPY, TO_STAGE } from "../state/queues.ts";
 import { lastRehearsals, type RehearsalStatus } from "../state/rehearsals.ts";
 import { stampForStaging } from "../state/stamp.ts";
@@ -180,7 +181,9 @@ export async function archiveStatus(archive: Archive, host?: string): Promise<Ar
         : { name, problem: null, state };
     }),
   );
-  let stageRequests = 0, incompletePacks = 0, unreadPacks = 0;
+  let { files: stageRequests } = await waitingInRequests(archive),
+    incompletePacks = 0,
+    unreadPacks = 0;
   await visit(archive, TO_STAGE.walk(volume, FOREVER), () => stageRequests++);
   const copies = await Copies.of(archive), names = [...archive.targets.keys()];
   await visit(archive, INCOMPLETE.walk(volume, FOREVER), ({ info }) => {

@@ -9,6 +9,7 @@ import type { WaitState } from "../stage/waits.ts";
 import { type Activity, askForActivity, readActivities } from "../nodes/activity.ts";
 import { type AgentStatus, runningAgents } from "../nodes/roster.ts";
 import type { Archive } from "../state/home.ts";
+import { waitingInRequests } from "../requests/records.ts";
 import { FOREVER, TO_STAGE } from "../state/queues.ts";
 import { uncopied, visit } from "./status.ts";
 import { heldWriters, type WriterStatus } from "./writers.ts";
@@ -95,7 +96,7 @@ export class Top {
     const { archive } = this, { volume, clock } = archive, began = clock.now();
     if (this.#counted !== null && began < this.#counted.until) return this.#counted;
     await volume.sync();
-    const { backlog: copy } = await uncopied(archive), stage = { files: 0, bytes: 0 };
+    const { backlog: copy } = await uncopied(archive), stage = await waitingInRequests(archive);
     const isPartial = await visit(archive, TO_STAGE.walk(volume, FOREVER), ({ info }) => {
       if (info.offlineBlocks === 0) return;
       stage.files++;

@@ -53,6 +53,7 @@ export class Member implements AsyncDisposable {
   /** While this agent is the keeper, as far as it knows. */
   term: Term | null = null;
   hasJobs = false;
+  #hasLooked = false;
   #lock: AsyncDisposable | null = null;
   #muteLock: AsyncDisposable | null = null;
   #beat = 0;
@@ -71,6 +72,13 @@ export class Member implements AsyncDisposable {
 
   get hasMovers(): boolean {
     return this.peers.values().some((peer) => peer.takesJobs);
+  }
+
+  /** The keeper does. Without one that can, every agent does: doing it twice does no harm. */
+  get servesRequests(): boolean {
+    if (this.term !== null) return true;
+    return this.#hasLooked &&
+      !this.peers.values().some((peer) => peer.term > 0 && peer.knowsRequests);
   }
 
   /** `isReady`: nothing of an earlier term is still at work. */
@@ -100,6 +108,7 @@ export class Member implements AsyncDisposable {
     const hasKeeper = this.term !== null ||
       roster.values().some(({ term }) => term >= Math.max(1, latest));
     if (!hasKeeper && isReady && this.#mayKeep) return await this.#takeOver(latest, scope);
+    this.#hasLooked = true;
     this.#watchKeeper(hasKeeper);
     await this.#keepEntry(own, scope);
   }
@@ -206,6 +215,7 @@ export class Member implements AsyncDisposable {
       at: archive.clock.now(),
       copied: archive.monitor.done.copied.bytes,
       storing: archive.monitor.storingBytes,
+      knowsRequests: true,
       ...this.#troubles,
     });
     this.#sinceBeatMs = 0;

@@ -232,6 +232,12 @@ export function parseConfig(name: string, bytes: Uint8Array, uidOf: UserLookup):
     samFlags: given.sam_flags,
     rootOnly: given.root_only,
     release: { above, downTo },
+    requests: {
+      keepMs: Math.min(given.requests.keep, given.requests.max_keep),
+      mostKeepMs: given.requests.max_keep,
+      perUser: given.requests.per_user,
+      total: given.requests.total,
+    },
     catalog: {
       targets: targetNames(context, ["catalog", "targets"], catalog.targets),
       everyMs: catalog.every,

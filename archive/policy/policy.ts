@@ -35,6 +35,13 @@ export interface Policy {
   readonly copyWithinMs: number;
   /** Used shares of the data device, 0 to 1. */
   readonly release: { readonly above: number; readonly downTo: number };
+  /** Stage requests: how long they hold files, and what shares of the data device. */
+  readonly requests: {
+    readonly keepMs: number;
+    readonly mostKeepMs: number;
+    readonly perUser: number;
+    readonly total: number;
+  };
   readonly catalog: {
     readonly targets: readonly string[];
     readonly everyMs: number;

@@ -51,6 +51,7 @@ const TOP_KEYS = [
   "pack_size",
   "metrics",
   "release",
+  "requests",
   "catalog",
   "reclaim",
   "verify",
@@ -245,6 +246,15 @@ export const FILE = table({
   root_only: v.optional(flag),
   user_questions: v.optional(flag, true),
   release: v.optional(table({ above: v.optional(share, "85%"), down_to: v.optional(share) }), {}),
+  requests: v.optional(
+    table({
+      keep: v.optional(duration, "1d"),
+      max_keep: v.optional(duration, "30d"),
+      per_user: v.optional(share, "50%"),
+      total: v.optional(share, "70%"),
+    }),
+    {},
+  ),
   catalog: v.optional(
     table({
       targets: v.optional(some(text)),

@@ -4,11 +4,49 @@
  * by offset would change the cartridge, or wind it back, at each piece.
  */
 
+import { survivable } from "../base/errors.ts";
 import { tapesOf } from "../base/media.ts";
 import type { Piece } from "../pack/manifest.ts";
 import type { Archive } from "../state/home.ts";
-import type { Copies } from "../copies/copies.ts";
+import { stampForStaging } from "../state/stamp.ts";
+import { Copies } from "../copies/copies.ts";
 import { PackReader } from "../copies/pack_reader.ts";
+import type { Subject } from "../copies/survey.ts";
+
+export interface TapePlace {
+  /** With the name of its target. */
+  readonly cartridge: string;
+  readonly file: number;
+  /** Within that file. */
+  readonly at: number;
+}
+
+/** Null unless the copy that is read first is on tape. */
+async function placeOf(
+  archive: Archive,
+  copies: Copies,
+  preferred: readonly string[],
+  { pack, at }: Piece,
+): Promise<TapePlace | null> {
+  const record = await copies.records.get(pack);
+  const [target] = new PackReader(archive, copies, preferred).targetsOf(record);
+  const key = copies.on(target.name, record)?.key;
+  const place = key === undefined ? null : tapesOf(target)?.placeOf(key);
+  return place ? { cartridge: `${target.name} ${place.barcode}`, file: place.file, at } : null;
+}
+
+/** Where each of the files begins. */
+export async function tapePlaces(archive: Archive, files: readonly Subject[]) {
+  if (files.length === 0 || !archive.targets.values().some(tapesOf)) return [];
+  const copies = await Copies.of(archive);
+  return await Promise.all(files.map(({ info, verdict }) => {
+    const piece = stampForStaging(info)?.pieces[0];
+    // A record that cannot be read fails that file alone, when it is staged.
+    return piece && placeOf(archive, copies, verdict?.copies ?? [], piece).catch(nullForFailure);
+  }));
+}
+
+const nullForFailure = (e: unknown): null => survivable(e) && null;
 
 /**
  * Gathers the pieces whose first copy is on tape by cartridge, front to back. The first piece stays
@@ -21,13 +59,10 @@ export async function inTapeOrder(
   pieces: readonly Piece[],
 ): Promise<readonly Piece[]> {
   if (pieces.length < 3 || !archive.targets.values().some(tapesOf)) return pieces;
-  const reader = new PackReader(archive, copies, preferred);
   const placed: { piece: Piece; cartridge: string | null; file: number }[] = [];
   for (const piece of pieces) {
-    const record = await copies.records.get(piece.pack), [target] = reader.targetsOf(record);
-    const key = copies.on(target.name, record)?.key;
-    const place = key === undefined ? null : tapesOf(target)?.placeOf(key);
-    placed.push({ piece, cartridge: place?.barcode ?? null, file: place?.file ?? 0 });
+    const { cartridge = null, file = 0 } = await placeOf(archive, copies, preferred, piece) ?? {};
+    placed.push({ piece, cartridge, file });
   }
   return [...Map.groupBy(placed, ({ cartridge }) => cartridge)].flatMap(([cartridge, group]) => {
     if (cartridge !== null) group.sort((a, b) => a.file - b.file || a.piece.at - b.piece.at);

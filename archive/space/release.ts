@@ -81,10 +81,11 @@ function wishToKeep({ zone }: Agent, file: Subject, pins: Pins): Outcome | null 
     if (pins.errno === EAGAIN) return outcome(file, "later", pins.message);
     return outcome(file, "failed", `its pins cannot be read: ${pins.message}`);
   }
-  const { info, verdict } = file, until = longestOf(pins)?.until;
-  if (until !== undefined) {
-    const end = until < FOREVER ? ` until ${timeText(until, zone)}` : "";
-    return outcome(file, "excluded", `it is pinned${end} (see --force)`);
+  const { info, verdict } = file, pin = longestOf(pins);
+  if (pin !== undefined) {
+    const end = pin.until < FOREVER ? ` until ${timeText(pin.until, zone)}` : "";
+    const wish = pin.isHold ? `request ${pin.id} holds it` : `it is pinned${end}`;
+    return outcome(file, "excluded", `${wish} (see --force)`);
   }
   if (verdict?.release !== false || verdict.copies.length === 0 || info.onlineBlocks === 0) {
     return null;
@@ -161,7 +162,8 @@ async function release(
     // The volume does that by itself only for a file that has no online block left.
     if (headed.has(file)) return { ino, remove, freeBehindEnd: volume.canFreeBehindEnd };
     // The keeper would stage a pinned file again at once.
-    const pins = pinsOf(file), ids = pins instanceof FsError ? [] : pins.map(({ id }) => id);
+    const pins = pinsOf(file);
+    const ids = pins instanceof FsError ? [] : pins.flatMap(({ id, isHold }) => isHold ? [] : id);
     return { ino, release: dataVersion, set: ids.length > 0 ? heldEntries(ids) : [], remove };
   }));
   const failures = files.map((file, i) => headed.get(file) ?? changed[i]);
@@ -227,8 +229,12 @@ async function tidy(agent: Agent, entries: readonly Position[], began: number) {
     if (pins instanceof FsError) continue;
     if (!isForReleasing(file) || file.stamp === null) changes.push({ ino, remove });
     // Or each pass would read all pinned files again.
-    else if (pins.length > 0) {
+    else if (pins.some(({ isHold }) => !isHold)) {
       changes.push({ ino, set: HELD.has(file.info) ? [] : heldEntries([]), remove });
+    } else if (pins.length > 0) {
+      // A hold always ends, so its file stays in the queue, behind all others.
+      const { until } = longestOf(pins)!;
+      if (seq < until) changes.push({ ino, set: [RELEASABLE.entry(until)], remove });
     } else if (readAt > seq && readAt <= began) {
       changes.push({ ino, set: [RELEASABLE.entry(readAt)], remove });
       horizon = Math.min(horizon, readAt);

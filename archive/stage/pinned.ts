@@ -33,8 +33,9 @@ import {
   pinsOn,
   unpinning,
 } from "../state/pins.ts";
-import { FOREVER, HELD, PINS, RELEASABLE, TO_STAGE } from "../state/queues.ts";
+import { FOREVER, HELD, PINS, RELEASABLE } from "../state/queues.ts";
 import { surveyTrees } from "../copies/survey.ts";
+import { queueing, queueNames } from "./queue.ts";
 
 const CURSOR = "pins.cursor";
 
@@ -45,7 +46,8 @@ function directoryChange(info: InodeInfo, pins: readonly Pin[]): InodeChange | n
   return heldFor(info) === words.join(" ") ? null : { ino, set: heldEntries(words) };
 }
 
-function fileChange(info: InodeInfo, pins: readonly Pin[], now: number): InodeChange | null {
+/** `isOrdered`: a pin is new. Otherwise the file has come under it, which any user can bring about. */
+function fileChange(info: InodeInfo, pins: readonly Pin[], isOrdered: boolean, now: number) {
   const { ino } = info, asked = heldFor(info), ids = pins.map(({ id }) => id);
   if (pins.length === 0) {
     if (asked === undefined) return null;
@@ -53,20 +55,24 @@ function fileChange(info: InodeInfo, pins: readonly Pin[], now: number): InodeCh
     return {
       ino,
       set: isQueued ? [] : [RELEASABLE.entry(Math.min(millisecondsOf(info.atime), now))],
-      remove: [...asked === "" ? [] : TO_STAGE.entriesOf(info), ...HELD_NAMES],
+      remove: [...asked === "" ? [] : queueNames(info), ...HELD_NAMES],
     };
   }
   if (info.offlineBlocks === 0) return asked ? { ino, set: heldEntries([]) } : null;
   if (ids.every((id) => asked?.split(" ").includes(id))) return null;
-  return { ino, set: [...TO_STAGE.has(info) ? [] : [TO_STAGE.entry(0)], ...heldEntries(ids)] };
+  return { ino, set: [...queueing(info, !isOrdered), ...heldEntries(ids)] };
 }
 
 /** An inode whose pins are not known is left alone: a move brings it back here, and damage has an alert. */
 function changesOf({ clock }: Archive, coverage: Coverage, infos: readonly InodeInfo[]) {
-  return infos.flatMap((info) => {
+  const dirs = new Map(coverage.directories.map((dir) => [dir.ino, dir]));
+  const isNew = ({ ino, id }: Pin) =>
+    !dirs.has(ino) || !heldFor(dirs.get(ino)!)?.split(" ").includes(id);
+  return infos.flatMap((info): InodeChange | [] => {
     const pins = coverage.pinsOver(info);
     if (pins instanceof FsError) return [];
-    return (isFile(info) ? fileChange(info, pins, clock.now()) : directoryChange(info, pins)) ?? [];
+    if (!isFile(info)) return directoryChange(info, pins) ?? [];
+    return fileChange(info, pins, pins.some(isNew), clock.now()) ?? [];
   });
 }
 

@@ -6,7 +6,8 @@
  *
  * Invariants:
  * - Within a *sweep* of a cartridge the position only grows.
- * - Users whose programs wait get cartridges loaded in turns, however many each of them needs.
+ * - Users get cartridges loaded in turns, however many each of them needs. Those whose programs wait go
+ *   before those who have made requests.
  */
 
 import { DamageError, TargetError } from "../base/errors.ts";
@@ -29,7 +30,7 @@ interface Position {
 
 /** For whom something is staged. */
 export interface Claimant {
-  /** Null for a request. */
+  /** Null for what the archive wants for itself. */
   readonly user: number | null;
   /** A program waits for it now. */
   readonly isWaiter: boolean;
@@ -110,15 +111,18 @@ class Sweeps {
     while (this.#running < this.tapes.drives) {
       const due = [...this.#backlogs].filter(([, { isSwept }]) => !isSwept);
       if (due.length === 0) return;
-      const ranks = due.map(([, backlog]) => this.#lastSweepFor(backlog));
+      const forWaiters = due.map(([, { waiters }]) => this.#lastSweepFor(waiters));
+      const ranks = forWaiters.some(Number.isFinite)
+        ? forWaiters
+        : due.map(([, { requests }]) => this.#lastSweepFor(requests));
       void this.#run(...due[ranks.indexOf(Math.min(...ranks))]);
     }
   }
 
-  /** Of the cartridge's waiters, the one whose user was served longest ago. Infinity without any. */
-  #lastSweepFor({ waiters }: Backlog): number {
+  /** Of their users, the one who was served longest ago. Infinity without any. */
+  #lastSweepFor(recalls: readonly Recall[]): number {
     const lastSweep = ({ user }: Recall) => this.#lastSweeps.get(user) ?? 0;
-    return waiters.reduce((least, recall) => Math.min(least, lastSweep(recall)), Infinity);
+    return recalls.reduce((least, recall) => Math.min(least, lastSweep(recall)), Infinity);
   }
 
   async #run(barcode: string, backlog: Backlog): Promise<void> {
@@ -150,7 +154,8 @@ class Sweeps {
     const began = clock.now(), hadWaiters = waiters.length > 0;
     const isAwaited = (other: Backlog) =>
       other.waiters.length > 0 && (other === backlog || !other.isSwept);
-    const isOthersTurn = (other: Backlog) => !other.isSwept && this.#lastSweepFor(other) < nr;
+    const isOthersTurn = (other: Backlog) =>
+      !other.isSwept && this.#lastSweepFor(other.waiters) < nr;
     for (let position: Position = { file: 0, at: 0 }, idle = 0;;) {
       signal.throwIfAborted();
       const hurries = Math.abs(clock.now() - began) >= PATIENCE_MS &&

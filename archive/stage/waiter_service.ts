@@ -6,7 +6,7 @@
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
-import { EAGAIN, EDQUOT, EIO, ENODATA, ENOENT, ENOSPC } from "../../format/errno.ts";
+import { EAGAIN, EDQUOT, EIO, ENODATA, ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { nullFor } from "../../fs/live/descriptor.ts";
 import type { InodeInfo, Range, Volume } from "../../fs/live/volume.ts";
@@ -16,7 +16,6 @@ import { isAtHand } from "../base/target.ts";
 import { together } from "../base/together.ts";
 import type { Policy } from "../policy/policy.ts";
 import { lacksStamp, originOf } from "../state/origin.ts";
-import { isAskedFor } from "../state/stage_lock.ts";
 import { stampForStaging } from "../state/stamp.ts";
 import { type Allowances, Orders, type Settle } from "./allowances.ts";
 import { Copies } from "../copies/copies.ts";
@@ -170,8 +169,7 @@ export class WaiterService {
 
   /** A reader that has left without its data was killed. One that got it may well read on. */
   async #endIfVain(recall: Recall, waiter: Waiter): Promise<void> {
-    const isVain = waiter.needsAll || recall.isForAll ||
-      await this.#lacksBlock(waiter).catch(survivable);
+    const isVain = waiter.needsAll || await this.#lacksBlock(waiter).catch(survivable);
     // In doubt the recall goes on, and reports what is wrong with the file.
     if (isVain !== true || recall.last !== null) return;
     recall.end.abort(DESERTED);
@@ -230,7 +228,7 @@ export class WaiterService {
 
   /** Returns whether the waiter has its data or an error. */
   async #answer(one: Case): Promise<boolean> {
-    const { agent, waiter, file, recall } = one, failure = await this.#stage(one);
+    const { agent, waiter, file } = one, failure = await this.#stage(one);
     // Other blocks of the file may have a good copy, and other users an allowance.
     const fail = (errno: number) => this.waiters.failWaiters(waiter.ino, errno, waiter.offset);
     if (failure instanceof RefusalError) {
@@ -238,18 +236,17 @@ export class WaiterService {
       await fail(failure.errno);
       return true;
     }
-    const isNoRoom = failure instanceof NoRoomError, isPatient = !(recall.isForAll && isNoRoom);
     const { result, path, reason, isThawing } = await outcomeOfStaging(
       agent,
       file,
       failure,
-      isPatient,
+      true,
     );
     one.wait.obstacle = result === "later" ? failure : null;
     if (result === "failed") {
       agent.monitor.logFailure("stage", { ino: waiter.ino, path, reason });
       // The damage may lie in what was fetched ahead, while the mount still lists this reader.
-      if (waiter.needsAll || await this.#lacksBlock(waiter)) await fail(isNoRoom ? ENOSPC : EIO);
+      if (waiter.needsAll || await this.#lacksBlock(waiter)) await fail(EIO);
     } else if (result === "later" && !isThawing) {
       agent.monitor.raise("staging", `${path} waits: ${reason}`);
     }
@@ -268,15 +265,12 @@ export class WaiterService {
     const { agent, waiter, file, recall, copies } = one, { info, verdict } = file;
     const hasParts = !waiter.needsAll && canBeCheckedInParts(info) &&
       info.size > agent.policy.chunkBytes;
-    const isExplicit = verdict?.stage === "explicit" && !waiter.isRelayed;
-    recall.isForAll = (hasParts || isExplicit) && await isAskedFor(agent.volume, info.ino);
-    if (isExplicit && !recall.isForAll) {
+    if (verdict?.stage === "explicit" && !waiter.isRelayed) {
       return new RefusalError(ENODATA, 'its rule has stage = "explicit"');
     }
-    if (!recall.isForAll) this.#spawn(this.#fetchAhead(waiter, file));
-    const mayBePart = hasParts && !recall.isForAll;
+    this.#spawn(this.#fetchAhead(waiter, file));
     // A relayed waiter may be a writer, and its agent has tried the copies that are at hand.
-    if (mayBePart && verdict?.stage === undefined && !waiter.isRelayed) {
+    if (hasParts && verdict?.stage === undefined && !waiter.isRelayed) {
       const failure = await this.#stagePart(one, { isAtHandOnly: true });
       if (!(failure instanceof NotAtHandError)) return failure;
     }
@@ -287,7 +281,7 @@ export class WaiterService {
       (options) => stageFile(agent, file, copies, options),
     );
     const isTooLarge = failure instanceof NoRoomError || failure instanceof RefusalError;
-    return mayBePart && isTooLarge ? await this.#stagePart(one, { isAtHandOnly: false }) : failure;
+    return hasParts && isTooLarge ? await this.#stagePart(one, { isAtHandOnly: false }) : failure;
   }
 
   /** Stages the best part that has room and that the user's allowance covers. */

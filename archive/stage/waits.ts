@@ -64,8 +64,6 @@ export interface Recall {
   range: Range;
   /** The waiter in that range who was listed last, and when. Null: it goes on without one. */
   last: { readonly waiter: Waiter; readonly at: number } | null;
-  /** It is of no use to anybody before the file is whole. */
-  isForAll?: boolean;
   /** The file, if it is being fetched ahead of a user. */
   readonly neighbour?: Subject;
   progress?: Progress;

@@ -63,6 +63,8 @@ export interface HomeValues {
   "tally.folders": Readonly<Record<string, number | null>>;
   /** The number of the folder that is audited next, and when and for how long the last one was. */
   "tally.audit": { readonly next: number; readonly at: number; readonly tookMs: number };
+  /** Random. Each change tells the agents of a new or cancelled stage request. */
+  "requests.changed": string;
   /** The meta_seq up to which the gateway's flags are served. */
   "gateway.cursor": number;
   /** The first position in meta_seq that was not looked at for pins. Null while there are none. */
@@ -231,6 +233,8 @@ export interface Entry {
   readonly waitingSince?: number | null;
   /** The most that one of its readers needs of the data device, and cannot get. */
   readonly lacksBytes?: number;
+  /** As the keeper it stages what is requested. Agents of older versions do not. */
+  readonly knowsRequests?: true;
 }
 
 /** Files that repairs have dropped, and that are neither restored nor given up (dropped.ts). */

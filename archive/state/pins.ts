@@ -13,6 +13,7 @@ import type { InodeChange, InodeInfo } from "../../fs/live/volume.ts";
 import type { Archive } from "./home.ts";
 import { isUnlinked } from "./inodes.ts";
 import { FOREVER, HELD, PINS, START } from "./queues.ts";
+import { holdEndOf, holdLookup } from "./requests.ts";
 
 /** Entries of queues can have no value, so these stand beside them. */
 const PIN_ID = `${LOCAL_PREFIX}pin`, HELD_FOR = `${LOCAL_PREFIX}held`;
@@ -24,6 +25,8 @@ export interface Pin {
   readonly id: string;
   /** Milliseconds since 1970, or `FOREVER`. */
   readonly until: number;
+  /** It is the hold of the stage request with that `id`. */
+  readonly isHold?: true;
 }
 
 /** The inode's own pins, also those that have ended. */
@@ -158,12 +161,22 @@ export class Coverage {
   }
 }
 
-/** As `Coverage.pinsOver` for each of `infos`. A volume without pins costs one call. */
+/** As `Coverage.pinsOver` for each of `infos`, and their holds. A volume with neither costs one call. */
 export async function pinLookup(
   archive: Archive,
   infos: readonly InodeInfo[],
 ): Promise<Coverage["pinsOver"]> {
-  if (infos.length === 0 || !await hasPins(archive)) return () => [];
-  const coverage = await Coverage.of(archive, infos);
-  return (info) => coverage.pinsOver(info);
+  const holdersOf = await holdLookup(archive, infos);
+  const coverage = infos.length > 0 && await hasPins(archive)
+    ? await Coverage.of(archive, infos)
+    : null;
+  return (info) => {
+    const pins = coverage?.pinsOver(info) ?? [], holders = holdersOf(info);
+    if (pins instanceof FsError) return pins;
+    if (holders instanceof FsError) return holders;
+    const holds = holders.map((record): Pin => (
+      { ino: info.ino, id: record.head.id, until: holdEndOf(record), isHold: true }
+    ));
+    return [...pins, ...holds];
+  };
 }

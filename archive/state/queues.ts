@@ -80,7 +80,7 @@ export const RELEASABLE = new Queue(160);
 export const TO_COPY = new Queue(161);
 /** Records of packs that lack a copy. */
 export const INCOMPLETE = new Queue(162);
-/** Files that somebody wants staged, and does not wait for. */
+/** Files that the archive wants staged for itself (stage/queue.ts). */
 export const TO_STAGE = new Queue(163);
 /** Directories whose files may have come under other rules, by their meta_seq. */
 export const MOVED = new Queue(164);
@@ -107,3 +107,5 @@ export const PINS = new Queue(174);
 export const HELD = new Queue(175);
 /** Directories with names that wait for a copy (name_notes.ts). */
 export const NAMED = new Queue(176);
+/** Records of stage requests, by when an agent must look at them next. */
+export const REQUESTS = new Queue(177);

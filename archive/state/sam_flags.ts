@@ -8,3 +8,11 @@ export const STAGE = 1n, STAGE_FAILED = 2n, NO_COPIES = 4n;
 /** What is no number counts as 0. */
 export const samFlagsOf = ({ xattrs }: Pick<InodeInfo, "xattrs">): bigint =>
   BigInt(/^\s*(\d{1,20})\s*$/.exec(xattrs.get(SAM_FLAGS) ?? "")?.[1] ?? 0);
+
+export const isAskedByGateway = (info: InodeInfo): boolean => (samFlagsOf(info) & STAGE) !== 0n;
+
+/** The attribute that takes the request back. `failed` is `STAGE_FAILED` or 0. */
+export const answerToGateway = (info: InodeInfo, failed: bigint): readonly [string, string] => [
+  SAM_FLAGS,
+  `${samFlagsOf(info) & ~(STAGE | STAGE_FAILED) | failed}`,
+];

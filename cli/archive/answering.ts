@@ -35,7 +35,7 @@ function questionIn(text: string): Question {
 }
 
 /** The directories above the mount can keep a user from the whole volume. */
-async function requireWayTo(mount: string, viewer: Viewer): Promise<void> {
+export async function requireWayTo(mount: string, viewer: Viewer): Promise<void> {
   for (let path = realPath(mount); path !== "/";) {
     await using dir = await openFile(path = dirname(path), { blocking: true });
     const acl = aclText(await dir.getXattr(ACCESS_ACL).catch(nullFor(EOPNOTSUPP)) ?? "");

@@ -8,7 +8,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import { type MountEntry, mountTable } from "../../fs/sys/mount_table.ts";
 import { exists, realPath, resolvePath } from "../../fs/sys/paths.ts";
 import { pause } from "../../fs/sys/pause.ts";
-import type { Report } from "./report.ts";
+import type { Context } from "./report.ts";
 
 const BUSY_TRIES = 20, BUSY_MS = 500;
 
@@ -29,17 +29,19 @@ export function physical(path: string): string {
   return parent === path ? path : resolve(physical(parent), basename(path));
 }
 
-function volumeOf(path: string): MountEntry | undefined {
+export const isVolume = ({ type }: MountEntry): boolean => /(^|\.)scoutfs$/.test(type);
+
+export function volumeOf(path: string): MountEntry | undefined {
   const mount = mountTable().filter(({ target }) => isBelow(path, target))
     .reduce((a, b) => b.target.length >= a.target.length ? b : a);
-  return /(^|\.)scoutfs$/.test(mount.type) ? mount : undefined;
+  return isVolume(mount) ? mount : undefined;
 }
 
 const checked = (path: string, question: PathlessQuestion): string =>
   isOfPast(question) && path !== "" ? physical(path) : resolvePath(path);
 
 export async function asUser(
-  report: Report,
+  report: Context,
   shown: string,
   question: PathlessQuestion,
   send: Send,
@@ -52,7 +54,7 @@ export async function asUser(
 }
 
 async function asRoot(
-  report: Report,
+  report: Context,
   given: string | undefined,
   asked: PathlessQuestion,
   to: Receiver,
@@ -80,7 +82,7 @@ function naming(path: string, work: Promise<void>): Promise<void> {
 
 /** Without a path: the working directory, or for root the whole volume if that is outside it. */
 export function ask(
-  report: Report,
+  report: Context,
   path: string | undefined,
   question: PathlessQuestion,
   to: Receiver,
@@ -90,7 +92,7 @@ export function ask(
 }
 
 /** What the judge says of inodes of the volume that has `path`, and why it has not said all. */
-export async function askSafety(report: Report, path: string, inos: number[]) {
+export async function askSafety(report: Context, path: string, inos: number[]) {
   const judged = new Map<number, ShownSafety>();
   const keep: Send = (reply) => void ("safety" in reply && judged.set(reply.ino, reply));
   const attempt = () => ask(report, path, { kind: "safety", inos }, () => keep).catch(survivable);

@@ -12,7 +12,7 @@ import { errnoOfCall, reasonOfCall } from "../../archive/targets/disk_file.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { runtimeDir } from "../mount/paths.ts";
 import { type HostEnv, openEnv, readConfig } from "./env.ts";
-import type { Report } from "./report.ts";
+import type { Context } from "./report.ts";
 
 const folder = (): string => `${runtimeDir()}/archive`;
 
@@ -51,7 +51,7 @@ function copyOfRunningAgent(path: string): string | undefined {
   return name && `${folder()}/${name}`;
 }
 
-function readConfigOrCopy(report: Report): Config {
+function readConfigOrCopy(report: Context): Config {
   const path = report.options.config;
   try {
     return readConfig(path);
@@ -64,5 +64,5 @@ function readConfigOrCopy(report: Report): Config {
 }
 
 /** As `envOf`, for commands that change nothing in the archive. */
-export const envForLooking = (report: Report): Promise<HostEnv> =>
+export const envForLooking = (report: Context): Promise<HostEnv> =>
   openEnv(readConfigOrCopy(report), report.monitor);

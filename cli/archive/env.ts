@@ -25,7 +25,7 @@ import { SystemRandom } from "../../fs/sys/clock.ts";
 import { localOffset } from "../../fs/sys/time_zone.ts";
 import { runtimePath } from "../../fs/sys/paths.ts";
 import { runtimeDir } from "../mount/paths.ts";
-import type { Report } from "./report.ts";
+import type { Context } from "./report.ts";
 import { systemWallClock } from "./wall_clock.ts";
 
 export interface HostEnv extends ArchiveEnv, AsyncDisposable {
@@ -135,5 +135,5 @@ export function openTargets(
   };
 }
 
-export const envOf = ({ options, monitor }: Report): Promise<HostEnv> =>
+export const envOf = ({ options, monitor }: Context): Promise<HostEnv> =>
   openEnv(options.config, monitor);

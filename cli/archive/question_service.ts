@@ -7,7 +7,6 @@
 
 import { spawn } from "node:child_process";
 import { createServer, type Socket } from "node:net";
-import { dirname } from "node:path";
 import type { Monitor } from "../../archive/base/monitor.ts";
 import type { Config } from "../../archive/policy/config.ts";
 import { ROOT, type Viewer } from "../../archive/query/access.ts";
@@ -15,10 +14,9 @@ import { treeIndexName } from "../../archive/query/tree/open.ts";
 import { EAGAIN, EINVAL } from "../../format/errno.ts";
 import type { MountEntry } from "../../fs/sys/mount_table.ts";
 import { exists } from "../../fs/sys/paths.ts";
-import { peerOf } from "../../fs/sys/peer.ts";
 import { selfArgs } from "../terminal/self.ts";
 import { ANSWERING } from "./question_commands.ts";
-import { connection, type Message, type Order, socketOf } from "./question_socket.ts";
+import { listenAt, type Message, type Order, socketOf, viewerOf } from "./question_socket.ts";
 
 const MOST_PER_USER = 2, MOST_AT_ONCE = 16;
 const MOST_CHARS = 1 << 20, SILENCE_MS = 10_000;
@@ -68,17 +66,7 @@ export class QuestionService implements Disposable {
 
   #tendSocket(): void {
     if (!this.config.userQuestions || this.#server.listening) return;
-    this.#listen(socketOf(this.mount)).catch((e) => this.#warn(e));
-  }
-
-  /** Unless another agent of this mount does. */
-  async #listen(path: string): Promise<void> {
-    const other = await connection(path);
-    if (other !== null || this.#end.signal.aborted) return void other?.destroy();
-    Deno.mkdirSync(dirname(path), { recursive: true });
-    Deno.chmodSync(dirname(path), 0o755);
-    if (exists(path)) Deno.removeSync(path);
-    this.#server.listen({ path, readableAll: true, writableAll: true });
+    listenAt(this.#server, socketOf(this.mount), this.#end.signal).catch((e) => this.#warn(e));
   }
 
   #warn({ message }: Error): void {
@@ -96,8 +84,7 @@ export class QuestionService implements Disposable {
   }
 
   #accept(socket: Socket): void {
-    // The runtime has no call for this, and its types lack the descriptor.
-    const viewer = peerOf((socket as unknown as { _handle: { fd: number } })._handle.fd);
+    const viewer = viewerOf(socket);
     const own = this.#users.values().filter((uid) => uid === viewer.uid).toArray().length;
     const refuse = (errno: number, failure: string) =>
       socket.end(

@@ -3,12 +3,15 @@
  * `Question`, and gets a line for each `Message`.
  */
 
-import { connect, type Socket } from "node:net";
+import { connect, type Server, type Socket } from "node:net";
+import { dirname } from "node:path";
 import type { Viewer } from "../../archive/query/access.ts";
 import type { Question, Reply, Send } from "../../archive/query/question.ts";
-import { EIO } from "../../format/errno.ts";
+import { E2BIG, EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { MountEntry } from "../../fs/sys/mount_table.ts";
+import { exists } from "../../fs/sys/paths.ts";
+import { peerOf } from "../../fs/sys/peer.ts";
 import { runtimeDir } from "../mount/paths.ts";
 
 const SILENCE_MS = 20_000;
@@ -33,6 +36,29 @@ export const socketOf = ({ device }: MountEntry): string =>
 export function connection(path: string): Promise<Socket | null> {
   return new Promise((resolve) => {
     const socket = connect(path, () => resolve(socket)).on("error", () => resolve(null));
+  });
+}
+
+/** For all users, unless another agent of this mount listens there. */
+export async function listenAt(server: Server, path: string, end: AbortSignal): Promise<void> {
+  const other = await connection(path);
+  if (other !== null || end.aborted) return void other?.destroy();
+  Deno.mkdirSync(dirname(path), { recursive: true });
+  Deno.chmodSync(dirname(path), 0o755);
+  if (exists(path)) Deno.removeSync(path);
+  server.listen({ path, readableAll: true, writableAll: true });
+}
+
+/** The runtime has no call for this, and its types lack the descriptor. */
+export const viewerOf = (socket: Socket): Viewer =>
+  peerOf((socket as unknown as { _handle: { fd: number } })._handle.fd);
+
+/** Resolves when the line is on its way, or the socket has closed: its reader learns of that. */
+export function sendLine(socket: Socket, line: string): Promise<void> {
+  return new Promise((resolve) => {
+    const done = () => resolve(void socket.off("close", done));
+    if (!socket.writable) return done();
+    socket.on("close", done).write(`${line}\n`, done);
   });
 }
 
@@ -68,11 +94,12 @@ export async function askAgent(
 }
 
 /** Only whole ones, and only as fast as they are taken. */
-async function* linesOf(socket: Socket): AsyncIterable<string> {
+export async function* linesOf(socket: Socket, mostChars = Infinity): AsyncIterable<string> {
   let rest = "";
   for await (const text of socket.setEncoding("utf8")) {
     const lines = (rest + text).split("\n");
     rest = lines.pop()!;
     yield* lines;
+    if (rest.length > mostChars) throw new FsError(E2BIG, "a line is too long");
   }
 }

@@ -14,6 +14,9 @@ export interface Common {
   readonly json?: true;
 }
 
+/** What work needs of a command. The library has one that prints nothing. */
+export type Context = Pick<Report, "options" | "monitor" | "note" | "attempt">;
+
 export interface DryRun {
   readonly dryRun?: boolean;
 }

@@ -6,6 +6,7 @@
 
 import { resolve } from "node:path";
 import { runAgent, runOnce } from "../../archive/agent/agent.ts";
+import { inBackground } from "../../archive/agent/background.ts";
 import type { ArchiveVerdict } from "../../archive/agent/verdict.ts";
 import { survivable } from "../../archive/base/errors.ts";
 import { Monitor } from "../../archive/base/monitor.ts";
@@ -24,6 +25,7 @@ import { amountText, durationText } from "./progress.ts";
 import { QuestionService } from "./question_service.ts";
 import { Reloader, requireOneTapeHost } from "./reload.ts";
 import type { Report } from "./report.ts";
+import { RequestSocket } from "./request_service.ts";
 import { systemWallClock } from "./wall_clock.ts";
 
 const MOUNT_POLL_MS = 500;
@@ -123,6 +125,8 @@ class Service implements Disposable {
     await using reloader = new Reloader(env, archive);
     using questions = mount &&
       new QuestionService(this.#forQuestions(), mount, archive.id, monitor);
+    const reloadable = { ...archive, inForce: reloader.inForce };
+    await using _requests = mount && new RequestSocket(inBackground(reloadable), mount);
     const reloading = this.#watch.run(env.clock, async (bytes, isAsked) => {
       const next = parseConfig(this.#path, bytes, uidOf);
       await reloader.take(next, isAsked, () => this.#moveMetrics(next.metrics));
@@ -133,7 +137,7 @@ class Service implements Disposable {
     monitor.log(`serving ${config.mount}${stageOnly ? ", staging only" : ""}`);
     const onKeeping = (isKeeper: boolean) => void (this.isKeeper = isKeeper);
     const onVerdict = (verdict: ArchiveVerdict | null) => void (this.verdict = verdict);
-    return await runAgent({ ...archive, inForce: reloader.inForce }, {
+    return await runAgent(reloadable, {
       host: Deno.hostname(),
       pid: Deno.pid,
       stageOnly,

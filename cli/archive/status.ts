@@ -10,7 +10,7 @@ import { LEVELS, verdictOf } from "../../archive/agent/verdict.ts";
 import type { ImportStatus, Need } from "../../archive/import/status.ts";
 import type { MediumStatus, VerifyRound } from "../../archive/copies/health.ts";
 import type { LockStatus } from "../../archive/reclaim/locks.ts";
-import { openArchive } from "../../archive/state/home.ts";
+import { type Archive, openArchive } from "../../archive/state/home.ts";
 import { jsonText } from "../../format/text.ts";
 import { formatSize } from "../terminal/sizes.ts";
 import { agentRows } from "./agents.ts";
@@ -23,7 +23,7 @@ import { pinJson, pinText } from "./pin.ts";
 import { amountText, counted, durationText, timeText } from "./progress.ts";
 import { failureText, rehearsalJson, rehearsalText } from "./rehearsals.ts";
 import { localTime } from "./times.ts";
-import type { Report } from "./report.ts";
+import type { Context, Report } from "./report.ts";
 import { writersJson, writersText } from "./writers.ts";
 
 const ago = (time: number): string => `${durationText(Date.now() - time)} ago`;
@@ -224,7 +224,28 @@ export async function status(
     const status = await archiveStatus(archive, Deno.hostname());
     return printArchive(report, env, status, await shownHolders(archive, status, space));
   }
-  for await (const file of fileStatuses(archive, await namedInodes(report, env, paths, true))) {
-    printFile(report, env, { ...file, path: shownPath(env, file.path) });
+  for await (const file of statusesOf(report, env, archive, paths)) printFile(report, env, file);
+}
+
+async function* statusesOf(
+  context: Context,
+  env: HostEnv,
+  archive: Archive,
+  paths: readonly string[],
+) {
+  for await (const file of fileStatuses(archive, await namedInodes(context, env, paths, true))) {
+    yield { ...file, path: shownPath(env, file.path) };
+  }
+}
+
+/** For the library. */
+export async function eachStatus(
+  context: Context,
+  paths: readonly string[],
+  tell: (file: FileStatus) => Promise<void>,
+): Promise<void> {
+  await using env = await envForLooking(context);
+  for await (const file of statusesOf(context, env, await openArchive(env), paths)) {
+    await tell(file);
   }
 }

@@ -3,11 +3,11 @@
 import { Slots } from "../../archive/base/slots.ts";
 import { jsonText } from "../../format/text.ts";
 import type { LiveFile } from "../../fs/live/file.ts";
-import { MOST_INODES } from "../../archive/query/question.ts";
+import { MOST_INODES, type ShownSafety } from "../../archive/query/question.ts";
 import { askSafety } from "./ask.ts";
 import { fileLines, type OwnStatus, safetyRows } from "./file_lines.ts";
 import { stampOfOpen } from "./open_stamp.ts";
-import type { Report } from "./report.ts";
+import type { Context, Report } from "./report.ts";
 import { type Info, visitAll, type Walk } from "./user_walk.ts";
 
 async function statusOf(file: LiveFile, info: Info): Promise<OwnStatus> {
@@ -18,25 +18,23 @@ async function statusOf(file: LiveFile, info: Info): Promise<OwnStatus> {
   return { ino, path: file.path, size, data, sha256, pieces };
 }
 
-/** Only the agent knows the rules and the copies. Returns why it has not answered, or null. */
-async function printJudged(report: Report, files: readonly OwnStatus[]): Promise<string | null> {
-  const { judged, failure } = await askSafety(report, files[0].path, files.map(({ ino }) => ino));
-  for (const own of files) {
-    const known = judged.get(own.ino), json = { ...own, ...jsonText("path", own.path) };
-    const rows = known ? safetyRows(known) : { safety: "not known" };
-    report.result(
-      { ...json, safety: "unknown", ...known },
-      ...fileLines({ ...own, ...known }, rows),
-    );
-  }
-  return failure?.message ?? null;
-}
+/** Without `copies` where the agent has not answered. */
+type JudgedStatus = OwnStatus & Pick<ShownSafety, "safety"> & Partial<ShownSafety>;
 
-export async function status(report: Report, paths: readonly string[]): Promise<void> {
-  const waiting: OwnStatus[] = [], reasons = new Set<string | null>();
+/** Only the agent knows the rules and the copies. */
+export async function eachStatus(
+  context: Context,
+  paths: readonly string[],
+  tell: (file: JudgedStatus) => void | Promise<void>,
+): Promise<void> {
+  const waiting: OwnStatus[] = [], reasons = new Set<string>();
   let device = 0;
   const flush = async () => {
-    if (waiting.length > 0) reasons.add(await printJudged(report, waiting.splice(0)));
+    const files = waiting.splice(0), inos = files.map(({ ino }) => ino);
+    if (files.length === 0) return;
+    const { judged, failure } = await askSafety(context, files[0].path, inos);
+    if (failure) reasons.add(failure.message);
+    for (const own of files) await tell({ ...own, safety: "unknown", ...judged.get(own.ino) });
   };
   const use: Walk["use"] = async (file, info) => {
     // Each volume has its own agent, and its own inode numbers.
@@ -44,7 +42,14 @@ export async function status(report: Report, paths: readonly string[]): Promise<
     device = info.device;
     waiting.push(await statusOf(file, info));
   };
-  await visitAll({ report, recursive: true, slots: new Slots(1), use }, paths);
+  await visitAll({ report: context, recursive: true, slots: new Slots(1), use }, paths);
   await flush();
-  for (const reason of reasons) if (reason !== null) report.note(`copies are not known: ${reason}`);
+  for (const reason of reasons) context.note(`copies are not known: ${reason}`);
 }
+
+export const status = (report: Report, paths: readonly string[]): Promise<void> =>
+  eachStatus(report, paths, (file) => {
+    const { copies, safety, path } = file;
+    const rows = copies ? safetyRows({ copies, safety }) : { safety: "not known" };
+    report.result({ ...file, ...jsonText("path", path) }, ...fileLines(file, rows));
+  });

@@ -18,12 +18,12 @@ import { entriesOf } from "../../fs/live/names.ts";
 import type { Stat } from "../../fs/live/stat.ts";
 import { O_RDONLY } from "../../fs/sys/libc.ts";
 import { needsRecursive } from "./paths.ts";
-import type { Report } from "./report.ts";
+import type { Context } from "./report.ts";
 
 export type Info = Stat & Omit<StatMore, "crtime">;
 
 export interface Walk {
-  readonly report: Report;
+  readonly report: Context;
   readonly recursive: boolean;
   readonly slots: Slots;
   use(file: LiveFile, info: Info): Promise<void>;

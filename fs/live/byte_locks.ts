@@ -19,13 +19,8 @@ const request = (type: bigint, byte: number): Uint8Array =>
 export async function lockByte(inodes: InodeOpener, ino: number, byte: number) {
   await using stack = new AsyncDisposableStack();
   const file = stack.use(await inodes.open(ino, O_NOATIME));
-  await lockByteOf(file, byte);
-  return stack.move();
-}
-
-/** The lock lasts until the file is closed. EAGAIN: another program has an exclusive one. */
-export async function lockByteOf(file: Descriptor, byte: number): Promise<void> {
   await file.call("fcntl", file.fd, F_OFD_SETLK, request(F_RDLCK, byte));
+  return stack.move();
 }
 
 export async function isByteLocked(inodes: InodeOpener, ino: number, byte: number) {

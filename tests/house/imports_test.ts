@@ -68,7 +68,7 @@ const MAY_IMPORT: Record<string, string[]> = {
   ),
   "cli/": ["format/", "fs/", "net/", "archive/", "mod.ts"],
   "packaging/": ["cli/"],
-  "mod.ts": ["format/", "fs/"],
+  "mod.ts": ["format/", "fs/", "cli/archive/library.ts"],
   "scoutfs.ts": ["cli/"],
 };
 

@@ -12,8 +12,9 @@ Deno.env.delete("DENO_UNSTABLE_LAZY_DYNAMIC_IMPORTS");
 
 mountTest("the library's example runs with the permissions that it names", {}, async (v) => {
   const root = new URL("../../", import.meta.url).pathname;
-  const example =
-    /```ts\n([^]*?)```/.exec(Deno.readTextFileSync(`${root}docs/developers/library.md`))![1];
+  const example = /## A mount\n[^]*?```ts\n([^]*?)```/.exec(
+    Deno.readTextFileSync(`${root}docs/developers/library.md`),
+  )![1];
   await Deno.writeTextFile(`${v.dir}/example.ts`, example.replace("./mod.ts", `${root}mod.ts`));
   await v.mount();
   await v.sh("seq 2000 > a; echo b > b");

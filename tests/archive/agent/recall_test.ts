@@ -5,8 +5,7 @@ import { stageFiles } from "../../../archive/agent/commands.ts";
 import type { Rule } from "../../../archive/policy/policy.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
-import { STAGE_LOCK_BYTE } from "../../../archive/state/stage_lock.ts";
-import { EDQUOT, ENODATA, ENOSPC } from "../../../format/errno.ts";
+import { EDQUOT, ENODATA } from "../../../format/errno.ts";
 import { BLOCK } from "../model/disk.ts";
 import { rule } from "../model/site.ts";
 import { readAll, readAt } from "./readers.ts";
@@ -201,20 +200,12 @@ Deno.test("stage_per_day charges a file once, though its packs thaw one after an
 
 Deno.test('with stage = "explicit" programs fail at once, and `stage` works', async () => {
   const { rig, files, online } = await released(names(4), 10 * BLOCK, { stage: "explicit" });
-  const { volume } = rig.env();
   await rig.whileServing(async ({ alerts }) => {
     const { step } = rig;
     rig.step = (what) => assert.doesNotMatch(what, /^a:/);
     for (const file of files) assert.equal(await readAll(rig, file), ENODATA);
-    // As a lock of the whole file does.
-    await using _before = await volume.lockByte(files[1].ino, STAGE_LOCK_BYTE - 1);
-    await using _at = await volume.lockByte(files[1].ino, STAGE_LOCK_BYTE);
-    assert.equal(await readAll(rig, files[1]), ENODATA);
     rig.step = step;
-    await using _asking = await volume.lockByte(files[0].ino, STAGE_LOCK_BYTE);
-    assert.equal(await readAt(rig, files[0], 0), 0);
-    await rig.sleep(500);
-    assert.deepEqual([online(), alerts.size], [1, 0]);
+    assert.deepEqual([online(), alerts.size], [0, 0]);
   });
   await rig.stage();
   assert.equal(online(), 4);
@@ -251,14 +242,6 @@ Deno.test("a file whose directory is being moved waits until its rule is known",
   });
 });
 
-Deno.test("a user's `stage` of a file that cannot fit fails", async () => {
-  const { rig, files: [file] } = await released(["f"], 100 * BLOCK);
-  rig.disk.capacity = 50 * BLOCK;
-  await using _asking = await rig.env().volume.lockByte(file.ino, STAGE_LOCK_BYTE);
-  await rig.whileServing(async () => assert.equal(await readAt(rig, file, 0), ENOSPC));
-  assert.equal(rig.disk.usedBytes, 0);
-});
-
 Deno.test("the recall of a killed program ends; that of a served reader goes on", async () => {
   const rules = [{ ...rule("", ["a"]), stage: "whole" as const }];
   const rig = await Rig.make(["a"], { rules, chunkBytes: BLOCK, packBytes: 2 * BLOCK });
@@ -280,7 +263,7 @@ Deno.test("the recall of a killed program ends; that of a served reader goes on"
   });
 });
 
-Deno.test("a command walks its tree a second time only for a progress line", async () => {
+Deno.test("`stage` walks its tree once, also for a progress line", async () => {
   for (const showsProgress of [false, true]) {
     const { rig, online } = await released(["d/a", "d/b"]), archive = await rig.archive();
     const { volume, monitor } = archive, listed: number[] = [];
@@ -289,7 +272,7 @@ Deno.test("a command walks its tree a second time only for a progress line", asy
     const options = { wait: false, dryRun: false };
     await stageFiles({ ...archive, volume: { ...volume, list } }, [1], options, () => {});
     assert.equal(online(), 2);
-    assert.equal(listed.filter((ino) => ino === 1).length, showsProgress ? 2 : 1);
-    assert.equal(monitor.expected?.files, showsProgress ? 2 : 0);
+    assert.equal(listed.filter((ino) => ino === 1).length, 1);
+    assert.equal(monitor.expected?.files, 2);
   }
 });

@@ -59,9 +59,9 @@ export class Rig extends Site {
     return [...archive.monitor.alerts.values()].join("\n");
   }
 
-  #command = (command: typeof copyFiles) => async (options = {}): Promise<string> => {
+  #command = (command: typeof copyFiles) => async (options = {}, roots = [1]): Promise<string> => {
     const lines: string[] = [];
-    await command(await this.archive(), [1], { wait: false, dryRun: false, ...options }, (o) => {
+    await command(await this.archive(), roots, { wait: false, dryRun: false, ...options }, (o) => {
       lines.push(`${o.path} ${o.result}${o.reason === null ? "" : `: ${o.reason}`}`);
     });
     return lines.sort().join("\n");

@@ -92,7 +92,10 @@ for (const [blocks, pinned] of [[200, 0], [60, 50]]) {
   Deno.test(`a request for ${blocks} blocks beside ${pinned} is refused once`, async () => {
     const { rig, large, other } = await crowded(blocks, pinned);
     rig.step = (what) => assert.doesNotMatch(what, /read packs/);
-    assert.match(await rig.stage({ wait: true }), /^large failed: it needs 1 MiB of the data/);
+    assert.match(
+      await rig.stage({ wait: true }, [large.ino]),
+      /^large failed: it needs 1 MiB of the data/,
+    );
     assert.deepEqual([offlineBlocks(rig.disk.get(large.ino)), other.isOffline()], [blocks, false]);
     assert.equal((await archiveStatus(await rig.archive())).stageRequests, 0);
   });
@@ -114,12 +117,14 @@ Deno.test("a writer of what does not fit gets an alert, and all when it fits", a
 
 Deno.test("staging many small files leaves writers their room at every step", async () => {
   const rig = await Rig.make(), { disk } = rig;
-  for (let i = 0; i < 60; i++) rig.file(`f${i}`, 3 * BLOCK);
+  const inos = Array.from({ length: 60 }, (_, i) => rig.file(`f${i}`, 3 * BLOCK).ino);
   await rig.release({ wait: true });
   disk.capacity = 100 * BLOCK;
   let most = 0;
   rig.step = () => void (most = Math.max(most, disk.usedBytes / BLOCK));
-  assert.doesNotMatch(await rig.stage(), /later|failed/);
+  while (inos.length > 0) {
+    assert.doesNotMatch(await rig.stage({}, inos.splice(0, 20)), /later|failed/);
+  }
   assert.ok(most > 80 && most <= 92, `${most}`);
 });
 

@@ -57,6 +57,7 @@ export class Site {
       settleMs: 0,
       copyWithinMs: Infinity,
       release: { above: 0.85, downTo: 0.7 },
+      requests: { keepMs: 86_400_000, mostKeepMs: 30 * 86_400_000, perUser: 0.5, total: 0.7 },
       catalog: { targets: names, everyMs: 60_000, keepMs: 2 ** 40 },
       reclaim: { everyMs: null, graceMs: 7 * 86_400_000, waste: 0.05, paidMs: new Map() },
       verify: { everyMs: 90 * 86_400_000, bytesPerSecond: 10 << 20 },

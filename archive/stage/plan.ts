@@ -1,0 +1,202 @@
+/**
+ * Stages long lists of files in bounded memory, and loads each cartridge once. A list is read to its end
+ * first, and of each file only its number and its place are kept. Then the files of a cartridge go to the
+ * scheduler front to back, a window at a time.
+ *
+ * Invariants:
+ * - What one user wants of one cartridge is one group, however many lists she has given.
+ * - Users take turns at having a group under way, and no list from disks waits for one from tape.
+ */
+
+import { ENOENT } from "../../format/errno.ts";
+import { errnoError, type FsError } from "../../fs/io/errors.ts";
+import { FairSlots } from "../base/fair_slots.ts";
+import { Copies } from "../copies/copies.ts";
+import { type Agent, renewedAgent } from "../copies/destinations.ts";
+import { type Subject, survey } from "../copies/survey.ts";
+import { tapePlaces } from "../read/tape_order.ts";
+
+/** Files of a group begin so many at a time, while no more than that are under way. */
+const BATCH = 512;
+const TAPE_GROUPS_AT_ONCE = 16, OTHER_GROUPS_AT_ONCE = 4;
+/** A longer list is staged in sections, and loads its cartridges once for each. */
+const MOST_PLANNED = 2_000_000;
+/** Places within a pack are told apart in blocks of tar, of which the largest pack has fewer. */
+const BLOCK_BYTES = 512, PACK_BLOCKS = 2 ** 24;
+
+/** A file of a list. `nr` is whatever tells the list's owner which one is meant. */
+export interface Listed {
+  readonly file: Subject;
+  readonly nr: number;
+}
+
+/** What is done with the files of one list. */
+export interface Order {
+  /** Null for the archive's own. */
+  readonly user: number | null;
+  /** No further file is begun after it has aborted. */
+  readonly signal?: AbortSignal;
+  /** Gets the file as it is when its turn has come; ENOENT if it is gone. */
+  stage(nr: number, file: Subject | FsError, agent: Agent, copies: Copies): Promise<void>;
+}
+
+/** A section of a list, until all of it has ended. */
+class Section {
+  readonly #end = Promise.withResolvers<void>();
+  #thrown: { error: unknown } | null = null;
+  #underWay = 0;
+  waiting = 0;
+
+  constructor(readonly order: Order) {}
+
+  get isStopped(): boolean {
+    return this.#thrown !== null || this.order.signal?.aborted === true;
+  }
+
+  async run(work: () => Promise<void>): Promise<void> {
+    this.waiting--;
+    this.#underWay++;
+    await work().catch((error: unknown) => void (this.#thrown ??= { error }));
+    this.#underWay--;
+    this.#endIfOver();
+  }
+
+  readonly #endIfOver = (): void => {
+    if (this.#underWay === 0 && (this.waiting === 0 || this.isStopped)) this.#end.resolve();
+  };
+
+  async ended(): Promise<void> {
+    const { signal } = this.order;
+    signal?.addEventListener("abort", this.#endIfOver);
+    this.#endIfOver();
+    await this.#end.promise;
+    signal?.removeEventListener("abort", this.#endIfOver);
+    if (this.#thrown !== null) throw this.#thrown.error;
+    signal?.throwIfAborted();
+  }
+}
+
+/** Files by their places. Arrays of numbers take a third of the memory that objects would. */
+class Group {
+  readonly #inos: number[] = [];
+  readonly #nrs: number[] = [];
+  readonly #places: number[] = [];
+  readonly #sections: Section[] = [];
+  /** Indexes of the files that are left. */
+  readonly #left: number[] = [];
+  #isSorted = true;
+  /** Tells whoever works on the group of a change. */
+  wake = () => {};
+
+  get isEmpty(): boolean {
+    return this.#left.length === 0;
+  }
+
+  add(ino: number, nr: number, place: number, section: Section): void {
+    this.#left.push(this.#inos.push(ino) - 1);
+    this.#nrs.push(nr);
+    this.#places.push(place);
+    this.#sections.push(section);
+    this.#isSorted = false;
+  }
+
+  addAll(other: Group): void {
+    other.#inos.forEach((ino, i) =>
+      this.add(ino, other.#nrs[i], other.#places[i], other.#sections[i])
+    );
+    this.wake();
+  }
+
+  /** The first files, without those that nobody wants any more. */
+  take(count: number) {
+    const places = this.#places;
+    if (!this.#isSorted) this.#left.sort((a, b) => places[b] - places[a] || b - a);
+    this.#isSorted = true;
+    return this.#left.splice(-count).reverse()
+      .map((i) => ({ ino: this.#inos[i], nr: this.#nrs[i], section: this.#sections[i] }))
+      .filter(({ section }) => !section.isStopped);
+  }
+}
+
+export class Plan {
+  /** Of tape, by user and cartridge. */
+  readonly #groups = new Map<string, Group>();
+  readonly #tapeSlots = new FairSlots(TAPE_GROUPS_AT_ONCE);
+  readonly #otherSlots = new FairSlots(OTHER_GROUPS_AT_ONCE);
+
+  constructor(private readonly first: Agent) {}
+
+  /** Ends when no file of the list is under way any more, also if it throws. */
+  async run(order: Order, list: AsyncIterable<readonly Listed[]>): Promise<void> {
+    let section = new Section(order), groups = new Map<string | null, Group>();
+    for await (const batch of list) {
+      const agent = renewedAgent(this.first);
+      const places = await tapePlaces(agent, batch.map(({ file }) => file));
+      batch.forEach(({ file, nr }, i) => {
+        const { cartridge = null, file: pack = 0, at = 0 } = places[i] ?? {};
+        if (!groups.has(cartridge)) groups.set(cartridge, new Group());
+        groups.get(cartridge)!.add(
+          file.info.ino,
+          nr,
+          pack * PACK_BLOCKS + at / BLOCK_BYTES,
+          section,
+        );
+      });
+      if ((section.waiting += batch.length) < MOST_PLANNED) continue;
+      await this.#runSection(section, groups);
+      [section, groups] = [new Section(order), new Map()];
+    }
+    await this.#runSection(section, groups);
+  }
+
+  #runSection(section: Section, groups: Map<string | null, Group>): Promise<void> {
+    const { user } = section.order;
+    for (const [cartridge, group] of groups) {
+      const key = `${user} ${cartridge}`;
+      if (cartridge === null) void this.#otherSlots.run(() => this.#work(group), user, true);
+      else if (this.#groups.has(key)) this.#groups.get(key)!.addAll(group);
+      else {
+        this.#groups.set(key, group);
+        void this.#tapeSlots.run(
+          () => this.#work(group, () => this.#groups.delete(key)),
+          user,
+          true,
+        );
+      }
+    }
+    groups.clear();
+    return section.ended();
+  }
+
+  /** It never throws: each failure goes to the list whose file has met it. */
+  async #work(group: Group, onEnd = () => {}): Promise<void> {
+    let underWay = 0;
+    while (underWay > 0 || !group.isEmpty) {
+      if (group.isEmpty || underWay > BATCH) {
+        await new Promise<void>((wake) => group.wake = wake);
+        continue;
+      }
+      const batch = group.take(BATCH);
+      if (batch.length === 0) continue;
+      const looked = this.#look(batch);
+      underWay += batch.length;
+      for (const { ino, nr, section } of batch) {
+        void section.run(async () => {
+          const { agent, copies, found } = await looked;
+          await section.order.stage(nr, found.get(ino) ?? errnoError(ENOENT), agent, copies);
+        }).then(() => {
+          underWay--;
+          group.wake();
+        });
+      }
+    }
+    onEnd();
+  }
+
+  async #look(batch: readonly { ino: number }[]) {
+    const agent = renewedAgent(this.first), { files, unreadable } = await survey(agent, batch);
+    const found = new Map<number, Subject | FsError>(files.map((file) => [file.info.ino, file]));
+    for (const { ino, error } of unreadable) found.set(ino, error);
+    return { agent, found, copies: await Copies.of(agent) };
+  }
+}

@@ -1,0 +1,49 @@
+/** The arguments of `scoutfs archive stage`, `requests`, `wait` and `cancel`, which every user can run. */
+
+import { type Command, UsageError } from "../terminal/command.ts";
+import type { Report } from "./report.ts";
+
+type Work = (report: Report) => Promise<void>;
+
+export function requestCommands(
+  c: Command,
+  performAs: (asRoot: Work, asUser?: Work) => Promise<void>,
+): void {
+  const perform = (work: Work) => performAs(work, work), requests = () => import("./requests.ts");
+  c.command("stage").description("Bring the data of offline files back").argument("[path...]")
+    .option(
+      "--files-from <file>",
+      "also the paths in this list, by lines or zero bytes; - is standard input",
+    )
+    .option("-r, --recursive", "take all files below directories")
+    .option("-d, --detach", "leave it to the agent, and print the id of the request")
+    .option(
+      "--keep <duration>",
+      "hold the files online for so long; with --detach a day by default",
+    )
+    .option("-w, --wait", "wait for thawing, and for targets that are away")
+    .option("-n, --dry-run", "show what would be done, and change nothing")
+    .action((paths, o) => {
+      if (paths.length === 0 && o.filesFrom === undefined) {
+        throw new UsageError("give paths or --files-from");
+      }
+      if (o.detach && o.wait) throw new UsageError("--detach and --wait exclude each other");
+      const byAgent: Work = async (r) => (await requests()).stage(r, paths, o);
+      const here: Work = async (r) => (await import("./files.ts")).act(r, "stage", paths, o);
+      const dry: Work = async (r) => (await import("./user.ts")).wouldStage(r, paths, o);
+      if (o.dryRun) return performAs(here, dry);
+      return performAs(o.detach || o.keep !== undefined ? byAgent : here, byAgent);
+    });
+  c.command("requests").description("Show your stage requests, or the progress of one")
+    .argument("[id]").option("--files", "with an id: show the state of each file")
+    .action((id, o) => {
+      if (o.files && id === undefined) throw new UsageError("--files needs the id of a request");
+      return perform(async (r) => (await requests()).showRequests(r, id, o));
+    });
+  c.command("wait").description("Wait until a stage request is done").argument("<id>")
+    .addHelpText("after", "\nThe exit status is 0 only if all of its files are online.")
+    .action((id) => perform(async (r) => (await requests()).wait(r, id)));
+  c.command("cancel").description("End stage requests, and let their files be released again")
+    .argument("<id...>")
+    .action((ids) => perform(async (r) => (await requests()).cancel(r, ids)));
+}

@@ -1,0 +1,209 @@
+/** `scoutfs archive requests`, `wait` and `cancel`, and the `stage` that makes a request for an agent. */
+
+import { parseDuration } from "../../archive/policy/units.ts";
+import { type AskedPath, isOver, type RequestStatus } from "../../archive/requests/api.ts";
+import { isDirectory, isFile } from "../../archive/state/inodes.ts";
+import { ECONNREFUSED } from "../../format/errno.ts";
+import { O_PATH } from "../../format/linux.ts";
+import { jsonText } from "../../format/text.ts";
+import { errnoOf, FsError } from "../../fs/io/errors.ts";
+import { openFile } from "../../fs/live/file.ts";
+import { pause } from "../../fs/sys/pause.ts";
+import { UsageError } from "../terminal/command.ts";
+import { connect, type Connection, mountFor, watch } from "./connection.ts";
+import { type FileOptions, Outcomes } from "./outcomes.ts";
+import { type ListOption, withListed } from "./path_list.ts";
+import { needsRecursive } from "./paths.ts";
+import type { Report } from "./report.ts";
+import { requestJson, requestLines, requestTable } from "./request_lines.ts";
+
+const HINT_AFTER_MS = 5000, AGENT_POLL_MS = 500;
+const SIGNALS = { SIGHUP: 1, SIGINT: 2, SIGTERM: 15 } as const;
+
+export interface StageOptions extends FileOptions, ListOption {
+  readonly detach?: boolean;
+  readonly keep?: string;
+}
+
+function keepMsOf({ keep, detach }: StageOptions): number | undefined {
+  if (keep === undefined) return detach ? undefined : 0;
+  const ms = parseDuration(keep);
+  if (ms === null) throw new UsageError(`--keep: '${keep}' is no duration, such as 12h or 3d`);
+  return Math.round(ms);
+}
+
+/** What the user has typed is checked with her own calls, for the usual messages. */
+async function isToAsk(report: Report, path: string, recursive: boolean): Promise<boolean> {
+  await using file = await openFile(path, { flags: O_PATH, blocking: true });
+  const stat = await file.stat();
+  if (isDirectory(stat) && !recursive) throw needsRecursive(path);
+  if (isDirectory(stat) || isFile(stat)) return true;
+  report.note(`${path}: not a regular file, skipped`);
+  return false;
+}
+
+type Given = readonly [path: string, isListed: boolean];
+
+function* askedOf(report: Report, { asked }: Connection, given: readonly Given[]) {
+  for (const [path, isListed] of given) {
+    let one: AskedPath;
+    try {
+      one = asked(path, isListed);
+    } catch (e) {
+      if (!(e instanceof FsError)) throw e;
+      report.problem(e.message);
+      continue;
+    }
+    yield one;
+  }
+}
+
+/** A user can name files of several volumes. Those of a list belong to the volume of its first path. */
+async function byVolume(report: Report, paths: readonly string[], options: StageOptions) {
+  const volumes = new Map<unknown, Given[]>(), listed = await withListed([], options);
+  const add = (path: string, given: Given[]) => {
+    const key = Deno.uid() === 0 ? null : mountFor(path).device;
+    volumes.set(key, (volumes.get(key) ?? []).concat(given));
+  };
+  for (const path of paths) {
+    await report.attempt(async () => {
+      if (await isToAsk(report, path, options.recursive ?? false)) add(path, [[path, false]]);
+    });
+  }
+  for (let first = 0, isAdded = false; !isAdded && first < listed.length; first++) {
+    await report.attempt(() =>
+      Promise.try(() => {
+        mountFor(listed[first]);
+        add(listed[first], listed.slice(first).map((path) => [path, true]));
+        isAdded = true;
+      })
+    );
+  }
+  return [...volumes.values()];
+}
+
+export async function stage(report: Report, paths: readonly string[], options: StageOptions) {
+  const terms = { recursive: options.recursive, keepMs: keepMsOf(options) };
+  const outcomes = new Outcomes(report, "stage", false);
+  for (const given of await byVolume(report, paths, options)) {
+    await using connection = await connect(report, given[0][0]);
+    const submit = () => connection.requests.submit(askedOf(report, connection, given), terms);
+    if (!options.detach) await stageNow(report, connection, submit, outcomes);
+    else {
+      const status = await submit();
+      report.result(requestJson(status), status.id);
+    }
+  }
+  if (!options.detach) outcomes.sumUp();
+}
+
+/** Like a reader, it waits for an agent to start. */
+async function whenAgentRuns(report: Report, submit: () => Promise<RequestStatus>) {
+  for (let waitedMs = 0;; waitedMs += AGENT_POLL_MS) {
+    try {
+      return await submit();
+    } catch (e) {
+      if (errnoOf(e) !== ECONNREFUSED) throw e;
+      if (waitedMs === HINT_AFTER_MS) {
+        report.note(`waiting for the agent: ${(e as FsError).message}`);
+      }
+      await pause(AGENT_POLL_MS);
+    }
+  }
+}
+
+async function stageNow(
+  report: Report,
+  { requests }: Connection,
+  submit: () => Promise<RequestStatus>,
+  outcomes: Outcomes,
+): Promise<void> {
+  const { id, keepMs } = await whenAgentRuns(report, submit);
+  using listeners = new DisposableStack();
+  for (const [name, nr] of Object.entries(SIGNALS) as [Deno.Signal, number][]) {
+    const end = () => {
+      void Promise.race([requests.forget(id), pause(HINT_AFTER_MS)]).finally(() =>
+        Deno.exit(128 + nr)
+      );
+    };
+    // Under nohup(1) it must go on.
+    if (name === "SIGHUP" && !Deno.stderr.isTerminal()) continue;
+    Deno.addSignalListener(name, end);
+    listeners.defer(() => Deno.removeSignalListener(name, end));
+  }
+  await follow(report, requests, id);
+  for await (const { path, ino, bytes, state, reason, wasOnline } of requests.files(id)) {
+    if (state === "cancelled" && wasOnline) continue;
+    const result = state !== "online" ? "failed" : wasOnline ? "already" : "done";
+    outcomes.add({ ino, path, bytes, result, reason: state === "online" ? null : reason ?? state });
+  }
+  if (keepMs === 0) await requests.forget(id);
+}
+
+/** Shows the progress of a request until it is over. */
+async function follow(report: Report, requests: Connection["requests"], id: string) {
+  const { monitor } = report, began = performance.now();
+  let last: RequestStatus | null = null, hinted: string | null = null;
+  report.showProgress("staged");
+  for await (last of watch(requests, id)) {
+    if (last !== null) Object.assign(monitor.done.staged, last.online);
+    monitor.expected = last?.asked ?? null;
+    const hint = last?.obstacle
+      ? "obstacle"
+      : last === null || last.state === "queued"
+      ? "agent"
+      : null;
+    if (hint === null || hint === hinted || performance.now() - began < HINT_AFTER_MS) continue;
+    report.note(last?.obstacle ? `waiting: ${last.obstacle}` : "waiting for the agent");
+    hinted = hint;
+  }
+  return last!;
+}
+
+export async function showRequests(report: Report, id: string | undefined, { files = false }) {
+  await using connection = await connect(report);
+  const { requests } = connection;
+  if (id === undefined) return requestTable(report, await requests.list());
+  if (files) {
+    for await (const file of requests.files(id)) {
+      const { state, path, reason } = file;
+      report.result(
+        { ...file, ...jsonText("path", path) },
+        `${state.padEnd(10)}${path}${reason ? `: ${reason}` : ""}`,
+      );
+    }
+    return;
+  }
+  const status = await requests.status(id);
+  report.result(requestJson(status), ...requestLines(status));
+}
+
+/** The exit status is 0 only if all files are online and held. */
+export async function wait(report: Report, id: string): Promise<void> {
+  await using connection = await connect(report);
+  const status = await follow(report, connection.requests, id);
+  const { state, asked, online, failed, keepMs } = status;
+  report.result(requestJson(status), ...requestLines(status));
+  if (state === "cancelled") report.problem(`request ${id} was cancelled`);
+  else if (failed.files > 0) report.problem(`${failed.files} of ${asked.files} files have failed`);
+  else if (online.files < asked.files) {
+    report.problem(
+      `${asked.files - online.files} of ${asked.files} files were cancelled or removed`,
+    );
+  } else if (state === "expired" && keepMs > 0) {
+    report.problem(`the hold of request ${id} has ended, and its files may be offline again`);
+  }
+}
+
+export async function cancel(report: Report, ids: readonly string[]): Promise<void> {
+  await using connection = await connect(report);
+  const { requests } = connection;
+  for (const id of ids) {
+    await report.attempt(async () => {
+      const wasOver = isOver(await requests.status(id));
+      await requests.cancel(id);
+      const line = wasOver ? `request ${id} holds no files any more` : `cancelled request ${id}`;
+      report.result(requestJson(await requests.status(id)), line);
+    });
+  }
+}
