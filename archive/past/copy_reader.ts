@@ -1,25 +1,38 @@
 /**
  * Reads from the copies of packs for many users at once, who take turns at each target.
  *
- * Invariant: unless the administrator has allowed it, no user reads from tape or orders a thaw. Here the
- * rules and allowances of staging do not apply, and one `grep -r` could ask for all of the archive.
+ * Invariants:
+ * - Unless the administrator has allowed it, no user reads from tape or orders a thaw: one `grep -r`
+ *   could ask for all of the archive.
+ * - Data counts against the reader's `stage_per_day` before it is fetched or thawed.
  */
 
 import type { ReadingEnv } from "../base/env.ts";
-import { TargetError } from "../base/errors.ts";
+import { ColdError, isColdFailure, TargetError } from "../base/errors.ts";
 import { FairSlots } from "../base/fair_slots.ts";
 import type { Target } from "../base/target.ts";
+import type { ChunkPiece } from "../pack/chunks.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { Fetcher, type ReadCopy, type Via } from "../read/fetch.ts";
 import { dataSpan } from "../read/piece.ts";
 import { orderThaw } from "../read/thaw.ts";
 import { ListedCopies } from "../restore/listed_copies.ts";
+import type { Allowances, Settle } from "../stage/allowances.ts";
+import { type ChargedFile, Prepaid } from "../stage/prepaid.ts";
+import { overLimit } from "../stage/refusals.ts";
 import type { Views } from "./views.ts";
 
 export interface Allowed {
   readonly tape?: boolean | undefined;
   readonly thaw?: boolean | undefined;
 }
+
+/** A file, and the user who has opened it. */
+export interface Reading extends ChargedFile {
+  readonly user: number;
+}
+
+const rangeOf = ({ offset, bytes }: ChunkPiece) => ({ offset, length: bytes });
 
 /** Of each target. One of them is kept for a user who has no other; so on tape each user has one. */
 const SLOTS = 6, TAPE_SLOTS = 2;
@@ -28,8 +41,15 @@ export class CopyReader {
   /** By the name of the target. */
   readonly #slots = new Map<string, FairSlots>();
   readonly #copies: ListedCopies;
+  readonly #prepaid: Prepaid;
 
-  constructor(private readonly env: ReadingEnv, views: Views, private readonly allowed: Allowed) {
+  constructor(
+    private readonly env: ReadingEnv,
+    views: Views,
+    private readonly allowed: Allowed,
+    private readonly allowances: Allowances,
+  ) {
+    this.#prepaid = new Prepaid(env.clock);
     for (const { name, readCost } of env.targets.values()) {
       this.#slots.set(name, new FairSlots(readCost === "cartridge" ? TAPE_SLOTS : SLOTS));
     }
@@ -53,24 +73,39 @@ export class CopyReader {
     return fetcher.fromCopies(piece, dataSpan, check);
   }
 
-  /** As `Fetcher.fromCopies`. */
-  read<T>(
-    ino: number,
-    uid: number,
-    piece: Piece,
-    read: ReadCopy<T>,
-    ofAnyVersion = false,
-  ): Promise<T> {
+  /** As `Fetcher.fromCopies`, for the data of `chunk`, or else for the piece's table and map. */
+  async read<T>(reading: Reading, piece: Piece, read: ReadCopy<T>, chunk?: ChunkPiece): Promise<T> {
     const via: Via = (target, _key, _span, work) => {
       this.#requireAllowed(target);
-      return this.#slots.get(target.name)!.run(work, uid, true);
+      return this.#slots.get(target.name)!.run(work, reading.user, true);
     };
-    return new Fetcher(this.env, this.#copies, ino, via).fromCopies(
-      piece,
-      dataSpan,
-      read,
-      ofAnyVersion,
-    )
-      .catch((e) => this.allowed.thaw ? orderThaw(this.env, e) : Promise.reject(e));
+    const fetcher = new Fetcher(this.env, this.#copies, reading.info.ino, via);
+    const settle = chunk && await this.#charge(reading, chunk);
+    try {
+      return await fetcher.fromCopies(piece, dataSpan, read, chunk !== undefined);
+    } catch (e) {
+      settle?.(0);
+      if (!(e instanceof ColdError && this.allowed.thaw)) throw e;
+      return await this.#thaw(reading, piece, e);
+    }
+  }
+
+  /** Charges the whole piece, whose chunks are then free for a day. */
+  async #thaw(reading: Reading, piece: Piece, cold: ColdError): Promise<never> {
+    const { user } = reading, range = rangeOf(piece), settle = await this.#charge(reading, piece);
+    const outcome: unknown = await orderThaw(this.env, cold).catch((e) => e);
+    const now = this.env.clock.now();
+    // The kernel has several reads under way, and another may have paid meanwhile.
+    if (!isColdFailure(outcome) || this.#prepaid.covers(user, reading, range, now)) settle(0);
+    else await this.#prepaid.add(user, reading, range, now);
+    throw outcome;
+  }
+
+  async #charge(reading: Reading, part: ChunkPiece): Promise<Settle> {
+    const { user, verdict } = reading;
+    const isFree = this.#prepaid.covers(user, reading, rangeOf(part), this.env.clock.now());
+    const settle = await this.allowances.charge(user, isFree ? null : verdict, part.length);
+    if (settle === null) throw overLimit(user);
+    return settle;
   }
 }

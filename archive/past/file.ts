@@ -16,9 +16,10 @@ import type { InodeRecord } from "../catalog/record.ts";
 import { type Chunk, type ChunkPiece, chunksOf } from "../pack/chunks.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { clipped } from "../pack/sparse_map.ts";
+import { RefusalError } from "../stage/refusals.ts";
 import { isChanging, newestStamp } from "../state/stamp.ts";
 import type { ChunkCache, Fetch } from "./chunk_cache.ts";
-import type { CopyReader } from "./copy_reader.ts";
+import type { CopyReader, Reading } from "./copy_reader.ts";
 import type { NamedPoint } from "./view.ts";
 import type { Views } from "./views.ts";
 import { dataOf, readRanges, readTable } from "../read/piece.ts";
@@ -30,6 +31,7 @@ export interface FileParts {
   readonly hashers: Hashers;
   /** Adds the file's path to the line. */
   readonly log: (kind: "warning" | "error", message: string) => void;
+  readonly logRefusal: (refusal: RefusalError) => void;
 }
 
 /** A piece as the targets have it now. */
@@ -78,7 +80,7 @@ export class PastFile implements TreeFile {
     private readonly parts: FileParts,
     private readonly point: NamedPoint,
     private readonly record: InodeRecord,
-    private readonly uid: number,
+    private readonly reading: Reading,
   ) {
     this.#pieces = ownPieces(record);
   }
@@ -87,8 +89,8 @@ export class PastFile implements TreeFile {
    * Fails if no target lists the file's beginning. That is better than a failed read: `cp` has not yet
    * emptied its destination.
    */
-  static async open(parts: FileParts, point: NamedPoint, record: InodeRecord, uid: number) {
-    const file = new PastFile(parts, point, record, uid);
+  static async open(parts: FileParts, point: NamedPoint, record: InodeRecord, reading: Reading) {
+    const file = new PastFile(parts, point, record, reading);
     await file.#attempt(async ([first]) => {
       if (first !== undefined) {
         await parts.reader.requireCopy(record.ino, await file.#locate(first));
@@ -166,10 +168,10 @@ export class PastFile implements TreeFile {
   #fetchOf({ piece }: Layout, chunk: ChunkPiece): Fetch {
     const { reader, hashers } = this.parts;
     return (take) =>
-      reader.read(this.record.ino, this.uid, piece, (target, key, found) => {
+      reader.read(this.reading, piece, (target, key, found) => {
         const at = found.at + chunk.at - piece.at;
         return take(dataOf(target, key, { ...chunk, at }, hashers));
-      }, true);
+      }, chunk);
   }
 
   #layoutOf(piece: Piece): Promise<Layout> {
@@ -190,8 +192,7 @@ export class PastFile implements TreeFile {
       return { piece, chunks: [{ piece, ranges: [{ offset: 0, length: piece.length }] }] };
     }
     const chunks = await reader.read(
-      this.record.ino,
-      this.uid,
+      this.reading,
       piece,
       async (target, key, found) => {
         // The table lies before the map, and a tape reads forward.
@@ -226,11 +227,17 @@ export class PastFile implements TreeFile {
    * be back, or a later point may know a copy.
    */
   async #attempt<T>(work: (pieces: readonly Piece[]) => Promise<T>): Promise<T> {
-    const { views, log } = this.parts;
-    for (let isRepeated = false;; isRepeated = true) {
+    const { views, log, logRefusal } = this.parts;
+    for (let isRepeated = false;;) {
       try {
         return await work(this.#pieces ??= await this.#findPieces());
       } catch (e) {
+        if (e instanceof RefusalError) {
+          // Readers of one chunk share a fetch, which was then another user's.
+          if (e.user !== this.reading.user) continue;
+          logRefusal(e);
+          throw e;
+        }
         const failure = survivable(e);
         this.#layouts.clear();
         this.#pieces = null;
@@ -238,6 +245,7 @@ export class PastFile implements TreeFile {
           log("error", failure.message);
           throw failure;
         }
+        isRepeated = true;
         await views.refresh();
       }
     }

@@ -18,7 +18,10 @@ import type {
 import type { ReadingEnv } from "../base/env.ts";
 import type { InodeRecord } from "../catalog/record.ts";
 import { IndexError } from "../base/database.ts";
+import { judge, limitsStaging, type Verdict } from "../policy/policy.ts";
 import { join } from "../restore/paths.ts";
+import type { Allowances } from "../stage/allowances.ts";
+import { type RefusalError, RefusalLog } from "../stage/refusals.ts";
 import { isDirectory, isFile } from "../state/inodes.ts";
 import { ChunkCache } from "./chunk_cache.ts";
 import { type Allowed, CopyReader } from "./copy_reader.ts";
@@ -30,6 +33,7 @@ import { Views } from "./views.ts";
 export interface PastOptions extends Allowed {
   /** The targets are looked at for new points at most so often. */
   readonly refreshMs: number;
+  readonly allowances: Allowances;
 }
 
 const LATEST = "latest";
@@ -63,6 +67,7 @@ export class PastTree implements ReadOnlyTree, Disposable {
   readonly #nodes = new NodeNumbers();
   readonly #reader: CopyReader;
   readonly #cache: ChunkCache;
+  readonly #refusals: RefusalLog;
   readonly #openedAt: number;
   /** Some nodes that were just listed or looked up, and have no extended attributes to show. */
   readonly #plain = new Set<number>();
@@ -71,15 +76,20 @@ export class PastTree implements ReadOnlyTree, Disposable {
   private constructor(
     private readonly env: ReadingEnv,
     private readonly views: Views,
-    allowed: Allowed,
+    options: PastOptions,
   ) {
-    this.#reader = new CopyReader(env, views, allowed);
+    this.#reader = new CopyReader(env, views, options, options.allowances);
+    this.#refusals = new RefusalLog(env);
     this.#cache = new ChunkCache(env.spool);
     this.#openedAt = env.clock.now();
   }
 
   static async open(env: ReadingEnv, options: PastOptions): Promise<PastTree> {
     return new PastTree(env, await Views.open(env, options.refreshMs), options);
+  }
+
+  get archiveId(): string {
+    return this.views.current.inventory.sources.archive;
   }
 
   get pointCount(): number {
@@ -170,10 +180,10 @@ export class PastTree implements ReadOnlyTree, Disposable {
   }
 
   async open(node: number, uid: number): Promise<TreeFile> {
-    const { point, record } = this.#read(
-      node,
-      (view, point, ino) => ({ point, record: view.recordAt(point, ino) }),
-    );
+    const { point, record, verdict } = this.#read(node, (view, point, ino) => {
+      const record = view.recordAt(point, ino);
+      return { point, record, verdict: this.#verdictOf(view, point, record) };
+    });
     const log = (kind: string, message: string) =>
       this.#log(`${kind}: ${this.#pathOf(point, record)}: ${message}`);
     const parts = {
@@ -182,8 +192,23 @@ export class PastTree implements ReadOnlyTree, Disposable {
       cache: this.#cache,
       hashers: this.env.hashers,
       log,
+      logRefusal: (refusal: RefusalError) =>
+        this.#refusals.log(refusal, () => `${this.#pathOf(point, record)} is not read`),
     };
-    return await PastFile.open(parts, point, record, uid);
+    const info = { ino: record.ino, dataVersion: BigInt(record.version), xattrs: new Map() };
+    return await PastFile.open(parts, point, record, { user: uid, info, verdict });
+  }
+
+  /** Today's rules, applied to the file and its names as they were. Null if no rule has a limit. */
+  #verdictOf(
+    { inventory: { history } }: View,
+    point: NamedPoint,
+    record: InodeRecord,
+  ): Verdict | null {
+    const { policy } = this.env, { size, uid, project = "0" } = record;
+    if (!limitsStaging(policy)) return null;
+    const paths = record.links.map((link) => history.pathOf(point, { ...record, links: [link] }));
+    return judge(policy, { size, uid, project: BigInt(project) }, paths);
   }
 
   /** For the log. It gives the last name alone if the directories cannot be read any more. */

@@ -92,8 +92,8 @@ export interface Policy {
 export interface Verdict extends Pick<Rule, "copies" | "release" | "stage" | "keepOnline"> {
   /** Counted from 1. */
   readonly rules: readonly number[];
-  /** The lowest limit, and the rule that sets it. */
-  readonly stagePerDay?: { readonly rule: number; readonly bytes: number };
+  /** The lowest limit, and the conditions of the rule that sets it, which outlast its number. */
+  readonly stagePerDay?: { readonly conditions: string; readonly bytes: number };
 }
 
 /** A file with several names gets what any of them asks for: a link must not cost it its copies. */
@@ -119,13 +119,17 @@ export function judge(
 function stagingBy(policy: Policy, rules: readonly number[]) {
   const found: { -readonly [K in keyof Verdict]?: Verdict[K] } = {};
   for (const rule of rules) {
-    const { stage, keepOnline = 0, stagePerDay: bytes = Infinity } = policy.rules[rule - 1];
+    const { stage, conditions, keepOnline = 0, stagePerDay: bytes = Infinity } =
+      policy.rules[rule - 1];
     if (stage !== undefined && found.stage !== "explicit") found.stage = stage;
     if (keepOnline > (found.keepOnline ?? 0)) found.keepOnline = keepOnline;
-    if (bytes < (found.stagePerDay?.bytes ?? Infinity)) found.stagePerDay = { rule, bytes };
+    if (bytes < (found.stagePerDay?.bytes ?? Infinity)) found.stagePerDay = { conditions, bytes };
   }
   return found;
 }
+
+export const limitsStaging = ({ rules }: Policy): boolean =>
+  rules.some(({ stagePerDay }) => stagePerDay !== undefined);
 
 /** Whether every file is sure to keep its rule when its directory moves from one path to the other. */
 export const areRulesAlikeBelow = ({ rules }: Policy, a: string, b: string): boolean =>

@@ -6,7 +6,7 @@
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
-import { EAGAIN, EDQUOT, EIO, ENODATA, ENOENT } from "../../format/errno.ts";
+import { EAGAIN, EIO, ENODATA, ENOENT } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { nullFor } from "../../fs/live/descriptor.ts";
 import type { InodeInfo, Range, Volume } from "../../fs/live/volume.ts";
@@ -17,12 +17,14 @@ import { together } from "../base/together.ts";
 import type { Policy } from "../policy/policy.ts";
 import { lacksStamp, originOf } from "../state/origin.ts";
 import { stampForStaging } from "../state/stamp.ts";
-import { type Allowances, Orders, type Settle } from "./allowances.ts";
+import type { Allowances, Settle } from "./allowances.ts";
 import { Copies } from "../copies/copies.ts";
 import { type Agent, renewedAgent } from "../copies/destinations.ts";
 import type { Via } from "../read/fetch.ts";
 import { Neighbours } from "./neighbours.ts";
+import { Prepaid } from "./prepaid.ts";
 import { Progress } from "./progress.ts";
+import { overLimit, RefusalError, RefusalLog } from "./refusals.ts";
 import { NoRoomError, spareRoomFor } from "../space/room.ts";
 import { outcomeOfStaging, type Scheduler } from "./scheduler.ts";
 import {
@@ -46,8 +48,6 @@ const POLL = { leastMs: 10, mostMs: 30, share: 1 / 20 };
 /** Waiters' files are traced together up to this depth. A deeper one would hold up the others. */
 const MAX_DEPTH = 64;
 const RECORDS_MS = 1000;
-/** A `grep -r` can be refused a million files. One line for a user in this time says enough. */
-const REFUSALS_MS = 60_000;
 
 /** The programs that wait: those of the mount, and perhaps of other nodes. */
 export interface Waiters extends Pick<Volume, "failWaiters"> {
@@ -69,11 +69,6 @@ class NotAtHandError extends FsError {
 const atHandOnly = (via: Via): Via => (target, ...rest) =>
   isAtHand(target) ? via(target, ...rest) : Promise.reject(new NotAtHandError());
 
-/** A rule does not let this user's program stage the file. The program gets the errno. */
-class RefusalError extends FsError {}
-
-const overLimit = () => new RefusalError(EDQUOT, "that would exceed stage_per_day");
-
 /** A range of a file, and the most that staging it fetches. */
 type Extent = Range & { readonly bytes: number };
 
@@ -93,12 +88,11 @@ interface Case {
 
 export class WaiterService {
   readonly #waits = new Waits();
-  readonly #orders: Orders;
+  readonly #prepaid: Prepaid;
   readonly #neighbours: Neighbours;
   /** Files that are to be fetched ahead, and have no slot yet. */
   readonly #queuedAhead = new Set<number>();
-  /** When each user was last named in the log for a refusal. */
-  readonly #refusedAt = new Map<number, number>();
+  readonly #refusals: RefusalLog;
   readonly #working = new Set<Promise<unknown>>();
   readonly #thrown: unknown[] = [];
   #recent: { copies: Copies; at: number; policy: Policy } | null = null;
@@ -109,7 +103,8 @@ export class WaiterService {
     private readonly waiters: Waiters,
     private readonly allowances: Allowances,
   ) {
-    this.#orders = new Orders(first.clock);
+    this.#prepaid = new Prepaid(first.clock, first.volume);
+    this.#refusals = new RefusalLog(first);
     this.#neighbours = new Neighbours(first.volume, first.clock);
   }
 
@@ -134,6 +129,7 @@ export class WaiterService {
       throw this.#thrown[0];
     } finally {
       while (this.#working.size > 0) await Promise.all(this.#working);
+      await this.allowances.flush();
       this.#thrown.length = 0;
     }
   }
@@ -232,7 +228,7 @@ export class WaiterService {
     // Other blocks of the file may have a good copy, and other users an allowance.
     const fail = (errno: number) => this.waiters.failWaiters(waiter.ino, errno, waiter.offset);
     if (failure instanceof RefusalError) {
-      this.#logRefusal(one, failure);
+      this.#refusals.log(failure, () => `${nameOf(file)} is not staged`);
       await fail(failure.errno);
       return true;
     }
@@ -253,20 +249,13 @@ export class WaiterService {
     return result !== "later";
   }
 
-  #logRefusal({ user, file }: Case, { message }: RefusalError): void {
-    const { clock, monitor } = this.agent, now = clock.now();
-    if (Math.abs(now - (this.#refusedAt.get(user) ?? -Infinity)) < REFUSALS_MS) return;
-    this.#refusedAt.set(user, now);
-    monitor.log(`warning: ${nameOf(file)} is not staged for user ${user}: ${message}`);
-  }
-
   /** Stages as much of the file as the waiter and the rule call for. Returns the failure. */
   async #stage(one: Case): Promise<FsError | null> {
     const { agent, waiter, file, recall, copies } = one, { info, verdict } = file;
     const hasParts = !waiter.needsAll && canBeCheckedInParts(info) &&
       info.size > agent.policy.chunkBytes;
     if (verdict?.stage === "explicit" && !waiter.isRelayed) {
-      return new RefusalError(ENODATA, 'its rule has stage = "explicit"');
+      return new RefusalError(one.user, ENODATA, 'its rule has stage = "explicit"');
     }
     this.#spawn(this.#fetchAhead(waiter, file));
     // A relayed waiter may be a writer, and its agent has tried the copies that are at hand.
@@ -309,7 +298,7 @@ export class WaiterService {
   ): Promise<FsError | null> {
     const { agent, waiter, recall: { end: { signal } }, file, copies, user } = one;
     const settle = await this.#charge(one, extent);
-    if (settle === null) return overLimit();
+    if (settle === null) return overLimit(user);
     // A user under a limit gets no more thawed than was charged.
     const thawed = file.verdict?.stagePerDay ? extent : WHOLE_FILE;
     const progress = one.recall.progress = new Progress(agent.clock, extent.bytes);
@@ -326,9 +315,9 @@ export class WaiterService {
           stage({ wanted: waiter.offset, via: progress.watching(via), onData })
             .catch((e) => thawFile(agent, copies, file.info, e, thawed)),
       );
-      if (failure === null) this.#orders.end(user, file, extent);
+      if (failure === null) await this.#prepaid.end(user, file, extent);
       else if (isColdFailure(failure) && !this.#isElsewhere(failure)) {
-        this.#orders.add(user, file, extent, one.wait.since);
+        await this.#prepaid.add(user, file, extent, one.wait.since);
         isOrdered = true;
       }
     } finally {
@@ -341,11 +330,11 @@ export class WaiterService {
   async #relay(one: Case, failure: TargetError): Promise<FsError> {
     const { wait, waiter, file, user } = one, all = allOf(file);
     const settle = await this.#charge(one, all);
-    if (settle === null) return this.#isElsewhere(failure) ? overLimit() : failure;
+    if (settle === null) return this.#isElsewhere(failure) ? overLimit(user) : failure;
     let isAsked = false;
     try {
       isAsked = await this.waiters.postponed?.(file, waiter) ?? false;
-      if (isAsked) this.#orders.add(user, file, all, wait.since);
+      if (isAsked) await this.#prepaid.add(user, file, all, wait.since);
       return failure;
     } finally {
       settle(isAsked ? all.bytes : 0);
@@ -358,7 +347,7 @@ export class WaiterService {
   }
 
   #charge({ wait, waiter, file, user }: Case, extent: Extent): Promise<Settle | null> {
-    const isFree = waiter.isRelayed || this.#orders.covers(user, file, extent, wait.since);
+    const isFree = waiter.isRelayed || this.#prepaid.covers(user, file, extent, wait.since);
     return this.allowances.charge(user, isFree ? null : file.verdict, extent.bytes);
   }
 

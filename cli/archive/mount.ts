@@ -3,8 +3,10 @@
 import { Monitor } from "../../archive/base/monitor.ts";
 import { type PastOptions, PastTree } from "../../archive/past/past_tree.ts";
 import type { Config } from "../../archive/policy/config.ts";
+import { limitsStaging } from "../../archive/policy/policy.ts";
 import { parseDuration } from "../../archive/policy/units.ts";
 import { isWithin } from "../../archive/restore/paths.ts";
+import { Allowances } from "../../archive/stage/allowances.ts";
 import { EINVAL } from "../../format/errno.ts";
 import { checkMountable, kernelMount, removeDeadMount } from "../../fs/fuse/mount.ts";
 import { serveReadOnly } from "../../fs/fuse/read_only.ts";
@@ -14,10 +16,13 @@ import { realPath } from "../../fs/sys/paths.ts";
 import { daemonLog } from "../daemon/log.ts";
 import { onRequestToEnd } from "../daemon/signals.ts";
 import { UsageError } from "../terminal/command.ts";
-import { openTargets, readConfig } from "./env.ts";
+import { openTargets, readConfig, uidOf } from "./env.ts";
 import { counted } from "./progress.ts";
+import { visitsTo } from "./visits.ts";
 
-interface MountOptions extends Omit<PastOptions, "refreshMs"> {
+const NO_USER = -1;
+
+interface MountOptions extends Omit<PastOptions, "refreshMs" | "allowances"> {
   readonly refresh: string;
 }
 
@@ -38,18 +43,31 @@ function requireApart({ mount, spool, index, targets }: Config, directory: strin
   }
 }
 
+/** The rules serve only `stage_per_day`, and this host need not know their users. */
+function configOfPast(path: string, monitor: Monitor): Config {
+  const config = readConfig(path, () => NO_USER);
+  if (!limitsStaging(config.policy)) return config;
+  return readConfig(path, (name) => {
+    const uid = uidOf(name);
+    if (uid === null) monitor.log(`warning: user '${name}' is unknown here: no rule matches by it`);
+    return uid ?? NO_USER;
+  });
+}
+
 export async function mountPast(configPath: string, directory: string, options: MountOptions) {
   const refreshMs = parseDuration(options.refresh);
   if (refreshMs === null) {
     throw new UsageError(`--refresh: '${options.refresh}' is no duration, such as 30s or 5m`);
   }
   returnLargeBuffers();
-  // The rules are not used, and this host need not know their users.
-  const config = readConfig(configPath, () => 0), monitor = new Monitor(daemonLog());
+  const monitor = new Monitor(daemonLog()), config = configOfPast(configPath, monitor);
   await removeDeadMount(directory);
   checkMountable(directory);
   requireApart(config, directory);
-  const tree = await PastTree.open(openTargets(config, monitor), { ...options, refreshMs });
+  const env = openTargets(config, monitor);
+  const visit = visitsTo(config.mount, () => tree.archiveId);
+  const allowances = new Allowances({ ...env, visit });
+  const tree: PastTree = await PastTree.open(env, { ...options, refreshMs, allowances });
 
   const mount = kernelMount({
     mountpoint: directory,
@@ -71,6 +89,7 @@ export async function mountPast(configPath: string, directory: string, options: 
   monitor.log(`serving ${counted(tree.pointCount, "restore point")} at ${mount.mountpoint}`);
   const why = await end.promise;
   monitor.log(why === "unmounted" ? why : `error: ${why}`);
-  // Nothing was written, and a target that hangs must not keep the process.
+  await allowances.flush();
+  // A target that hangs must not keep the process.
   Deno.exit(why === "unmounted" ? 0 : 1);
 }

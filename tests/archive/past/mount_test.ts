@@ -65,6 +65,35 @@ adminTest(
 `,
 );
 
+adminTest(
+  "the past shares stage_per_day with the volume, and goes on when that hangs or is gone",
+  String.raw`
+  ${WORDS}
+  chmod 755 .; configure nas
+  printf '%s\n' '[[rule]]' 'user = "no-such-user"' '[[rule]]' 'stage_per_day = "10M"' >rules
+  sed 1,2d rules >>$TOML; archive init
+  for name in a b c d e f; do mkdir $MNT/$name; head -c 3M /dev/urandom >$MNT/$name/file; done
+  archive run --once >/dev/null; archive release -r $MNT >/dev/null
+  start_agent --stage-only; as_user cat $MNT/a/file >/dev/null; stop_agent
+  # The limit's rule has another number here.
+  sed -i '/^\[\[rule/,$d' $TOML; cat rules >>$TOML; start_past; grep -q 'no-such-user.* unknown' past.log
+  sed -i '/^\[\[rule/,$d' $TOML; sed 1,2d rules >>$TOML
+  get() { as_user cat past/latest/$1/file >/dev/null; }
+  get b; get c; refused 'quota exceeded' get d; get b
+  start_agent --stage-only; refused 'quota exceeded' as_user cat $MNT/e/file; stop_agent
+  is "$(sed -n /memory/p past.log)" ""
+
+  kill -STOP $(server); cat past/latest/d/file >/dev/null
+  grep -q 'warning: stage_per_day .* memory: .* does not answer' past.log
+  refused 'quota exceeded' get e
+  kill -CONT $(server); eventually "! ls -l /proc/$past/fd | grep -q $MNT"
+  down; cat past/latest/{e,f}/file >/dev/null; refused 'quota exceeded' cat past/latest/a/file
+  # What it has counted alone reaches the volume.
+  up; stop_past; start_agent --stage-only; refused 'quota exceeded' cat $MNT/f/file; stop_agent
+  start_past; kill -STOP $(server); get b; stop_past; kill -CONT $(server); down
+`,
+);
+
 /** The share of the manual. */
 const [, SHARE] = /```ini\n([^]*?)```/.exec(
   Deno.readTextFileSync(path("../../../docs/filesystem/gateways.md")),

@@ -1,7 +1,7 @@
 /** The past of a model site, through the tree that a mount serves. */
 
 import assert from "node:assert/strict";
-import { EIO, ENODATA, ESTALE } from "../../../format/errno.ts";
+import { EDQUOT, EIO, ENODATA, ESTALE } from "../../../format/errno.ts";
 import { bytesOfText, textOfBytes } from "../../../format/text.ts";
 import { TreeListing } from "../../../fs/fuse/tree_listing.ts";
 import type { NodeAttributes, TreeEntry } from "../../../fs/io/read_only_tree.ts";
@@ -9,9 +9,13 @@ import type { ReadingEnv } from "../../../archive/base/env.ts";
 import { Database } from "../../../archive/base/database.ts";
 import { ChunkCache, type Fetch } from "../../../archive/past/chunk_cache.ts";
 import { type PastOptions, PastTree } from "../../../archive/past/past_tree.ts";
+import { Allowances } from "../../../archive/stage/allowances.ts";
 import { isDirectory, isFile } from "../../../archive/state/inodes.ts";
+import { readAll } from "../agent/readers.ts";
+import { Rig } from "../agent/rig.ts";
+import { allowancesOf } from "../model/allowances.ts";
 import { BLOCK } from "../model/disk.ts";
-import type { Site } from "../model/site.ts";
+import { rule, type Site } from "../model/site.ts";
 import { GRACE, KEEP, textOf, Yard } from "../reclaim/yard.ts";
 import { Scene } from "../restore/scene.ts";
 import { TapeSite } from "../tape/site.ts";
@@ -28,7 +32,11 @@ class Past implements Disposable {
     const steps: string[] = [];
     const { volume: _, ...env } = site.env({ step: (what) => (steps.push(what), onStep(what)) });
     return new Past(
-      await PastTree.open(env satisfies ReadingEnv, { refreshMs: 0, ...options }),
+      await PastTree.open(env satisfies ReadingEnv, {
+        refreshMs: 0,
+        allowances: allowancesOf(env),
+        ...options,
+      }),
       steps,
     );
   }
@@ -58,6 +66,10 @@ class Past implements Disposable {
   names = async (path = "") => (await this.entries(path)).map(({ name }) => name);
   open = async (path: string, uid = 0) => this.tree.open((await this.stat(path)).node, uid);
   text = async (path: string) => textOfBytes(await (await this.open(path)).read(0, 1 << 20));
+
+  /** Returns 0, or the errno. */
+  errnoOf = (path: string, uid: number, offset = 0, length = 1 << 20) =>
+    this.open(path, uid).then((file) => file.read(offset, length)).then(() => 0, (e) => e.errno);
 
   /** The steps since the last call that have read from a pack. */
   packReads = () => this.steps.splice(0).filter((what) => / read packs\//.test(what)).length;
@@ -280,6 +292,64 @@ Deno.test("cold packs are thawed only if that is allowed", async () => {
   await assert.rejects(thawing.text("latest/f"), /being thawed/);
   place.thawed.set(place.packs()[0], true);
   assert.equal(await past.text("latest/f"), "text");
+});
+
+const limitedTo = (stagePerDay: number) => [
+  { ...rule("limited", ["a"]), stagePerDay },
+  rule("", ["a"]),
+];
+
+Deno.test("the past and the volume share a user's allowance, and the cache is free", async () => {
+  const rig = await Rig.make(["a"], { rules: limitedTo(3 * BLOCK) });
+  const files = [0, 1, 2, 3, 4].map((i) => rig.file(`limited/${i}/f`, BLOCK));
+  rig.file("free", 4 * BLOCK);
+  await rig.once();
+  await rig.release();
+  using past = await Past.of(rig, { allowances: new Allowances(await rig.archive()) });
+  const inPast = (i: number, uid = 1000) => past.errnoOf(`latest/limited/${i}/f`, uid);
+  await rig.whileServing(async () => {
+    assert.equal(await readAll(rig, files[4]), 0);
+    assert.deepEqual([await inPast(0), await inPast(0), await inPast(1)], [0, 0, 0]);
+    assert.deepEqual([await inPast(2), await inPast(3), await inPast(0)], [EDQUOT, EDQUOT, 0]);
+    await rig.sleep(2000);
+    assert.equal(await readAll(rig, files[0]), EDQUOT);
+  });
+  assert.equal(await past.errnoOf("latest/free", 1000), 0);
+  // The refusal of one user is not that of another who waits for the same chunk.
+  assert.deepEqual(await Promise.all([inPast(2), inPast(2, 7)]), [EDQUOT, 0]);
+  assert.equal(rig.log.filter((line) => /is not read for user 1000/.test(line)).length, 1);
+});
+
+Deno.test("without the volume the past counts in memory: chunks, by any name, root too", async () => {
+  const rig = await Rig.make(["a"], { rules: limitedTo(4 * BLOCK), chunkBytes: 2 * BLOCK });
+  rig.disk.link(rig.file("first", 10 * BLOCK).ino, { parent: 1, name: "limited" });
+  await rig.once();
+  using past = await Past.of(rig);
+  const at = (block: number) => past.errnoOf("latest/first", 0, block * BLOCK, 1);
+  // A read that fails costs nothing.
+  const file = await past.open("latest/first");
+  await file.read(0, 1);
+  rig.places.a.fault = "away";
+  await assert.rejects(file.read(4 * BLOCK, 1), { errno: EIO });
+  rig.places.a.fault = null;
+  assert.deepEqual([await at(1), await at(8), await at(4)], [0, 0, EDQUOT]);
+  assert.equal(rig.log.filter((line) => /memory: no volume/.test(line)).length, 1);
+});
+
+Deno.test("a thaw in the past is charged when it is ordered, and only then", async () => {
+  const scene = await Scene.begin(), place = scene.places.a;
+  scene.policy = { ...scene.policy, rules: limitedTo(6 * BLOCK), chunkBytes: BLOCK };
+  place.isCold = true;
+  for (const name of ["limited1", "limited2"]) {
+    scene.disk.put(name, scene.bytes(4 * BLOCK));
+    await scene.run();
+  }
+  using past = await Past.of(scene, { thaw: true });
+  const read = (nr: number) => past.errnoOf(`latest/limited${nr}`, 7);
+  assert.deepEqual([await read(1), await read(1), await read(2)], [EIO, EIO, EDQUOT]);
+  assert.equal(place.thawed.size, 1);
+  for (const key of place.thawed.keys()) place.thawed.set(key, true);
+  assert.equal(await read(1), 0);
 });
 
 Deno.test("tapes are read only if that is allowed", async () => {

@@ -107,9 +107,10 @@ Deno.test("of the rules of a file's names, the strictest says how it is staged",
     const { stage, keepOnline, stagePerDay } = judge(policy, FILE, paths);
     return [stage, keepOnline, stagePerDay];
   };
+  const lowest = { conditions: policy.rules[1].conditions, bytes: 2 ** 30 };
   assert.deepEqual(staging("c"), [undefined, undefined, undefined]);
-  assert.deepEqual(staging("c", "b"), ["whole", 65536, { rule: 2, bytes: 2 ** 30 }]);
-  assert.deepEqual(staging("a", "b"), ["explicit", 65536, { rule: 2, bytes: 2 ** 30 }]);
+  assert.deepEqual(staging("c", "b"), ["whole", 65536, lowest]);
+  assert.deepEqual(staging("a", "b"), ["explicit", 65536, lowest]);
 });
 
 Deno.test("a mistake is one line, with its place and the nearest right word", () => {

@@ -9,6 +9,7 @@ import { DAY_MS } from "../../../archive/policy/units.ts";
 import { reclaim } from "../../../archive/reclaim/reclaim.ts";
 import { Rig } from "../agent/rig.ts";
 import { Place } from "../export/place.ts";
+import { allowancesOf } from "../model/allowances.ts";
 import { BLOCK } from "../model/disk.ts";
 import { rule } from "../model/site.ts";
 import { ModelPlace } from "../model/target.ts";
@@ -129,7 +130,7 @@ const READERS: Record<string, (one: Case) => Promise<Uint8Array | null>> = {
   "export as tar": exported("tar"),
   async "the past"({ rig }) {
     const { volume: _, ...env } = rig.env();
-    using tree = await PastTree.open(env, { refreshMs: 0 });
+    using tree = await PastTree.open(env, { refreshMs: 0, allowances: allowancesOf(env) });
     const point = await tree.lookup(1, await tree.readLink((await tree.lookup(1, "latest"))!.node));
     const open = await tree.open((await tree.lookup(point!.node, "f"))!.node, 0);
     return await open.read(0, SIZE).catch(() => null);
