@@ -4,7 +4,8 @@ import { EPERM } from "../format/errno.ts";
 import { FsError } from "../fs/io/errors.ts";
 import { questionCommands } from "./archive/question_commands.ts";
 import { type Common, Report } from "./archive/report.ts";
-import { requestCommands } from "./archive/request_commands.ts";
+import { requestCommands, SERVER } from "./archive/request_commands.ts";
+import { serveCommands } from "./archive/serve_commands.ts";
 import { exitOnUncaughtErrors } from "./archive/uncaught.ts";
 import { type Command, type CommandSpec, UsageError } from "./terminal/command.ts";
 
@@ -90,9 +91,16 @@ function fileCommands(c: Command, perform: Perform): void {
   c.command("status").description("Show the state of the archive, or of files")
     .argument("[path...]").option(RECURSIVE[0], "the default: take all files below directories")
     .option("--space", "say what holds the data device, however full it is")
+    .option(...SERVER)
     .addHelpText("after", "\nExit status without paths: 0 all is well, 1 warning, 2 critical.")
     .action((paths, o) => {
       if (o.space && paths.length > 0) throw new UsageError("--space takes no paths: use du");
+      if (o.server !== undefined) {
+        if (paths.length === 0) throw new UsageError("--server needs paths");
+        const work: Work = async (r) =>
+          (await import("./archive/user_status.ts")).remoteStatus(r, paths, o.server!);
+        return perform(work, work);
+      }
       return perform(
         async (r) => (await import("./archive/status.ts")).status(r, paths, o),
         paths.length === 0
@@ -372,6 +380,7 @@ export const command: CommandSpec = {
         watchCommands,
         fileCommands,
         requestCommands,
+        serveCommands,
         pinCommands,
         questionCommands,
         catalogCommands,

@@ -76,6 +76,11 @@ const PACKAGES = {
   iproute: { name: "iproute2", probes: program("ip") },
   xz: { name: "xz-utils", probes: program("xz") },
   zip: { name: "zip", probes: program("zip") },
+  gfal: { name: "gfal2-util-scripts", probes: program("gfal-bringonline") },
+  gfalhttp: {
+    name: "gfal2-plugin-http",
+    probes: inLibraries("gfal2-plugins/libgfal_plugin_http.so"),
+  },
 } satisfies Record<string, Package>;
 
 export type PackageName = keyof typeof PACKAGES;
@@ -105,6 +110,8 @@ export const TEST_PACKAGES: PackageName[] = [
   "smbclient",
   "chromium",
   "fincore",
+  "gfal",
+  "gfalhttp",
 ];
 /** What the comparison with other filesystems needs besides. */
 export const BENCH_PACKAGES: PackageName[] = [

@@ -229,7 +229,11 @@ export async function archiveStatus(archive: Archive, host?: string): Promise<Ar
   };
 }
 
-async function statusOf(archive: Archive, file: Subject, copies: Copies): Promise<FileStatus> {
+export async function statusOf(
+  archive: Archive,
+  file: Subject,
+  copies: Copies,
+): Promise<FileStatus> {
   const { info, verdict } = file, stamp = stampForStaging(info), pieces = stamp?.pieces ?? [];
   const { level, copies: states } = await safetyOf(copies, file), origin = originOf(info);
   return {

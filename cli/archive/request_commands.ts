@@ -5,6 +5,11 @@ import type { Report } from "./report.ts";
 
 type Work = (report: Report) => Promise<void>;
 
+export const SERVER = [
+  "--server <url>",
+  "ask this `serve`, with the token in BEARER_TOKEN; paths begin at the volume's root",
+] as const;
+
 export function requestCommands(
   c: Command,
   performAs: (asRoot: Work, asUser?: Work) => Promise<void>,
@@ -23,27 +28,33 @@ export function requestCommands(
     )
     .option("-w, --wait", "wait for thawing, and for targets that are away")
     .option("-n, --dry-run", "show what would be done, and change nothing")
+    .option(...SERVER)
     .action((paths, o) => {
       if (paths.length === 0 && o.filesFrom === undefined) {
         throw new UsageError("give paths or --files-from");
       }
       if (o.detach && o.wait) throw new UsageError("--detach and --wait exclude each other");
+      if (o.dryRun && o.server !== undefined) {
+        throw new UsageError("--dry-run and --server exclude each other");
+      }
       const byAgent: Work = async (r) => (await requests()).stage(r, paths, o);
       const here: Work = async (r) => (await import("./files.ts")).act(r, "stage", paths, o);
       const dry: Work = async (r) => (await import("./user.ts")).wouldStage(r, paths, o);
       if (o.dryRun) return performAs(here, dry);
-      return performAs(o.detach || o.keep !== undefined ? byAgent : here, byAgent);
+      return performAs(o.detach || (o.keep ?? o.server) !== undefined ? byAgent : here, byAgent);
     });
   c.command("requests").description("Show your stage requests, or the progress of one")
-    .argument("[id]").option("--files", "with an id: show the state of each file")
+    .argument("[id]").option("--files", "with an id: show the state of each file").option(...SERVER)
     .action((id, o) => {
       if (o.files && id === undefined) throw new UsageError("--files needs the id of a request");
       return perform(async (r) => (await requests()).showRequests(r, id, o));
     });
-  c.command("wait").description("Wait until a stage request is done").argument("<id>")
+  c.command("wait").description("Wait until a stage request is done").argument("<id>").option(
+    ...SERVER,
+  )
     .addHelpText("after", "\nThe exit status is 0 only if all of its files are online.")
-    .action((id) => perform(async (r) => (await requests()).wait(r, id)));
+    .action((id, o) => perform(async (r) => (await requests()).wait(r, id, o)));
   c.command("cancel").description("End stage requests, and let their files be released again")
-    .argument("<id...>")
-    .action((ids) => perform(async (r) => (await requests()).cancel(r, ids)));
+    .argument("<id...>").option(...SERVER)
+    .action((ids, o) => perform(async (r) => (await requests()).cancel(r, ids, o)));
 }

@@ -20,7 +20,18 @@ import { requestJson, requestLines, requestTable } from "./request_lines.ts";
 const HINT_AFTER_MS = 5000, AGENT_POLL_MS = 500;
 const SIGNALS = { SIGHUP: 1, SIGINT: 2, SIGTERM: 15 } as const;
 
-export interface StageOptions extends FileOptions, ListOption {
+interface ServerOption {
+  readonly server?: string;
+}
+
+const reach = async (
+  report: Report,
+  { server }: ServerOption,
+  path?: string,
+): Promise<Connection> =>
+  server === undefined ? connect(report, path) : (await import("./remote.ts")).connectTo(server);
+
+export interface StageOptions extends FileOptions, ListOption, ServerOption {
   readonly detach?: boolean;
   readonly keep?: string;
 }
@@ -61,6 +72,10 @@ function* askedOf(report: Report, { asked }: Connection, given: readonly Given[]
 /** A user can name files of several volumes. Those of a list belong to the volume of its first path. */
 async function byVolume(report: Report, paths: readonly string[], options: StageOptions) {
   const volumes = new Map<unknown, Given[]>(), listed = await withListed([], options);
+  if (options.server !== undefined) {
+    const all = [...paths, ...listed].map((path, i): Given => [path, i >= paths.length]);
+    return all.length === 0 ? [] : [all];
+  }
   const add = (path: string, given: Given[]) => {
     const key = Deno.uid() === 0 ? null : mountFor(path).device;
     volumes.set(key, (volumes.get(key) ?? []).concat(given));
@@ -86,7 +101,7 @@ export async function stage(report: Report, paths: readonly string[], options: S
   const terms = { recursive: options.recursive, keepMs: keepMsOf(options) };
   const outcomes = new Outcomes(report, "stage", false);
   for (const given of await byVolume(report, paths, options)) {
-    await using connection = await connect(report, given[0][0]);
+    await using connection = await reach(report, options, given[0][0]);
     const submit = () => connection.requests.submit(askedOf(report, connection, given), terms);
     if (!options.detach) await stageNow(report, connection, submit, outcomes);
     else {
@@ -160,11 +175,15 @@ async function follow(report: Report, requests: Connection["requests"], id: stri
   return last!;
 }
 
-export async function showRequests(report: Report, id: string | undefined, { files = false }) {
-  await using connection = await connect(report);
+export async function showRequests(
+  report: Report,
+  id: string | undefined,
+  options: ServerOption & { files?: boolean },
+) {
+  await using connection = await reach(report, options);
   const { requests } = connection;
   if (id === undefined) return requestTable(report, await requests.list());
-  if (files) {
+  if (options.files) {
     for await (const file of requests.files(id)) {
       const { state, path, reason } = file;
       report.result(
@@ -179,8 +198,8 @@ export async function showRequests(report: Report, id: string | undefined, { fil
 }
 
 /** The exit status is 0 only if all files are online and held. */
-export async function wait(report: Report, id: string): Promise<void> {
-  await using connection = await connect(report);
+export async function wait(report: Report, id: string, options: ServerOption): Promise<void> {
+  await using connection = await reach(report, options);
   const status = await follow(report, connection.requests, id);
   const { state, asked, online, failed, keepMs } = status;
   report.result(requestJson(status), ...requestLines(status));
@@ -195,8 +214,12 @@ export async function wait(report: Report, id: string): Promise<void> {
   }
 }
 
-export async function cancel(report: Report, ids: readonly string[]): Promise<void> {
-  await using connection = await connect(report);
+export async function cancel(
+  report: Report,
+  ids: readonly string[],
+  options: ServerOption,
+): Promise<void> {
+  await using connection = await reach(report, options);
   const { requests } = connection;
   for (const id of ids) {
     await report.attempt(async () => {

@@ -47,9 +47,19 @@ export async function eachStatus(
   for (const reason of reasons) context.note(`copies are not known: ${reason}`);
 }
 
+function print(report: Report, file: JudgedStatus): void {
+  const { copies, safety, path } = file;
+  const rows = copies ? safetyRows({ copies, safety }) : { safety: "not known" };
+  report.result({ ...file, ...jsonText("path", path) }, ...fileLines(file, rows));
+}
+
 export const status = (report: Report, paths: readonly string[]): Promise<void> =>
-  eachStatus(report, paths, (file) => {
-    const { copies, safety, path } = file;
-    const rows = copies ? safetyRows({ copies, safety }) : { safety: "not known" };
-    report.result({ ...file, ...jsonText("path", path) }, ...fileLines(file, rows));
-  });
+  eachStatus(report, paths, (file) => print(report, file));
+
+export async function remoteStatus(report: Report, paths: readonly string[], server: string) {
+  const { RemoteArchive } = await import("./remote.ts");
+  for await (const file of new RemoteArchive(server).states(paths)) {
+    if ("error" in file) report.problem(`${file.path}: ${file.error}`);
+    else print(report, file);
+  }
+}

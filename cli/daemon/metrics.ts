@@ -3,6 +3,7 @@
 import { Registry } from "prom-client";
 import { EIO, errnoNumber, strerror } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { parseAddress } from "./address.ts";
 
 /** A scrape that gets no text ends then. */
 const ANSWER_MS = 5000;
@@ -31,10 +32,4 @@ export function listenForScrapes(
     throw new FsError(code, `metrics=${address}: cannot listen: ${strerror(code)}`);
   }
   return () => server.shutdown();
-}
-
-/** `ADDR:PORT`, of IPv6 as `[ADDR]:PORT`. */
-function parseAddress(address: string): { hostname: string; port: number } {
-  const [, ipv6, name, port] = /^(?:\[([^\]]+)\]|([^:]+)):(\d+)$/.exec(address) ?? [];
-  return { hostname: ipv6 ?? name ?? "", port: Number(port) };
 }

@@ -66,6 +66,7 @@ const MAY_IMPORT: Record<string, string[]> = {
     "query",
     "requests",
   ),
+  "archive/serve/": archive(...DATA, "query", "requests", "agent"),
   "cli/": ["format/", "fs/", "net/", "archive/", "mod.ts"],
   "packaging/": ["cli/"],
   "mod.ts": ["format/", "fs/", "cli/archive/library.ts"],
