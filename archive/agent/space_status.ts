@@ -16,8 +16,9 @@ import { type Totals, VOLUME } from "../query/tree/totals.ts";
 import type { TreeIndex } from "../query/tree/tree_index.ts";
 import { usageOf } from "../query/usage.ts";
 import { descend } from "../query/walk.ts";
+import { usagesOf } from "../requests/limits.ts";
 import type { Archive } from "../state/home.ts";
-import { Coverage, hasPins } from "../state/pins.ts";
+import { hasPins, pinLookup } from "../state/pins.ts";
 import { FOREVER, RELEASABLE, TO_COPY } from "../state/queues.ts";
 import { MAX_COUNTED, visit } from "./status.ts";
 
@@ -70,13 +71,12 @@ async function wantingCopies(archive: Archive, cursor: Position): Promise<Correc
 async function pinnedInQueue(archive: Archive): Promise<Correction> {
   const inos = new Set<number>();
   let seen = 0;
-  for await (
-    const entries of await hasPins(archive) ? RELEASABLE.walk(archive.volume, FOREVER) : []
-  ) {
+  const mayBeAny = await hasPins(archive) || (await usagesOf(archive, 0)).ofAll.space > 0;
+  for await (const entries of mayBeAny ? RELEASABLE.walk(archive.volume, FOREVER) : []) {
     const infos = (await survey(archive, entries, 0)).files.map(({ info }) => info);
-    const coverage = await Coverage.of(archive, infos);
+    const pinsOver = await pinLookup(archive, infos);
     for (const info of infos) {
-      const pins = coverage.pinsOver(info);
+      const pins = pinsOver(info);
       if (!(pins instanceof FsError) && pins.length > 0) inos.add(info.ino);
     }
     if ((seen += entries.length) >= MAX_COUNTED) break;

@@ -19,6 +19,7 @@ import { awaitsItsImport, originOf } from "../state/origin.ts";
 import { recordOf } from "../state/pack_records.ts";
 import { hasPins } from "../state/pins.ts";
 import { waitingInRequests } from "../requests/records.ts";
+import { holdLookup } from "../state/requests.ts";
 import { CHANGED, FOREVER, INCOMPLETE, TO_COPY, TO_STAGE } from "../state/queues.ts";
 import { lastRehearsals, type RehearsalStatus } from "../state/rehearsals.ts";
 import { stampForStaging } from "../state/stamp.ts";
@@ -100,6 +101,8 @@ export interface FileStatus {
   readonly source?: string;
   /** Of the pins that cover it, the one that lasts longest. */
   readonly pin?: ShownPin;
+  /** The ids of the stage requests that hold it. */
+  readonly requests?: readonly string[];
 }
 
 /** Returns whether it stopped at the limit. */
@@ -261,9 +264,12 @@ export async function* fileStatuses(archive: Archive, roots: readonly number[]) 
     const copies = await Copies.of(archive);
     const infos = files.map(({ info }) => info);
     const pins = await hasPins(archive) ? await longestPins(archive, infos) : [];
+    const holdersOf = await holdLookup(archive, infos);
     for (const [i, file] of files.entries()) {
-      const pin = pins.at(i);
-      yield { ...await statusOf(archive, file, copies), ...pin && { pin } };
+      const pin = pins.at(i), holders = holdersOf(file.info);
+      if (holders instanceof FsError) throw holders;
+      const held = holders.length > 0 && { requests: holders.map(({ head }) => head.id) };
+      yield { ...await statusOf(archive, file, copies), ...pin && { pin }, ...held };
     }
     if (broken) {
       throw new FsError(broken.error.errno, `inode ${broken.ino}: ${broken.error.message}`);

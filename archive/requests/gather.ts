@@ -76,7 +76,7 @@ export class Gathering {
     for (const { shown, found, isListed } of named) {
       const failure = found instanceof FsError ? found.message : this.#failureOf(found, isListed);
       if (found instanceof FsError || failure !== null) {
-        this.#append({ path: shown, ino: 0, bytes: 0, wasOnline: false }, failure!);
+        this.#append({ path: shown, ino: 0, version: "", bytes: 0, wasOnline: false }, failure!);
         continue;
       }
       const { ino, size, offlineBlocks } = found, isNew = !this.#seen.has(ino);
@@ -84,7 +84,13 @@ export class Gathering {
       if (isDirectory(found) && isNew && this.options.recursive) this.#dirs.push({ ino, shown });
       // Each path that was given gets its answer, also if two lead to one file.
       if (!isFile(found) || (!isNew && areBelow)) continue;
-      this.#append({ path: shown, ino, bytes: size, wasOnline: offlineBlocks === 0 });
+      this.#append({
+        path: shown,
+        ino,
+        version: `${found.dataVersion}`,
+        bytes: size,
+        wasOnline: offlineBlocks === 0,
+      });
       if (isNew) files.push(found);
     }
     const holdersOf = await holdLookup(archive, files);

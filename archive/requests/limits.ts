@@ -9,8 +9,9 @@
 import { E2BIG, EDQUOT, ENOSPC } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { Archive } from "../state/home.ts";
-import { TOTAL } from "../state/record_folders.ts";
 
+/** Not `totl.archive.`: the keeper takes such attributes for outdated tallies of packs, and removes them. */
+const TOTAL = "scoutfs.hide.totl.requests.";
 const TOTALS = 1095910220n, FILES = 0n, SPACE = 1n;
 /** They bound the agent's memory and the metadata of the lists. Root has none. */
 export const MOST_FILES = { ofUser: 2_000_000, ofAll: 4_000_000 };
@@ -57,7 +58,7 @@ export async function usagesOf({ volume }: Archive, uid: number, own?: Demand): 
   return { ofUser, ofAll };
 }
 
-const mib = (bytes: number): string => `${Math.ceil(bytes / 2 ** 20)} MiB`;
+const mib = (bytes: number, round = Math.floor): string => `${round(bytes / 2 ** 20)} MiB`;
 
 /** Of the numbers of requests and files. */
 export function countRefusal(uid: number, { files }: Demand, usages: Usages): FsError | null {
@@ -87,7 +88,7 @@ export function spaceRefusal(
   demand: Demand,
   { ofUser, ofAll }: Usages,
 ): FsError | null {
-  const needs = `the files do not fit: they need at least ${mib(demand.space)}`;
+  const needs = `the files do not fit: they need at least ${mib(demand.space, Math.ceil)}`;
   if (demand.space > deviceBytes) {
     return new FsError(ENOSPC, `${needs}, and the data device has ${mib(deviceBytes)}`);
   }

@@ -22,13 +22,24 @@ export const PART_ENTRIES = 1024;
 const PART_BYTES = 32_000, MOST_SHOWN_CHARS = 5000, MOST_REASON_CHARS = 300;
 const ENTRIES = `${LOCAL_PREFIX}entries`, NOTE = `${LOCAL_PREFIX}note.`;
 
-export type Entry = Pick<RequestedFile, "path" | "ino" | "bytes" | "wasOnline">;
+export interface Entry extends Pick<RequestedFile, "path" | "ino" | "bytes" | "wasOnline"> {
+  /** Its data_version, in decimal. */
+  readonly version: string;
+}
+
 export type Note = Pick<RequestedFile, "reason"> & {
   readonly state: "online" | "failed" | "cancelled";
 };
 
 /** `shared`: so many characters of the path are those of the entry before. */
-type StoredEntry = [ino: number, bytes: number, wasOnline: 0 | 1, shared: number, rest: string];
+type StoredEntry = [
+  ino: number,
+  version: string,
+  bytes: number,
+  wasOnline: 0 | 1,
+  shared: number,
+  rest: string,
+];
 type StoredNote = [Note["state"], Note["reason"], indexes: number[]];
 
 export interface Part {
@@ -60,11 +71,18 @@ export class NewList {
   readonly #parts: { text: string; notes: [number, Note][] }[] = [];
   #open = { entries: [] as string[], notes: [] as [number, Note][], bytes: 0, path: "" };
 
-  add({ ino, bytes, wasOnline, path: whole }: Entry, failure?: string): void {
+  add({ ino, version, bytes, wasOnline, path: whole }: Entry, failure?: string): void {
     const open = this.#open, path = whole.slice(0, MOST_SHOWN_CHARS);
     let shared = 0;
     while (shared < path.length && path[shared] === open.path[shared]) shared++;
-    const stored: StoredEntry = [ino, bytes, wasOnline ? 1 : 0, shared, path.slice(shared)];
+    const stored: StoredEntry = [
+      ino,
+      version,
+      bytes,
+      wasOnline ? 1 : 0,
+      shared,
+      path.slice(shared),
+    ];
     const text = JSON.stringify(stored), index = open.entries.push(text) - 1;
     if (failure !== undefined) open.notes.push([index, { state: "failed", reason: failure }]);
     open.path = path;
@@ -101,8 +119,14 @@ export async function readPart(
   }
   let path = "";
   const entries = (JSON.parse(xattrs.get(ENTRIES)!) as StoredEntry[]).map((
-    [ino, bytes, wasOnline, shared, rest],
-  ) => ({ ino, bytes, wasOnline: wasOnline === 1, path: path = path.slice(0, shared) + rest }));
+    [ino, version, bytes, wasOnline, shared, rest],
+  ) => ({
+    ino,
+    version,
+    bytes,
+    wasOnline: wasOnline === 1,
+    path: path = path.slice(0, shared) + rest,
+  }));
   const notes = new Map<number, Note>();
   for (const [name, value] of xattrs) {
     if (!name.startsWith(NOTE)) continue;

@@ -30,8 +30,8 @@ import {
 import { addNotes, type Entry, type Note, type Part, PART_ENTRIES, readPart } from "./list.ts";
 import { removeHolds } from "./records.ts";
 
-/** The value of a hold whose file was charged to the request's user. */
-const PAID = "paid";
+/** The end of a hold whose file was charged to the request's user. */
+const PAID = " paid";
 const FAILURES_SHOWN = 10, SHOWN_CHARS = 300;
 /** For the estimate, a file takes as long as so many bytes. */
 const FILE_BYTES = 1 << 20;
@@ -167,7 +167,11 @@ export class Serving {
     const found = new Map<number, Subject | FsError>(files.map((file) => [file.info.ino, file]));
     for (const { ino, error } of unreadable) found.set(ino, error);
     const unheld = files.map(({ info }) => info).filter(({ xattrs }) => !xattrs.has(this.#hold));
-    await changeAll(agent.volume, unheld.map(({ ino }) => ({ ino, set: [[this.#hold, ""]] })));
+    const versions = new Map(entries.map(({ ino, version }) => [ino, version]));
+    await changeAll(
+      agent.volume,
+      unheld.map(({ ino }) => ({ ino, set: [[this.#hold, versions.get(ino)!]] })),
+    );
     tally.needsCheck ||= unheld.some(({ offlineBlocks }) => offlineBlocks === 0);
 
     const isLate = owner === undefined && agent.clock.now() >= head.createdAt + MOST_STAGING_MS;
@@ -232,9 +236,10 @@ export class Serving {
       { ino } = info,
       { uid } = this.record.head,
       { signal, tell } = this.parties;
-    const payer = uid === 0 || info.xattrs.get(this.#hold) === PAID
+    const hold = info.xattrs.get(this.#hold)!;
+    const payer = uid === 0 || hold.endsWith(PAID)
       ? undefined
-      : { uid, notePaid: () => agent.change({ ino, set: [[this.#hold, PAID]] }) };
+      : { uid, notePaid: () => agent.change({ ino, set: [[this.#hold, hold + PAID]] }) };
     const staged = await this.stager.stage(agent, file, copies, { user: uid, signal, payer });
     const { result, reason } = staged;
     tell(staged);

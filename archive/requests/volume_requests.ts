@@ -112,7 +112,10 @@ export class VolumeRequests implements Requests {
     }));
     const unfinished = record.cancelledAt === undefined ? "waiting" : "cancelled";
     return entries.map((entry, i) => ({
-      ...entry,
+      path: entry.path,
+      ino: entry.ino,
+      bytes: entry.bytes,
+      wasOnline: entry.wasOnline,
       ...notes.get(i) ?? { state: missing.has(entry) ? unfinished : "online", reason: null },
     }));
   }

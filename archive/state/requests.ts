@@ -94,8 +94,13 @@ export async function isAbandoned({ volume, home }: Archive, { owner, head }: Re
 /** The attribute by which the request with that record holds a file. */
 export const holdName = (record: number): string => HOLD + record;
 
-const holdersOf = ({ xattrs }: InodeInfo): number[] =>
-  [...xattrs.keys()].flatMap((name) => name.startsWith(HOLD) ? +name.slice(HOLD.length) : []);
+/** A hold begins with the data_version that was asked for: a file that has grown could be of any size. */
+const holdersOf = ({ xattrs, dataVersion }: InodeInfo): number[] =>
+  [...xattrs].flatMap(([name, value]) =>
+    name.startsWith(HOLD) && value.split(" ")[0] === `${dataVersion}`
+      ? +name.slice(HOLD.length)
+      : []
+  );
 
 /** The requests that hold each of the files now, or why that is not known. Without holds, no call. */
 export async function holdLookup(archive: Archive, infos: readonly InodeInfo[]) {

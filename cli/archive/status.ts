@@ -207,6 +207,7 @@ function printFile(report: Report, env: HostEnv, file: FileStatus): void {
     ...safetyRows(file),
     source: file.source ?? null,
     pin: pin ? pinText(env, pin) : null,
+    request: file.requests?.join(" ") ?? null,
     failure: file.failure?.reason ?? null,
   });
   const json = { ...file, ...jsonText("path", file.path), ...pin && { pin: pinJson(env, pin) } };

@@ -27,6 +27,7 @@ adminTest(
   is_online $MNT/d/a; is_online "$odd"; cmp original $MNT/d/b
   has "$(user requests)" "$id +1234 +done +3 +3 +0 .*held until"
   has "$(archive requests --files $id)" 'online +[^ ]*/d/[^ ]*\\n'
+  has "$(archive status $MNT/d/a)" "request $id"
   fails 1 "request $id holds it" archive release $MNT/d/a
   has "$(user cancel $id)" 'holds no files'
   fails 1 'hold .* has ended' user wait $id

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { ElsewhereTarget } from "../../../archive/base/elsewhere.ts";
+import { spaceStatus } from "../../../archive/agent/space_status.ts";
 import { pin } from "../../../archive/agent/pins.ts";
 import { MOST_FILES, MOST_REQUESTS } from "../../../archive/requests/limits.ts";
 import { RequestService } from "../../../archive/requests/service.ts";
@@ -75,6 +76,20 @@ Deno.test("a hold ends without any agent, and a cancelled one frees its space at
   assert.deepEqual([online(), traces(rig)], [[], [first, second]]);
 });
 
+Deno.test("a hold is for the contents that were asked for, however much is written later", async () => {
+  const { rig, files, online, user } = await released(["before", "after", "same"]);
+  await rig.stage();
+  await user.ask([""]);
+  const grow = (i: number) => rig.disk.write(files[i].ino, SIZE, rig.bytes(SIZE));
+  grow(0);
+  await rig.once();
+  grow(1);
+  await rig.release({ wait: true });
+  assert.deepEqual(online(), ["same"]);
+  const { kinds } = await spaceStatus(await rig.archive());
+  assert.deepEqual(kinds.map(({ kind, bytes }) => [kind, bytes]), [["pinned", SIZE]]);
+});
+
 Deno.test("one bad path fails alone, and tells no more than the kernel would", async () => {
   const { rig, user } = await released(["d/ok", "d/secret", "d/shut/f", "blind/f", "lost"]);
   const { disk } = rig, inoOf = (path: string) => disk.lookup(disk.at(path))!;
@@ -146,6 +161,8 @@ Deno.test("what cannot fit, or is past a limit, is refused and leaves nothing", 
   await assert.rejects(user.ask(["b"]), { errno: EDQUOT });
   await assert.rejects(other.ask(["c"]), { errno: ENOSPC, message: /all requests together/ });
   await rig.once();
+  await rig.once();
+  await assert.rejects(user.ask(["b"]), { errno: EDQUOT });
   // Her job asks again for what she has asked for the day before.
   await user.forget(await user.ask(["a"], { keepMs: 0 }));
   await user.cancel(first);
