@@ -10,7 +10,7 @@ import { E2BIG, EDQUOT, ENOSPC } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { Archive } from "../state/home.ts";
 
-/** Not `totl.archive.`: the keeper takes such attributes for outdated tallies of packs, and removes them. */
+/** Not `totl.archive.`: a keeper of 5cb9a8d removes all such attributes but the tallies of packs. */
 const TOTAL = "scoutfs.hide.totl.requests.";
 const TOTALS = 1095910220n, FILES = 0n, SPACE = 1n;
 /** They bound the agent's memory and the metadata of the lists. Root has none. */

@@ -63,8 +63,10 @@ export function tallyOf(record: PackRecord, groups: readonly Group[]): Map<strin
   return tally.set(fingerprintName(record.id), `${fingerprintOf(record.id)}`);
 }
 
+/** Quotas have totals too, under another first number. */
 const isOfTally = (name: string): boolean =>
-  name.startsWith(TOTAL) || BY_KIND.isEntry(name) || OLDEST_READ.isEntry(name) ||
+  (name.startsWith(TOTAL) && name.includes(`.${TOTALS}.`)) || BY_KIND.isEntry(name) ||
+  OLDEST_READ.isEntry(name) ||
   NEWEST_READ.isEntry(name);
 
 /** Returns the change that gives the inode this tally, or null if it has it. */

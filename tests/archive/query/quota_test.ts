@@ -43,6 +43,15 @@ Deno.test("the keeper has a rule just while a limit is reached, and leaves other
   assert.deepEqual((await shown(7)).map((quota) => quota.used), [{ files: 1, bytes: 6000 }, null]);
 });
 
+Deno.test("the totals that quota rules go by outlast the keeper's care for its tallies", async () => {
+  const rig = await Rig.make(), { disk } = rig;
+  disk.edit(rig.file("a", 6000).ino).uid = 7;
+  await setLimits(await rig.archive(), { kind: "user", id: "7" }, { bytes: 1000, files: 5 });
+  await rig.once();
+  rig.step = (what) => assert.doesNotMatch(what, /^remove .*totl.*1095910219/);
+  await rig.once();
+});
+
 adminTest(
   "a project's quota refuses a user who is within her own, and offline bytes count",
   String.raw`
