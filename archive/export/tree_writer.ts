@@ -47,6 +47,8 @@ export class TreeWriter {
   readonly #stagingStat: Stat;
   /** Whether this run has made all directories below the root, so that no name in them is taken. */
   #hasMadeAll = false;
+  /** Directories whose name leads to something else, which must not get their files. */
+  readonly #refused = new Set<string>();
   #listed: { dir: string; names: Set<string> } | null = null;
   readonly #buffer = new Uint8Array(HASH_BYTES);
 
@@ -107,6 +109,7 @@ export class TreeWriter {
     }
     const stat = parent.stat(name);
     if (stat === null || !isDirectory(stat) || this.#isOfTwin(path)) {
+      this.#refused.add(path);
       throw new FsError(EEXIST, "something else has its name");
     }
     outcomes.present(1);
@@ -138,6 +141,9 @@ export class TreeWriter {
 
   #parentOf(path: string) {
     if (isWithin(path, STAGING)) throw new FsError(EEXIST, `the export itself needs ${STAGING}`);
+    for (let dir = path; this.#refused.size > 0 && (dir = parentOf(dir)) !== "";) {
+      if (this.#refused.has(dir)) throw new FsError(EEXIST, `something else has the name ${dir}`);
+    }
     return this.to.directoryAt(parentOf(path));
   }
 
