@@ -113,7 +113,23 @@ export interface SourceProblem {
 }
 
 /** A directory comes before what is in it, if it comes at all. Nothing is below it after its end. */
-export type Listed = SourceEntry | SourceProblem | { readonly endOf: string };
+export type Listed = SourceEntry | SourceProblem | DirectoryEnd;
+
+export interface DirectoryEnd {
+  readonly endOf: string;
+  /** What `digestOf` would have given before its entries were read, unless one of them had a problem. */
+  readonly digest: string | null;
+}
+
+/** What a listing of directories need not read. */
+export interface Selection {
+  isLeftOut(path: string): boolean;
+  /** The only names that are wanted of a directory. Null: all. */
+  namesIn(dir: string): Iterable<string> | null;
+}
+
+/** `linked`: a file that has several names. */
+export type EntryKind = "directory" | "single" | "linked";
 
 export interface SourceListing extends AsyncDisposable {
   /** For people: an absolute path or a URL. */
@@ -131,6 +147,14 @@ export interface SourceListing extends AsyncDisposable {
   find(path: string): Promise<SourceLocation | null>;
   /** What stays the same of a file when its source is mounted again, with other inode numbers. */
   traitsOf(location: SourceLocation): string;
-  /** It need not enter the directories that are excluded. */
-  entries(isExcluded?: (path: string) => boolean): AsyncIterable<Listed>;
+  entries(selection?: Selection): AsyncIterable<Listed>;
+  /**
+   * A text that changes whenever the directory does, or anything in it but a directory. Null if that
+   * cannot be told, and then `onEntry` may not have got all entries.
+   */
+  digestOf?(
+    dir: string,
+    isExcluded: (path: string) => boolean,
+    onEntry: (path: string, kind: EntryKind) => void,
+  ): Promise<string | null>;
 }

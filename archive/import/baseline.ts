@@ -41,6 +41,8 @@ export interface Baseline extends Aspects {
   /** Hashes of `SourceEntry.revision`. */
   readonly revision?: readonly string[] | undefined;
   readonly isMountPoint?: true | undefined;
+  /** No import has made it, so its contents count as changed in the volume. */
+  readonly isAdopted?: true | undefined;
 }
 
 /** On which side an aspect has changed. */
@@ -52,7 +54,8 @@ type Fields = Pick<InodeRecord, "mode" | "uid" | "gid" | "size" | "mtime" | "xat
   readonly target?: string | null | undefined;
 };
 
-const hashOf = (text: string): string => sha256Of(bytesOfText(text)).slice(0, 12);
+export const hashOf = (text: string, digits = 12): string =>
+  sha256Of(bytesOfText(text)).slice(0, digits);
 /** The first part of a revision that only new contents change. */
 const EXACT = hashOf("");
 
@@ -80,7 +83,7 @@ export const baselineOf = (
   import: nr,
   names: [hashOf(path)],
   ...aspectsOf(record),
-  revision: revision?.map(hashOf),
+  revision: revision?.map((part) => hashOf(part)),
   isMountPoint: isMountPoint || undefined,
 });
 
@@ -107,13 +110,36 @@ export const withName = (baseline: Baseline, path: string): Baseline => (
   { ...baseline, names: [...new Set([...baseline.names, hashOf(path)])].slice(0, MOST_NAMES) }
 );
 
-/** `source` is what `baselineOf` gives now. */
-export function changesOf(base: Baseline, info: InodeInfo, source: Baseline): Changes {
+/** For an inode that stays: `source` with what only the volume knows. */
+export const renewed = ({ names, version, isAdopted }: Baseline, source: Baseline): Baseline => (
+  { ...source, names, version, isAdopted }
+);
+
+/** Whether an import has made the inode for this path of its source, and nobody has written it. */
+export function isAsImported(info: InodeInfo, path: string): boolean {
+  const nr = parseJson<Baseline>(info.xattrs.get(BASELINE) ?? "null", () => true)?.import;
+  const base = nr === undefined ? null : baselineAt(info, nr, path);
+  return base !== null && changesOf(base, info, base).contents === "none";
+}
+
+/** Whether the revision has moved for a reason that only the contents can tell. */
+export const mayBeRewritten = ({ revision, contents }: Baseline, source: Baseline): boolean =>
+  revision !== undefined && revision[0] !== EXACT && contents === source.contents &&
+  revision[0] === source.revision?.[0] && revision[1] !== source.revision[1];
+
+/** `source` is what `baselineOf` gives now. `isRewritten`: what a comparison of the contents has shown. */
+export function changesOf(
+  base: Baseline,
+  info: InodeInfo,
+  source: Baseline,
+  isRewritten?: boolean,
+): Changes {
   const volume = aspectsOf({ ...info, mtime: storedTime(info.mtime), xattrs: [...info.xattrs] });
-  const isWritten = (base.version ?? `${info.dataVersion}`) !== `${info.dataVersion}`;
+  const isWritten = base.isAdopted ||
+    (base.version ?? `${info.dataVersion}`) !== `${info.dataVersion}`;
   const [of, at] = base.revision ?? [];
   // Nothing else explains the new revision, so it may have been rewritten with its size and mtime.
-  const isRewritten = source.revision?.[0] === of && source.revision?.[1] !== at &&
+  isRewritten ??= source.revision?.[0] === of && source.revision?.[1] !== at &&
     (of === EXACT || source.access === base.access && source.attributes === base.attributes);
   const sideOf = (aspect: keyof Aspects, inVolume = false, inSource = false): Side => {
     const hasVolume = inVolume || (base[aspect] ?? volume[aspect]) !== volume[aspect];

@@ -25,6 +25,7 @@ import {
   baselineOf,
   changesOf,
   hasSide,
+  isAsImported,
   merged,
 } from "./baseline.ts";
 import { CONFLICT, type Making, UNMOUNTED } from "./making.ts";
@@ -78,6 +79,11 @@ export class Directories {
   /** What a new inode at this path inherits, as if a user had made it. */
   projectOf(path: string): string {
     return this.#row(parentOf(path))!.project;
+  }
+
+  /** Until it is finished. Null if it was reported as unusable. */
+  inoOf(path: string): number | null {
+    return this.#row(path)?.ino ?? null;
   }
 
   /** Makes the `given` directories, and those that lead to them and to `others`. */
@@ -200,7 +206,9 @@ export class Directories {
     if (changes?.attributes === "both") making.problem(path, CONFLICT);
     else {
       const isDue = changes && hasSide(changes, "source");
-      await making.update(path, info, isDue ? merged(record, info, changes) : null, baseline);
+      const isOwn = base ? !base.isAdopted : isAsImported(info, making.inSource(path));
+      const own = { ...baseline, isAdopted: !isOwn || undefined };
+      await making.update(path, info, isDue ? merged(record, info, changes) : null, own);
     }
     this.#keep(
       path,
@@ -257,7 +265,7 @@ export class Directories {
     const fields: InodeRecord = JSON.parse(record!);
     const times = { atime: timeOf(fields.atime), mtime: timeOf(fields.mtime) };
     await (due === "all"
-      ? workshop.finishDirectory(ino!, fields)
+      ? workshop.finishDirectory(ino!, fields, (why) => making.problem(unescaped(path), why))
       : volume.setFields(ino!, { times }))
       .catch((e) => making.fail(unescaped(path), e));
   }

@@ -11,6 +11,7 @@ import { S_IFMT } from "../../format/linux.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { InodeInfo, WholeInode } from "../../fs/live/volume.ts";
 import { survivable } from "../base/errors.ts";
+import type { SourceAddress } from "../base/import_source.ts";
 import type { Tables } from "../base/tables.ts";
 import type { InodeRecord } from "../catalog/record.ts";
 import { differenceOf } from "../restore/existing.ts";
@@ -19,16 +20,21 @@ import { Imports } from "../state/imports.ts";
 import { describeOne, isDirectory, isFile } from "../state/inodes.ts";
 import { IMPORTED_VERSION, type Origin, originAttributes, originOf } from "../state/origin.ts";
 import {
+  type Baseline,
   baselineAt,
   baselineAttribute,
   changesOf,
   hasSide,
+  isAsImported,
+  mayBeRewritten,
   merged,
+  renewed,
   storedBaseline,
   withName,
 } from "./baseline.ts";
 import type { Deletions } from "./deletions.ts";
 import { CONFLICT, type Making, type WantedFile } from "./making.ts";
+import { hasContentsOf } from "./rewrites.ts";
 import { unpack } from "./unpacking.ts";
 
 /** The inode that the first of several names has. */
@@ -67,6 +73,7 @@ export class Files {
   constructor(
     private readonly making: Making,
     private readonly tables: Tables,
+    private readonly source: SourceAddress,
     private readonly deletions: Deletions | null,
     private readonly onChange: (path: string) => void,
   ) {
@@ -100,26 +107,15 @@ export class Files {
     }
     const made = missing.some(({ data }) => data !== undefined)
       ? await Array.fromAsync(missing, (file) => unpack(making, file, inodeOf(file)))
-      : await making.make(missing.map(inodeOf));
-    for (const [i, result] of made.entries()) {
+      : await making.make(missing.map(inodeOf), (i) => missing[i].path);
+    for (const [i, ino] of made.entries()) {
       const file = missing[i];
-      const ino = result instanceof FsError ? await this.#makeBare(file, result) : result;
-      if (ino === null) continue;
+      if (ino instanceof FsError) making.fail(file.path, ino);
+      if (typeof ino !== "number") continue;
       this.onChange(file.path);
       making.countImported(file.path, file.record.size);
       this.#remember(file, { ino, origin: file.origin });
     }
-  }
-
-  /** Where the volume refuses its attributes, the file keeps its data and is its owner's alone. */
-  async #makeBare(file: WantedFile, failure: FsError): Promise<number | null> {
-    const { making } = this, { record, path } = file;
-    const bare = { ...file, record: { ...record, mode: record.mode & ~0o6077, xattrs: [] } };
-    const mayHelp = record.xattrs.length > 0 && file.data === undefined;
-    const [ino] = mayHelp ? await making.make([inodeOf(bare)]) : [failure];
-    if (ino instanceof FsError) return making.fail(path, failure), null;
-    making.problem(path, `only its owner has access, and it has no attributes: ${failure.message}`);
-    return ino;
   }
 
   async #addName(file: WantedFile, first: First): Promise<void> {
@@ -160,10 +156,15 @@ export class Files {
       return file;
     }
     if (base === null || isDirectory(found)) return await this.#judgeUnknown(file, found);
-    const changes = changesOf(base, found, file.baseline), own = originOf(found);
-    // It may wait for another of its names, which is gone.
+    const changes = changesOf(
+      base,
+      found,
+      file.baseline,
+      await this.#isRewritten(file, found, base),
+    );
+    const own = originOf(found);
     const isStale = changes.contents === "source" || this.#isOutdated(own, file.origin) ||
-      own?.import === making.nr && own.path !== file.origin?.path;
+      await this.#hasLostItsName(own, file.origin);
     const isMislinked = (isFurther || this.#isTaken(found)) && !hasSide(changes, "volume");
     if (hasSide(changes, "both") || isStale && changes.contents === "volume") {
       return making.problem(file.path, CONFLICT), null;
@@ -174,10 +175,20 @@ export class Files {
       if (successor === null) making.problem(file.path, CONFLICT);
       return successor;
     }
-    const baseline = { ...file.baseline, names: base.names, version: base.version };
+    const baseline = renewed(base, file.baseline);
     await making.update(file.path, found, hasSide(changes, "source") ? record : null, baseline);
     this.#keep(file, found, true);
     return null;
+  }
+
+  /** Undefined if there is no doubt, or the volume no longer has what could be compared. */
+  async #isRewritten({ baseline, origin }: WantedFile, found: InodeInfo, base: Baseline) {
+    if (!mayBeRewritten(base, baseline)) return undefined;
+    if (origin === null) return false;
+    if (changesOf(base, found, base).contents !== "none") return undefined;
+    const { archive } = this.making;
+    await using reader = archive.openSource(this.source);
+    return !await hasContentsOf(archive, found, reader, origin);
   }
 
   /** Of what this import has not made, or an older version of it has. */
@@ -201,7 +212,10 @@ export class Files {
     }
     const fields = differenceOf(found, record), version = `${found.dataVersion}`;
     if (fields !== null) making.note(path, `exists with ${fields}, and was left as it is`);
-    else if (!isOfOtherImport) await making.setBaseline(found, { ...file.baseline, version });
+    else if (!isOfOtherImport) {
+      const isAdopted = own === null && !isAsImported(found, making.inSource(path)) || undefined;
+      await making.setBaseline(found, { ...file.baseline, version, isAdopted });
+    }
     making.counts.present++;
     // Or a user could get a file of their own linked into the directories of others.
     this.#keep(file, found, fields === null);
@@ -233,6 +247,13 @@ export class Files {
     if (own.identity !== wanted.identity) return true;
     const areGiven = wanted.checksums !== undefined || this.making.dropsChecksums;
     return haveSameContents(own, wanted) && areGiven && !haveSameChecksums(own, wanted);
+  }
+
+  /** Whether a file waits for another path of the source, which no longer has the wanted file. */
+  async #hasLostItsName(own: Origin | null, wanted: Origin | null): Promise<boolean> {
+    if (own?.import !== this.making.nr || own.path === wanted?.path) return false;
+    return wanted === null || !haveSameContents(own, wanted) ||
+      await this.#obstacleTo(own) !== null;
   }
 
   /** Returns why a file cannot be opened in its source, or null if it can. */

@@ -40,10 +40,11 @@ export class Sampler {
     }
   }
 
-  async holdings(): Promise<Holdings> {
+  /** `unseen`: the part of the last sample that this run has skipped, since it is unchanged. */
+  async holdings(unseen: Holdings["sample"] = []): Promise<Holdings> {
     const leftOut: string[] = [];
     for (const path of this.#problems) if (await find(this.listing, path)) leftOut.push(path);
-    return { sample: this.#sample, leftOut };
+    return { sample: [...unseen, ...this.#sample].slice(0, MOST_SAMPLED), leftOut };
   }
 }
 

@@ -16,7 +16,9 @@ import { FsError } from "../../fs/io/errors.ts";
 import { survivable } from "../base/errors.ts";
 import {
   closed,
+  type DirectoryEnd,
   type Listed,
+  type Selection,
   type SourceEntry,
   type SourceListing,
 } from "../base/import_source.ts";
@@ -37,7 +39,9 @@ import { Deletions } from "./deletions.ts";
 import { Directories, type GivenDirectory } from "./directories.ts";
 import { Files } from "./files.ts";
 import { identify, Sampler } from "./identity.ts";
+import { ListedPaths } from "./listed_paths.ts";
 import { type ImportCounts, type ImportEvent, Making, type WantedFile } from "./making.ts";
+import { Survey } from "./survey.ts";
 
 export interface ImportRequest {
   readonly listing: SourceListing;
@@ -96,6 +100,8 @@ async function* batchesOf(entries: AsyncIterable<Listed>): AsyncIterable<Listed[
 
 class Importer {
   readonly checksums: ChecksumTable;
+  readonly survey: Survey;
+  readonly #listed: ListedPaths;
   readonly #directories: Directories;
   readonly #files: Files;
   readonly #deletions: Deletions | null;
@@ -114,30 +120,49 @@ class Importer {
     const patterns = request.excludes?.map((one) => globMatcher(one, "")) ?? [];
     const isExcluded = this.#isExcluded = (path) =>
       path !== "" && patterns.some((matches) => matches(path));
-    const deletions = this.#deletions = request.deletes
-      ? new Deletions(
-        making,
-        tables,
-        (path) => isExcluded(making.inSource(path)) || !isUsersPath(path),
-      )
-      : null;
+    const listed = this.#listed = new ListedPaths(
+      tables,
+      (path) => isExcluded(making.inSource(path)) || !isUsersPath(path),
+    );
+    this.survey = new Survey(making, tables, request);
+    this.#deletions = request.deletes ? new Deletions(making, listed, this.survey) : null;
     this.#directories = new Directories(
       making,
       tables,
       request,
-      (path) => deletions?.note(path, false),
+      (path) => listed.note(path, false),
     );
-    this.#files = new Files(making, tables, deletions, (path) => this.#directories.touch(path));
+    this.#files = new Files(
+      making,
+      tables,
+      request.listing.address,
+      this.#deletions,
+      (path) => this.#directories.touch(path),
+    );
+  }
+
+  #isLeftOut(path: string): boolean {
+    if (this.#isExcluded(path)) return true;
+    if (!this.survey.isSkipped(path)) return false;
+    this.#listed.note(join(this.request.to, path), false);
+    return true;
   }
 
   /** `onSample` is called once, before the first regular file is made. */
-  async run(onSample: () => Promise<void>): Promise<void> {
+  async run(isRepeat: boolean, onSample: () => Promise<void>): Promise<void> {
     const { making, request: { listing, to } } = this, { monitor, signal } = making.archive;
+    // Lists speak of single files.
+    const maySkip = isRepeat && this.checksums.isEmpty && !making.dropsChecksums;
+    await this.survey.run(maySkip, this.#isExcluded);
+    const selection: Selection = {
+      isLeftOut: (path) => this.#isLeftOut(path),
+      namesIn: (dir) => this.survey.dueIn(dir),
+    };
     using phase = monitor.begin("importing", "path");
     // The mount makes one batch while the next is listed.
     let adding = Promise.resolve();
     try {
-      for await (const batch of batchesOf(listing.entries(this.#isExcluded))) {
+      for await (const batch of batchesOf(listing.entries(selection))) {
         await adding;
         signal.throwIfAborted();
         phase.count = making.counts.imported + making.counts.present;
@@ -157,6 +182,7 @@ class Importer {
       if (this.#isExcluded(path)) continue;
       making.problem(join(to, path), "it has a listed checksum, but the source has no such file");
     }
+    if (making.workshop !== null) await this.survey.storeFingerprints(this.#listed);
   }
 
   /** Returns whether these are the sample's first files. */
@@ -169,18 +195,21 @@ class Importer {
   }
 
   async #add(batch: readonly Listed[]): Promise<void> {
-    const { making, request: { to } } = this, ends: string[] = [];
+    const { making, request: { to } } = this, ends: DirectoryEnd[] = [];
     const directories = new Map<string, GivenDirectory>(), files: Omit<WantedFile, "link">[] = [];
     for (const one of batch) {
       if ("problem" in one) {
         making.problem(null, `${one.where}: ${one.problem}`);
         if (one.path === undefined) this.#hasGap = true;
-        else this.#deletions?.note(join(to, one.path), false);
-      } else if ("endOf" in one) ends.push(join(to, one.endOf));
+        else {
+          this.#listed.note(join(to, one.path), false);
+          this.survey.noteRemark(one.path);
+        }
+      } else if ("endOf" in one) ends.push(one);
       else if (!this.#isExcluded(one.path) && this.#mayBeMade(one)) {
         const path = join(to, one.path), record = this.#recordOf(one), { inode, data } = one;
         const baseline = baselineOf(making.nr, one, record);
-        this.#deletions?.note(path, isDirectory(one));
+        this.#listed.note(path, isDirectory(one));
         if (isDirectory(one)) directories.set(path, { record, baseline });
         else files.push({ path, record, baseline, origin: this.#originOf(one), inode, data });
       }
@@ -196,7 +225,11 @@ class Importer {
     for (const part of isStream ? placed.map((file) => [file]) : [placed]) {
       await this.#files.add(part);
     }
-    for (const path of ends) await this.#directories.finish(path);
+    for (const { endOf, digest } of ends) {
+      const path = join(to, endOf), ino = this.#directories.inoOf(path);
+      if (ino !== null && digest !== null) this.survey.noteDigest(endOf, ino, digest);
+      await this.#directories.finish(path);
+    }
   }
 
   #mayBeMade(entry: SourceEntry): boolean {
@@ -277,6 +310,7 @@ export async function importTree(
       if (kind === "problem" && path !== null) {
         sampler.noteProblem(making.inSource(path));
       }
+      if (path !== null) importer.survey.noteRemark(making.inSource(path));
       tell(event);
     },
   );
@@ -284,7 +318,7 @@ export async function importTree(
     const what = `${name} does not hold what was imported from there before`;
     making.note(null, `${what}, and counts as another source: is the right one mounted?`);
   }
-  const importer = new Importer(making, tables, request, sampler);
+  const importer: Importer = new Importer(making, tables, request, sampler);
   await using reader = archive.openSource(address);
   for (const list of request.lists) await importer.checksums.add(list, reader);
   const manifests = await importer.checksums.addBags(reader);
@@ -293,13 +327,15 @@ export async function importTree(
   if (!dryRun) await imports.put(record);
   await making.workshop?.sweep();
   // An interrupted run must be known again too.
-  await importer.run(async () => {
+  await importer.run(earlier !== null, async () => {
     if (!dryRun && !record.holds) await imports.put({ ...record, holds: await sampler.holdings() });
   });
   if (dryRun) return making.counts;
   // A restore point that begins after `ended` must find all files committed.
   await archive.volume.sync();
-  const { problems, imported, updated, deleted } = making.counts, holds = await sampler.holdings();
+  const { problems, imported, updated, deleted } = making.counts;
+  const unseen = earlier?.holds?.sample.filter(([path]) => importer.survey.isSkipped(path));
+  const holds = await sampler.holdings(unseen);
   const isQuiet = imported + updated + deleted === 0;
   // A run without news needs no further restore point.
   const ended = (isQuiet && earlier?.to === to ? earlier.ended : null) ?? archive.clock.now();

@@ -1,16 +1,19 @@
 /** What the parts of an import share: its counts, and looking up, making, updating and removing inodes. */
 
-import { ENOSPC, EROFS } from "../../format/errno.ts";
+import { ROOT_INO } from "../../format/constants.ts";
+import { ENOSPC, ENOTDIR, EROFS } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { nullFor } from "../../fs/live/descriptor.ts";
 import type { InodeInfo, Link, WholeInode } from "../../fs/live/volume.ts";
 import { newId } from "../base/env.ts";
 import { SpoolError, survivable } from "../base/errors.ts";
 import type { SourceEntry } from "../base/import_source.ts";
 import { type InodeRecord, storedTime } from "../catalog/record.ts";
 import { IMAGINED } from "../restore/building.ts";
-import type { Workshop } from "../restore/workshop.ts";
+import { namesOf } from "../restore/paths.ts";
+import { needsSteps, type Workshop } from "../restore/workshop.ts";
 import type { Archive } from "../state/home.ts";
-import { changeOne } from "../state/inodes.ts";
+import { changeOne, describeOne } from "../state/inodes.ts";
 import { IMPORTED_VERSION, type Origin } from "../state/origin.ts";
 import { type Baseline, baselineAttribute, isImportable, isStoredOn } from "./baseline.ts";
 
@@ -211,11 +214,30 @@ export class Making {
     });
   }
 
-  async make(inodes: readonly WholeInode[]): Promise<(number | FsError)[]> {
+  /** What is at a path from the volume's root. */
+  async findPath(path: string): Promise<InodeInfo | null> {
+    const { volume } = this.archive;
+    let ino: number | null = ROOT_INO;
+    for (const name of namesOf(path)) {
+      ino &&= await volume.lookup({ parent: ino, name }).catch(nullFor(ENOTDIR));
+    }
+    return ino === null ? null : await describeOne(volume, ino);
+  }
+
+  /** `pathOf` names an inode whose attributes are refused. Directories get theirs when they are finished. */
+  async make(
+    inodes: readonly WholeInode[],
+    pathOf?: (i: number) => string,
+  ): Promise<(number | FsError)[]> {
     const { workshop } = this, made: (number | FsError)[] = [];
     if (workshop === null || inodes.length === 0) return inodes.map(() => IMAGINED);
     for (const [i, result] of (await this.archive.volume.make(inodes)).entries()) {
-      made.push(result ?? await workshop.makeInSteps(inodes[i]).catch(survivable));
+      const onRefusal = (why: string) => this.problem(pathOf?.(i) ?? null, why);
+      made.push(
+        needsSteps(result)
+          ? await workshop.makeInSteps(inodes[i], onRefusal).catch(survivable)
+          : result!,
+      );
     }
     return made;
   }

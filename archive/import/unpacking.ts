@@ -21,7 +21,9 @@ import { CONFLICT, type Making, type WantedFile } from "./making.ts";
 /** Null: the stream has broken off, and its listing tells of that. */
 export async function unpack(making: Making, file: WantedFile, inode: WholeInode) {
   const { workshop, archive: { volume, signal } } = making, { origin, data, baseline } = file;
-  if (workshop === null || origin === null || !data) return (await making.make([inode]))[0];
+  if (workshop === null || origin === null || !data) {
+    return (await making.make([inode], () => file.path))[0];
+  }
   if (data.bytes > await making.deviceBytes()) {
     const advice = "unpack its source, and import that";
     return new FsError(EFBIG, `it is larger than the data device: ${advice}`);
@@ -56,6 +58,7 @@ export async function unpack(making: Making, file: WantedFile, inode: WholeInode
     if (!await making.removeIfStill(file.link, file.replaces)) throw new FsError(EEXIST, CONFLICT);
     making.counts.replaced++;
   };
-  const made = await workshop.makeInSteps(inode, { fill, makeRoom }).catch(survivable);
+  const onRefusal = (why: string) => making.problem(file.path, why);
+  const made = await workshop.makeInSteps(inode, onRefusal, { fill, makeRoom }).catch(survivable);
   return made instanceof DamageError && !isRead ? null : made;
 }

@@ -71,7 +71,9 @@ export class Builder {
       }
     }
     if (workshop === null || !dir.isUnfinished || dir.share !== share) return;
-    const finish = () => workshop.finishDirectory(dir.ino!, dir.item!.record, isNewVolume);
+    const onRefusal = (why: string) => this.#building.tell("failed", dir.path, why);
+    const finish = () =>
+      workshop.finishDirectory(dir.ino!, dir.item!.record, onRefusal, isNewVolume);
     await this.#building.each([dir], ({ path }) => path, finish);
   }
 
@@ -168,12 +170,13 @@ export class Builder {
     return ensured;
   }
 
+  /** Their attributes come when they are finished, so none is refused here. */
   async #make(inodes: readonly WholeInode[]): Promise<(number | FsError)[]> {
     const { workshop } = this.orders, made: (number | FsError)[] = [];
     if (workshop === null) return inodes.map(() => IMAGINED);
     for (const [i, result] of (await this.env.volume.make(inodes)).entries()) {
       if (result === null) await this.#building.pause();
-      made.push(result ?? await workshop.makeInSteps(inodes[i]).catch(survivable));
+      made.push(result ?? await workshop.makeInSteps(inodes[i], () => {}).catch(survivable));
     }
     return made;
   }

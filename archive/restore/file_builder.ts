@@ -20,6 +20,7 @@ import { UNFINISHED } from "../index/inodes.ts";
 import type { Item } from "./inventory.ts";
 import { needsFinishing, newFile } from "./new_inodes.ts";
 import { bytesOf } from "./plan.ts";
+import { needsSteps } from "./workshop.ts";
 
 /** Anything but a directory. */
 export interface PlacedFile {
@@ -94,13 +95,14 @@ export class FileBuilder {
     );
     await building.each(files.entries(), ([, file]) => pathOf(file), async ([i, file]) => {
       const { item, places: [first, ...others] } = file;
-      const ino = made[i] ?? await this.#makeInSteps(file);
+      const isInSteps = needsSteps(made[i]);
+      const ino = isInSteps ? await this.#makeInSteps(file) : made[i]!;
       if (ino instanceof FsError) {
         if (ino.errno !== EEXIST || isRetry) throw ino;
         return void taken.push(file);
       }
       this.#countRestored(first.path, item);
-      if (made[i] !== null && isFinished(file)) return;
+      if (!isInSteps && isFinished(file)) return;
       await building.pause();
       await this.#link(ino, item, others);
       await workshop?.finishFile(ino, item.record);
@@ -112,7 +114,8 @@ export class FileBuilder {
     await this.building.pause();
     await this.#requirePacks(item.pieces!);
     const inode = newFile(linkOf(places[0]), item, false, this.building.orders.isNewVolume);
-    return await this.building.orders.workshop!.makeInSteps(inode).catch(survivable);
+    const onRefusal = (why: string) => this.building.tell("failed", places[0].path, why);
+    return await this.building.orders.workshop!.makeInSteps(inode, onRefusal).catch(survivable);
   }
 
   async #link(ino: number, item: Item, places: readonly Place[]): Promise<void> {

@@ -41,7 +41,7 @@ export interface Share {
  * - `outdated`: restored with earlier contents, since the last ones have no copy.
  * - `no-copy`: not restored, since no contents of it have a copy.
  * - `damage`: a part of the archive cannot be read.
- * - `failed`: the archive does not know the path, or the volume refused it.
+ * - `failed`: the archive does not know the path, or the volume refused it or one of its attributes.
  */
 export type Outcome =
   | "restored"

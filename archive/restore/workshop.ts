@@ -6,13 +6,14 @@
  * Invariants:
  * - An inode gets its name only when it is whole, or has the attribute `UNFINISHED`, by which the next
  *   restore knows that it may finish it.
+ * - An inode with an attribute that the volume refuses keeps all else, and is its owner's alone.
  * - Any restore may sweep the staging directory at any time: whoever loses an inode there begins again.
  */
 
 import { ROOT_INO } from "../../format/constants.ts";
-import { ENOENT } from "../../format/errno.ts";
+import { E2BIG, EINVAL, ENOENT, EOPNOTSUPP, EPERM, ERANGE, strerror } from "../../format/errno.ts";
 import { S_IFLNK, S_IFMT } from "../../format/linux.ts";
-import { errnoOf } from "../../fs/io/errors.ts";
+import { errnoOf, FsError } from "../../fs/io/errors.ts";
 import {
   type InodeFields,
   type Link,
@@ -23,12 +24,12 @@ import {
   type WholeInode,
 } from "../../fs/live/volume.ts";
 import { punchHoles } from "../stage/stage_file.ts";
-import { DEFAULT_ACL, type InodeRecord, timeOf } from "../catalog/record.ts";
+import { ACCESS_ACL, DEFAULT_ACL, type InodeRecord, timeOf } from "../catalog/record.ts";
 import { newId } from "../base/env.ts";
 import { survivable } from "../base/errors.ts";
 import { type Archive, PRIVATE_DIRECTORY } from "../state/home.ts";
 import { changeOne, describeOne, ensure, unlessRetained } from "../state/inodes.ts";
-import { currentStamp } from "../state/stamp.ts";
+import { currentStamp, isArchiveXattr } from "../state/stamp.ts";
 import { UNFINISHED } from "../index/inodes.ts";
 import { fieldsOf, keptXattrs } from "./new_inodes.ts";
 
@@ -36,13 +37,28 @@ import { fieldsOf, keptXattrs } from "./new_inodes.ts";
 const TRIES = 10;
 
 /** All but ctime, which each later step would move. */
-const changesOf = ({ mode, uid, gid, atime, mtime, crtime, project }: OwnFields): InodeFields => ({
+const changesOf = (
+  { mode, uid, gid, atime, mtime, crtime, project }: OwnFields,
+): InodeFields & Pick<OwnFields, "project" | "crtime"> => ({
   owner: { uid, gid },
   ...(mode & S_IFMT) !== S_IFLNK && { mode: mode & 0o7777 },
   times: { atime, mtime },
   project,
   crtime,
 });
+
+/** What the volume says of an attribute that it will never take. */
+const isRefusal = (e: unknown): e is FsError =>
+  e instanceof FsError && [EINVAL, E2BIG, ERANGE, EOPNOTSUPP, EPERM].includes(e.errno);
+
+/** Whether `makeInSteps` may succeed where `Volume.make` has given this result. */
+export const needsSteps = (result: number | FsError | null): boolean =>
+  result === null || isRefusal(result);
+
+/** It gets the line that reports a refused attribute. */
+type OnRefusal = (why: string) => void;
+
+const closedMode = (mode: number): number => mode & ~0o6077;
 
 /** For a file that gets its data at once. */
 interface Filling {
@@ -79,17 +95,17 @@ export class Workshop {
   }
 
   /** As `Volume.make`, but without ctime and retention, which `finishFile` sets. */
-  async makeInSteps(inode: WholeInode, filling?: Filling): Promise<number> {
+  async makeInSteps(inode: WholeInode, onRefusal: OnRefusal, filling?: Filling): Promise<number> {
     for (let tries = 1;; tries++) {
       try {
-        return await this.#build(inode, filling);
+        return await this.#build(inode, onRefusal, filling);
       } catch (e) {
         if (errnoOf(e) !== ENOENT || tries === TRIES) throw e;
       }
     }
   }
 
-  async #build(inode: WholeInode, filling?: Filling): Promise<number> {
+  async #build(inode: WholeInode, onRefusal: OnRefusal, filling?: Filling): Promise<number> {
     const { mode, offline } = inode;
     const volume = this.#volume, link = { parent: this.dir, name: newId(this.archive.random) };
     const isLink = (mode & S_IFMT) === S_IFLNK;
@@ -102,23 +118,59 @@ export class Workshop {
       throw e;
     };
     const more = await filling?.fill(link, ino).catch(discard);
-    await volume.setFields(ino, { ...offline && { offline }, ...changesOf(inode) });
+    const { project, crtime, ...usual } = changesOf(inode);
+    // These cost an ioctl. A file that is filled is born now, and all in this directory has no project.
+    const rare = filling && project === 0n ? {} : { project, crtime };
+    await volume.setFields(ino, { ...offline && { offline }, ...usual, ...rare });
     // Attributes follow the owner, whose change would remove capabilities.
     const dataSeq = offline ? (await describeOne(volume, ino)).dataSeq : 0;
     const set = [...inode.xattrs, ...more ?? []].map((xattr) =>
       [xattr[0], valueOf(xattr, dataSeq)] as const
     );
-    if (set.length > 0) await changeOne(volume, { ino, set });
+    const refusal = await this.#setXattrs(ino, mode, set);
     await filling?.makeRoom().catch(discard);
     await volume.rename(link, inode.link);
+    if (refusal !== null) onRefusal(refusal);
     return ino;
   }
 
-  async finishDirectory(ino: number, record: InodeRecord, isNewVolume = false): Promise<void> {
-    const volume = this.#volume, fields = fieldsOf(record);
+  /** Returns null, or what was refused. The inode then has no ACL, and the `closedMode`. */
+  async #setXattrs(
+    ino: number,
+    mode: number,
+    set: readonly (readonly [string, string])[],
+  ): Promise<string | null> {
+    const volume = this.#volume;
+    const [failure] = set.length === 0 ? [null] : await volume.change([{ ino, set }]);
+    if (failure === null) return null;
+    if (!isRefusal(failure)) throw failure;
+    let first: string | null = null;
+    for (const [i, e] of (await volume.change(set.map((one) => ({ ino, set: [one] })))).entries()) {
+      if (e === null) continue;
+      if (!isRefusal(e) || isArchiveXattr(set[i][0])) throw e;
+      first ??= `the volume refuses its attribute ${set[i][0]} (${strerror(e.errno)})`;
+    }
+    if (first === null) return null;
+    if ((mode & S_IFMT) === S_IFLNK) return first;
+    // The mode comes first: without the ACL it would give the group what is meant as a mask.
+    await volume.setFields(ino, { mode: closedMode(mode) & 0o7777 });
+    await changeOne(volume, { ino, remove: [ACCESS_ACL] });
+    return `${first}: only its owner has access`;
+  }
+
+  async finishDirectory(
+    ino: number,
+    record: InodeRecord,
+    onRefusal: OnRefusal,
+    isNewVolume = false,
+  ): Promise<void> {
+    const volume = this.#volume;
     // The ACL comes first: without it the mode would give the group what is meant as a mask.
-    const set = keptXattrs(record, isNewVolume);
-    if (set.length > 0) await changeOne(volume, { ino, set });
+    const refusal = await this.#setXattrs(ino, record.mode, keptXattrs(record, isNewVolume));
+    const fields = fieldsOf(
+      refusal === null ? record : { ...record, mode: closedMode(record.mode) },
+    );
+    if (refusal !== null) onRefusal(refusal);
     // The root was there before the restore, and has no mark.
     if (ino !== ROOT_INO && await volume.finishDirectory(ino, UNFINISHED, fields)) return;
     await volume.setFields(ino, changesOf(fields));

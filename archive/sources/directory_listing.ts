@@ -2,7 +2,7 @@
  * Lists a directory that is a source.
  *
  * Invariant: each step takes one name in a directory that is open, and follows no symbolic link. All that
- * is said of an inode is read through one descriptor.
+ * an entry says of an inode is read through one descriptor.
  */
 
 import { ENODATA, ENOENT, EOPNOTSUPP, errnoText } from "../../format/errno.ts";
@@ -21,13 +21,18 @@ import { FsError } from "../../fs/io/errors.ts";
 import { Descriptor, nullFor } from "../../fs/live/descriptor.ts";
 import { entriesOf } from "../../fs/live/names.ts";
 import type { Stat } from "../../fs/live/stat.ts";
+import { SpoolError } from "../base/errors.ts";
 import type {
   DirectoryAddress,
+  EntryKind,
   Listed,
+  Selection,
   SourceEntry,
   SourceListing,
   SourceLocation,
 } from "../base/import_source.ts";
+import { DirectoryDigest, keepsCtime } from "./directory_digest.ts";
+import { EntryStats } from "./entry_stats.ts";
 import { identityOf, lastingPartOf, timeText } from "./directory.ts";
 
 /** The kernel's limit for a value, and for a list of names. */
@@ -42,7 +47,15 @@ interface Level {
   readonly dir: Descriptor;
   readonly device: number;
   readonly names: AsyncIterator<string>;
+  readonly digest: DirectoryDigest | null;
 }
+
+const ALL: Selection = { isLeftOut: () => false, namesIn: () => null };
+
+const below = (dir: string, name: string): string => dir === "" ? name : `${dir}/${name}`;
+
+const kindOf = ({ mode, links }: Stat): EntryKind =>
+  (mode & S_IFMT) === S_IFDIR ? "directory" : links > 1 ? "linked" : "single";
 
 export class DirectoryListing implements SourceListing {
   readonly name: string;
@@ -51,6 +64,9 @@ export class DirectoryListing implements SourceListing {
   readonly tops = [""];
   readonly kind = "tree";
   readonly #buffer = new Uint8Array(XATTR_BYTES);
+  readonly #stats = new EntryStats();
+  /** By device. */
+  readonly #keepsCtime = new Map<number, boolean>();
 
   /** It closes `root`. `volumeDevice`: of the mount that the files go to, which is left out. */
   constructor(
@@ -71,18 +87,20 @@ export class DirectoryListing implements SourceListing {
   }
 
   /** Depth first, without nested generators: each level of those would handle every entry. */
-  async *entries(isExcluded = (_path: string) => false): AsyncIterable<Listed> {
+  async *entries(selection = ALL): AsyncIterable<Listed> {
     const levels: Level[] = [];
     const visit = async (parent: Descriptor, name: string, path: string): Promise<Listed> => {
-      const flags = O_PATH | O_NOFOLLOW;
+      const flags = O_PATH | O_NOFOLLOW, above = levels.at(-1), began = Date.now();
       await using inode = new Descriptor(await parent.openAt(name, flags, path));
       const stat = await inode.stat();
       if (stat.device === this.volumeDevice) return this.#problem(path, "it is the volume itself");
+      above?.digest?.add(name, stat);
       const entry = await this.#describe(inode, stat, path);
       if ((stat.mode & S_IFMT) !== S_IFDIR) return entry;
+      const only = selection.namesIn(path);
+      const digest = only === null ? await this.#beginDigest(inode, stat, began) : null;
       const dir = new Descriptor(await inode.openAt(".", O_DIRECTORY | O_NOATIME, path));
-      const above = levels.at(-1);
-      levels.push({ path, dir, device: stat.device, names: namesIn(dir) });
+      levels.push({ path, dir, device: stat.device, names: namesIn(dir, only), digest });
       return {
         ...entry,
         isMountPoint: above && (stat.isMountRoot || stat.device !== above.device),
@@ -91,21 +109,51 @@ export class DirectoryListing implements SourceListing {
     try {
       yield await visit(this.root, ".", "");
       for (let level; (level = levels.at(-1)) !== undefined;) {
-        const { path, dir, names } = level;
+        const { path, dir, names, digest } = level;
         const next = await names.next().catch((e: unknown) => this.#failure(path, e));
         if ("problem" in next) yield next;
         else if (next.done) {
           await levels.pop()!.dir.close();
-          yield { endOf: path };
+          yield { endOf: path, digest: digest?.finish() ?? null };
         } else {
-          const below = path === "" ? next.value : `${path}/${next.value}`;
-          if (isExcluded(below)) continue;
-          yield await visit(dir, next.value, below).catch((e) => this.#failure(below, e));
+          const own = below(path, next.value);
+          if (selection.isLeftOut(own)) continue;
+          yield await visit(dir, next.value, own).catch((e) => this.#failure(own, e));
         }
       }
     } finally {
       for (const { dir } of levels) await dir.close();
     }
+  }
+
+  /** It opens a whole path, but a link on the way cannot lead to a directory with the same digest. */
+  async digestOf(
+    path: string,
+    isExcluded: (path: string) => boolean,
+    onEntry: (path: string, kind: EntryKind) => void,
+  ): Promise<string | null> {
+    const flags = O_DIRECTORY | O_NOATIME | O_NOFOLLOW, began = Date.now();
+    try {
+      await using dir = new Descriptor(await this.root.openAt(path || ".", flags, path));
+      const own = await dir.stat();
+      const digest = own.device !== this.volumeDevice && await this.#beginDigest(dir, own, began);
+      if (!digest) return null;
+      await this.#stats.each(dir, (name) => isExcluded(below(path, name)), (name, stat) => {
+        digest.add(name, stat);
+        onEntry(below(path, name), kindOf(stat));
+      });
+      return digest.finish();
+    } catch (e) {
+      // `entries` will report it.
+      if (e instanceof FsError && !(e instanceof SpoolError)) return null;
+      throw e;
+    }
+  }
+
+  async #beginDigest(dir: Descriptor, stat: Stat, began: number): Promise<DirectoryDigest | null> {
+    const known = this.#keepsCtime, { device } = stat;
+    if (!known.has(device)) known.set(device, await keepsCtime(dir));
+    return known.get(device) ? new DirectoryDigest(stat, began) : null;
   }
 
   #problem(path: string, problem: string) {
@@ -132,14 +180,10 @@ export class DirectoryListing implements SourceListing {
       if (length !== null) xattrs.push([name, text(length)]);
     }
     // With the identity, since a number that is used again while we list is another inode.
-    const shared = type !== S_IFDIR && stat.links > 1
-      ? `${stat.device} ${identityOf(stat)}`
-      : undefined;
+    const shared = kindOf(stat) === "linked" ? `${stat.device} ${identityOf(stat)}` : undefined;
     const location = locationOf(path, stat);
-    // Adding or removing a name moves the ctime too, and a copy of the source has other ctimes.
-    const revision = location
-      ? [`${this.address.ino} ${stat.links}`, timeText(stat.ctime)] as const
-      : undefined;
+    // A copy of the source has other ctimes.
+    const revision = location ? [`${this.address.ino}`, timeText(stat.ctime)] as const : undefined;
     return {
       path,
       mode,
@@ -161,6 +205,7 @@ export class DirectoryListing implements SourceListing {
   }
 }
 
-async function* namesIn(dir: Descriptor): AsyncGenerator<string> {
+async function* namesIn(dir: Descriptor, only: Iterable<string> | null): AsyncGenerator<string> {
+  if (only !== null) return yield* only;
   for await (const entries of entriesOf(dir)) for (const { name } of entries) yield name;
 }

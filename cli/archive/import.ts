@@ -9,6 +9,7 @@ import { listLocal, listPipe } from "../../archive/sources/open.ts";
 import type { IdLookup } from "../../archive/sources/tar_entries.ts";
 import { openArchive } from "../../archive/state/home.ts";
 import { jsonText } from "../../format/text.ts";
+import { openMountedVolume } from "../../fs/live/mounted_volume.ts";
 import { exists, realPath } from "../../fs/sys/paths.ts";
 import { UsageError } from "../terminal/command.ts";
 import { physical } from "./ask.ts";
@@ -159,7 +160,15 @@ export async function importSources(
   };
   const { dropChecksums: dropsChecksums, exclude: excludes, delete: deletes } = options;
   const request = { listing, to, lists, dropsChecksums, excludes, deletes, dryRun };
-  const counts = await importTree(archive, { ...request, umask: Deno.umask() }, tell);
+  // A stream takes dozens of calls for each file, one after the other: threads would only add their cost.
+  const volume = listing.kind === "stream"
+    ? held.use(await openMountedVolume(env.config.mount, { blocking: true }))
+    : env.volume;
+  const counts = await importTree(
+    { ...archive, volume },
+    { ...request, umask: Deno.umask() },
+    tell,
+  );
   report.result({ kind: "summary", ...counts }, summaryOf(counts, dryRun));
   if (!dryRun) {
     report.result(null, "keep the source until `scoutfs archive status` says that it can go");

@@ -19,7 +19,7 @@ import {
   ESRCH,
 } from "../../format/errno.ts";
 import { IOCTL_XATTR_PREFIX } from "../../format/ioctl.ts";
-import { AT_EMPTY_PATH, AT_FDCWD, AT_SYMLINK_NOFOLLOW } from "../../format/linux.ts";
+import { AT_FDCWD } from "../../format/linux.ts";
 import { bytesOfText, printable, textOfBytes } from "../../format/text.ts";
 import { FsError } from "../io/errors.ts";
 import { O_CLOEXEC, O_RDONLY } from "../sys/libc.ts";
@@ -29,10 +29,9 @@ import {
   type CallName,
   type SystemCalls,
 } from "../sys/system_calls.ts";
-import { decodeStatx, type Stat, STATX_BYTES, STATX_FIELDS } from "./stat.ts";
+import { decodeStatx, type Stat, STATX_BYTES, STATX_FIELDS, STATX_FLAGS } from "./stat.ts";
 
 const XATTR_REPLACE = 2;
-const AT_STATX_FORCE_SYNC = 0x2000;
 /** The kernel's limit for a value, and for a list of names. */
 const XATTR_BYTES = 65536;
 
@@ -170,8 +169,7 @@ export class Descriptor implements AsyncDisposable {
   /** Of this inode, or of an entry of this directory; never from a cache. */
   async stat(name = ""): Promise<Stat> {
     const bytes = new Uint8Array(STATX_BYTES);
-    const flags = AT_EMPTY_PATH | AT_SYMLINK_NOFOLLOW | AT_STATX_FORCE_SYNC;
-    await this.call("statx", this.fd, name, flags, STATX_FIELDS, bytes);
+    await this.call("statx", this.fd, name, STATX_FLAGS, STATX_FIELDS, bytes);
     return decodeStatx(bytes);
   }
 

@@ -21,9 +21,9 @@ import type { Link, NewInode, ScratchFile } from "./volume.ts";
 
 const RENAME_NOREPLACE = 1;
 /** In struct linux_dirent64. */
-const DIRENT_LENGTH = 16, DIRENT_NAME = 19;
+export const DIRENT_LENGTH = 16, DIRENT_NAME = 19;
 
-const isName = (name: string): boolean => !/^\.{0,2}$|[/\0]/.test(name);
+export const isName = (name: string): boolean => !/^\.{0,2}$|[/\0]/.test(name);
 
 /** Batches of the entries of an open directory. Only a ScoutFS is sure to have exact numbers. */
 export async function* entriesOf(dir: Descriptor): AsyncGenerator<{ name: string; ino: number }[]> {
@@ -76,7 +76,10 @@ export class VolumeNames {
 
   async openToWrite(link: Link): Promise<ScratchFile> {
     await using dir = await this.#parentOf(link);
-    return new LiveFile(await dir.file.openAt(link.name, O_WRONLY | O_NOFOLLOW, link.name));
+    const opened = await dir.file.openAt(link.name, O_WRONLY | O_NOFOLLOW, link.name);
+    // A write can wait for space for hours, which not even a blocking volume may do in its thread.
+    const { callInThread } = await import("../sys/call_threads.ts");
+    return new LiveFile({ ...opened, calls: callInThread });
   }
 
   async link(ino: number, to: Link): Promise<void> {

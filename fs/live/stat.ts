@@ -1,10 +1,13 @@
 /** struct statx, which is the same on all processors. */
 
+import { AT_EMPTY_PATH, AT_SYMLINK_NOFOLLOW } from "../../format/linux.ts";
 import type { InodeInfo, Time } from "./volume.ts";
 
 export const STATX_BYTES = 256;
 /** STATX_BASIC_STATS and STATX_BTIME. */
 export const STATX_FIELDS = 0xfff;
+/** AT_STATX_FORCE_SYNC: never from a cache. */
+export const STATX_FLAGS = AT_EMPTY_PATH | AT_SYMLINK_NOFOLLOW | 0x2000;
 const STATX_ATTR_MOUNT_ROOT = 0x2000;
 
 type Shared = "ino" | "mode" | "uid" | "gid" | "rdev" | "size" | "atime" | "mtime" | "ctime";

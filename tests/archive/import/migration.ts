@@ -58,8 +58,14 @@ async function live(agent: HostAgent): Promise<void> {
   }
   await agent.must("import", "--delete", ...places);
   await timed("copied", agent.must("copy", "-r", places[1]));
-  assert.match(await timed("repeat", agent.must("import", "--delete", ...places)), /imported 0 /);
-  await timed("rsync -na", sh(host, "rsync -na old/ mnt/in"));
+  // The first of these is the first pass that finds nothing new. rsync compares the same two trees.
+  for (const _ of [1, 2, 3]) {
+    const began = performance.now();
+    assert.match(await timed("repeat", agent.must("import", "--delete", ...places)), /imported 0 /);
+    const between = performance.now();
+    await timed("rsync -na", sh(host, "rsync -na old/ mnt/in"));
+    console.log(`  ratio ${((between - began) / (performance.now() - between)).toFixed(2)}`);
+  }
   assert.equal(await timed("compared", sh(host, "rsync -inaHAXc --delete old/ mnt/in")), "");
 }
 

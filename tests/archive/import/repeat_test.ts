@@ -26,7 +26,7 @@ Deno.test("after random changes of the source, the last import gives its very tr
     using rig = await ImportRig.begin();
     rig.sh(TREE);
     for (let round = 0; round < 5; round++) {
-      rig.sh('python3 "$1" src "$2" 25', CHANGER, `${seed}.${round}`);
+      rig.sh('python3 "$1" src "$2" 25; sleep 0.03', CHANGER, `${seed}.${round}`);
       assert.deepEqual(await rig.import("src", { deletes: true }), [], `seed ${seed}`);
       if (rig.random.oneIn(2)) await rig.once();
     }
@@ -142,4 +142,31 @@ Deno.test("a change of owner that is interrupted opens nothing, and the next imp
       0o600,
     ]);
   }
+});
+
+Deno.test("a user's file that only looks like the source's is never replaced or deleted", async () => {
+  using rig = await ImportRig.begin();
+  rig.sh(`${TREE}; mkdir empty`);
+  const { disk } = rig, mtime = { sec: Number(rig.sh("stat -c %Y src/a")), nsec: 0 };
+  for (const name of ["a", "b"]) {
+    const ino = disk.put(`in/${name}`, new TextEncoder().encode("!\n"));
+    Object.assign(disk.edit(ino), { mode: 0o100644, mtime });
+  }
+  disk.create(disk.at("in/empty"), { mode: 0o40755 });
+  assert.deepEqual(await rig.import(), []);
+  rig.sh("chmod 600 src/a; chmod 700 src/empty");
+  assert.deepEqual([await rig.import(), edit(rig, "a").mode], [[], 0o100600]);
+  rig.sh("rm -r src/a src/empty; echo other >src/b");
+  assert.deepEqual(pathsOf(await rig.import("src", { deletes: true })), ["in/b"]);
+  assert.deepEqual(pathsOf(rig.notes).sort(), ["in/a", "in/empty"]);
+  assert.deepEqual([textOf(rig, "a"), textOf(rig, "b"), rig.counts.deleted], ["!\n", "!\n", 0]);
+});
+
+Deno.test("a source that has moved takes over the files of its first import", async () => {
+  using rig = await copied();
+  rig.sh("mv src moved");
+  assert.deepEqual(await rig.import("moved"), []);
+  rig.sh("rm -r moved/d; echo other >moved/a");
+  assert.deepEqual(await rig.import("moved", { deletes: true }), []);
+  assert.deepEqual([rig.counts.deleted, rig.counts.replaced], [4, 1]);
 });

@@ -59,7 +59,7 @@ export class Source {
       tops: [],
       find: () => Promise.resolve(null),
       traitsOf: ({ identity }) => identity,
-      entries: () => inTurn([...entries, { endOf: "" }]),
+      entries: () => inTurn([...entries, { endOf: "", digest: null }]),
     };
     const request = { listing, to: "in", lists: [], umask: 0, dryRun: false };
     await importTree(await openArchive(site.env()), request, ({ kind, message }) => {
