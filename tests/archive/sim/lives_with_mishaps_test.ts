@@ -24,6 +24,7 @@ const EXPECTED = [
     "crashes",
   ],
   "index compared",
+  "imports repeated",
   "pack rots where it matters",
   "reclaimed beside shared pieces",
 ];

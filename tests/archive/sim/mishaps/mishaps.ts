@@ -86,7 +86,7 @@ export class Mishaps {
     if (mishap === "source is imported") {
       const { world, world: { site: { disk } } } = this;
       const isPossible = !this.duties.restore && !disk.isMetaFull && !disk.isOverQuota;
-      if (isPossible && await world.source.import()) world.count(mishap);
+      if (isPossible && await world.source.import(this.claims, copy)) world.count(mishap);
       return;
     }
     const { names } = this.world;
