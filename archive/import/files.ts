@@ -35,6 +35,7 @@ import {
 import type { Deletions } from "./deletions.ts";
 import { CONFLICT, type Making, type WantedFile } from "./making.ts";
 import { hasContentsOf } from "./rewrites.ts";
+import type { Survey } from "./survey.ts";
 import { unpack } from "./unpacking.ts";
 
 /** The inode that the first of several names has. */
@@ -74,6 +75,7 @@ export class Files {
     private readonly making: Making,
     private readonly tables: Tables,
     private readonly source: SourceAddress,
+    private readonly survey: Survey,
     private readonly deletions: Deletions | null,
     private readonly onChange: (path: string) => void,
   ) {
@@ -196,6 +198,8 @@ export class Files {
     const { making } = this, { path, record, origin } = file;
     const difference = contentsDiffer(found, record), own = originOf(found);
     const isOfOtherImport = own !== null && own.import !== origin?.import;
+    // That source can go away, or the file get its copy, while nothing changes here.
+    if (isOfOtherImport) this.survey.noteRemark(making.inSource(path));
     const obstacle = isOfOtherImport && difference === null ? await this.#obstacleTo(own) : null;
     // The second case is a source that has moved, or a later snapshot of one that is gone.
     const isReplaced = this.#isOutdated(own, origin) ||

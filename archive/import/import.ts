@@ -136,6 +136,7 @@ class Importer {
       making,
       tables,
       request.listing.address,
+      this.survey,
       this.#deletions,
       (path) => this.#directories.touch(path),
     );

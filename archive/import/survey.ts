@@ -144,7 +144,7 @@ export class Survey {
     this.tables.run(sql, escaped(path), ino, digest);
   }
 
-  /** The next run has to say the same of this path, unless it is put right. */
+  /** The next run has to look at this path again. */
   noteRemark(path: string): void {
     for (const one of [path, parentOf(path)]) {
       this.tables.run("INSERT OR IGNORE INTO remarked VALUES(?)", escaped(one));

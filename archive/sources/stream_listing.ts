@@ -17,7 +17,7 @@ import { lengthOf } from "../pack/sparse_map.ts";
 import { type OpenStream, openStream, type Stream } from "./streams.ts";
 import { entryOf, type IdLookup, pathOf } from "./tar_entries.ts";
 import type { TarHeader } from "./tar_headers.ts";
-import { membersOf, type Names } from "./tar_listing.ts";
+import { membersOf, Named, type Names } from "./tar_listing.ts";
 
 /** Unless the user gives a limit, a source may unpack to so many times its size, and so much more. */
 const MOST_RATIO = 1000, MOST_BESIDE = 2 ** 30;
@@ -72,11 +72,7 @@ class TarStream {
   }
 }
 
-export class StreamListing implements SourceListing {
-  readonly name;
-  readonly scope;
-  readonly key;
-  readonly address;
+export class StreamListing extends Named implements SourceListing {
   readonly tops = [];
   readonly kind = "stream";
   readonly #tables: Tables;
@@ -89,7 +85,7 @@ export class StreamListing implements SourceListing {
     private readonly env: Pick<ArchiveEnv, "spool" | "monitor" | "signal">,
     private readonly options: StreamOptions,
   ) {
-    ({ name: this.name, scope: this.scope, key: this.key, address: this.address } = names);
+    super(names);
     this.#tables = this.#opened.use(new Tables(env.spool));
     this.#tables.define("CREATE TABLE names(path TEXT PRIMARY KEY, entry) WITHOUT ROWID");
   }

@@ -99,11 +99,18 @@ export async function* membersOf(
 
 export type Names = Pick<SourceListing, "name" | "scope" | "key" | "address">;
 
-export class TarListing implements SourceListing {
+export class Named {
   readonly name;
   readonly scope;
   readonly key;
   readonly address;
+
+  constructor(names: Names) {
+    ({ name: this.name, scope: this.scope, key: this.key, address: this.address } = names);
+  }
+}
+
+export class TarListing extends Named implements SourceListing {
   readonly kind = "tar";
   readonly #tables: Tables;
   #files = 0;
@@ -113,7 +120,7 @@ export class TarListing implements SourceListing {
     private readonly env: Pick<ArchiveEnv, "spool" | "monitor" | "signal">,
     private readonly idOf: IdLookup,
   ) {
-    ({ name: this.name, scope: this.scope, key: this.key, address: this.address } = names);
+    super(names);
     this.#tables = new Tables(env.spool);
     this.#tables.define(`
       CREATE TABLE members(id INTEGER PRIMARY KEY, isDirectory, isLinked DEFAULT 0, entry);
