@@ -74,6 +74,7 @@ export async function runOnce(archive: Archive): Promise<{ hasUnsettled: boolean
   const stager = new Stager(agent);
   await attempt(agent, REQUESTS_JOB, () => new RequestService(agent, stager).serveOnce());
   await attempt(agent, "requests", () => new StageQueue(agent, stager).serve());
+  await stager.flush();
   await catchUp(agent);
   // It changes the records of new packs, which would otherwise be in the next point once more.
   await follow(agent, { isThorough: true });

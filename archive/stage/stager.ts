@@ -53,6 +53,11 @@ export class Stager {
     return this.#waiterService.run();
   }
 
+  /** For a process that serves no waiters, before it ends: writes what users were charged. */
+  flush(): Promise<void> {
+    return this.#allowances.flush();
+  }
+
   /** For an order of the plan. `excluded`: its payer has no allowance left. */
   async stage(agent: Agent, file: Subject, copies: Copies, demand: Demand): Promise<Outcome> {
     const { payer } = demand, { info, verdict } = file;

@@ -9,7 +9,7 @@ import { S_IFREG } from "../../format/linux.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { ask } from "./ask.ts";
 import { connect, watch } from "./connection.ts";
-import type { ArchiveClient, FileFilter, FileOutcome, FileState, Paths } from "./library.ts";
+import type { ArchiveClient, FileFilter, FileOutcome, FileState, Paths } from "./library_types.ts";
 import type { Context } from "./report.ts";
 
 const MOST = Number.MAX_SAFE_INTEGER;
