@@ -35,10 +35,14 @@ interface Walk {
   failure?: FsError;
 }
 
-const stackOf = (path: string): string[] => path.split("/").filter(Boolean).reverse();
+/** Several `.` in a row say no more than one, and would cost a check each. */
+const stackOf = (path: string): string[] =>
+  path.split("/").filter(Boolean).filter((name, i, all) => name !== "." || all[i - 1] !== ".")
+    .reverse();
 
 function begin(root: InodeInfo, { path, isListed }: AskedPath): Walk {
-  const walk: Walk = { line: [root], names: stackOf(path), followsLast: !isListed, links: 0 };
+  const names = stackOf(path.slice(0, MOST_PATH_BYTES));
+  const walk: Walk = { line: [root], names, followsLast: !isListed, links: 0 };
   const isLong = (text: string, most: number) =>
     4 * text.length > most && bytesOfText(text).length > most;
   if (isLong(path, MOST_PATH_BYTES) || walk.names.some((name) => isLong(name, MOST_NAME_BYTES))) {

@@ -30,6 +30,7 @@ export interface Site {
 
 /** Tokens that are being looked up. */
 const MOST_UNCHECKED = 256;
+const REPEAT_MS = 60_000;
 /** Their memory follows the trees or requests that they go through, and not their bodies. */
 const HEAVY = [`${OWN}/requests`, `${OWN}/status`, `${WLCG}/release/${NO_ID}`];
 
@@ -93,7 +94,7 @@ function weightOf({ req }: Context): number {
 
 export function serverOf(site: Site): (request: Request) => Response | Promise<Response> {
   const app = new Hono<Routes>({ strict: false }), admission = new Admission(site.now);
-  let unchecked = 0;
+  let unchecked = 0, logged = { message: "", at: 0 };
 
   async function authenticate(token: string, held: DisposableStack) {
     if (unchecked >= MOST_UNCHECKED) throw busy("too many calls are under way");
@@ -135,8 +136,12 @@ export function serverOf(site: Site): (request: Request) => Response | Promise<R
     if (e instanceof FsError && STATUSES.has(e.errno)) {
       return problem(STATUSES.get(e.errno)!, e.errno, e.message);
     }
+    // Without a volume all calls fail alike, and anybody can make them.
+    if (e.message !== logged.message || site.now() - logged.at > REPEAT_MS) {
+      logged = { message: e.message, at: site.now() };
+      site.log(`error: a call has failed: ${e.message}`);
+    }
     // Its words may name other people's files.
-    site.log(`error: a call has failed: ${e.message}`);
     return problem(503, EIO, "the server cannot use the volume now: its log says why");
   });
   return (request) => app.fetch(request);

@@ -11,6 +11,8 @@ import { MOST_BODY_BYTES, MOST_PATHS } from "./protocol.ts";
 
 /** For a whole body to arrive, and for the next part of an answer to be taken. */
 const PATIENCE_MS = 60_000;
+/** Of JSON. A file may come with a lifetime and metadata. */
+const MOST_VALUES = 8 * MOST_PATHS;
 const PART_CHARS = 64 << 10;
 
 type Items = Iterable<object> | AsyncIterable<object>;
@@ -26,6 +28,26 @@ export const tooLarge = (): FsError =>
 
 export const listOf = <T extends v.GenericSchema>(item: T) =>
   v.pipe(v.array(item), v.maxLength(MOST_PATHS));
+
+const tooMany = (): FsError => new FsError(E2BIG, `a call can have at most ${MOST_PATHS} paths`);
+
+/** Counts the values of JSON as it arrives. Parsed, a body of `{},{},…` takes forty times its size. */
+class ValueCount {
+  #count = 0;
+  #isInString = false;
+  #isEscaped = false;
+
+  add(text: string): number {
+    for (let i = 0; i < text.length; i++) {
+      const char = text[i];
+      if (this.#isEscaped) this.#isEscaped = false;
+      else if (char === '"') this.#isInString = !this.#isInString;
+      else if (this.#isInString) this.#isEscaped = char === "\\";
+      else if (char === "," || char === "[" || char === "{") this.#count++;
+    }
+    return this.#count;
+  }
+}
 
 /** A JSON array with each element on a line of its own, so that a client can read it in parts. */
 async function* partsOf(items: Items, before: string, after: string) {
@@ -58,19 +80,20 @@ export class Call {
     const result = v.safeParse(schema, await this.#json(), { abortEarly: true });
     if (result.success) return result.output;
     const [issue] = result.issues;
-    if (issue.type === "max_length") {
-      throw new FsError(E2BIG, `a call can have at most ${MOST_PATHS} paths`);
-    }
+    if (issue.type === "max_length") throw tooMany();
     throw new FsError(EINVAL, `${v.getDotPath(issue) ?? "the body"} is missing or not valid`);
   }
 
   async #json(): Promise<unknown> {
     const decoder = new TextDecoder("utf-8", { fatal: true }), late = new AbortController();
     const timer = setTimeout(() => late.abort(), PATIENCE_MS);
+    const values = new ValueCount();
     let text = "", bytes = 0;
     const write = (chunk: Uint8Array) => {
       if ((bytes += chunk.length) > MOST_BODY_BYTES) throw tooLarge();
-      text += decoder.decode(chunk, { stream: true });
+      const more = decoder.decode(chunk, { stream: true });
+      if (values.add(more) > MOST_VALUES) throw tooMany();
+      text += more;
     };
     try {
       await this.request.body?.pipeTo(new WritableStream({ write }), { signal: late.signal });

@@ -12,7 +12,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import { batchesOf } from "../catalog/inode_set.ts";
 import { isGood } from "../copies/safety.ts";
 import type { AskedPath, RequestedFile, RequestStatus } from "../requests/api.ts";
-import { resolvePaths } from "../requests/paths.ts";
+import { MOST_PATH_BYTES, resolvePaths } from "../requests/paths.ts";
 import { type Call, listOf } from "./call.ts";
 import { BATCH, statesOf } from "./files.ts";
 import { type ShownFile, WLCG } from "./protocol.ts";
@@ -31,6 +31,8 @@ const STAGE = v.object({
 });
 
 const ESCAPES = /(%[0-9a-f]{2})+/gi;
+const mayBeEscaped = (path: string): boolean =>
+  path.length <= 3 * MOST_PATH_BYTES && path.search(ESCAPES) >= 0;
 const decoded = (path: string): string =>
   textOfBytes(
     bytesOfText(
@@ -41,7 +43,7 @@ const decoded = (path: string): string =>
 /** gfal leaves a URL's `%20` as it is, and other clients send names. A name that exists comes first. */
 async function askedPaths({ served, viewer }: Call, sent: readonly string[]): Promise<AskedPath[]> {
   const escaped = new Set<string>();
-  for (const batch of batchesOf(sent.filter((path) => path.search(ESCAPES) >= 0), BATCH)) {
+  for (const batch of batchesOf(sent.filter(mayBeEscaped), BATCH)) {
     const found = await resolvePaths(
       served.archive,
       viewer,

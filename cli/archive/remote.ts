@@ -93,6 +93,7 @@ export class RemoteArchive implements Requests {
   ): Promise<RequestStatus> {
     const paths: AskedPath[] = [];
     for await (const one of asked) if (paths.push(one) > MOST_PATHS) throw tooMuch();
+    if (paths.length === 0) throw new FsError(EINVAL, "no path is left to ask for");
     return await this.#value("POST", `${OWN}/requests`, { paths, ...options });
   }
 

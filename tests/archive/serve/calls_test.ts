@@ -218,7 +218,7 @@ Deno.test("past the limits of body, paths, calls under way and rate, calls are r
       "null",
       '{"files":[]}',
       '{"files":[{"path":1}]}',
-      "[".repeat(1e6),
+      "[".repeat(1e5),
       Uint8Array.of(255),
     ]
   ) {
@@ -228,6 +228,8 @@ Deno.test("past the limits of body, paths, calls under way and rate, calls are r
     await statusOf(JSON.stringify({ files: Array(MOST_PATHS + 1).fill({ path: "" }) })),
     413,
   );
+  assert.equal(await statusOf(`[${"{},".repeat(1e6)}`), 413);
+  assert.equal(await statusOf(JSON.stringify(filesOf('\\"'.concat("{[,".repeat(1e6))))), 201);
   let pulled = 0;
   const endless = () =>
     new ReadableStream({ pull: (to) => (pulled += 1 << 16, to.enqueue(new Uint8Array(1 << 16))) }, {

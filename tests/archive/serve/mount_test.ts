@@ -11,7 +11,7 @@ adminTest(
   . '${WORDS}'
   configure nas; archive init
   # The accounts of this mount namespace alone.
-  (cat /etc/passwd; echo alice:x:4201:4201::/:/bin/false) >passwd; mount --bind passwd /etc/passwd
+  (cat /etc/passwd; printf '%s:x:%d:4201::/:/bin/false\n' alice 4201 bob 4202) >passwd; mount --bind passwd /etc/passwd
   (cat /etc/group; echo lab:x:4277:alice) >group; mount --bind group /etc/group
   install -d -m 750 -g lab $MNT/lab; install -d -m 700 $MNT/closed
   for name in 'lab/a b' lab/$'\xff' closed/secret; do cp original "$MNT/$name"; done
@@ -48,6 +48,9 @@ adminTest(
   has "$(remote stage -r lab)" '^staged 1 file .* 2 already online'
   is "$(online_blocks $MNT/closed/secret)" 0
 
+  # A number that has gone to another account.
+  bobs=$(archive token bob); sed s/^bob:/eve:/ passwd >next; cat next >passwd
+  BEARER_TOKEN=$bobs refused 'token is missing' remote requests
   archive token --revoke $(archive token --list alice | cut -d ' ' -f 1)
   refused 'token is missing, wrong or expired' remote requests
   kill $server; wait $server; stop_agent; down
