@@ -407,6 +407,19 @@ stepAlone("by hand, a line of fstab is mounted and refused as ever", ["fstab"], 
   await host.sh("systemctl start mnt-vol.mount; ls /mnt/vol; systemctl stop mnt-vol.mount");
 });
 
+stepAlone("the server for other hosts, by its unit", ["unit"], async (host) => {
+  await host.sh(`echo 'SERVE_OPTIONS=--listen 127.0.0.1:8444' >>/etc/scoutfs/archive.env
+    systemctl enable --now scoutfs-serve; scoutfs archive token nobody >/root/token
+    seq 1000 >/mnt/vol/f; scoutfs archive release --wait /mnt/vol/f`);
+  const remote = "BEARER_TOKEN_FILE=/root/token scoutfs archive";
+  await host.until(`${remote} status --server http://127.0.0.1:8444 /f | grep offline`);
+  assert.match(
+    await host.sh(`${remote} stage --server http://127.0.0.1:8444 /f`),
+    /^staged 1 file/,
+  );
+  await host.sh("systemctl stop scoutfs-serve; ! systemctl is-failed scoutfs-serve");
+});
+
 stepAlone("the package: fenced, the past, updatedb and removal", ["unit"], async (host) => {
   await host.sh(`echo SCOUTFS_FENCED_RUN=/etc/scoutfs/fence >/etc/scoutfs/scoutfs-fenced.conf
     systemctl enable --now scoutfs-fenced scoutfs-past; systemctl enable scoutfs-archive@v
