@@ -122,7 +122,7 @@ export class RequestService implements AsyncDisposable {
     const dueAt = async (time: number) => {
       const entry = REQUESTS.entry(Math.max(time, OPEN + 2));
       const remove = entries.filter((name) => name !== entry[0]);
-      await changeAll(agent.volume, [{ ino, set: [entry], remove }]);
+      if (remove.length > 0) await changeAll(agent.volume, [{ ino, set: [entry], remove }]);
       return true;
     };
     const removal = task(() => inTurn(() => removeRequest(agent, ino, id)).then(() => true));

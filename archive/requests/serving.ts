@@ -240,7 +240,8 @@ export class Serving {
     const payer = uid === 0 || hold.endsWith(PAID)
       ? undefined
       : { uid, notePaid: () => agent.change({ ino, set: [[this.#hold, hold + PAID]] }) };
-    const staged = await this.stager.stage(agent, file, copies, { user: uid, signal, payer });
+    const demand = { user: uid, signal, payer, isPatient: this.record.head.keepMs > 0 };
+    const staged = await this.stager.stage(agent, file, copies, demand);
     const { result, reason } = staged;
     tell(staged);
     if (result === "later") {

@@ -53,7 +53,7 @@ export class Scheduler {
   }
 }
 
-/** `isPatient`: a program waits, and only damage ends that. A request also fails if it cannot fit. */
+/** `isPatient`: only damage is final. Otherwise a file also fails if it cannot fit now. */
 export async function outcomeOfStaging(
   agent: Agent,
   file: Subject,

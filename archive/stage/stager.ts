@@ -15,6 +15,7 @@ import { outcomeOfStaging, Scheduler } from "./scheduler.ts";
 import { bytesLacking, stageFile } from "./stage_file.ts";
 import { type Outcome, outcome, type Subject } from "../copies/survey.ts";
 import { thawFile } from "../read/thaw.ts";
+import { NoRoomError } from "../space/room.ts";
 import { type Waiters, WaiterService } from "./waiter_service.ts";
 import type { Waits } from "./waits.ts";
 
@@ -29,6 +30,8 @@ export interface Payer {
 
 export interface Demand extends Pick<Claimant, "user" | "signal"> {
   readonly payer?: Payer | undefined;
+  /** Nobody is there to ask again, so a lack of room that may pass is no failure. */
+  readonly isPatient?: boolean;
 }
 
 export class Stager {
@@ -82,7 +85,7 @@ export class Stager {
     agent: Agent,
     file: Subject,
     copies: Copies,
-    { user, signal }: Demand,
+    { user, signal, isPatient = false }: Demand,
     count: (bytes: number) => void = () => {},
   ): Promise<Outcome> {
     const onData = (bytes: number) => {
@@ -96,6 +99,7 @@ export class Stager {
         stageFile(agent, file, copies, { via, onData })
           .catch((e) => thawFile(agent, copies, file.info, e)),
     );
-    return await outcomeOfStaging(agent, file, failure, false);
+    const mayPass = failure instanceof NoRoomError && !failure.isForEver;
+    return await outcomeOfStaging(agent, file, failure, isPatient && mayPass);
   }
 }

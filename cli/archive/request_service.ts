@@ -24,8 +24,8 @@ const MOST_PER_USER = 8, MOST_AT_ONCE = 128;
 /** Calls that take paths. Each can take tens of megabytes. */
 const LARGE_AT_ONCE = 3;
 const MOST_LINE_CHARS = 250_000, MOST_CANCELLED_CHARS = 16 << 20, ITEMS_PER_LINE = 256;
-/** A user that neither sends nor reads for so long has lost her turn. */
-const SILENCE_MS = 60_000;
+/** For all that a user sends, and for her taking each line of the answer. */
+const PATIENCE_MS = 60_000;
 const RETRY_MS = 10_000;
 
 const CALL = v.variant("call", [
@@ -48,13 +48,14 @@ const PATH = v.object({
 /** One connection. */
 class Caller {
   readonly #lines: AsyncIterator<string>;
+  #leftMs = PATIENCE_MS;
 
   constructor(private readonly socket: Socket) {
     this.#lines = linesOf(socket, MOST_LINE_CHARS)[Symbol.asyncIterator]();
   }
 
-  async #patiently<T>(work: Promise<T>): Promise<T> {
-    const timer = setTimeout(() => this.socket.destroy(), SILENCE_MS);
+  async #patiently<T>(work: Promise<T>, ms = PATIENCE_MS): Promise<T> {
+    const timer = setTimeout(() => this.socket.destroy(), ms);
     return await work.finally(() => clearTimeout(timer));
   }
 
@@ -64,7 +65,10 @@ class Caller {
 
   async receive<T extends v.GenericSchema>(schema: T): Promise<v.InferOutput<T>> {
     try {
-      return v.parse(schema, JSON.parse((await this.#patiently(this.#lines.next())).value));
+      const began = performance.now(),
+        line = await this.#patiently(this.#lines.next(), this.#leftMs);
+      this.#leftMs = Math.max(0, this.#leftMs - (performance.now() - began));
+      return v.parse(schema, JSON.parse(line.value));
     } catch {
       throw new FsError(
         EINVAL,

@@ -37,11 +37,11 @@ const BUSY_MS = 200;
 export const requestSocketOf = ({ device }: MountEntry): string =>
   `${runtimeDir()}/questions/${device}.requests`;
 
-type Paths = Iterable<unknown> | AsyncIterable<unknown>;
+type Paths = readonly unknown[];
 
 async function sendPaths(socket: Socket, paths: Paths): Promise<void> {
   let texts: string[] = [], chars = 0;
-  for await (const path of paths) {
+  for (const path of paths) {
     if (!socket.writable) return;
     chars += texts[texts.push(JSON.stringify(path)) - 1].length;
     if (chars < LINE_CHARS) continue;
@@ -57,7 +57,9 @@ export class AgentRequests implements Requests {
   constructor(private readonly mount: MountEntry) {}
 
   async submit(paths: Iterable<AskedPath> | AsyncIterable<AskedPath>, options: SubmitOptions = {}) {
-    return (await this.#all<RequestStatus>({ call: "submit", options }, paths))[0];
+    // The agent gives a caller only so much time for sending them.
+    const all = await Array.fromAsync(paths);
+    return (await this.#all<RequestStatus>({ call: "submit", options }, all))[0];
   }
 
   async status(id: string): Promise<RequestStatus> {

@@ -8,15 +8,13 @@ const library = Deno.readTextFileSync(
 );
 const [, EXAMPLE] = /## The archive\n[^]*?```ts\n([^]*?)```/.exec(library)!;
 
-const BEGIN = String.raw`. '${WORDS}'
+adminTest(
+  "a user and a program ask for files, wait and let them go, while agents come and go",
+  String.raw`. '${WORDS}'
   install_for_users; configure nas; chmod 600 $TOML; archive init
   mkdir $MNT/d; odd=$MNT/d/$'\xff\n'; echo odd >"$odd"
   for name in a b; do cp original $MNT/d/$name; done; install -m600 original $MNT/secret
-  archive release -r --wait $MNT`;
-
-adminTest(
-  "a user asks for files, waits for them and lets them go, while agents come and go",
-  String.raw`${BEGIN}
+  archive release -r --wait $MNT
   refused 'no archive agent on this host' user stage -d $MNT/d/a
   start_agent; mv nas away
   id=$(user stage --detach --keep 3d -r $MNT/d)
@@ -47,13 +45,8 @@ adminTest(
   eventually 'archive requests | grep -q staging'
   kill $asker; wait $asker || is $? 143
   is "$(archive requests | grep -c staging)" 0
-  stop_agent; down; scoutfs fsck -n $META $DATA`,
-);
 
-adminTest(
-  "the library stages, finds and judges for a user, and copies and releases for root",
-  String.raw`${BEGIN}
-  start_agent
+  rm -rf nas; mv away nas; archive release -r $MNT/d
   cat >program/example.ts <<'END'
 ${EXAMPLE.replace('"scoutfs"', '"./dist/mod.ts"')}END
   cat >program/calls.ts <<'END'
@@ -70,13 +63,13 @@ const signal = AbortSignal.abort("no more");
 await assert.rejects(all(archive.find(top, {}, { signal })), (e) => e === "no more");
 await assert.rejects(archive.stage([top + "/d/a"], { signal }), (e) => e === "no more");
 for await (const _ of archive.status([top + "/d"])) break;
-const [{ id }, ...others] = await archive.requests();
-assert.deepEqual(others, []);
+const held = (await archive.requests()).filter(({ state }) => state === "done");
+assert.deepEqual(held.map(({ uid }) => uid), isRoot ? [0, 1234] : [1234]);
 if (isRoot) {
-  await archive.cancel(id);
+  for (const { id } of held) await archive.cancel(id);
   Deno.writeTextFileSync(top + "/new", "new");
   const results = [...await all(archive.copy([top + "/new"])), ...await all(archive.release([top]))];
-  assert.equal(results.filter(({ result }) => result === "done").length, 4);
+  assert.equal(results.filter(({ result }) => result === "done").length, 5);
 } else await assert.rejects(all(archive.release([top])), { errno: 1 });
 END
   chmod a+r program/*.ts; printf '%s\n' $MNT/d/a $MNT/d/b >list
@@ -85,5 +78,5 @@ END
   DENO_DIR=$PWD/home as_user $run program/calls.ts $MNT $TOML
   $run program/calls.ts $MNT $TOML
   fails 1 'is not' is_online $MNT/new
-  stop_agent; down`,
+  stop_agent; down; scoutfs fsck -n $META $DATA`,
 );

@@ -227,6 +227,21 @@ Deno.test("a file that cannot fit, or has no good copy, fails alone and is not h
   assert.deepEqual([traces(rig).length, large.isOffline()], [2, true]);
 });
 
+Deno.test("a request with a hold waits for room, and one without fails", async () => {
+  const { rig, files: [file], user } = await released(["f"]), { disk } = rig;
+  rig.set({ rules: [rule("scratch", []), rule("", ["a"])] });
+  rig.file("scratch", 9.5 * SIZE);
+  disk.capacity = 10 * SIZE;
+  const [held, now] = [await user.ask(["f"]), await user.ask(["f"], { keepMs: 0 })];
+  await rig.once();
+  assert.match((await user.states(now))[0], /^f failed: it needs/);
+  assert.match((await user.status(held)).obstacle!, /^it needs/);
+  disk.remove(disk.at("scratch"));
+  await rig.once();
+  assert.deepEqual(await user.states(held), ["f online"]);
+  file.reads();
+});
+
 Deno.test("all thaws are ordered at once, and charged once however many agents come and go", async () => {
   const rig = await Rig.make(["a"], {
     packBytes: SIZE,

@@ -5,6 +5,7 @@
  * Storms alternate with calms, in which one `run --once` must catch up with everything.
  *
  * Demanded: no wrong byte is ever readable; no waiter gets an error, unless its pack was misread; in the end every file reads right;
+ * each stage request that was acknowledged is over after the next calm;
  * each point of a calm restores exactly its tree, and each other point only contents that were written,
  * unless the restore warns of a copy made during changes;
  * after each storm and calm the index equals a replay of the points.
@@ -17,6 +18,9 @@ import { runAgent, runOnce } from "../../../archive/agent/agent.ts";
 import { copyFiles, releaseFiles, stageFiles } from "../../../archive/agent/commands.ts";
 import { verify } from "../../../archive/verify/verify.ts";
 import { packKey, sha256Of } from "../../../archive/pack/manifest.ts";
+import { ROOT } from "../../../archive/query/access.ts";
+import { isOver } from "../../../archive/requests/api.ts";
+import { VolumeRequests } from "../../../archive/requests/volume_requests.ts";
 import { restore } from "../../../archive/restore/restore.ts";
 import { type Archive, openArchive } from "../../../archive/state/home.ts";
 import { isFile } from "../../../archive/state/inodes.ts";
@@ -32,6 +36,9 @@ import { Users } from "./users.ts";
 const NOW = { wait: false, dryRun: false };
 const STORMS = 2, PROCESSES = 5;
 const KEPT_BYTES = 5000;
+const KEEP_MS = 2000;
+const EXCUSES =
+  /: (it was removed|No such file|Not a dir|it is not a regular|Too many levels|it needs \d+ MiB)/;
 const quiet = () => {};
 
 const COMMANDS: ((archive: Archive) => Promise<unknown>)[] = [
@@ -47,6 +54,8 @@ export const newTally = () => ({
   crashes: 0,
   released: 0,
   staged: 0,
+  /** Files of requests that were acknowledged, and that have come. */
+  requested: 0,
   /** Commits that left a piece partly online. */
   partlyStaged: 0,
   /** Those that a reader was waiting for. */
@@ -102,6 +111,8 @@ export class Life {
   /** By the time of each point: the tree, where nothing changed meanwhile. */
   readonly #points = new Map<number, string[] | null>();
   readonly #index: IndexCheck;
+  /** Those that were acknowledged since the last calm. */
+  readonly #requests: string[] = [];
   /** Errors of waiters that `#misread` explains. */
   excused = 0;
   /** The steps in which `b` has given wrong bytes. Nothing tells that from rot. */
@@ -144,9 +155,9 @@ export class Life {
       for (let i = 0; i < 20; i++) users.act();
       site.disk.capacity = site.disk.usedBytes + users.pick([20_000, 80_000, 2 ** 40]);
       for (let i = 0; i < PROCESSES; i++) {
-        await Promise.all(
-          [users.pick([runAgent, runOnce]), users.pick(COMMANDS)].map((p) => this.#inStorm(p)),
-        );
+        const programs: typeof COMMANDS = [users.pick([runAgent, runOnce]), users.pick(COMMANDS)];
+        if (site.random.oneIn(3)) programs.push((archive) => this.#request(archive));
+        await Promise.all(programs.map((p) => this.#inStorm(p)));
       }
       await this.#calm();
       if (site.random.oneIn(2)) await upgrade(await openArchive(site.env()));
@@ -155,6 +166,31 @@ export class Life {
     await this.#stageAll(site.disk, ["a", "b"]);
     for (const node of site.disk.tree().values()) users.check(node);
     for (const [at, tree] of this.#points) await this.#restore(at, tree);
+  }
+
+  async #request(archive: Archive): Promise<void> {
+    const { site } = this, requests = new VolumeRequests(archive, ROOT, "/");
+    const paths = [{ path: this.#users.pick(["", ...site.disk.tree().keys()]) }];
+    const { id } = await requests.submit(paths, { recursive: true, keepMs: KEEP_MS });
+    if (site.random.oneIn(4)) await requests.cancel(id);
+    else this.#requests.push(id);
+  }
+
+  /** Only a file that is gone, that was misread, or that was too large for the device, may have failed. */
+  async #checkRequests(archive: Archive): Promise<void> {
+    const requests = new VolumeRequests(archive, ROOT, "/");
+    for (const id of this.#requests.splice(0)) {
+      assert.ok(isOver(await requests.status(id)), `request ${id} is not over`);
+      for await (const { path, ino, state, reason } of requests.files(id)) {
+        if (state === "online") this.tally.requested++;
+        else if (!this.#isMisread(ino)) assert.match(`${path}: ${reason}`, EXCUSES);
+      }
+    }
+  }
+
+  #isMisread(ino: number): boolean {
+    return stampedPieces(this.site.disk.nodes.get(ino)?.xattrs ?? new Map())
+      .some(({ piece }) => this.#misread.has(`b: read ${packKey(piece.pack)}`));
   }
 
   /** The other storms release too little for readers to meet many large offline files. */
@@ -196,11 +232,7 @@ export class Life {
   #checkWaiters(): void {
     const { disk } = this.site;
     for (const ino of disk.failed.splice(0)) {
-      const pieces = stampedPieces(disk.nodes.get(ino)?.xattrs ?? new Map());
-      const isExcused = pieces.some(({ piece }) =>
-        this.#misread.has(`b: read ${packKey(piece.pack)}`)
-      );
-      assert.ok(isExcused, `a waiter of inode ${ino} got an error`);
+      assert.ok(this.#isMisread(ino), `a waiter of inode ${ino} got an error`);
       this.excused++;
     }
   }
@@ -251,6 +283,7 @@ export class Life {
     const archive = await openArchive(site.env());
     assert.deepEqual(await runOnce(archive), { hasUnsettled: false });
     assert.deepEqual([...archive.monitor.alerts], []);
+    await this.#checkRequests(archive);
     this.#points.set(site.now++, picture(site.disk, (node) => this.#users.expected(node)));
     this.tally.indexedPoints += await this.#index.check();
   }
