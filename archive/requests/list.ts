@@ -51,24 +51,28 @@ export interface Part {
   readonly notes: ReadonlyMap<number, Note>;
 }
 
-function noteAttributes({ random }: Archive, notes: Iterable<readonly [number, Note]>) {
+type Notes = Iterable<readonly [index: number, Note]>;
+
+function storedNotes(notes: Notes): string[] {
   const alike = Map.groupBy(notes, ([, { state, reason }]) => `${state} ${reason}`);
-  return alike.values().map((all): [string, string] => {
+  return alike.values().map((all) => {
     const [[, { state, reason }]] = all, short = reason?.slice(0, MOST_REASON_CHARS) ?? null;
-    const stored: StoredNote = [state, short, all.map(([index]) => index)];
-    return [NOTE + newId(random), JSON.stringify(stored)];
+    return JSON.stringify([state, short, all.map(([index]) => index)] satisfies StoredNote);
   }).toArray();
 }
+
+const noteAttributes = ({ random }: Archive, stored: readonly string[]) =>
+  stored.map((value) => [NOTE + newId(random), value] as const);
 
 export const addNotes = (
   archive: Archive,
   part: number,
-  notes: Iterable<readonly [number, Note]>,
-) => changeAll(archive.volume, [{ ino: part, set: noteAttributes(archive, notes) }]);
+  notes: Notes,
+) => changeAll(archive.volume, [{ ino: part, set: noteAttributes(archive, storedNotes(notes)) }]);
 
-/** A list before it is stored. An entry takes about 30 bytes of memory. */
+/** A list before it is stored. An entry takes about 30 bytes, outside the runtime's heap. */
 export class NewList {
-  readonly #parts: { text: string; notes: [number, Note][] }[] = [];
+  readonly #parts: { text: Uint8Array; notes: string[] }[] = [];
   #open = { entries: [] as string[], notes: [] as [number, Note][], bytes: 0, path: "" };
 
   add({ ino, version, bytes, wasOnline, path: whole }: Entry, failure?: string): void {
@@ -93,7 +97,8 @@ export class NewList {
   /** Returns the number of parts. */
   close(): number {
     const { entries, notes } = this.#open;
-    if (entries.length > 0) this.#parts.push({ text: `[${entries.join()}]`, notes });
+    const text = new TextEncoder().encode(`[${entries.join()}]`);
+    if (entries.length > 0) this.#parts.push({ text, notes: storedNotes(notes) });
     this.#open = { entries: [], notes: [], bytes: 0, path: "" };
     return this.#parts.length;
   }
@@ -102,7 +107,8 @@ export class NewList {
     const { volume } = archive;
     for (const [nr, { text, notes }] of this.#parts.splice(0).entries()) {
       const ino = await volume.create({ parent: record, name: `${nr}` }, { mode: S_IFREG | 0o600 });
-      await changeOne(volume, { ino, set: [[ENTRIES, text], ...noteAttributes(archive, notes)] });
+      const entries = [ENTRIES, new TextDecoder().decode(text)] as const;
+      await changeOne(volume, { ino, set: [entries, ...noteAttributes(archive, notes)] });
     }
   }
 }

@@ -15,6 +15,7 @@ import { Copies } from "../copies/copies.ts";
 import { type Agent, renewedAgent } from "../copies/destinations.ts";
 import { type Subject, survey } from "../copies/survey.ts";
 import { tapePlaces } from "../read/tape_order.ts";
+import { FilesByPlace } from "./by_place.ts";
 
 /** Files of a group begin so many at a time, while no more than that are under way. */
 const BATCH = 512;
@@ -76,46 +77,9 @@ class Section {
   }
 }
 
-/** Files by their places. Arrays of numbers take a third of the memory that objects would. */
-class Group {
-  readonly #inos: number[] = [];
-  readonly #nrs: number[] = [];
-  readonly #places: number[] = [];
-  readonly #sections: Section[] = [];
-  /** Indexes of the files that are left. */
-  readonly #left: number[] = [];
-  #isSorted = true;
+class Group extends FilesByPlace<Section> {
   /** Tells whoever works on the group of a change. */
   wake = () => {};
-
-  get isEmpty(): boolean {
-    return this.#left.length === 0;
-  }
-
-  add(ino: number, nr: number, place: number, section: Section): void {
-    this.#left.push(this.#inos.push(ino) - 1);
-    this.#nrs.push(nr);
-    this.#places.push(place);
-    this.#sections.push(section);
-    this.#isSorted = false;
-  }
-
-  addAll(other: Group): void {
-    other.#inos.forEach((ino, i) =>
-      this.add(ino, other.#nrs[i], other.#places[i], other.#sections[i])
-    );
-    this.wake();
-  }
-
-  /** The first files, without those that nobody wants any more. */
-  take(count: number) {
-    const places = this.#places;
-    if (!this.#isSorted) this.#left.sort((a, b) => places[b] - places[a] || b - a);
-    this.#isSorted = true;
-    return this.#left.splice(-count).reverse()
-      .map((i) => ({ ino: this.#inos[i], nr: this.#nrs[i], section: this.#sections[i] }))
-      .filter(({ section }) => !section.isStopped);
-  }
 }
 
 export class Plan {
@@ -154,8 +118,10 @@ export class Plan {
     for (const [cartridge, group] of groups) {
       const key = `${user} ${cartridge}`;
       if (cartridge === null) void this.#otherSlots.run(() => this.#work(group), user, true);
-      else if (this.#groups.has(key)) this.#groups.get(key)!.addAll(group);
-      else {
+      else if (this.#groups.has(key)) {
+        this.#groups.get(key)!.addAll(group);
+        this.#groups.get(key)!.wake();
+      } else {
         this.#groups.set(key, group);
         void this.#tapeSlots.run(
           () => this.#work(group, () => this.#groups.delete(key)),
@@ -176,11 +142,11 @@ export class Plan {
         await new Promise<void>((wake) => group.wake = wake);
         continue;
       }
-      const batch = group.take(BATCH);
+      const batch = group.take(BATCH).filter(({ owner }) => !owner.isStopped);
       if (batch.length === 0) continue;
       const looked = this.#look(batch);
       underWay += batch.length;
-      for (const { ino, nr, section } of batch) {
+      for (const { ino, nr, owner: section } of batch) {
         void section.run(async () => {
           const { agent, copies, found } = await looked;
           await section.order.stage(nr, found.get(ino) ?? errnoError(ENOENT), agent, copies);

@@ -1,0 +1,62 @@
+/**
+ * Millions of files that wait for staging, in the order of their places.
+ *
+ * Invariant: a file takes 28 bytes, and none of them in the runtime's heap. That grows to several times
+ * what lives in it before it is collected.
+ */
+
+/** Of each file: its inode, its number in its list, and its place. */
+const FIELDS = 3;
+
+export class FilesByPlace<Owner> {
+  #fields = new Float64Array(16 * FIELDS);
+  /** Indexes of files. Those from `#taken` on are left. */
+  #order = new Uint32Array(16);
+  #count = 0;
+  #taken = 0;
+  #isSorted = true;
+  /** Each has the files from its index on, up to the next one's. */
+  readonly #owners: { readonly from: number; readonly owner: Owner }[] = [];
+
+  get isEmpty(): boolean {
+    return this.#taken === this.#count;
+  }
+
+  add(ino: number, nr: number, place: number, owner: Owner): void {
+    const index = this.#count++;
+    if (index === this.#order.length) {
+      this.#order = new Uint32Array(this.#order.buffer.transfer(2 * this.#order.byteLength));
+      this.#fields = new Float64Array(this.#fields.buffer.transfer(2 * this.#fields.byteLength));
+    }
+    this.#isSorted &&= index === this.#taken || this.#placeOf(this.#order[index - 1]) <= place;
+    this.#order[index] = index;
+    this.#fields.set([ino, nr, place], index * FIELDS);
+    if (this.#owners.at(-1)?.owner !== owner) this.#owners.push({ from: index, owner });
+  }
+
+  /** Of one from which nothing was taken. */
+  addAll(other: FilesByPlace<Owner>): void {
+    for (let index = 0; index < other.#count; index++) {
+      const { ino, nr, owner } = other.#fileAt(index);
+      this.add(ino, nr, other.#placeOf(index), owner);
+    }
+  }
+
+  /** The first of those that are left. */
+  take(count: number): { ino: number; nr: number; owner: Owner }[] {
+    const left = this.#order.subarray(this.#taken, this.#count);
+    if (!this.#isSorted) left.sort((a, b) => this.#placeOf(a) - this.#placeOf(b) || a - b);
+    this.#isSorted = true;
+    this.#taken += Math.min(count, left.length);
+    return Array.from(left.subarray(0, count), (index) => this.#fileAt(index));
+  }
+
+  #placeOf(index: number): number {
+    return this.#fields[index * FIELDS + 2];
+  }
+
+  #fileAt(index: number) {
+    const { owner } = this.#owners.findLast(({ from }) => from <= index)!;
+    return { ino: this.#fields[index * FIELDS], nr: this.#fields[index * FIELDS + 1], owner };
+  }
+}
