@@ -74,6 +74,13 @@ function aspectsOf(fields: Fields): Aspects {
   };
 }
 
+/** Owner, mode and ACLs. */
+export const hasAccessOf = (info: InodeInfo, record: InodeRecord): boolean =>
+  aspectsIn(info).access === aspectsOf(record).access;
+
+const aspectsIn = (info: InodeInfo): Aspects =>
+  aspectsOf({ ...info, mtime: storedTime(info.mtime), xattrs: [...info.xattrs] });
+
 /** What an inode gets that is made from the entry now. It lacks the `version`. */
 export const baselineOf = (
   nr: number,
@@ -134,7 +141,7 @@ export function changesOf(
   source: Baseline,
   isRewritten?: boolean,
 ): Changes {
-  const volume = aspectsOf({ ...info, mtime: storedTime(info.mtime), xattrs: [...info.xattrs] });
+  const volume = aspectsIn(info);
   const isWritten = base.isAdopted ||
     (base.version ?? `${info.dataVersion}`) !== `${info.dataVersion}`;
   const [of, at] = base.revision ?? [];

@@ -24,6 +24,7 @@ import {
   baselineAttribute,
   baselineOf,
   changesOf,
+  hasAccessOf,
   hasSide,
   isAsImported,
   merged,
@@ -193,7 +194,9 @@ export class Directories {
     }
     if (given === undefined) return this.#keep(path, info);
     const { record, baseline } = given, changes = base && changesOf(base, info, baseline);
-    const difference = changes ? null : differenceOf(info, record);
+    const difference = changes
+      ? null
+      : differenceOf(info, record) ?? (hasAccessOf(info, record) ? null : "another ACL");
     if (difference !== null) {
       making.counts.present++;
       making.note(path, `exists with ${difference}, and was left as it is`);
@@ -265,7 +268,7 @@ export class Directories {
     const fields: InodeRecord = JSON.parse(record!);
     const times = { atime: timeOf(fields.atime), mtime: timeOf(fields.mtime) };
     await (due === "all"
-      ? workshop.finishDirectory(ino!, fields, (why) => making.problem(unescaped(path), why))
+      ? workshop.finishDirectory(ino!, fields, (why) => making.refused(unescaped(path), ino!, why))
       : volume.setFields(ino!, { times }))
       .catch((e) => making.fail(unescaped(path), e));
   }

@@ -19,11 +19,13 @@ import { newFile } from "../restore/new_inodes.ts";
 import { Imports } from "../state/imports.ts";
 import { describeOne, isDirectory, isFile } from "../state/inodes.ts";
 import { IMPORTED_VERSION, type Origin, originAttributes, originOf } from "../state/origin.ts";
+import { trustedStamp } from "../state/stamp.ts";
 import {
   type Baseline,
   baselineAt,
   baselineAttribute,
   changesOf,
+  hasAccessOf,
   hasSide,
   isAsImported,
   mayBeRewritten,
@@ -188,9 +190,13 @@ export class Files {
     if (!mayBeRewritten(base, baseline)) return undefined;
     if (origin === null) return false;
     if (changesOf(base, found, base).contents !== "none") return undefined;
+    return !await this.#hasContents(found, origin);
+  }
+
+  async #hasContents(found: InodeInfo, origin: Origin): Promise<boolean> {
     const { archive } = this.making;
     await using reader = archive.openSource(this.source);
-    return !await hasContentsOf(archive, found, reader, origin);
+    return await hasContentsOf(archive, found, reader, origin);
   }
 
   /** Of what this import has not made, or an older version of it has. */
@@ -214,10 +220,18 @@ export class Files {
       making.problem(path, `exists, but an earlier import cannot read it (${obstacle}): ${advice}`);
       return null;
     }
-    const fields = differenceOf(found, record), version = `${found.dataVersion}`;
+    const fields = differenceOf(found, record) ??
+      (hasAccessOf(found, record) ? null : "another ACL");
+    const version = `${found.dataVersion}`;
     if (fields !== null) making.note(path, `exists with ${fields}, and was left as it is`);
     else if (!isOfOtherImport) {
-      const isAdopted = own === null && !isAsImported(found, making.inSource(path)) || undefined;
+      const mayTake = own === null && isAsImported(found, making.inSource(path));
+      // A stream cannot be read a second time, and a file without a copy has no checksum.
+      const isProven = mayTake && (origin === null || !file.data && trustedStamp(found) !== null);
+      if (isProven && origin !== null && !await this.#hasContents(found, origin)) {
+        return making.problem(path, "exists with other contents, and was left as it is"), null;
+      }
+      const isAdopted = own === null && !isProven || undefined;
       await making.setBaseline(found, { ...file.baseline, version, isAdopted });
     }
     making.counts.present++;

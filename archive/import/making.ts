@@ -11,11 +11,17 @@ import type { SourceEntry } from "../base/import_source.ts";
 import { type InodeRecord, storedTime } from "../catalog/record.ts";
 import { IMAGINED } from "../restore/building.ts";
 import { namesOf } from "../restore/paths.ts";
-import { needsSteps, type Workshop } from "../restore/workshop.ts";
+import { isRefusal, needsSteps, type Workshop } from "../restore/workshop.ts";
 import type { Archive } from "../state/home.ts";
 import { changeOne, describeOne } from "../state/inodes.ts";
 import { IMPORTED_VERSION, type Origin } from "../state/origin.ts";
-import { type Baseline, baselineAttribute, isImportable, isStoredOn } from "./baseline.ts";
+import {
+  type Baseline,
+  baselineAttribute,
+  isImportable,
+  isStoredOn,
+  storedBaseline,
+} from "./baseline.ts";
 
 export interface ImportEvent {
   /** The first three are told only in a dry run. */
@@ -150,8 +156,7 @@ export class Making {
       this.counts.present++;
       return await this.setBaseline(info, baseline);
     }
-    this.count("updated", path);
-    if (this.workshop === null) return;
+    if (this.workshop === null) return this.count("updated", path);
     const { uid, gid, mode, xattrs } = record, kept = new Set(xattrs.map(([name]) => name));
     const remove = [...info.xattrs.keys()].filter((name) => isImportable(name) && !kept.has(name));
     const isOwned = uid === info.uid && gid === info.gid, names = [...kept, ...remove];
@@ -159,11 +164,22 @@ export class Making {
     await this.setBaseline(info, { ...baseline, access: null, attributes: null });
     // No mix of the old and the new may admit somebody whom both keep out.
     const mayMix = !isOwned || names.some((name) => name.startsWith("system."));
-    if (mayMix) await volume.setFields(ino, { mode: info.mode & mode & 0o700 });
+    const closed = info.mode & mode & (mayMix ? 0o700 : 0o7777);
+    if (mayMix || names.length > 0) await volume.setFields(ino, { mode: closed });
     if (!isOwned) await volume.setFields(ino, { owner: { uid, gid } });
-    if (names.length > 0) await changeOne(volume, { ino, set: xattrs, remove });
+    const [failure] = names.length === 0 ? [] : await volume.change([{ ino, set: xattrs, remove }]);
+    if (failure && !isRefusal(failure)) throw failure;
+    if (failure) return this.problem(path, `the volume refuses an attribute: ${failure.message}`);
     await volume.setFields(ino, { mode: mode & 0o7777 });
     await changeOne(volume, { ino, set: [baselineAttribute(baseline)] });
+    this.count("updated", path);
+  }
+
+  /** A new inode lacks an attribute. That is no change by a user, so each repeat tries and tells again. */
+  async refused(path: string | null, ino: number, why: string): Promise<void> {
+    const info = await describeOne(this.archive.volume, ino), base = storedBaseline(info, this.nr);
+    this.problem(path, why);
+    if (base !== null) await this.setBaseline(info, { ...base, access: null, attributes: null });
   }
 
   /** It is moved aside and judged again, since a user may just have written it or taken its name. */
@@ -232,7 +248,7 @@ export class Making {
     const { workshop } = this, made: (number | FsError)[] = [];
     if (workshop === null || inodes.length === 0) return inodes.map(() => IMAGINED);
     for (const [i, result] of (await this.archive.volume.make(inodes)).entries()) {
-      const onRefusal = (why: string) => this.problem(pathOf?.(i) ?? null, why);
+      const onRefusal = (why: string, ino: number) => this.refused(pathOf?.(i) ?? null, ino, why);
       made.push(
         needsSteps(result)
           ? await workshop.makeInSteps(inodes[i], onRefusal).catch(survivable)

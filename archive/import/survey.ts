@@ -9,6 +9,7 @@
  * Invariants:
  * - Whatever is unknown, unreadable or was reported counts as changed.
  * - A fingerprint is stored only if the directory had all the source's names after its times were read.
+ * - One that does not fit goes before the directory is changed: the source may return to its old state.
  * - Every name of a file with several names is looked at, or a new one could not be linked.
  */
 
@@ -41,6 +42,7 @@ export class Survey {
   /** All else that a fingerprint depends on. */
   #terms = "";
   #hasUnchanged = false;
+  #maySkip = false;
 
   constructor(
     private readonly making: Making,
@@ -62,7 +64,7 @@ export class Survey {
     // A repair can remove names and leave the times as they are.
     const repaired = (await making.archive.volume.damage())?.lossyRepairAt ?? 0;
     this.#terms = JSON.stringify([making.nr, excludes.toSorted(), repaired]);
-    if (!maySkip) return;
+    this.#maySkip = maySkip;
     using phase = making.archive.monitor.begin("looking for changes", "directory");
     await this.#compare("", await making.findPath(to), isExcluded);
     const sql = "SELECT * FROM surveyed WHERE id > ? ORDER BY id LIMIT 512";
@@ -93,9 +95,11 @@ export class Survey {
     });
     const stored = info.xattrs.get(FINGERPRINT);
     const wanted = digest === null ? null : this.#fingerprintOf(path, digest, info);
-    if (wanted === null || stored !== wanted && (deletes || stored !== wanted + MORE)) {
-      return this.#setDue(path);
+    const isSame = wanted !== null && (stored === wanted || stored === wanted + MORE);
+    if (!isSame && stored !== undefined && making.workshop !== null) {
+      await changeAll(making.archive.volume, [{ ino: info.ino, remove: [FINGERPRINT] }]);
     }
+    if (!isSame || !this.#maySkip || (deletes && stored !== wanted)) return this.#setDue(path);
     tables.run("INSERT INTO unchanged VALUES(?)", escaped(path));
     this.#hasUnchanged = true;
     making.counts.present += files + (path === "" || this.#isDue(path) ? 0 : 1);

@@ -58,7 +58,7 @@ export async function unpack(making: Making, file: WantedFile, inode: WholeInode
     if (!await making.removeIfStill(file.link, file.replaces)) throw new FsError(EEXIST, CONFLICT);
     making.counts.replaced++;
   };
-  const onRefusal = (why: string) => making.problem(file.path, why);
+  const onRefusal = (why: string, ino: number) => making.refused(file.path, ino, why);
   const made = await workshop.makeInSteps(inode, onRefusal, { fill, makeRoom }).catch(survivable);
   return made instanceof DamageError && !isRead ? null : made;
 }

@@ -48,7 +48,7 @@ const changesOf = (
 });
 
 /** What the volume says of an attribute that it will never take. */
-const isRefusal = (e: unknown): e is FsError =>
+export const isRefusal = (e: unknown): e is FsError =>
   e instanceof FsError && [EINVAL, E2BIG, ERANGE, EOPNOTSUPP, EPERM].includes(e.errno);
 
 /** Whether `makeInSteps` may succeed where `Volume.make` has given this result. */
@@ -56,7 +56,7 @@ export const needsSteps = (result: number | FsError | null): boolean =>
   result === null || isRefusal(result);
 
 /** It gets the line that reports a refused attribute. */
-type OnRefusal = (why: string) => void;
+type OnRefusal = (why: string, ino: number) => unknown;
 
 const closedMode = (mode: number): number => mode & ~0o6077;
 
@@ -130,7 +130,7 @@ export class Workshop {
     const refusal = await this.#setXattrs(ino, mode, set);
     await filling?.makeRoom().catch(discard);
     await volume.rename(link, inode.link);
-    if (refusal !== null) onRefusal(refusal);
+    if (refusal !== null) await onRefusal(refusal, ino);
     return ino;
   }
 
@@ -170,7 +170,7 @@ export class Workshop {
     const fields = fieldsOf(
       refusal === null ? record : { ...record, mode: closedMode(record.mode) },
     );
-    if (refusal !== null) onRefusal(refusal);
+    if (refusal !== null) await onRefusal(refusal, ino);
     // The root was there before the restore, and has no mark.
     if (ino !== ROOT_INO && await volume.finishDirectory(ino, UNFINISHED, fields)) return;
     await volume.setFields(ino, changesOf(fields));

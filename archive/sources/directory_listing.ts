@@ -182,8 +182,13 @@ export class DirectoryListing implements SourceListing {
     // With the identity, since a number that is used again while we list is another inode.
     const shared = kindOf(stat) === "linked" ? `${stat.device} ${identityOf(stat)}` : undefined;
     const location = locationOf(path, stat);
+    // Renaming a directory can bring another file with the same ctime to this path. Filesystems that keep
+    // no ctime may not keep inode numbers either.
+    const own = this.#keepsCtime.get(stat.device) ? `${stat.exactIno} ` : "";
     // A copy of the source has other ctimes.
-    const revision = location ? [`${this.address.ino}`, timeText(stat.ctime)] as const : undefined;
+    const revision = location
+      ? [`${this.address.ino}`, own + timeText(stat.ctime)] as const
+      : undefined;
     return {
       path,
       mode,

@@ -2,6 +2,8 @@
 
 import assert from "node:assert/strict";
 import { DirectoryDigest } from "../../../archive/sources/directory_digest.ts";
+import { E2BIG } from "../../../format/errno.ts";
+import { errnoError } from "../../../fs/io/errors.ts";
 import { openFile } from "../../../fs/live/file.ts";
 import { testUnless, whyNoTmpfs } from "../../helpers/needs.ts";
 import { ImportRig } from "./rig.ts";
@@ -116,4 +118,59 @@ Deno.test("there is no digest while a further change could get the same ctime", 
   };
   assert.deepEqual([99_000, 100_010, 100_030].map((ms) => hasDigest(1, ms)), [false, false, true]);
   assert.deepEqual([101_900, 102_100].map((ms) => hasDigest(0, ms)), [false, true]);
+});
+
+Deno.test("directories that have changed places bring their own files, whatever their times", async () => {
+  // Files that are written within one tick of the kernel have one ctime.
+  for (let tries = 1, areTwins = false; !areTwins; tries++) {
+    assert.ok(tries < 100, "no two files got the same times");
+    using rig = await imported({}, "mkdir -p src/p src/q; echo p >src/p/f; echo q >src/q/f");
+    areTwins = new Set(rig.sh("stat -c '%y %z' src/[pq]/f").trim().split("\n")).size === 1;
+    rig.sh(`cd src; mv p t; mv q p; mv t q; ${SETTLE}`);
+    assert.deepEqual(await rig.import("src", DELETE), []);
+    await rig.stage();
+    assert.deepEqual(rig.listing(), rig.place.listing("src"));
+  }
+});
+
+Deno.test("a source that returns to an earlier state is not skipped", async () => {
+  using rig = await imported();
+  rig.disk.edit(rig.ino("in/many/aa")).uid = 7;
+  const { mode } = rig.disk.get(rig.ino("in/many/ab"));
+  rig.sh(`mv src first; cp -a first src; chmod 600 src/many/aa; chmod 666 src/many/ab; ${SETTLE}`);
+  assert.match(`${await rig.import()}`, /in\/many\/aa: it has changed both/);
+  rig.sh("rm -r src; mv first src");
+  await rig.import();
+  assert.equal(rig.disk.get(rig.ino("in/many/ab")).mode, mode);
+});
+
+Deno.test("another source takes no file over that has other contents, or lacks its ACL", async () => {
+  using rig = await imported();
+  rig.sh(`cp -a src other; cd other; echo A >a; touch -r ../src/a a; setfacl -m u:9:0 d/f`);
+  const told = `${await rig.import("other")}`;
+  assert.match(told, /in\/a: exists with other contents/);
+  assert.match(`${rig.notes}`, /in\/d\/f: exists with another ACL/);
+  rig.sh("rm other/a other/d/e/g");
+  await rig.import("other", DELETE);
+  assert.deepEqual(["in/a", "in/d/e/g"].map((path) => rig.disk.tree().has(path)), [true, false]);
+});
+
+Deno.test("a refused attribute is told by each repeat, and leaves nothing more open", async () => {
+  using rig = await ImportRig.begin();
+  const refusing = () => {
+    rig.step = (what) =>
+      /^(make|set user.big)$/.test(what) ? Promise.reject(errnoError(E2BIG)) : undefined;
+    return rig.import();
+  };
+  rig.sh(`${TREE}; setfattr -n user.big -v 1 a d; ${SETTLE}`);
+  assert.equal((await refusing()).length, 2);
+  await rig.once();
+  rig.sh(`cd src; chmod 600 d/f; setfattr -n user.big -v 1 d/f; ${SETTLE}`);
+  for (const _ of [1, 2]) assert.equal((await refusing()).length, 3);
+  const modes = ["in/a", "in/d", "in/d/f"].map((path) => rig.disk.get(rig.ino(path)).mode & 0o77);
+  assert.deepEqual(modes, [0, 0, 0]);
+  rig.step = () => {};
+  assert.deepEqual(await rig.import(), []);
+  await rig.stage();
+  assert.deepEqual(rig.listing(), rig.place.listing("src"));
 });

@@ -140,8 +140,8 @@ Deno.test("one bad path fails alone, and tells no more than the kernel would", a
 
   const other = await userOf(rig, 1001),
     unknown = { errno: ENOENT, message: `there is no request ${id}` };
-  for (const call of [other.status, other.cancel, other.forget, other.states]) {
-    await assert.rejects(call.call(other, id), unknown);
+  for (const call of ["status", "cancel", "forget", "states"] as const) {
+    await assert.rejects(other[call](id), unknown);
   }
   assert.deepEqual([await other.list(), (await (await userOf(rig, 0)).list()).length], [[], 3]);
 });
