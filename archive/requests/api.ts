@@ -12,7 +12,7 @@ export interface AskedPath {
   readonly path: string;
   /** What answers call it. Default: `path`. */
   readonly shown?: string | undefined;
-  /** A program has listed it: a link is not followed, and what is no regular file is left out. */
+  /** A program has listed it: what is no regular file is left out, and without a hold so is a link. */
   readonly isListed?: boolean | undefined;
 }
 

@@ -33,7 +33,13 @@ export class Gathering {
   readonly asked = { files: 0, bytes: 0 };
   /** What is to be fetched. */
   readonly offline = { files: 0, bytes: 0 };
-  readonly demand = { files: 0, space: 0, newSpace: 0, newSpaceOfUser: 0 } satisfies Demand;
+  readonly demand = {
+    files: 0,
+    offlineFiles: 0,
+    space: 0,
+    newSpace: 0,
+    newSpaceOfUser: 0,
+  } satisfies Demand;
   readonly #seen = new InodeSet();
   readonly #dirs: { ino: number; shown: string }[] = [];
 
@@ -96,11 +102,11 @@ export class Gathering {
     const holdersOf = await holdLookup(archive, files);
     for (const info of files) {
       const space = info.onlineBlocks * SM_SIZE + bytesLacking(info), found = holdersOf(info);
-      if (info.offlineBlocks > 0) this.offline.files++;
+      if (info.offlineBlocks > 0) demand.offlineFiles = ++this.offline.files;
       this.offline.bytes += Math.min(info.size, info.offlineBlocks * SM_SIZE);
       // It will fail by itself.
       if (space > this.options.deviceBytes) continue;
-      const holders = found instanceof FsError ? [] : found;
+      const holders = found instanceof FsError ? [] : found.filter(({ head }) => head.hasShare);
       demand.space += space;
       if (holders.length === 0) demand.newSpace += space;
       if (!holders.some(({ head }) => head.uid === viewer.uid)) demand.newSpaceOfUser += space;

@@ -20,8 +20,9 @@ export const MOST_REQUESTS = { ofUser: 10_000, ofAll: 50_000 };
 /** Of one request. Space is in bytes of the data device. */
 export interface Demand {
   readonly files: number;
+  readonly offlineFiles: number;
   readonly space: number;
-  /** Of the files that no request holds yet. */
+  /** Of the files that no request holds yet within a share. */
   readonly newSpace: number;
   /** Of those that no request of its user holds. */
   readonly newSpaceOfUser: number;
@@ -43,20 +44,40 @@ export const filesTotal = (uid: number): string => `${TOTAL}${TOTALS}.${FILES}.$
 /** On a record until its holds end. */
 export const spaceTotal = (uid: number): string => `${TOTAL}${TOTALS}.${SPACE}.${uid}`;
 
-/** `own`: of a request that is recorded already, and is left out. */
-export async function usagesOf({ volume }: Archive, uid: number, own?: Demand): Promise<Usages> {
-  const ofUser = { requests: own ? -1 : 0, files: -(own?.files ?? 0), space: -(own?.space ?? 0) };
-  const ofAll = { ...ofUser };
+/**
+ * `own`: of a request that is recorded already, and is left out. `share`: what one user can hold. More
+ * than that comes from asking twice for the same files, and must not keep the others out.
+ */
+export async function usagesOf(
+  { volume }: Archive,
+  uid: number,
+  { own, share = Infinity }: { own?: Demand | undefined; share?: number } = {},
+): Promise<Usages> {
+  const none = () => ({ requests: 0, files: 0, space: 0 }), ofUser = none(), ofAll = none();
+  const users = new Map([[uid, ofUser]]);
+  if (own) Object.assign(ofUser, { requests: -1, files: -own.files, space: -own.space });
   for await (const totals of volume.totals(TOTALS, FILES, SPACE)) {
     for (const { name: [, kind, user], total, count } of totals) {
-      for (const usage of Number(user) === uid ? [ofUser, ofAll] : [ofAll]) {
-        usage[kind === FILES ? "files" : "space"] += Number(total);
-        if (kind === FILES) usage.requests += Number(count);
-      }
+      const usage = users.get(Number(user)) ?? none();
+      users.set(Number(user), usage);
+      usage[kind === FILES ? "files" : "space"] += Number(total);
+      if (kind === FILES) usage.requests += Number(count);
     }
+  }
+  for (const [user, { requests, files, space }] of users) {
+    ofAll.requests += requests;
+    ofAll.files += files;
+    ofAll.space += user === 0 ? space : Math.min(space, share);
   }
   return { ofUser, ofAll };
 }
+
+/** It ends when its files are online, and brings no more online than a reader could. */
+export const needsNoShare = (
+  uid: number,
+  keepMs: number,
+  { files, offlineFiles }: Demand,
+): boolean => keepMs === 0 && (uid === 0 || files === 1 || offlineFiles === 0);
 
 const mib = (bytes: number, round = Math.floor): string => `${round(bytes / 2 ** 20)} MiB`;
 
@@ -92,8 +113,7 @@ export function spaceRefusal(
   if (demand.space > deviceBytes) {
     return new FsError(ENOSPC, `${needs}, and the data device has ${mib(deviceBytes)}`);
   }
-  // Whoever may read a file can bring it online anyway.
-  if (keepMs === 0 && (uid === 0 || demand.files === 1)) return null;
+  if (needsNoShare(uid, keepMs, demand)) return null;
   const mostOfUser = uid === 0 ? Infinity : requests.perUser * deviceBytes;
   if (demand.newSpaceOfUser > 0 && ofUser.space + demand.newSpaceOfUser > mostOfUser) {
     const left = mib(Math.max(0, mostOfUser - ofUser.space));

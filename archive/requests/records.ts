@@ -40,6 +40,7 @@ import {
   countRefusal,
   type Demand,
   filesTotal,
+  needsNoShare,
   spaceRefusal,
   spaceTotal,
   usagesOf,
@@ -98,13 +99,14 @@ export async function gather(
     throw new FsError(EINVAL, `files can be kept for at most ${mostKeepMs / 1000} seconds`);
   }
   const { total: deviceBytes } = await archive.volume.dataSpace();
-  let usages = await usagesOf(archive, uid), hasForgotten = false;
+  const share = archive.policy.requests.perUser * deviceBytes;
+  let usages = await usagesOf(archive, uid, { share }), hasForgotten = false;
   const check = async (demand: Demand, own?: Demand) => {
-    if (own) usages = await usagesOf(archive, uid, own);
+    if (own) usages = await usagesOf(archive, uid, { own, share });
     if (countRefusal(uid, demand, usages) !== null && !hasForgotten) {
       hasForgotten = true;
       await forgetEnded(archive);
-      usages = await usagesOf(archive, uid, own);
+      usages = await usagesOf(archive, uid, { own, share });
     }
     const refusal = countRefusal(uid, demand, usages) ??
       spaceRefusal(archive, { uid, keepMs, deviceBytes }, demand, usages);
@@ -138,7 +140,8 @@ export async function createRequest(
     PRIVATE_DIRECTORY,
   );
   const ino = await volume.create({ parent, name: id }, { mode: PRIVATE_DIRECTORY });
-  const head = { id, uid, createdAt: clock.now(), keepMs, asked, parts: list.close() };
+  const hasShare = !needsNoShare(uid, keepMs, demand);
+  const head = { id, uid, createdAt: clock.now(), keepMs, asked, hasShare, parts: list.close() };
   let isHandedOver = false;
   // Where that fails, as when the mount is gone, an agent finds the request abandoned.
   stack.defer(async () => {

@@ -63,17 +63,25 @@ export class VolumeRequests implements Requests {
     { recursive = false, keepMs = this.archive.policy.requests.keepMs }: SubmitOptions = {},
   ): Promise<RequestStatus> {
     const { archive, viewer } = this;
-    const gathered = await gather(archive, viewer, this.#named(paths), { recursive, keepMs });
+    const gathered = await gather(archive, viewer, this.#named(paths, keepMs > 0), {
+      recursive,
+      keepMs,
+    });
     await using request = await createRequest(archive, gathered);
     await request.handOver();
     return statusOf(request.record, archive.clock.now());
   }
 
-  async *#named(paths: Iterable<AskedPath> | AsyncIterable<AskedPath>): AsyncIterable<Named[]> {
+  /** `isForJob`: a list names a job's inputs, and the job will follow the links among them. */
+  async *#named(
+    paths: Iterable<AskedPath> | AsyncIterable<AskedPath>,
+    isForJob: boolean,
+  ): AsyncIterable<Named[]> {
     const batch: AskedPath[] = [];
     const resolved = async () => {
       const asked = batch.splice(0);
-      const found = await resolvePaths(this.archive, this.viewer, this.mount, asked);
+      const followed = isForJob ? asked.map(({ path }) => ({ path })) : asked;
+      const found = await resolvePaths(this.archive, this.viewer, this.mount, followed);
       return asked.map(({ path, shown = path, isListed }, i) => ({
         shown,
         found: found[i],

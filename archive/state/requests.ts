@@ -30,6 +30,8 @@ export interface RequestHead {
   readonly createdAt: number;
   readonly keepMs: number;
   readonly asked: Amount;
+  /** Its files were found to fit into the shares of the data device that requests have. */
+  readonly hasShare: boolean;
   /** The number of parts of its list. */
   readonly parts: number;
 }

@@ -75,6 +75,16 @@ export async function connect(context: Context, path?: string): Promise<Connecti
   return { requests, asked, [Symbol.asyncDispose]: () => opened.disposeAsync() };
 }
 
+/** As `Connection.asked`, but a path outside the volume becomes one that fails within the request. */
+export function askedOrMissing({ asked }: Connection, shown: string, isListed: boolean): AskedPath {
+  try {
+    return asked(shown, isListed);
+  } catch (e) {
+    if (!(e instanceof FsError)) throw e;
+    return { path: "..", shown };
+  }
+}
+
 export const isAgentAway = (e: unknown): boolean =>
   e instanceof FsError && [ECONNREFUSED, ECONNRESET].includes(errnoOf(e));
 

@@ -8,7 +8,7 @@ import { EPERM } from "../../format/errno.ts";
 import { S_IFREG } from "../../format/linux.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { ask } from "./ask.ts";
-import { connect, watch } from "./connection.ts";
+import { askedOrMissing, connect, watch } from "./connection.ts";
 import type { ArchiveClient, FileFilter, FileOutcome, FileState, Paths } from "./library_types.ts";
 import type { Context } from "./report.ts";
 
@@ -53,7 +53,7 @@ export async function openClient(path: string, config: string): Promise<ArchiveC
       async function* asked(): AsyncIterable<AskedPath> {
         for await (const path of listOf(paths)) {
           signal?.throwIfAborted();
-          yield connection.asked(path, false);
+          yield askedOrMissing(connection, path, false);
         }
         signal?.throwIfAborted();
       }

@@ -10,7 +10,7 @@ import { errnoOf, FsError } from "../../fs/io/errors.ts";
 import { openFile } from "../../fs/live/file.ts";
 import { pause } from "../../fs/sys/pause.ts";
 import { UsageError } from "../terminal/command.ts";
-import { connect, type Connection, mountFor, watch } from "./connection.ts";
+import { askedOrMissing, connect, type Connection, mountFor, watch } from "./connection.ts";
 import { type FileOptions, Outcomes } from "./outcomes.ts";
 import { type ListOption, withListed } from "./path_list.ts";
 import { needsRecursive } from "./paths.ts";
@@ -76,9 +76,11 @@ async function byVolume(report: Report, paths: readonly string[], options: Stage
     const all = [...paths, ...listed].map((path, i): Given => [path, i >= paths.length]);
     return all.length === 0 ? [] : [all];
   }
+  const bad = new Set(paths);
   const add = (path: string, given: Given[]) => {
     const key = Deno.uid() === 0 ? null : mountFor(path).device;
     volumes.set(key, (volumes.get(key) ?? []).concat(given));
+    bad.delete(path);
   };
   for (const path of paths) {
     await report.attempt(async () => {
@@ -88,12 +90,15 @@ async function byVolume(report: Report, paths: readonly string[], options: Stage
   for (let first = 0, isAdded = false; !isAdded && first < listed.length; first++) {
     await report.attempt(() =>
       Promise.try(() => {
+        bad.add(listed[first]);
         mountFor(listed[first]);
         add(listed[first], listed.slice(first).map((path) => [path, true]));
         isAdded = true;
       })
     );
   }
+  // Whoever waits for the request later must learn of them too.
+  for (const path of options.detach ? bad : []) volumes.values().next().value?.push([path, false]);
   return [...volumes.values()];
 }
 
@@ -102,23 +107,43 @@ export async function stage(report: Report, paths: readonly string[], options: S
   const outcomes = new Outcomes(report, "stage", false);
   for (const given of await byVolume(report, paths, options)) {
     await using connection = await reach(report, options, given[0][0]);
-    const submit = () => connection.requests.submit(askedOf(report, connection, given), terms);
-    if (!options.detach) await stageNow(report, connection, submit, outcomes);
-    else {
-      const status = await submit();
+    const { requests } = connection;
+    if (options.detach) {
+      const status = await requests.submit(
+        given.map((one) => askedOrMissing(connection, ...one)),
+        terms,
+      );
       report.result(requestJson(status), status.id);
+      continue;
     }
+    const asked = [...askedOf(report, connection, given)],
+      submit = () => requests.submit(asked, terms);
+    const needsNoAgent = async () =>
+      terms.keepMs === 0 && options.server === undefined &&
+      await (await import("./user.ts")).tellIfOnline(
+        report,
+        given.map(([path]) => path),
+        options,
+        outcomes,
+      );
+    const status = await whenAgentRuns(report, submit, needsNoAgent);
+    if (status !== null) await stageNow(report, connection, status, outcomes);
   }
   if (!options.detach) outcomes.sumUp();
 }
 
-/** Like a reader, it waits for an agent to start. */
-async function whenAgentRuns(report: Report, submit: () => Promise<RequestStatus>) {
+/** Like a reader, it waits for an agent to start. Null: there is none, and it `needsNoAgent`. */
+async function whenAgentRuns(
+  report: Report,
+  submit: () => Promise<RequestStatus>,
+  needsNoAgent: () => Promise<boolean>,
+) {
   for (let waitedMs = 0;; waitedMs += AGENT_POLL_MS) {
     try {
       return await submit();
     } catch (e) {
       if (errnoOf(e) !== ECONNREFUSED) throw e;
+      if (waitedMs === 0 && await needsNoAgent()) return null;
       if (waitedMs === HINT_AFTER_MS) {
         report.note(`waiting for the agent: ${(e as FsError).message}`);
       }
@@ -130,10 +155,9 @@ async function whenAgentRuns(report: Report, submit: () => Promise<RequestStatus
 async function stageNow(
   report: Report,
   { requests }: Connection,
-  submit: () => Promise<RequestStatus>,
+  { id, keepMs }: RequestStatus,
   outcomes: Outcomes,
 ): Promise<void> {
-  const { id, keepMs } = await whenAgentRuns(report, submit);
   using listeners = new DisposableStack();
   for (const [name, nr] of Object.entries(SIGNALS) as [Deno.Signal, number][]) {
     const end = () => {

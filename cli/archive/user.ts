@@ -1,29 +1,62 @@
-/** `scoutfs archive stage --dry-run` for ordinary users. It needs no agent. */
+/** What an ordinary user's `scoutfs archive stage` does without an agent. */
 
+import { survivable } from "../../archive/base/errors.ts";
 import { Slots } from "../../archive/base/slots.ts";
+import type { Outcome } from "../../archive/copies/survey.ts";
 import { type FileOptions, Outcomes } from "./outcomes.ts";
 import { type ListOption, withListed } from "./path_list.ts";
-import type { Report } from "./report.ts";
+import type { Context, Report } from "./report.ts";
 import { visitAll, type Walk } from "./user_walk.ts";
 
 const OPEN_AT_ONCE = 8;
 
-export async function wouldStage(
-  report: Report,
+type Options = FileOptions & ListOption;
+
+/** Tells `done` of the files that are offline. */
+function look(
+  report: Context,
   paths: readonly string[],
-  options: FileOptions & ListOption,
-): Promise<void> {
-  const all = await withListed(paths, options), outcomes = new Outcomes(report, "stage", true);
+  options: Options,
+  tell: (file: Outcome) => void,
+) {
   const use: Walk["use"] = ({ path }, { ino, size: bytes, offlineBlocks }) => {
     const result = offlineBlocks === 0 ? "already" : "done";
-    return Promise.resolve(outcomes.add({ ino, path, bytes, reason: null, result }));
+    return Promise.resolve(tell({ ino, path, bytes, reason: null, result }));
   };
-  const walk = {
-    report,
-    recursive: options.recursive ?? false,
-    slots: new Slots(OPEN_AT_ONCE),
-    use,
-  };
-  await visitAll(walk, all, options.filesFrom === undefined);
+  const { recursive = false, filesFrom } = options, slots = new Slots(OPEN_AT_ONCE);
+  return visitAll({ report, recursive, slots, use }, paths, filesFrom === undefined);
+}
+
+export async function wouldStage(report: Report, paths: readonly string[], options: Options) {
+  const outcomes = new Outcomes(report, "stage", true);
+  await look(report, await withListed(paths, options), options, (file) => outcomes.add(file));
   outcomes.sumUp();
+}
+
+/** If no file is offline, it tells of all and returns true. Otherwise it says nothing. */
+export async function tellIfOnline(
+  report: Report,
+  paths: readonly string[],
+  options: Options,
+  outcomes: Outcomes,
+): Promise<boolean> {
+  const { options: common, monitor } = report;
+  const attempt: Context["attempt"] = (work) => work().catch((e) => void survivable(e));
+  let isOnline = true;
+  await look({ options: common, monitor, note() {}, attempt }, paths, options, ({ result }) => {
+    isOnline &&= result === "already";
+  });
+  if (!isOnline) return false;
+  await look(
+    report,
+    paths,
+    options,
+    (file) =>
+      outcomes.add(
+        file.result === "already"
+          ? file
+          : { ...file, result: "failed", reason: "it was just released" },
+      ),
+  );
+  return true;
 }

@@ -16,6 +16,7 @@ adminTest(
   for name in a b; do cp original $MNT/d/$name; done; install -m600 original $MNT/secret
   archive release -r --wait $MNT
   refused 'no archive agent on this host' user stage -d $MNT/d/a
+  archive stage $MNT/d/a; has "$(user stage $MNT/d/a)" '1 already online'; archive release $MNT/d/a
   start_agent; mv nas away
   id=$(user stage --detach --keep 3d -r $MNT/d)
   eventually "user requests $id | grep -q waiting"
@@ -36,6 +37,8 @@ adminTest(
     user stage --files-from list
   ours=$(archive stage -d $MNT/secret); archive wait $ours; is_online $MNT/secret
   refused "there is no request $ours" user cancel $ours
+  partly=$(user stage -d --keep 0s $MNT/d/a $MNT/none /etc/passwd) || is $? 1
+  fails 1 '2 of 3 files have failed' user wait $partly
   refused 'at most' user stage -d --keep 31d $MNT/d/b
   has "$(user --json stage $MNT/d/a $MNT/d/b)" '"result":"already".*"result":"done"'
 

@@ -170,6 +170,30 @@ Deno.test("what cannot fit, or is past a limit, is refused and leaves nothing", 
   assert.ok(both.some(({ status }) => status === "rejected"), "two that only fit alone were taken");
 });
 
+Deno.test("asking twice keeps nobody out, and requests without a share give none", async () => {
+  const { rig, user } = await released([...names("a", 4), ...names("b", 2), ...names("c", 6)]);
+  rig.disk.capacity = 10 * SIZE;
+  const [other, third] = [await userOf(rig, 1001), await userOf(rig, 1002)], ids = [];
+  for (let i = 0; i < 3; i++) ids.push(await user.ask(["a"]).finally(() => rig.once()));
+  ids.push(await other.ask(["b"]));
+  for (const id of ids) await (await userOf(rig, 0)).cancel(id);
+  await rig.release();
+  rig.places.a.fault = "away";
+  for (const path of names("c", 6)) await third.ask([path], { keepMs: 0 });
+  await rig.once();
+  await assert.rejects(third.ask(["c"]), { errno: EDQUOT });
+  rig.places.a.fault = null;
+  await rig.once();
+  await third.ask(["c"], { keepMs: 0 });
+});
+
+Deno.test("a request with a hold follows the links of a list", async () => {
+  const { rig, user } = await released(["f"]), listed = [{ path: "link", isListed: true }];
+  rig.disk.create(rig.disk.at("link"), { mode: S_IFLNK | 0o777, target: "f" });
+  const asked = async (keepMs: number) => (await user.submit(listed, { keepMs })).asked.files;
+  assert.deepEqual([await asked(0), await asked(HOUR)], [0, 1]);
+});
+
 Deno.test("ended requests give way to new ones, and open ones are bounded", async () => {
   const { user } = await released(names("d", 4)),
     before = [{ ...MOST_REQUESTS }, { ...MOST_FILES }];
