@@ -18,6 +18,7 @@ const tested = new Set([
   "docs/archive/encryption.md",
   "docs/archive/leaving.md",
   "docs/archive/monitoring.md",
+  "docs/archive/other-hosts.md",
   "docs/archive/reading-without-scoutfs.md",
   "docs/archive/reclaiming.md",
   "docs/archive/restoring-a-volume.md",

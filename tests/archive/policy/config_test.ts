@@ -44,6 +44,7 @@ Deno.test("a full file, with any line ends and byte order mark", () => {
       samFlags: false,
       rootOnly: undefined,
       release: { above: 0.85, downTo: 0.7 },
+      requests: { keepMs: DAY_MS, mostKeepMs: 30 * DAY_MS, perUser: 0.5, total: 0.7 },
       catalog: { targets: ["nas", "cloud"], everyMs: 900_000, keepMs: 90 * DAY_MS },
       reclaim: {
         everyMs: null,
