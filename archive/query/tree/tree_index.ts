@@ -31,6 +31,8 @@ export interface TreeState {
   readonly asOf: number | null;
   /** The volume has this number too, or a higher one, unless it has gone back (update.ts). */
   readonly serial: number;
+  /** The volume's `lossyRepairAt` when the index was begun. Absent: 0. */
+  readonly repairedAt?: number;
 }
 
 /**

@@ -21,7 +21,7 @@ import { sha256Of } from "../../pack/manifest.ts";
 import { awaitCommits } from "../../state/barrier.ts";
 import type { Archive } from "../../state/home.ts";
 import { isDirectory } from "../../state/inodes.ts";
-import { FOREVER } from "../../state/queues.ts";
+import { FOREVER, START } from "../../state/queues.ts";
 import { TreeChanges } from "./changes.ts";
 import { entriesOf, isNameless } from "./entry.ts";
 import type { TreeIndex } from "./tree_index.ts";
@@ -175,6 +175,16 @@ async function countUpdate({ home, volume }: Archive, tree: TreeIndex, place: st
   tree.db.change(() => tree.setState({ serial: counted + 1 }));
 }
 
+/** No walk shows what `fsck` has changed. A record that cannot be read now is read by a later update. */
+async function checkRepairs({ volume }: Archive, tree: TreeIndex): Promise<void> {
+  const record = await volume.damage().catch(survivable);
+  if (record === null || record instanceof FsError) return;
+  const { next, repairedAt = 0 } = tree.state;
+  if (record.lossyRepairAt === repairedAt) return;
+  if (next.seq > START.seq) throw tree.db.damage("fsck has repaired the volume");
+  tree.db.change(() => tree.setState({ repairedAt: record.lossyRepairAt }));
+}
+
 /** `place` is that of its database. */
 export async function updateTree(archive: Archive, tree: TreeIndex, place: string): Promise<void> {
   const { volume, clock, spool, monitor } = archive;
@@ -183,6 +193,7 @@ export async function updateTree(archive: Archive, tree: TreeIndex, place: strin
   if (asOf === null) {
     monitor.log("building this host's index of the tree; if interrupted, it resumes next time");
   }
+  await checkRepairs(archive, tree);
   await countUpdate(archive, tree, place);
   const isCommitted = await awaitCommits(archive).catch(nullFor(ENOSPC, EDQUOT));
   if (!isCommitted) monitor.log("warning: the latest changes of other nodes may be left out");

@@ -143,6 +143,18 @@ Deno.test("a damaged index is built anew, and a full metadata device stops no qu
   assert.equal(rig.log.filter((line) => line.includes("built anew")).length, 1);
 });
 
+Deno.test("what fsck has changed without a trace shows, by one new build of the index", async () => {
+  const rig = await Rig.make(), { ino } = rig.file("f");
+  for (const [repairs, uid] of [[1, 5], [2, 6]]) {
+    await find(rig, {});
+    rig.disk.damage(ino).uid = uid;
+    rig.disk.damageRecord = { ...rig.disk.damageRecord, lossyRepairAt: repairs };
+    assert.deepEqual(await find(rig, { uid: [uid] }), ["f"]);
+    await find(rig, {});
+    assert.equal(rig.log.filter((line) => line.includes("built anew")).length, repairs);
+  }
+});
+
 Deno.test("after a deletion and a rename, du takes the same steps among few and many files", async () => {
   const { lists } = Database.prototype, costs: string[] = [];
   let rows = 0, steps = 0;
