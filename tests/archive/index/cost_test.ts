@@ -5,6 +5,7 @@ import { StatementSync } from "node:sqlite";
 import { runOnce } from "../../../archive/agent/agent.ts";
 import type { ArchiveEnv } from "../../../archive/base/env.ts";
 import { agentOf } from "../../../archive/copies/destinations.ts";
+import { Baseline } from "../../../archive/points/baseline.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { reclaim, reclaimIfDue } from "../../../archive/reclaim/reclaim.ts";
 import { verifyDue } from "../../../archive/verify/scrub.ts";
@@ -83,15 +84,26 @@ Deno.test("the costs of looking up, deleting, undeleting and reclaiming do not g
   }
 });
 
+const isPoint = (key: string) => key.startsWith("catalog/points/");
+
 Deno.test("releasing and staging record no file again, and are not walked again", async () => {
   const s = await archiveOf(2), stored = s.keys("catalog/");
   const idle = await costOf(s, pass);
   await s.release();
   await s.run();
-  await s.stage();
-  await s.run();
-  await s.run();
   assert.deepEqual(s.keys("catalog/"), stored);
+
+  // A request is a directory in `.archive/stage`, so those two have changed.
+  await s.stage();
+  const recorded: string[] = [], { prototype } = Baseline, { has } = prototype;
+  prototype.has = function (record, occasion) {
+    const isStored = has.call(this, record, occasion);
+    if (!isStored) recorded.push(record.links[0][1]);
+    return isStored;
+  };
+  await s.run().then(() => s.run()).finally(() => prototype.has = has);
+  assert.deepEqual(recorded.sort(), [".archive", "stage"]);
+  assert.equal(s.keys("catalog/points/").length, stored.filter(isPoint).length + 1);
   assert.equal((await costOf(s, pass)).inodes, idle.inodes);
 });
 

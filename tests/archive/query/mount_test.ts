@@ -97,7 +97,7 @@ adminTest(
     for question in [b"{\"kind\":\"du\",\"path\":\"\",\"by\":\"dir\"}\n", b"{\"kind\":1}\n"]:
       peer = socket.socket(socket.AF_UNIX); peer.connect("/proc/self/fd/%d" % place)
       peer.send(question); print(peer.makefile().read())
-  ' $SCOUTFS_RUNTIME_DIR/questions/*)" '^..errno.:13[^}]*}[^}]*not understand'
+  ' $SCOUTFS_RUNTIME_DIR/questions/*.socket)" '^..errno.:13[^}]*}[^}]*not understand'
   stop_agent; down
 `,
   { seconds: 400 + 3 * SECONDS, ...TREE && { metaBytes: 8 * 2 ** 30, dataBytes: 8 * 2 ** 30 } },
