@@ -8,6 +8,7 @@
 
 import { cpus } from "node:os";
 import { Coverage } from "./runner/coverage.ts";
+import { Failures } from "./runner/failures.ts";
 import { type FileResult, runTestFile } from "./runner/test_file.ts";
 import { ensurePackages, TEST_PACKAGES } from "./setup.ts";
 
@@ -33,11 +34,14 @@ const isIn = (folders: string[], file: string) =>
 
 const root = new URL("..", import.meta.url).pathname;
 const deno = Deno.execPath();
+const began = new Date().toISOString().replaceAll(":", "");
+const failures = new Failures(`${root}build/failures/${began}`);
 
 /** Runs one of the runtime's checks, and returns whether it has passed. */
 async function check(name: string, ...args: string[]): Promise<boolean> {
   const { success, stdout, stderr } = await new Deno.Command(deno, { args, cwd: root }).output();
   const said = new TextDecoder().decode(stdout) + new TextDecoder().decode(stderr);
+  if (!success) failures.keep(name, said);
   await show(`== ${name}\n${said}${success ? "" : `${name} failed\n`}`);
   return success;
 }
@@ -103,6 +107,7 @@ async function work(queue: string[], niceness: number): Promise<void> {
     const env = { SCOUTFS_GOLDEN_CACHE: golden };
     const result = await runTestFile(file, env, limit, niceness, coverage?.testFlags);
     results.set(file, result);
+    if (result.failed > 0) failures.keep(file, result.output);
     shown = shown.then(() => show(result.output));
   }
 }
@@ -145,9 +150,9 @@ if (checksSource) {
   await show(`${seconds.toFixed(0)} s in all; the processors were ${idle.toFixed(0)}% idle\n`);
 }
 if (coverage !== null) await show(await coverage.report());
-for (const [file, { failed }] of results) if (failed > 0) await show(`FAILED: ${file}\n`);
+await show(failures.summary());
 const sum = (what: "passed" | "failed" | "skipped") =>
   results.values().reduce((n, result) => n + result[what], 0);
 await show(`${sum("passed")} passed, ${sum("failed")} failed, ${sum("skipped")} skipped\n`);
-if (!hasTypes) await show("FAILED: types; the other tests were not run\n");
+if (!hasTypes) await show("the types are wrong, so not all tests were run\n");
 Deno.exit(hasTypes && sum("failed") === 0 && sum("passed") > 0 ? 0 : 1);

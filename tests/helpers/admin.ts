@@ -30,7 +30,10 @@ export function adminTest(
     const whole = `exec >said 2>&1; . '${WORDS}'\n${script}`;
     const { code } = await run("timeout", [...bounded, "bash", "-c", whole], { env, cwd: v.dir });
     const log = (await v.log()).split("\n").slice(-8).join("\n");
-    assert.equal(code, 0, `${await Deno.readTextFile(`${v.dir}/said`)}\n${log}`);
+    const said = await Deno.readTextFile(`${v.dir}/said`);
+    // The cause stands last in what the script said, and a shortened message keeps its beginning.
+    const cause = said.trimEnd().split("\n").slice(-4).join("\n");
+    assert.equal(code, 0, `status ${code} after:\n${cause}\n-- all output:\n${said}\n${log}`);
     if (existsSync(`${v.dir}/figures`)) console.log(await Deno.readTextFile(`${v.dir}/figures`));
   });
 }

@@ -6,7 +6,19 @@ export function testUnless(
   name: string,
   fn: (t: Deno.TestContext) => void | Promise<void>,
 ): void {
-  Deno.test({ name: why === null ? name : `${name} (skipped: ${why})`, ignore: why !== null, fn });
+  Deno.test({
+    name: why === null ? name : `${name} (skipped: ${why})`,
+    ignore: why !== null,
+    async fn(t) {
+      try {
+        await fn(t);
+      } catch (e) {
+        // The runtime tells errors after a file's last test, which may hang on what this one left.
+        console.error(e);
+        throw e;
+      }
+    },
+  });
 }
 
 const succeeds = (script: string): boolean =>

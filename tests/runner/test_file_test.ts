@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { processesWith, until } from "../helpers/volume.ts";
+import { Failures } from "./failures.ts";
 import { runTestFile } from "./test_file.ts";
 
 /** Runs `source` as a test file, whose time is over when it makes the file `$DIR/late`. */
@@ -39,4 +40,24 @@ Deno.test("a file that hangs has failed, and what it started is named and ended"
   });`);
   assert.equal(failed, 1);
   assert.match(output, /did not end in time[^]*killed: process .*sleep 987/);
+});
+
+Deno.test("a failure's message is kept whole and told shortly, also if a later test hangs", async () => {
+  const failing = `import { testUnless } from "${import.meta.resolve("../helpers/needs.ts")}";
+    testUnless(null, "a", () => { throw new Error("ca" + "use" + ".".repeat(LENGTH) + "end"); });`;
+  const hanging = `Deno.test("b", () => {
+    new Deno.Command("sh", { args: ["-c", ": > $DIR/late; sleep 987"] }).outputSync();
+  });`;
+  const dir = Deno.makeTempDirSync(), failures = new Failures(`${dir}/run`);
+  assert.equal(failures.summary(), "");
+  failures.keep("x/long", (await outcome(failing.replace("LENGTH", "9000"))).output);
+  failures.keep("x/hung", (await outcome(failing.replace("LENGTH", "1") + hanging)).output);
+  const kept = Deno.readTextFileSync(`${dir}/run/x-long.log`), summary = failures.summary();
+  Deno.removeSync(dir, { recursive: true });
+  assert.match(kept, /cause\.{9000}end/);
+  assert.match(
+    summary,
+    /FAILED: x\/long\n.*\n.*cause\.+…\nFAILED: x\/hung[^]*cause\.end[^]*in time/,
+  );
+  assert.ok(summary.length < 4000, summary);
 });
