@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
-import { bytesEqual } from "../../format/bytes.ts";
+import { checksumOf } from "../helpers/images.ts";
 
 const PROGRAM = fileURLToPath(new URL("../../scoutfs.ts", import.meta.url));
 
@@ -56,7 +56,7 @@ Deno.test("metadump and metarestore: a volume there and back, and what is refuse
       own.err,
       /^copy.part: exists: another dump is being written, or one was interrupted/,
     );
-    assert.deepEqual(Deno.readFileSync(`${dir}/copy.part`), Deno.readFileSync(`${dir}/meta`));
+    assert.deepEqual(checksumOf(`${dir}/copy.part`), checksumOf(`${dir}/meta`));
     const dumpBytes = Deno.readFileSync(`${dir}/dump`);
     for (const targets of [["dump"], ["made", "dump"]]) {
       const onto = scoutfs(dir, "metarestore", "-f", "dump", ...targets);
@@ -123,11 +123,11 @@ Deno.test("metarestore -f: nothing of one device is lost before the other is kno
   try {
     assert.equal(scoutfs(dir, "mkfs", "--size", "256M", "meta", "data").code, 0);
     assert.equal(scoutfs(dir, "metadump", "-d", "data", "meta", "dump").code, 0);
-    const before = Deno.readFileSync(`${dir}/meta`);
+    const before = checksumOf(`${dir}/meta`);
     for (const data of ["meta", "."]) {
       const refused = scoutfs(dir, "metarestore", "-f", "dump", "meta", data);
       assert.equal(refused.code, 1, refused.err);
-      assert.ok(bytesEqual(Deno.readFileSync(`${dir}/meta`), before), refused.err);
+      assert.equal(checksumOf(`${dir}/meta`), before, refused.err);
     }
     const restored = scoutfs(dir, "metarestore", "-f", "dump", "meta", "data");
     assert.equal(restored.code, 0, restored.err);

@@ -331,9 +331,13 @@ export const processOf = (pid: number) => ({
 
 /** Polls until `done`; fails after a time that no working machine needs. */
 export async function until(done: () => boolean, what: string): Promise<void> {
-  for (let i = 0; i < 12_000; i++) {
+  for (let waited = 0; waited < 120_000;) {
+    const start = performance.now();
     if (done()) return;
-    await new Promise((resolve) => setTimeout(resolve, 10));
+    // A costly look, such as that at all processes, leaves the processor to what is waited for.
+    const pause = Math.min(10 + 4 * (performance.now() - start), 200);
+    await new Promise((resolve) => setTimeout(resolve, pause));
+    waited += pause;
   }
   assert.fail(`waited in vain for ${what}`);
 }

@@ -4,6 +4,7 @@ import { closeFd } from "../../fs/sys/libc.ts";
 import { udpSocket } from "../../fs/sys/sockets.ts";
 import { isRunning } from "../../fs/sys/host_record.ts";
 import { mountTest, processOf, run, signal, type TestVolume, until } from "../helpers/volume.ts";
+import { checksumOf } from "../helpers/images.ts";
 
 /** Makes one of everything; `look` describes it so that two states can be compared. */
 const MAKE = `
@@ -181,10 +182,8 @@ mountTest("what fsync acknowledged survives kill -9, without a human", {}, async
 });
 
 mountTest("each wrong mount is one line that names what is wrong", {}, async (v) => {
-  const image = (path: string) => Deno.readFile(path);
-  const heads =
-    async () => [(await image(v.meta)).slice(0, 1 << 20), (await image(v.data)).slice(0, 1 << 20)];
-  const before = await heads();
+  const images = () => [v.meta, v.data].map(checksumOf);
+  const before = images();
   const fails = async (args: string[], expected: RegExp) => {
     const r = await v.scoutfs("mount", ...args);
     assert.notEqual(r.code, 0);
@@ -204,11 +203,11 @@ mountTest("each wrong mount is one line that names what is wrong", {}, async (v)
   );
   await fails(["-o", good.replace("nr=0", "nr=3"), v.data, v.mnt], /slot 3.*not configured/);
   await fails(["-o", good, "/dev/null", v.mnt], /neither a block device nor an image file/);
-  await Deno.writeFile(`${v.dir}/short`, (await image(v.data)).slice(0, 1 << 20));
+  await run("dd", [`if=${v.data}`, `of=${v.dir}/short`, "bs=1M", "count=1"]);
   await fails(["-o", good, `${v.dir}/short`, v.mnt], /short: .*too few/);
   await Deno.writeFile(`${v.dir}/blank`, new Uint8Array(1 << 20));
   await fails(["-o", good, `${v.dir}/blank`, v.mnt], /blank: no ScoutFS super block/);
-  assert.deepEqual(await heads(), before, "the devices are untouched");
+  assert.deepEqual(images(), before, "the devices are untouched");
 
   await v.mount();
   const again = await v.scoutfs("mount", "-o", good, v.data, v.mnt);

@@ -29,6 +29,7 @@ import {
 } from "../helpers/manifest.ts";
 import { untilMerged } from "../helpers/merged.ts";
 import { TestVolume, whyNoMounts } from "../helpers/volume.ts";
+import { checksumOf } from "../helpers/images.ts";
 
 const FIND = "%p|%y|%m|%U|%G|%s|%n|%i|%b|%T@|%C@|%l\\n";
 const why = whyNoMounts();
@@ -374,15 +375,15 @@ for (const name of ["fresh-v1", "fresh-v2"] as const) {
     const images = copyGolden(name);
     const v = await TestVolume.of(images.meta, images.data);
     try {
-      const bytes = () => Promise.all([images.meta, images.data].map((p) => Deno.readFile(p)));
-      const before = await bytes();
+      const bytes = () => [images.meta, images.data].map(checksumOf);
+      const before = bytes();
       const r = await v.tryMount();
       assert.equal(r.code, 1);
       assert.match(
         r.err,
         /meta\.img: can only be read, not mounted: its allocators count \d+ free blocks of 1024/,
       );
-      assert.deepEqual(await bytes(), before);
+      assert.deepEqual(bytes(), before);
     } finally {
       await v.remove();
     }

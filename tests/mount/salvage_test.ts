@@ -8,6 +8,7 @@ import { SM_SIZE, SUPER_BLKNO } from "../../format/constants.ts";
 import { openDevice } from "../../fs/sys/device.ts";
 import { Surgeon } from "../helpers/damage/repair_support.ts";
 import { mountTest, type TestVolume } from "../helpers/volume.ts";
+import { checksumOf } from "../helpers/images.ts";
 
 /** Everything that a reader sees: names, modes, contents, attributes. */
 const state = (v: TestVolume): Promise<string> =>
@@ -36,14 +37,14 @@ async function repairAndMount(v: TestVolume, damage: (meta: string) => void): Pr
   const before = await state(v);
   await v.umountAndWait();
   damage(v.meta);
-  const damaged = await Deno.readFile(v.meta), undo = `${v.dir}/undo`;
+  const damaged = checksumOf(v.meta), undo = `${v.dir}/undo`;
   const found = await v.scoutfs("fsck", "-n", v.meta, v.data);
   assert.equal(found.code, 4, found.out + found.err);
   const repaired = await v.scoutfs("fsck", "-y", "--undo", undo, v.meta, v.data);
   assert.equal(repaired.code, 1, repaired.out + repaired.err);
   const undone = await v.scoutfs("fsck", "--undo-apply", undo, v.meta, v.data);
   assert.equal(undone.code, 0, undone.err);
-  assert.deepEqual(await Deno.readFile(v.meta), damaged, "the repair can be undone");
+  assert.deepEqual(checksumOf(v.meta), damaged, "the repair can be undone");
   assert.equal((await v.scoutfs("fsck", "-y", v.meta, v.data)).code, 1);
   const clean = await v.scoutfs("fsck", "-n", v.meta, v.data);
   assert.equal(clean.code, 0, clean.out);

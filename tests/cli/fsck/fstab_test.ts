@@ -6,6 +6,7 @@ import assert from "node:assert/strict";
 import { scoutfsLines } from "../../../cli/fsck/fstab.ts";
 import { openDevice } from "../../../fs/sys/device.ts";
 import { smallVolume, Surgeon } from "../../helpers/damage/repair_support.ts";
+import { saveImage } from "../../helpers/images.ts";
 
 const MAIN = new URL("../../../scoutfs.ts", import.meta.url).pathname;
 
@@ -45,8 +46,8 @@ Deno.test("fsck.scoutfs: the installed helper checks and repairs by one device",
     assert.equal(installed.code, 0, installed.out);
     const helper = `${dir}/sbin/fsck.scoutfs`, meta = `${dir}/meta`, data = `${dir}/data`;
     const v = await smallVolume();
-    await Deno.writeFile(meta, v.meta.toImage());
-    await Deno.writeFile(data, v.data.toImage());
+    saveImage(v.meta, meta);
+    saveImage(v.data, data);
     await Deno.writeTextFile(env.LIBMOUNT_FSTAB, "/dev/x / ext4 defaults 0 0\n");
     const unknown = await run(helper, "-a", data);
     assert.equal(unknown.code, 8, unknown.out);

@@ -12,13 +12,9 @@ import { MemDevice } from "../../../fs/io/memory_device.ts";
 import { generate, generatedSize } from "../../helpers/volumes/generate.ts";
 import { fsck, start, text, withGenerated } from "./program.ts";
 import { testUnless, whyNoTmpfs } from "../../helpers/needs.ts";
+import { checksumOf } from "../../helpers/images.ts";
 
 const INODES = 40_000;
-
-async function digest(path: string): Promise<string> {
-  const hash = await crypto.subtle.digest("SHA-256", Deno.readFileSync(path));
-  return new Uint8Array(hash).toHex();
-}
 
 /** Runs something with a directory that holds next to nothing. */
 async function withFullDirectory(dir: string, run: (full: string) => Promise<void>) {
@@ -41,7 +37,7 @@ testUnless(
   "fsck at scale: no room for temporary files is one line and status 8, and nothing is written",
   async () => {
     await withGenerated(INODES, "no-index", async (meta, data, dir) => {
-      const before = await digest(meta);
+      const before = checksumOf(meta);
       const missing = await fsck("-n", "--memory", "1M", "--temp-dir", `${dir}/none`, meta, data);
       assert.equal(missing.code, 8, missing.out + missing.err);
       assert.match(missing.err, /^fsck: a temporary file in .*\/none cannot be used: [^\n]*\n$/);
@@ -56,7 +52,7 @@ testUnless(
           assert.deepEqual([...Deno.readDirSync(full)], []);
         }
       });
-      assert.equal(await digest(meta), before);
+      assert.equal(checksumOf(meta), before);
     });
   },
 );
@@ -66,7 +62,7 @@ testUnless(
   "fsck at scale: what cannot be saved for an undo is not written, and nothing is said to be lost",
   async () => {
     await withGenerated(INODES, "no-index", async (meta, data, dir) => {
-      const before = await digest(meta);
+      const before = checksumOf(meta);
       await withFullDirectory(dir, async (full) => {
         Deno.writeFileSync(`${full}/other`, new Uint8Array(60 << 10));
         const { code, out, err } = await fsck("-y", "--undo", `${full}/undo`, meta, data);
@@ -75,7 +71,7 @@ testUnless(
         assert.match(err, /repair stopped: .*No space left/);
         assert.doesNotMatch(out + err, /(is|are) lost/);
       });
-      assert.equal(await digest(meta), before);
+      assert.equal(checksumOf(meta), before);
     });
   },
 );

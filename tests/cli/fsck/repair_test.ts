@@ -5,6 +5,7 @@ import { openDevice } from "../../../fs/sys/device.ts";
 import type { Device } from "../../../fs/io/device.ts";
 import { manifest, smallVolume, Surgeon } from "../../helpers/damage/repair_support.ts";
 import { editSuper, wipe } from "../../helpers/damage/supers_support.ts";
+import { checksumOf, saveImage } from "../../helpers/images.ts";
 
 const MAIN = new URL("../../../scoutfs.ts", import.meta.url).pathname;
 const text = (b: Uint8Array): string => new TextDecoder().decode(b);
@@ -22,21 +23,21 @@ Deno.test("fsck: repairs, undoes, and says so with its exit status", async () =>
   try {
     const meta = `${dir}/meta`, data = `${dir}/data`, undo = `${dir}/undo`;
     const v = await smallVolume();
-    await Deno.writeFile(meta, v.meta.toImage());
-    await Deno.writeFile(data, v.data.toImage());
+    saveImage(v.meta, meta);
+    saveImage(v.data, data);
     assert.equal((await fsck("-n", meta, data)).code, 0);
     assert.equal((await fsck("-p", meta, data)).code, 0);
-    assert.deepEqual(await Deno.readFile(meta), v.meta.toImage(), "a sound volume is not written");
+    assert.deepEqual(checksumOf(meta), checksumOf(v.meta), "a sound volume is not written");
 
     const dev = openDevice(meta, { write: true });
     const s = new Surgeon(dev);
     s.editSuper((sb) => sb.dataAlloc.totalLen += 7);
     s.editInode(v.inos.get("file3")!, (i) => i.flags = 0x4000);
     dev.close();
-    const damaged = await Deno.readFile(meta);
+    const damaged = checksumOf(meta);
 
     assert.equal((await fsck("-n", meta, data)).code, 4);
-    assert.deepEqual(await Deno.readFile(meta), damaged, "-n writes nothing");
+    assert.deepEqual(checksumOf(meta), damaged, "-n writes nothing");
     const preened = await fsck("-p", "--undo", undo, meta, data);
     assert.equal(preened.code, 1 | 4, preened.out + preened.err);
     assert.match(preened.out, /extent-total/);
@@ -51,18 +52,18 @@ Deno.test("fsck: repairs, undoes, and says so with its exit status", async () =>
     const sb = openDevice(other, { write: true });
     editSuper(sb, (_, block) => block.hdr.seq += 5n, true);
     sb.close();
-    const foreign = await Deno.readFile(other);
+    const foreign = checksumOf(other);
     const refused = await fsck("--undo-apply", `${undo}2`, meta, other);
     assert.equal(refused.code, 8, refused.out);
     assert.match(refused.err, /other has been changed since that repair/);
-    assert.deepEqual(await Deno.readFile(other), foreign);
+    assert.deepEqual(checksumOf(other), foreign);
 
     for (const file of [`${undo}2`, undo]) {
       const applied = await fsck("--undo-apply", file, meta, data);
       assert.equal(applied.code, 0, applied.err);
     }
-    assert.deepEqual(await Deno.readFile(meta), damaged, "all bytes are back");
-    assert.deepEqual(await Deno.readFile(data), v.data.toImage());
+    assert.deepEqual(checksumOf(meta), damaged, "all bytes are back");
+    assert.deepEqual(checksumOf(data), checksumOf(v.data));
     assert.equal((await fsck("--undo-apply", undo, data, meta)).code, 8, "swapped devices");
     assert.equal((await fsck("-p", "-y", meta, data)).code, 16);
     assert.equal((await fsck("--undo", "x", "--undo-apply", undo, meta, data)).code, 16);
@@ -79,13 +80,13 @@ Deno.test("fsck: both super blocks are gone, the quorum slots are given", async 
     const v = await smallVolume(), healthy = [...manifest(v.meta, v.data)];
     wipe(v.meta);
     wipe(v.data);
-    const lost = [v.meta.toImage(), v.data.toImage()];
-    await Deno.writeFile(meta, lost[0] as Uint8Array);
-    await Deno.writeFile(data, lost[1] as Uint8Array);
+    const lost = [checksumOf(v.meta), checksumOf(v.data)];
+    saveImage(v.meta, meta);
+    saveImage(v.data, data);
     const refused = await fsck("-y", meta, data);
     assert.equal(refused.code, 4, refused.out + refused.err);
     assert.match(refused.out + refused.err, /--quorum-slot NR,ADDR,PORT/);
-    assert.deepEqual([await Deno.readFile(meta), await Deno.readFile(data)], lost);
+    assert.deepEqual([checksumOf(meta), checksumOf(data)], lost);
     for (const slot of ["15,127.0.0.1,1", "0,127.0.0.1,0", "0,300.0.0.1,1", "0,127.0.0.1"]) {
       assert.equal((await fsck("-y", "--quorum-slot", slot, meta, data)).code, 16, slot);
     }

@@ -16,6 +16,8 @@ import {
   type Volume,
 } from "../../helpers/damage/repair_support.ts";
 import { editSuper, wipe } from "../../helpers/damage/supers_support.ts";
+import { openDevice } from "../../../fs/sys/device.ts";
+import { checksumOf, saveImage } from "../../helpers/images.ts";
 
 const MAIN = new URL("../../../scoutfs.ts", import.meta.url).pathname;
 
@@ -87,8 +89,9 @@ Deno.test("status: a device that is cut short is refused with status 8, not writ
   const dir = await Deno.makeTempDir({ prefix: "fsck-status-" });
   try {
     const v = await smallVolume(), meta = `${dir}/m`, data = `${dir}/d`;
-    await Deno.writeFile(meta, v.meta.toImage());
-    await Deno.writeFile(data, v.data.toImage().subarray(0, 100 * SM_SIZE));
+    saveImage(v.meta, meta);
+    saveImage(v.data, data);
+    Deno.truncateSync(data, 100 * SM_SIZE);
     const fsck = async (mode: string) => {
       const { code, stderr } = await new Deno.Command(Deno.execPath(), {
         args: ["run", "-A", MAIN, "fsck", mode, meta, data],
@@ -103,7 +106,7 @@ Deno.test("status: a device that is cut short is refused with status 8, not writ
       assert.equal(err.trimEnd().split("\n").length, 1, err);
     }
     assert.equal((await fsck("-n")).code, 4);
-    assert.deepEqual(await Deno.readFile(meta), v.meta.toImage());
+    assert.deepEqual(checksumOf(meta), checksumOf(v.meta));
   } finally {
     await Deno.remove(dir, { recursive: true });
   }
@@ -114,8 +117,8 @@ Deno.test("status: a repair of a volume that may be mounted is not undone withou
   try {
     const v = await smallVolume(), meta = `${dir}/m`, data = `${dir}/d`, undo = `${dir}/u`;
     new Surgeon(v.meta).editInode(v.inos.get("file0")!, (i) => i.nlink = 9);
-    await Deno.writeFile(meta, v.meta.toImage());
-    await Deno.writeFile(data, v.data.toImage());
+    saveImage(v.meta, meta);
+    saveImage(v.data, data);
     const fsck = async (...args: string[]) => {
       const { code, stderr } = await new Deno.Command(Deno.execPath(), {
         args: ["run", "-A", MAIN, "fsck", ...args, meta, data],
@@ -125,23 +128,25 @@ Deno.test("status: a repair of a volume that may be mounted is not undone withou
     };
     assert.equal((await fsck("-p", "--undo", undo)).code, 1);
     const off = QUORUM_BLKNO * SM_SIZE;
-    const file = await Deno.readFile(meta), block = file.subarray(off, off + SM_SIZE);
+    const dev = openDevice(meta, { write: true }), block = dev.allocBuffer(SM_SIZE);
+    dev.read(block, off);
     const q = QuorumBlock.at(block);
     q.writeNr = q.events(0).writeNr = q.writeNr + 1;
     q.events(0).rid = 5n;
     sealBlock(block);
-    await Deno.writeFile(meta, file);
+    dev.write(block, off);
+    dev.close();
+    const file = checksumOf(meta);
     const refused = await fsck("--undo-apply", undo);
     assert.equal(refused.code, 8, refused.err);
     assert.match(
       refused.err,
       /may be mounted somewhere:\n.*is in use by mount .*\n.*--force restores/,
     );
-    assert.deepEqual(await Deno.readFile(meta), file, "nothing was written");
+    assert.deepEqual(checksumOf(meta), file, "nothing was written");
     assert.equal((await fsck("--force", "--undo-apply", undo)).code, 0);
-    const before = v.meta.toImage();
-    before.set(block, off);
-    assert.deepEqual(await Deno.readFile(meta), before, "what the repair wrote is undone");
+    v.meta.write(block, off);
+    assert.deepEqual(checksumOf(meta), checksumOf(v.meta), "what the repair wrote is undone");
   } finally {
     await Deno.remove(dir, { recursive: true });
   }

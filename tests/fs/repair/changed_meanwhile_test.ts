@@ -28,6 +28,7 @@ import {
   type Volume,
 } from "../../helpers/damage/repair_support.ts";
 import { editSuper, wipe } from "../../helpers/damage/supers_support.ts";
+import { checksumOf } from "../../helpers/images.ts";
 
 /** A mount of another host begins: it writes the block of its slot. */
 function beginMount(meta: MemDevice): void {
@@ -53,7 +54,7 @@ async function damagedVolume(): Promise<Volume> {
 }
 
 /** Both devices. */
-const images = (v: Volume) => [v.meta.toImage(), v.data.toImage()];
+const images = (v: Volume) => [checksumOf(v.meta), checksumOf(v.data)];
 
 /** The first write of blocks is followed by something. */
 function afterFirstBlock(meta: MemDevice, then: () => void): void {
@@ -82,7 +83,7 @@ Deno.test("changed meanwhile: seen before the first write, whoever wrote what", 
   for (const [name, damage, meanwhile, why] of cases) {
     const v = await damagedVolume();
     damage(v);
-    let then: Uint8Array[] = [];
+    let then: string[] = [];
     const onRound = (n: number) => {
       if (n > 1) return;
       meanwhile(v);
@@ -120,7 +121,7 @@ Deno.test("changed meanwhile: seen before the switch, and in later rounds", asyn
   }
   const v = await damagedVolume();
   wipe(v.data);
-  let then: Uint8Array[] = [], rounds = 0;
+  let then: string[] = [], rounds = 0;
   const onRound = (n: number) => {
     rounds = n;
     if (n !== 2) return;
@@ -194,7 +195,7 @@ Deno.test("changed meanwhile: a repair is not undone under a mount", async () =>
     }
     assert.deepEqual(images(v), then);
     applyUndo(path, quiet, v.data, false);
-    assert.deepEqual([quiet.toImage(), v.data.toImage()], before);
+    assert.deepEqual([checksumOf(quiet), checksumOf(v.data)], before);
   } finally {
     await Deno.remove(dir, { recursive: true });
   }

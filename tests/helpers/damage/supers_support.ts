@@ -11,6 +11,7 @@ import { type RepairOptions, type RepairResult, repairVolume } from "../../../fs
 import type { Device } from "../../../fs/io/device.ts";
 import type { MemDevice } from "../../../fs/io/memory_device.ts";
 import { manifest, problemsOf, repairOptions } from "./repair_support.ts";
+import { checksumOf } from "../images.ts";
 
 export interface Devices {
   readonly meta: Device;
@@ -60,11 +61,11 @@ export function mustRefuse(
   why: RegExp,
   more: Partial<RepairOptions> = {},
 ): RepairResult {
-  const meta = v.meta.toImage(), data = v.data.toImage();
+  const meta = checksumOf(v.meta), data = checksumOf(v.data);
   const result = repairVolume(v.meta, v.data, { ...repairOptions(), ...more });
   assert.match(result.stopped ?? "", why);
   assert.equal(result.commits, 0);
-  assert.deepEqual(v.meta.toImage(), meta, "the metadata device is left alone");
-  assert.deepEqual(v.data.toImage(), data, "the data device is left alone");
+  assert.deepEqual(checksumOf(v.meta), meta, "the metadata device is left alone");
+  assert.deepEqual(checksumOf(v.data), data, "the data device is left alone");
   return result;
 }

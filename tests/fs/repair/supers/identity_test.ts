@@ -37,6 +37,7 @@ import {
   SUPER_OFF,
   wipe,
 } from "../../../helpers/damage/supers_support.ts";
+import { checksumOf } from "../../../helpers/images.ts";
 
 const SLOTS: readonly QuorumSlotSetting[] = [
   { nr: 0, addr: 0x7f00_0001, port: 42000 },
@@ -367,7 +368,7 @@ Deno.test("identity: a damaged super block that names another volume is not take
 Deno.test("identity: what is asked about the sizes in a super block is heeded", () => {
   const v = makeSample(), asked: string[] = [];
   editSuper(v.meta, (_, sb) => sb.totalDataBlocks = 4000, true);
-  const before = v.meta.toImage();
+  const before = checksumOf(v.meta);
   const ask = (code: string) => {
     asked.push(code);
     return false;
@@ -375,5 +376,5 @@ Deno.test("identity: what is asked about the sizes in a super block is heeded", 
   const { commits } = repairVolume(v.meta, v.data, { ...repairOptions(), ask });
   assert.equal(commits, 0);
   assert.ok(asked.length > 0);
-  assert.deepEqual(v.meta.toImage(), before);
+  assert.deepEqual(checksumOf(v.meta), before);
 });

@@ -45,6 +45,7 @@ import {
   Surgeon,
   type Volume,
 } from "../../../helpers/damage/repair_support.ts";
+import { checksumOf } from "../../../helpers/images.ts";
 
 interface Case {
   readonly name: string;
@@ -222,7 +223,7 @@ Deno.test("repair: -p clears what is reserved in the data device's super block",
   const result = repairVolume(v.meta, v.data, repairOptions("safe"));
   assert.ok(isSound(result.after) && !result.lossy);
   assert.equal(result.commits, 1);
-  assert.deepEqual(v.data.toImage(), sound.toImage());
+  assert.deepEqual(checksumOf(v.data), checksumOf(sound));
 });
 
 Deno.test("repair: a crashed mount is recovered without its allocators", async () => {
