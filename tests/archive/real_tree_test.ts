@@ -6,6 +6,7 @@
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
 import { openMountedVolume } from "../../fs/live/mounted_volume.ts";
+import { sampleOr } from "../helpers/long.ts";
 import { testUnless } from "../helpers/needs.ts";
 import { startRadosgw, whyNoRadosgw } from "../helpers/radosgw.ts";
 import { type Ran, run, TestVolume, whyNoMounts } from "../helpers/volume.ts";
@@ -139,7 +140,9 @@ testUnless(
     const write = () =>
       onVolume(dataBytes, targets, async (v) => void (wanted = await fill(v, tree)));
     if (!await t.step("written and read back", write)) return;
-    for (const [name, keys] of Object.entries(targets)) {
+    // In the suite, golden/stored_test.ts fills new volumes from directories.
+    for (const name of sampleOr<("nas" | "cloud")[]>(["cloud"], ["nas", "cloud"])) {
+      const keys = targets[name];
       await t.step(
         `restored from ${name}`,
         () =>

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { hostsTest, leaveClean } from "../helpers/hosts.ts";
+import { sampleOr } from "../helpers/long.ts";
 import { python, RECALL_HOSTS, recallSoak } from "./recall_soak.ts";
 
 /** Its functions without parameters. */
@@ -21,5 +22,5 @@ hostsTest("waiting for offline data", RECALL_HOSTS, async (hosts, t) => {
 });
 
 hostsTest("files are released and staged under load and kills", RECALL_HOSTS, async (hosts) => {
-  await recallSoak(hosts, 10);
+  await recallSoak(hosts, sampleOr(5, 10));
 });

@@ -290,7 +290,7 @@ async function checkCrashed(run: Recording, crashed: Crashed): Promise<void> {
   cluster.stop();
 }
 
-const SEEDS = Number(Deno.env.get("SCOUTFS_CRASH_SEEDS") ?? 2);
+const SEEDS = Number(Deno.env.get("SCOUTFS_CRASH_SEEDS") ?? sampleOr(1, 2));
 
 for (const scenario of SCENARIOS) {
   for (let seed = 1; seed <= SEEDS; seed++) {

@@ -18,7 +18,7 @@ import { SeededRandom } from "../helpers/sim_reactor.ts";
 import { sampleOr } from "../helpers/long.ts";
 import { Workload } from "./workload.ts";
 
-const TRIALS = Number(Deno.env.get("SCOUTFS_IO_ERRORS") ?? sampleOr(30, 60));
+const TRIALS = Number(Deno.env.get("SCOUTFS_IO_ERRORS") ?? sampleOr(15, 60));
 const STEPS = 60;
 /** Virtual time within which everything ends, far beyond every wait of the mount and the server. */
 const PATIENCE_MS = 300_000;

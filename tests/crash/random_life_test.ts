@@ -13,10 +13,11 @@ import { checkVolume } from "../helpers/check_volume.ts";
 import { LocalCluster } from "../helpers/local_cluster.ts";
 import { LocalFs } from "../helpers/local_fs.ts";
 import { SeededRandom } from "../helpers/sim_reactor.ts";
+import { sampleOr } from "../helpers/long.ts";
 import { readAll } from "./read_state.ts";
 import { Workload } from "./workload.ts";
 
-const OPERATIONS = Number(Deno.env.get("SCOUTFS_OPERATIONS") ?? 4000);
+const OPERATIONS = Number(Deno.env.get("SCOUTFS_OPERATIONS") ?? sampleOr(2000, 4000));
 const LIFE = 20_000;
 /** Operations under one server. */
 const TERM = 1000;

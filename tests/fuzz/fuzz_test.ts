@@ -6,9 +6,9 @@ import { makeBase } from "./bases.ts";
 import { type Outcome, Target } from "./fuzz.ts";
 
 const RUNS: readonly (readonly [base: string, runs: number])[] = [
-  ["sample", sampleOr(50, 150)],
-  ["mounts", sampleOr(25, 60)],
-  ["mounts-v1", sampleOr(15, 30)],
+  ["sample", sampleOr(15, 150)],
+  ["mounts", sampleOr(10, 60)],
+  ["mounts-v1", sampleOr(5, 30)],
 ];
 
 /** Runs that once went wrong. */

@@ -11,9 +11,9 @@ import { MountTarget } from "./mount.ts";
 
 const MORE = Number(Deno.env.get("SCOUTFS_FUZZ_MOUNTS") ?? 0);
 const RUNS: readonly (readonly [base: string, runs: number])[] = [
-  ["sample", sampleOr(50, 130)],
-  ["mounts", sampleOr(50, 130)],
-  ["mounts-v1", sampleOr(30, 60)],
+  ["sample", sampleOr(15, 130)],
+  ["mounts", sampleOr(20, 130)],
+  ["mounts-v1", sampleOr(15, 60)],
 ];
 
 /** Runs that once went wrong. */

@@ -7,9 +7,9 @@ import { PreenTarget } from "./preen.ts";
 
 /** Volumes, how many seeds of each, and seeds that once failed. */
 const RUNS: readonly (readonly [base: string, runs: number, seeds: readonly number[]])[] = [
-  ["sample", sampleOr(40, 80), [41000027, 45001377]],
-  ["mounts", sampleOr(30, 60), [41000005, 41000034, 41000040, 41000138, 44000533]],
-  ["mounts-v1", sampleOr(30, 60), [41000147]],
+  ["sample", sampleOr(15, 80), [41000027, 45001377]],
+  ["mounts", sampleOr(10, 60), [41000005, 41000034, 41000040, 41000138, 44000533]],
+  ["mounts-v1", sampleOr(10, 60), [41000147]],
 ];
 
 for (const [base, runs, seeds] of RUNS) {

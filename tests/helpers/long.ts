@@ -5,4 +5,4 @@ const IS_LONG = Deno.env.get("SCOUTFS_LONG") === "1";
 export const sampleOr = <T>(sample: T, long: T): T => IS_LONG ? long : sample;
 
 /** From one interrupted step to the next. It is odd, since the parity can choose who crashes. */
-export const STEP_STRIDE = sampleOr(3, 1);
+export const STEP_STRIDE = sampleOr(7, 1);

@@ -3,6 +3,7 @@
 
 import assert from "node:assert/strict";
 import { mountTest } from "../helpers/volume.ts";
+import { sampleOr } from "../helpers/long.ts";
 
 mountTest(
   "stores to a shared mapping that msync or fsync acknowledged survive a crash",
@@ -114,7 +115,7 @@ mountTest(
   },
 );
 
-for (const loop of [false, true]) {
+for (const loop of sampleOr([true], [false, true])) {
   mountTest(
     `a large file is read whole, again after it changed, beside its changes${
       loop ? " (loop)" : ""
@@ -128,7 +129,7 @@ for (const loop of [false, true]) {
       dd if=../want of=big bs=1M status=none
       same() { cat big | cmp - ../want; dd if=big bs=300k status=none | cmp - ../want; }
       same
-      for at in 0 77 120; do
+      for at in ${sampleOr("77", "0 77 120")}; do
         dd if=/dev/urandom of=../piece bs=300k count=1 status=none
         for file in ../want big; do dd if=../piece of=$file bs=1M seek=$at conv=notrunc status=none; done
         same

@@ -10,11 +10,13 @@ import assert from "node:assert/strict";
 import { withExt4 } from "../helpers/ext4.ts";
 import { mountTest, run, type TestVolume } from "../helpers/volume.ts";
 import { whyNoExt4 } from "../helpers/needs.ts";
+import { sampleOr } from "../helpers/long.ts";
 
 const SCRIPT = new URL("./differential.py", import.meta.url).pathname;
 
-const [SEEDS = 8, CALLS = 500, FIRST = 1] = (Deno.env.get("SCOUTFS_DIFFERENTIAL")?.split(",") ?? [])
-  .map(Number);
+const [SEEDS = sampleOr(3, 8), CALLS = 500, FIRST = 1] =
+  (Deno.env.get("SCOUTFS_DIFFERENTIAL")?.split(",") ?? [])
+    .map(Number);
 /** Programs between two remounts. */
 const ROUND = 12;
 

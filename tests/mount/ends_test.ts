@@ -4,8 +4,8 @@ import { listenSocket } from "../../fs/sys/sockets.ts";
 import { closeFd } from "../../fs/sys/libc.ts";
 import { isRunning } from "../../fs/sys/host_record.ts";
 import { mountTest, run, signal, type TestVolume, until } from "../helpers/volume.ts";
-
-const meta = (v: TestVolume) => Deno.readFile(v.meta);
+import { checksumOf } from "../helpers/images.ts";
+import { sampleOr } from "../helpers/long.ts";
 
 /** Names of the records by which a later mount could prove that an earlier one is dead. */
 function hostRecords(v: TestVolume): string[] {
@@ -18,7 +18,7 @@ function hostRecords(v: TestVolume): string[] {
 }
 
 mountTest("a TCP port in use fails the mount before anything is written", {}, async (v) => {
-  const before = await meta(v);
+  const before = checksumOf(v.meta);
   const fd = listenSocket({ addr: 0x7f000001, port: v.port });
   try {
     const r = await v.tryMount();
@@ -27,7 +27,7 @@ mountTest("a TCP port in use fails the mount before anything is written", {}, as
   } finally {
     closeFd(fd);
   }
-  assert.deepEqual(await meta(v), before);
+  assert.deepEqual(checksumOf(v.meta), before);
   assert.deepEqual(hostRecords(v), []);
   await v.mount();
 });
@@ -67,7 +67,7 @@ for (const moment of ["mounting", "server of term", "connected to", "mounted"]) 
 }
 
 mountTest("SIGTERM is obeyed while the kernel has just mounted", {}, async (v) => {
-  for (let round = 0; round < 5; round++) {
+  for (let round = 0; round < sampleOr(2, 5); round++) {
     const child = v.spawnForeground();
     const said = new Response(child.stderr).text();
     let ended = false;
@@ -130,14 +130,14 @@ mountTest("a volume that another host may have mounted is left alone", {}, async
   assert.equal(hostRecords(v).length, 1);
   // What proves that the mount is dead goes: as if it had been made on another host.
   await Deno.remove(`${v.dir}/state`, { recursive: true });
-  const before = await meta(v);
+  const before = checksumOf(v.meta);
   const refused = await v.tryMount();
   assert.equal(refused.code, 1);
   assert.match(
     refused.err,
     /^\S+: mount f\.\w{6}\.r\.\w{6} did not record its end .* assume_fenced\n/,
   );
-  assert.deepEqual(await meta(v), before, "the metadata device is untouched");
+  assert.deepEqual(checksumOf(v.meta), before, "the metadata device is untouched");
   assert.deepEqual(hostRecords(v), []);
 
   const [rid = ""] = [...Deno.readDirSync(`${v.dir}/run/fs/scoutfs`)].map((e) => e.name);

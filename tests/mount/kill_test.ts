@@ -12,8 +12,9 @@ import { checkVolume } from "../helpers/check_volume.ts";
 import { ImageDevice } from "../helpers/image_device.ts";
 import { SeededRandom } from "../helpers/sim_reactor.ts";
 import { mountTest, run, type TestVolume } from "../helpers/volume.ts";
+import { sampleOr } from "../helpers/long.ts";
 
-const ROUNDS = Number(Deno.env.get("SCOUTFS_KILL_ROUNDS") ?? 5);
+const ROUNDS = Number(Deno.env.get("SCOUTFS_KILL_ROUNDS") ?? sampleOr(2, 5));
 const BLOCK = 4096;
 const BLOCKS = 512;
 

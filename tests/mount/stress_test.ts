@@ -10,6 +10,7 @@ import assert from "node:assert/strict";
 import { checkVolume } from "../helpers/check_volume.ts";
 import { ImageDevice } from "../helpers/image_device.ts";
 import { mountTest, run, type TestVolume } from "../helpers/volume.ts";
+import { sampleOr } from "../helpers/long.ts";
 
 /**
  * stress-ng's class "filesystem" as far as ext4 passes it, without those that leave the given
@@ -78,7 +79,8 @@ async function left(v: TestVolume): Promise<void> {
   assert.deepEqual(checkVolume(open(v.meta), open(v.data), { clean: true }).problems, []);
 }
 
-for (const loop of [true, false]) {
+// In the suite, data_test.ts runs such jobs on image files.
+for (const loop of sampleOr([true], [true, false])) {
   const where = loop ? "block devices" : "image files";
   const size = { loop, metaBytes: 512 << 20, dataBytes: 1 << 30 };
   mountTest(`fio verifies what it wrote, also after a remount: ${where}`, size, async (v) => {

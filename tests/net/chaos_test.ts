@@ -7,6 +7,7 @@
 import assert from "node:assert/strict";
 import { SimCluster, type SimNode, slotAddr } from "../helpers/sim_cluster.ts";
 import { SeededRandom } from "../helpers/sim_reactor.ts";
+import { sampleOr } from "../helpers/long.ts";
 
 interface Chaos {
   slots: number;
@@ -91,7 +92,7 @@ async function chaos(seed: number, options: Chaos): Promise<SimCluster> {
 }
 
 Deno.test("one server, breaking sockets: nobody is fenced", async () => {
-  for (let seed = 1; seed <= 3; seed++) {
+  for (let seed = 1; seed <= sampleOr(1, 3); seed++) {
     const c = await chaos(seed, {
       slots: 1,
       plain: 3,
@@ -106,7 +107,7 @@ Deno.test("one server, breaking sockets: nobody is fenced", async () => {
 });
 
 Deno.test("clients crash and come back", async () => {
-  for (let seed = 11; seed <= 13; seed++) {
+  for (let seed = 11; seed <= sampleOr(11, 13); seed++) {
     await chaos(seed, {
       slots: 1,
       plain: 4,
@@ -119,7 +120,7 @@ Deno.test("clients crash and come back", async () => {
 });
 
 Deno.test("three members and two clients: crashes, partitions, failovers", async () => {
-  for (let seed = 21; seed <= 26; seed++) {
+  for (let seed = 21; seed <= sampleOr(22, 26); seed++) {
     await chaos(seed, {
       slots: 3,
       plain: 2,
@@ -132,7 +133,7 @@ Deno.test("three members and two clients: crashes, partitions, failovers", async
 });
 
 Deno.test("two members, each able to elect itself: fencing decides", async () => {
-  for (let seed = 41; seed <= 46; seed++) {
+  for (let seed = 41; seed <= sampleOr(42, 46); seed++) {
     await chaos(seed, {
       slots: 2,
       plain: 1,

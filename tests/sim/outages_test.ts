@@ -2,10 +2,11 @@
 
 import assert from "node:assert/strict";
 import { EVENTS, simulateOutages } from "./outages.ts";
+import { sampleOr } from "../helpers/long.ts";
 
 Deno.test("shutdowns, power cuts, killed mounts and clones need no operator", async () => {
   const missing = new Set([...EVENTS, "unanswered", "abandoned", "refused", "fenced"]);
-  for (let seed = 1; seed <= 12 || (missing.size > 0 && seed <= 200); seed++) {
+  for (let seed = 1; seed <= sampleOr(4, 12) || (missing.size > 0 && seed <= 200); seed++) {
     const { problems, timeline, seen } = await simulateOutages(seed);
     assert.deepEqual(problems, [], `seed ${seed}:\n${timeline.slice(-60).join("\n")}`);
     for (const what of seen) missing.delete(what);

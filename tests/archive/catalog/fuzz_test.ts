@@ -10,8 +10,9 @@ import { verifyCatalog } from "../../../archive/points/point.ts";
 import { sha256Of } from "../../../archive/pack/manifest.ts";
 import { versionsOf } from "../../../archive/restore/versions.ts";
 import { Scene } from "../restore/scene.ts";
+import { sampleOr } from "../../helpers/long.ts";
 
-const CASES = Number(Deno.env.get("SCOUTFS_FUZZ_CATALOG") ?? 100);
+const CASES = Number(Deno.env.get("SCOUTFS_FUZZ_CATALOG") ?? sampleOr(28, 100));
 const ODD_VALUES = [
   ...[null, undefined, true, -1, 0, 1, 2, 4, 5, 6, 0.5, 2 ** 53 - 1, 1e300, 0o40755, 0o120777],
   ...["", ".", "..", "../x", "/x", "a\0b", ".archive", "\ud800", "null", "{}", "9".repeat(30)],

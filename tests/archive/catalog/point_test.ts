@@ -13,7 +13,7 @@ import { newestPointTime, verifyCatalog, writePoint } from "../../../archive/poi
 import { openArchive } from "../../../archive/state/home.ts";
 import { FAULTS } from "../model/target.ts";
 import { Scene } from "../restore/scene.ts";
-import { STEP_STRIDE } from "../../helpers/long.ts";
+import { sampleOr, STEP_STRIDE } from "../../helpers/long.ts";
 
 /** From each target alone, and from all. */
 async function assertRestores(s: Scene): Promise<void> {
@@ -152,7 +152,7 @@ Deno.test("a point reaches all targets although another node overtook at any ste
 });
 
 Deno.test("three nodes that write a point at once all succeed, however they interleave", async () => {
-  for (let seed = 0; seed < 20; seed++) {
+  for (let seed = 0; seed < 20; seed += sampleOr(3, 1)) {
     const s = await changedScene(), step = () => s.sleep(s.random.u32() % (1 + seed));
     const all = [0, 1, 2].map(async () => (await writePoint(await s.open({ step }))).targets);
     assert.deepEqual([await Promise.all(all), s.log], [Array(3).fill(["a", "b"]), []]);

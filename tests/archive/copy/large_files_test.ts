@@ -19,6 +19,7 @@ import { BLOCK, offlineBlocks } from "../model/disk.ts";
 import { rule } from "../model/site.ts";
 import { before, GRACE, KEEP, Yard } from "../reclaim/yard.ts";
 import { piecesIn } from "../sim/audit.ts";
+import { sampleOr } from "../../helpers/long.ts";
 
 const CHUNK = 2 * BLOCK, PACK = 8 * CHUNK, SIZE = 4 * PACK + 100;
 const AT_ONCE = { wait: false, dryRun: false };
@@ -205,7 +206,7 @@ for (const format of [2, 3]) {
 Deno.test("a copy that is killed at any step resumes, and leaves only its stamp", async () => {
   const { y: start, ino } = await withFile(), sum = sumOf(start);
   let resumed = 0;
-  for (let nr = 0, wasKilled = true; wasKilled; nr += 7) {
+  for (let nr = 0, wasKilled = true; wasKilled; nr += sampleOr(13, 7)) {
     const y = start.fork();
     wasKilled = await y.interrupted(
       nr,

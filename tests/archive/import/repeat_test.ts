@@ -22,7 +22,7 @@ const textOf = (rig: ImportRig, path: string) =>
 const pathsOf = (problems: readonly string[]) => problems.map((line) => line.split(":")[0]);
 
 Deno.test("after random changes of the source, the last import gives its very tree", async () => {
-  for (let seed = 1; seed <= sampleOr(3, 100); seed++) {
+  for (let seed = 1; seed <= sampleOr(1, 100); seed++) {
     using rig = await ImportRig.begin();
     rig.sh(TREE);
     for (let round = 0; round < 5; round++) {

@@ -9,8 +9,9 @@ import { bytesOfText } from "../../../format/text.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { onlineBlocks } from "../model/disk.ts";
 import { ImportRig } from "./rig.ts";
+import { sampleOr } from "../../helpers/long.ts";
 
-const CASES = Number(Deno.env.get("SCOUTFS_FUZZ_TAR") ?? 1000);
+const CASES = Number(Deno.env.get("SCOUTFS_FUZZ_TAR") ?? sampleOr(300, 1000));
 const LONG = "n".repeat(120);
 /** Times are whole seconds, which all formats keep. `holes` needs further blocks in GNU's old map. */
 const TREE = `mkdir -p src/${LONG}/${LONG}; cd src

@@ -19,6 +19,7 @@ import { rule } from "../model/site.ts";
 import { loadsOf } from "../tape/scenes.ts";
 import { TapeSite } from "../tape/site.ts";
 import { Cluster, YEAR_MS } from "./cluster.ts";
+import { sampleOr } from "../../helpers/long.ts";
 
 const RATE = 8192, SIZE = 4096;
 const SHARING = { packBytes: 2 * SIZE, copyRate: RATE, takeoverMs: 5000 };
@@ -100,7 +101,7 @@ Deno.test("an idle agent that is alone commits only for the catalog", async () =
 });
 
 Deno.test("a keeper that is frozen at any step is replaced, and spoils nothing later", async () => {
-  for (let at = 0; at < 900; at += 67) {
+  for (let at = 0; at < 900; at += sampleOr(3, 1) * 67) {
     const rig = await Rig.make(["a"], { ...SHARING, catalog: everyMs(2000) });
     await using cluster = new Cluster(rig);
     const x = await cluster.start("x"), y = await cluster.start("y"), files = backlog(rig, 12);

@@ -16,6 +16,7 @@ import {
 import { decodeMap, endOf } from "../../../archive/pack/sparse_map.ts";
 import { isFile } from "../../../archive/state/inodes.ts";
 import { Rig } from "../agent/rig.ts";
+import { sampleOr } from "../../helpers/long.ts";
 
 const hex = (text: string) => Buffer.from(bytesOfText(text)).toString("hex");
 
@@ -113,7 +114,9 @@ async function smallPack() {
 
 Deno.test("a change of any byte of a pack is noticed, and any other length", async () => {
   const { good, refused } = await smallPack();
-  for (let at = 0; at < good.length; at++) await refused(good.with(at, good[at] ^ 1 << at % 8));
+  for (let at = 0; at < good.length; at += sampleOr(5, 1)) {
+    await refused(good.with(at, good[at] ^ 1 << at % 8));
+  }
   for (let length = 0; length < good.length; length += 32) await refused(good.subarray(0, length));
   await refused(new Uint8Array([...good, 0]));
 });
@@ -131,7 +134,7 @@ Deno.test("fuzz: blocks that are moved, and headers with a right sum and any siz
       header.write(`${header.reduce((a, b) => a + b).toString(8).padStart(6, "0")}\0`, 148);
       if (!bytes.equals(good)) await refused(new Uint8Array(bytes));
     }),
-    { seed: 1, numRuns: 2000 },
+    { seed: 1, numRuns: sampleOr(500, 2000) },
   );
 });
 

@@ -13,7 +13,7 @@ import { versionsOf } from "../../../archive/restore/versions.ts";
 import { currentStamp } from "../../../archive/state/stamp.ts";
 import { memoryFile } from "../model/site.ts";
 import { piecesIn } from "../sim/audit.ts";
-import { STEP_STRIDE } from "../../helpers/long.ts";
+import { sampleOr, STEP_STRIDE } from "../../helpers/long.ts";
 import { Scene } from "./scene.ts";
 
 async function sample(names = ["a"]) {
@@ -62,12 +62,10 @@ Deno.test("points of a volume that adopted before restoring hide nothing", async
   }
 });
 
-for (
-  const [way, stride] of [["in one step", 3], ["in the staging directory", STEP_STRIDE]] as const
-) {
+for (const way of ["in one step", "in the staging directory"]) {
   Deno.test(`a restore that makes inodes ${way} goes on after a crash at any step`, async () => {
     const { s, wanted } = await sample();
-    for (let nr = 0, wasCut = true; wasCut; nr += stride) {
+    for (let nr = 0, wasCut = true; wasCut; nr += STEP_STRIDE) {
       s.lose();
       const mount = way === "in one step" ? s.disk : s.olderMount;
       wasCut = await s.interrupted(nr, (env) => s.restore({ all: true }, env), mount);
@@ -79,7 +77,7 @@ for (
 }
 
 Deno.test("a point between the two halves of an undelete does not cut it short", async () => {
-  for (let nr = 0, wasCut = true; wasCut; nr += 2) {
+  for (let nr = 0, wasCut = true; wasCut; nr += sampleOr(5, 2)) {
     const { s, wanted } = await sample();
     s.remove("home/user/notes", "home/user", "home/link", "home/empty", "home");
     await s.point();

@@ -12,6 +12,7 @@ import { sourceOf } from "../../../archive/base/target.ts";
 import { KILLED } from "../model/site.ts";
 import { assertReads, keysOf, LARGE, SMALL, targetSuite } from "../targets/suite.ts";
 import { HOUR, type Layout, MIB, TapeSite } from "./site.ts";
+import { sampleOr } from "../../helpers/long.ts";
 
 const PACK = LARGE.subarray(0, MIB);
 
@@ -114,7 +115,7 @@ Deno.test("tape: only blank cartridges are labelled, and used ones only on deman
 });
 
 Deno.test("tape: a crash at any step loses no stored pack and overwrites nothing", async () => {
-  for (let nth = 1, isCut = true; isCut; nth++) {
+  for (let nth = 1, isCut = true; isCut; nth += sampleOr(3, 1)) {
     await using site = await labelled({ cartridges: 3, capacity: 2.25 * MIB });
     const stored: string[] = [], bytes = LARGE.subarray(0, 300_000);
     let steps = 0;

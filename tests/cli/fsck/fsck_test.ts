@@ -4,27 +4,12 @@
  */
 
 import assert from "node:assert/strict";
-import { LG_SIZE } from "../../../format/constants.ts";
 import { PROBLEMS } from "../../../fs/check/problems.ts";
-import type { Device } from "../../../fs/io/device.ts";
 import { openDevice } from "../../../fs/sys/device.ts";
 import { ended, fsck, type Run, start, text } from "./program.ts";
 import { smallVolume, Surgeon, type Volume } from "../../helpers/damage/repair_support.ts";
-
-/** Writes a device into a file, without what is zero. */
-async function save(dev: Device, path: string): Promise<void> {
-  const file = await Deno.open(path, { create: true, write: true, truncate: true });
-  await file.truncate(dev.size);
-  const buf = dev.allocBuffer(LG_SIZE);
-  const words = new BigUint64Array(buf.buffer, buf.byteOffset, LG_SIZE / 8);
-  for (let off = 0; off < dev.size; off += LG_SIZE) {
-    dev.read(buf, off);
-    if (words.every((w) => w === 0n)) continue;
-    await file.seek(off, Deno.SeekMode.Start);
-    await file.write(buf);
-  }
-  file.close();
-}
+import { sampleOr } from "../../helpers/long.ts";
+import { saveImage } from "../../helpers/images.ts";
 
 /** Two image files that are what they were made of, or not. */
 class Images {
@@ -38,8 +23,8 @@ class Images {
 
   static async of(v: Volume): Promise<Images> {
     const images = new Images(await Deno.makeTempDir({ prefix: "fsck-cli-" }));
-    await save(v.meta, images.meta);
-    await save(v.data, images.data);
+    saveImage(v.meta, images.meta);
+    saveImage(v.data, images.data);
     await images.keep();
     return images;
   }
@@ -277,7 +262,7 @@ Deno.test("fsck: a signal ends it at once with status 32; what was begun is undo
     });
     await images.keep();
     const statuses = new Set<number>();
-    for (let delay = 100; delay <= 1500; delay += 140) {
+    for (let delay = 100; delay <= 1500; delay += sampleOr(280, 140)) {
       const child = start("-y", "--undo", undo, meta, data);
       await new Promise((resolve) => setTimeout(resolve, delay));
       try {

@@ -24,6 +24,7 @@ import { ModelClient } from "../../helpers/model_client.ts";
 import { checkOwnership } from "../../helpers/ownership.ts";
 import { SeededRandom } from "../../helpers/sim_reactor.ts";
 import { Timeline } from "../../helpers/timeline.ts";
+import { sampleOr } from "../../helpers/long.ts";
 
 const LOGS = 16;
 /** Entries that each log adds, and those of the log before it that it takes back. */
@@ -71,7 +72,7 @@ Deno.test("compaction: logs become one sorted file, with a crash in any step", a
   const wanted = survey(volume.meta).entries;
   await compactToEnd(volume.meta, volume.data, wanted);
   const interrupted = new Set<number>();
-  await forCrashPoints(volume, { few: 30 }, async ({ meta, data }) => {
+  await forCrashPoints(volume, { few: sampleOr(12, 30) }, async ({ meta, data }) => {
     const { entries, items } = survey(meta);
     assert.equal(entries.symmetricDifference(wanted).size, 0);
     for (const { key, val } of items) {

@@ -13,6 +13,7 @@ import { LocalCluster } from "../../helpers/local_cluster.ts";
 import { committedItems, LocalFs } from "../../helpers/local_fs.ts";
 import { isMerged } from "../../helpers/merged.ts";
 import { Timeline } from "../../helpers/timeline.ts";
+import { sampleOr } from "../../helpers/long.ts";
 
 const META_BYTES = 160 << 20;
 /** More files than fit. */
@@ -85,7 +86,7 @@ Deno.test("full metadata: after a crash while it fills or is merged, deletion gi
   const before = freeMeta(made);
   const volume = Timeline.from(made.meta, made.data);
   const synced = await fillWithAttributes(volume);
-  await forCrashPoints(volume, { few: 2 }, async ({ meta, data, point }) => {
+  await forCrashPoints(volume, { few: sampleOr(1, 2) }, async ({ meta, data, point }) => {
     assert.deepEqual(checkVolume(meta, data).problems, []);
     const cluster = await LocalCluster.open(meta, data);
     const m = await LocalFs.mount(cluster);

@@ -14,6 +14,7 @@ import { LocalCluster } from "../../helpers/local_cluster.ts";
 import { committedItems, LocalFs } from "../../helpers/local_fs.ts";
 import { isMerged } from "../../helpers/merged.ts";
 import { Timeline } from "../../helpers/timeline.ts";
+import { sampleOr } from "../../helpers/long.ts";
 
 const utf8 = (s: string): Uint8Array => new TextEncoder().encode(s);
 /** Nearly a leaf of items. */
@@ -64,7 +65,7 @@ Deno.test("merging: parts of a tall fs_root, by two mounts, with crashes at any 
   assert.deepEqual(checkVolume(volume.meta, volume.data).problems, []);
   next.stop();
 
-  await forCrashPoints(volume, { few: 2, from: begun }, async ({ meta, data }) => {
+  await forCrashPoints(volume, { few: sampleOr(1, 2), from: begun }, async ({ meta, data }) => {
     assert.deepEqual(checkVolume(meta, data).problems, []);
     const recovered = await LocalCluster.open(meta, data);
     const m = await LocalFs.mount(recovered);

@@ -17,6 +17,7 @@ import { LocalCluster, settle } from "../../helpers/local_cluster.ts";
 import { checkOwnership } from "../../helpers/ownership.ts";
 import { SeededRandom } from "../../helpers/sim_reactor.ts";
 import { verifyItems } from "../../helpers/verify_items.ts";
+import { sampleOr } from "../../helpers/long.ts";
 
 /** A few inode groups far from what filesystem operations use. */
 const INOS = [5000, 5001, 5900, 6200, 9000];
@@ -170,7 +171,7 @@ async function torture(seed: number, mounts: number, steps: number): Promise<voi
   cluster.stop();
 }
 
-for (let seed = 1; seed <= 6; seed++) {
+for (let seed = 1; seed <= sampleOr(2, 6); seed++) {
   Deno.test(`engine: one mount, random operations, seed ${seed}`, () => torture(seed, 1, 600));
   Deno.test(`engine: three mounts, random operations, seed ${seed}`, () => torture(seed, 3, 600));
 }
@@ -252,7 +253,7 @@ async function bulk(seed: number): Promise<void> {
   cluster.stop();
 }
 
-for (let seed = 1; seed <= 4; seed++) {
+for (let seed = 1; seed <= sampleOr(1, 4); seed++) {
   Deno.test(`engine: large pages, seed ${seed}`, () => bulk(seed));
 }
 

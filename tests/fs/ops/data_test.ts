@@ -32,6 +32,7 @@ import { LocalCluster, settle } from "../../helpers/local_cluster.ts";
 import { checkOwnership } from "../../helpers/ownership.ts";
 import { readBytes } from "../../helpers/read_bytes.ts";
 import { SeededRandom } from "../../helpers/sim_reactor.ts";
+import { sampleOr } from "../../helpers/long.ts";
 
 const S_IFREG = 0o100000;
 const caller = { ...ROOT_CALLER, umask: 0o022 };
@@ -296,7 +297,7 @@ async function trial({ seed, steps, contigOnly, preallocBlocks, paranoid }: Tria
   assert.ok(m.fs.claims.idle);
 }
 
-for (const seed of [1, 2, 3, 4, 5, 6]) {
+for (const seed of sampleOr([1, 6], [1, 2, 3, 4, 5, 6])) {
   Deno.test(`file data equals plain bytes, through crashes and remounts (seed ${seed})`, async () => {
     await trial({
       seed,

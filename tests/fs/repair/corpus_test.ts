@@ -16,7 +16,7 @@ import { type Mutant, mutantsOf, type Pair, Trial } from "../../helpers/damage/r
 import { makeSample } from "../../helpers/volumes/sample.ts";
 import { sampleOr } from "../../helpers/long.ts";
 
-const STRIDE = Number(Deno.env.get("SCOUTFS_REPAIR_STRIDE") ?? sampleOr(149, 61));
+const STRIDE = Number(Deno.env.get("SCOUTFS_REPAIR_STRIDE") ?? sampleOr(449, 61));
 const [SHARD, SHARDS] = (Deno.env.get("SCOUTFS_REPAIR_SHARD") ?? "0/1").split("/").map(Number) as [
   number,
   number,

@@ -22,6 +22,8 @@ import {
   Surgeon,
 } from "../../helpers/damage/repair_support.ts";
 import { editSuper, wipe } from "../../helpers/damage/supers_support.ts";
+import { checksumOf } from "../../helpers/images.ts";
+import { sampleOr } from "../../helpers/long.ts";
 
 /** Just beyond what a volume has at least. */
 const INODES = 86_500;
@@ -114,36 +116,43 @@ function assertWhole(v: Volume, result: RepairResult, name: string): void {
   assert.equal(names, INODES - 1 - Math.ceil((INODES - 1) / 1001), name);
 }
 
-for (const [name, damage] of DAMAGE) {
-  Deno.test(`full: ${name} of a volume with few free blocks`, async () => {
-    const some = await fullVolume(ENOUGH), s = new Surgeon(some.meta);
-    damage(some, s);
-    assertWhole(some, repairVolume(some.meta, some.data, repairOptions()), name);
-  });
+for (const [i, [name, damage]] of DAMAGE.entries()) {
+  // The suite does each damage to one of the two volumes.
+  const [withFew, without] = sampleOr([i % 2 === 0, i % 2 === 1], [true, true]);
 
-  Deno.test(`full: ${name} of a volume without free blocks`, async () => {
-    const v = await fullVolume(2);
-    damage(v, new Surgeon(v.meta));
-    const before = v.meta.toImage(), result = repairVolume(v.meta, v.data, repairOptions());
-    if (result.stopped !== null) {
-      assert.match(
-        result.stopped,
-        /^the repair needs more free metadata blocks.*truncate -s \+64M/,
-      );
-      // What is written is a super block at most, or nothing.
-      if (result.commits === 0) assert.deepEqual(v.meta.toImage(), before);
-      else assert.match(name, /super block/);
-      const blocks = v.meta.size / LG_SIZE;
-      const larger = { meta: copyTo(v.meta, blocks, blocks + 2048), data: v.data };
-      const notes: string[] = [];
-      const again = repairVolume(larger.meta, larger.data, {
-        ...repairOptions(),
-        log: (line) => notes.push(line),
-      });
-      assertWhole(larger, again, name);
-      assert.ok(notes.some((n) => /was extended by \d+ blocks/.test(n)), `${notes}`);
-    } else assertWhole(v, result, name);
-  });
+  if (withFew) {
+    Deno.test(`full: ${name} of a volume with few free blocks`, async () => {
+      const some = await fullVolume(ENOUGH), s = new Surgeon(some.meta);
+      damage(some, s);
+      assertWhole(some, repairVolume(some.meta, some.data, repairOptions()), name);
+    });
+  }
+
+  if (without) {
+    Deno.test(`full: ${name} of a volume without free blocks`, async () => {
+      const v = await fullVolume(2);
+      damage(v, new Surgeon(v.meta));
+      const before = checksumOf(v.meta), result = repairVolume(v.meta, v.data, repairOptions());
+      if (result.stopped !== null) {
+        assert.match(
+          result.stopped,
+          /^the repair needs more free metadata blocks.*truncate -s \+64M/,
+        );
+        // What is written is a super block at most, or nothing.
+        if (result.commits === 0) assert.deepEqual(checksumOf(v.meta), before);
+        else assert.match(name, /super block/);
+        const blocks = v.meta.size / LG_SIZE;
+        const larger = { meta: copyTo(v.meta, blocks, blocks + 2048), data: v.data };
+        const notes: string[] = [];
+        const again = repairVolume(larger.meta, larger.data, {
+          ...repairOptions(),
+          log: (line) => notes.push(line),
+        });
+        assertWhole(larger, again, name);
+        assert.ok(notes.some((n) => /was extended by \d+ blocks/.test(n)), `${notes}`);
+      } else assertWhole(v, result, name);
+    });
+  }
 }
 
 Deno.test("full: a device with more room is used only as far as needed", async () => {

@@ -11,7 +11,7 @@ import { repairVolume } from "../../../../fs/repair/repair.ts";
 import { create, unlink } from "../../../../fs/ops/names.ts";
 import { useFastCrc32c } from "../../../../fs/sys/crc.ts";
 import { openDevice } from "../../../../fs/sys/device.ts";
-import { goldenImages, goldenTest } from "../../../helpers/golden.ts";
+import { goldenImages, type GoldenName, goldenTest } from "../../../helpers/golden.ts";
 import { LocalCluster } from "../../../helpers/local_cluster.ts";
 import { LocalFs, newLocalFs } from "../../../helpers/local_fs.ts";
 import { ImageCache, OverlayDevice } from "../../../helpers/overlay_device.ts";
@@ -34,6 +34,8 @@ import {
   SUPER_OFF,
   wipe,
 } from "../../../helpers/damage/supers_support.ts";
+import { sampleOr } from "../../../helpers/long.ts";
+import { checksumOf } from "../../../helpers/images.ts";
 
 const META_DAMAGE: readonly (readonly [string, (meta: Device) => void])[] = [
   ["is wiped", wipe],
@@ -205,9 +207,9 @@ Deno.test("supers: what cannot be rebuilt is refused with a reason", async () =>
 Deno.test("supers: -p writes none", async () => {
   const v = await healthyVolume();
   wipe(v.meta);
-  const before = v.meta.toImage();
+  const before = checksumOf(v.meta);
   repairVolume(v.meta, v.data, repairOptions("safe"));
-  assert.deepEqual(v.meta.toImage(), before);
+  assert.deepEqual(checksumOf(v.meta), before);
 });
 
 Deno.test("supers: the data device's, wiped or damaged", async () => {
@@ -283,7 +285,8 @@ Deno.test("supers: a volume with a new super block can be mounted and used", asy
   for (const [path, what] of healthy) assert.equal(now.get(path), what);
 });
 
-for (const name of ["features-v2", "crash", "tall"] as const) {
+// identity_test.ts takes both super blocks from all of them.
+for (const name of sampleOr<GoldenName[]>(["features-v2"], ["features-v2", "crash", "tall"])) {
   goldenTest(`supers: golden ${name} without its metadata super block`, async () => {
     await useFastCrc32c();
     const images = goldenImages(name);

@@ -28,6 +28,7 @@ import { type RepairResult, repairVolume } from "../../../../fs/repair/repair.ts
 import { create, unlink } from "../../../../fs/ops/names.ts";
 import { useFastCrc32c } from "../../../../fs/sys/crc.ts";
 import { openDevice } from "../../../../fs/sys/device.ts";
+import { sampleOr } from "../../../helpers/long.ts";
 import { goldenImages, type GoldenName, goldenTest } from "../../../helpers/golden.ts";
 import { LocalCluster } from "../../../helpers/local_cluster.ts";
 import { LocalFs, newLocalFs } from "../../../helpers/local_fs.ts";
@@ -345,7 +346,8 @@ function goldenVolume(name: GoldenName): { make: () => Devices; close: () => voi
   };
 }
 
-for (const name of ["features-v2", "crash", "tall"] as const) {
+// In the suite, rootless_test.ts takes root and parent from a tree of three levels.
+for (const name of ["features-v2", "crash", ...sampleOr<GoldenName[]>([], ["tall"])] as const) {
   goldenTest(`salvage: golden ${name} without a root or parent`, async () => {
     await useFastCrc32c();
     const { make, close } = goldenVolume(name);
