@@ -81,6 +81,8 @@ export interface Reclaiming {
 
 const SUBJECT = "reclaiming packs", NO_ROOM = "room for reclaiming";
 const OLD_POINTS = "removing old restore points";
+/** Only a whole pass can end these. */
+const ALERTS = [SUBJECT, NO_ROOM, OLD_POINTS];
 const nothing = (): Reclaiming => ({ merge: [], remove: [], repack: [], postpone: [], wait: [] });
 
 /** `announce` gets the plan before anything is removed. Null after a dry run. */
@@ -115,19 +117,18 @@ export async function reclaim(
 }
 
 /**
- * For the keeper, who may call it at any time. After a failure it stays due. If packs were postponed,
- * it is due as soon as the old editions can go.
+ * For the keeper, who may call it at any time. After a failure, and while an alert of the last pass
+ * stands, it stays due. If packs were postponed, it is due as soon as the old editions can go.
  */
 export async function reclaimIfDue(archive: Archive, term?: Term): Promise<void> {
   const { home, clock, monitor, policy, policy: { reclaim: { everyMs } } } = archive;
-  if (everyMs === null) return;
+  if (everyMs === null) return ALERTS.forEach((subject) => monitor.clear(subject));
+  const audits = ALERTS.some((subject) => monitor.alerts.has(subject));
   const now = clock.now(), resumesAt = await home.get("reclaim.resume") ?? Infinity;
-  if (now < resumesAt && Math.abs(now - (await home.get("reclaim.at") ?? 0)) < everyMs) {
-    return;
-  }
-  if (await isPassTooEarly(archive)) return;
+  const isDue = now >= resumesAt || Math.abs(now - (await home.get("reclaim.at") ?? 0)) >= everyMs;
+  if (!(isDue || audits) || await isPassTooEarly(archive)) return;
   const { remove, repack, postpone } =
-    (await unlessJustFailed(archive, "reclaim.failed", () => reclaim(archive, { term })))!;
+    (await unlessJustFailed(archive, "reclaim.failed", () => reclaim(archive, { term, audits })))!;
   await home.set("reclaim.resume", postpone.length > 0 ? clock.now() + shortGraceMs(policy) : null);
   await home.set("reclaim.at", now);
   if (remove.length + repack.length === 0) return;

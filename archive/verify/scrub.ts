@@ -109,6 +109,8 @@ export async function verifyDue(agent: Agent, term?: Term): Promise<void> {
     // The right size does not clear a cold copy.
     const readable = medium.groups.filter(({ state }) => !target.isCold || state === "verified");
     const due = readable.filter(isDue).sort((a, b) => a.oldest - b.oldest);
+    // A command may have read what has failed here, or reclaimed it.
+    if (due.length === 0) agent.monitor.clear(subjectOf(medium));
     // Asking an operator would stop the copying. `status` shows how long it has not been read.
     if (
       due.length === 0 || barcode !== null && await tapesOf(target)?.isAtHand(barcode) === false
@@ -144,14 +146,16 @@ async function lookAround(agent: Agent): Promise<void> {
   }
 }
 
+const subjectOf = ({ target, barcode }: Medium): string => `verifying ${barcode ?? target}`;
+
 async function verifyMedium(
   agent: Agent,
-  { target, barcode }: Medium,
+  medium: Medium,
   due: Iterable<PackRecord> | AsyncIterable<PackRecord>,
   betweenPacks: () => Promise<void>,
 ) {
-  const { isCold } = agent.targets.get(target)!;
-  const subject = `verifying ${barcode ?? target}`;
+  const { target, barcode } = medium, { isCold } = agent.targets.get(target)!;
+  const subject = subjectOf(medium);
   let owed = 0, failures = 0, bySize = 0;
   for await (const { id, size } of due) {
     // A cartridge that was left would be read from its beginning again.

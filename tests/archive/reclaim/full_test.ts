@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { EIO } from "../../../format/errno.ts";
 import { errnoError } from "../../../fs/io/errors.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
-import { reclaim } from "../../../archive/reclaim/reclaim.ts";
+import { reclaim, reclaimIfDue } from "../../../archive/reclaim/reclaim.ts";
 import { packTag } from "../../../archive/state/stamp.ts";
 import { GRACE, KEEP, textsOf, Yard } from "./yard.ts";
 
@@ -33,6 +33,26 @@ Deno.test("a dead pack leaves a target that takes neither a base nor a point", a
     assert.deepEqual(await late.restore({ all: true, at: hadX }), ["damage x"]);
     await y.reclaim();
     assert.equal(y.alerts, "");
+  }
+});
+
+Deno.test("the keeper's alert ends at its next look after the target has room again", async () => {
+  for (const everyMs of [30 * DAY_MS, null]) {
+    const [y] = await Yard.beforeRemoval();
+    y.set({ reclaim: { ...y.policy.reclaim, everyMs: 30 * DAY_MS } });
+    y.remove("y");
+    y.places.a.fault = "full";
+    const { monitor } = await y.open();
+    const look = async () => {
+      y.now += DAY_MS / 24;
+      await reclaimIfDue({ ...await y.open(), monitor });
+      return [...monitor.alerts.values()].join("\n");
+    };
+    assert.match(await look(), /did not store the restore point/);
+    assert.match(await look(), /did not store the restore point/);
+    y.places.a.fault = null;
+    y.set({ reclaim: { ...y.policy.reclaim, everyMs } });
+    assert.doesNotMatch(await look(), /did not store the restore point/);
   }
 });
 

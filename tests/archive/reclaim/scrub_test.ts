@@ -126,3 +126,17 @@ Deno.test("verify takes no pack for lost that is reclaimed while it runs", async
   await verify(await y.open({ step }), { dryRun: false }, ({ result }) => results.push(result));
   assert.deepEqual([results, y.has(pack, "b")], [Array(4).fill("good"), false]);
 });
+
+Deno.test("the keeper's alert ends when `verify` has read what it could not", async () => {
+  const y = await Yard.begin();
+  await y.pack("x");
+  y.now += 90 * DAY_MS;
+  y.places.a.fault = "away";
+  const agent = agentOf(await y.open()), { monitor } = agent;
+  await verifyDue(agent);
+  assert.ok(monitor.alerts.has("verifying a"));
+  y.places.a.fault = null;
+  await verify(await y.open(), { dryRun: false }, () => {});
+  await verifyDue(agentOf({ ...await y.open(), monitor }));
+  assert.ok(!monitor.alerts.has("verifying a"));
+});
