@@ -1,8 +1,9 @@
 # s3_servers.sh NAME S3-PORT OTHER-PORT, in an empty directory: see s3_servers.ts. Prints a line when
 # the server answers, and ends it when standard input is closed. With NAME alone, the exit status
-# says whether the server can be had.
+# says whether the server can be had. With NAME and `install`, it is only installed. MinIO listens on
+# S3_ADDRESS, if that is set.
 set -eu
-name=$1 program=${1%-*}
+name=$1 program=${1%-*} address=${S3_ADDRESS:-127.0.0.1}
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/scoutfs-tests
 PATH=$cache/$program/bin:$PATH
 
@@ -14,18 +15,20 @@ is_installed() {
 }
 [ $# -gt 1 ] || { is_installed || command -v micromamba; exit; }
 
-exec 3>&1 >said 2>&1
-trap 'kill -9 $(jobs -p) || true; wait' EXIT
+[ "$2" = install ] || exec 3>&1 >said 2>&1
 declare -A packages=([rclone]=rclone=1.73.3 [minio]=minio-server=2025.01.20.14.49.07 [garage]=garage=2.2.0)
-mkdir -p "$cache" data
+mkdir -p "$cache"
 {
   flock 4
   is_installed ||
     micromamba create -qy -p "$cache/$program" --override-channels -c conda-forge "${packages[$program]}"
 } 4>"$cache/$program.lock"
+[ "$2" != install ] || exit 0
 hash -r
+mkdir data
+trap 'kill -9 $(jobs -p) || true; wait' EXIT
 
-await_port() { timeout 60 bash -c "until : </dev/tcp/127.0.0.1/$1; do sleep .1; done 2>/dev/null"; }
+await_port() { timeout 60 bash -c "until : </dev/tcp/$address/$1; do sleep .1; done 2>/dev/null"; }
 # In the form that Garage demands.
 id=GK$(printf '%024d' 1) secret=$(printf '%064d' 2)
 echo "$id:$secret" >keys
@@ -45,7 +48,7 @@ case $name in
     ;;
   minio)
     MINIO_ROOT_USER=$id MINIO_ROOT_PASSWORD=$secret MINIO_BROWSER=off MINIO_UPDATE=off \
-      minio server --address "127.0.0.1:$2" --certs-dir certs data &
+      minio server --address "$address:$2" --certs-dir certs data &
     timeout 60 bash -c 'until grep -q "^API:" said; do sleep .1; done'
     ;;
   garage)

@@ -17,3 +17,17 @@ export function whyNoServer(name: ServerName): string | null {
 
 export const startS3 = (name: ServerName): Promise<S3Server> =>
   startServer(name, (port) => [SCRIPT, name, `${port}`, `${freePort()}`]);
+
+/** MinIO in a network namespace, from which it could not be installed. */
+export async function startMinioIn(
+  namespace: string,
+  address: string,
+  port: number,
+): Promise<S3Server> {
+  const { success } = await new Deno.Command("bash", { args: [SCRIPT, "minio", "install"] })
+    .spawn().status;
+  if (!success) throw new Error("needs minio on the PATH, or micromamba to install it");
+  const start = `S3_ADDRESS=${address} exec ip netns exec ${namespace} bash "$0" minio ${port}`;
+  const server = await startServer("minio", () => ["-c", start, SCRIPT]);
+  return { ...server, endpoint: `http://${address}:${port}` };
+}

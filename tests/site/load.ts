@@ -56,12 +56,18 @@ export class Load {
     }
   }
 
-  /** Ends the load, reads all files again, powers the site off, and checks the volume. */
-  async finish(): Promise<void> {
+  /** Ends the load, and reads all files again. */
+  async stop(): Promise<void> {
     const { site } = this;
     await site.each((host) => host.sh("systemctl disable --now load"));
     await this.check();
-    assert.deepEqual(await this.#notWhole(site.hosts[0], this.kept), []);
+    assert.deepEqual(await this.#notWhole(site.hosts[0], this.kept), [], "files are lost");
+  }
+
+  /** Stops, powers the site off, and checks the volume. */
+  async finish(): Promise<void> {
+    const { site } = this;
+    await this.stop();
     await site.each((host) => host.poweroff());
     await site.fsck();
   }

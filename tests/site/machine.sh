@@ -4,7 +4,7 @@
 # A host is a container of systemd-nspawn with its own root disk, boot id, control group, network
 # card and pair of loop devices over the site's two images. It is on while SITE/shared/power/NR.on
 # exists: it boots when somebody makes that file, and loses its power when somebody makes NR.cut. Hosts
-# see SITE/shared as /site.
+# see SITE/shared as /site, and in it a file server's disk as /site/nas.
 set -eu
 shopt -s nullglob
 verb=$1 site=$2 nr=${3:-}
@@ -64,7 +64,8 @@ run() {
 
 case $verb in
 build) # NR is the number of hosts, and the layers of their root disks follow.
-  mkdir -p "$site"/shared/{power,archive,bin}
+  mkdir -p "$site"/shared/{power,archive,bin,nas}
+  mount -t tmpfs -o size=8G,mode=755 nas "$site/shared/nas"
   truncate -s 4G "$site"/{meta,data}.img
   ip netns add "$name"
   ip -n "$name" link add lan up type bridge
@@ -86,8 +87,8 @@ remove)
     : >"${on%on}cut"
     while [ -e "$on" ]; do sleep 0.1; done
   done
-  for host in "$site"/host*; do
-    ! mountpoint -q "$host/root" || umount "$host/root"
+  for disk in "$site"/host*/root "$site/shared/nas"; do
+    ! mountpoint -q "$disk" || umount -l "$disk"
   done
   for image in "$site"/*.img; do losetup -nO NAME -j "$image" | xargs -r losetup -d; done
   [ ! -e "/run/netns/$name" ] || ip netns delete "$name"

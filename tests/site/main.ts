@@ -1,6 +1,9 @@
 /** `deno task site`: a site of three hosts to work with by hand. See tests/README.md. */
 
-import { Command } from "@commander-js/extra-typings";
+import { Argument, Command, Option } from "@commander-js/extra-typings";
+import { runCampaign, STEP_NAMES } from "./campaign/campaign.ts";
+import { plant } from "./campaign/plant.ts";
+import { PLANTED_FAULTS } from "./campaign/planted_faults.ts";
 import { rounds } from "./rounds.ts";
 import { type Host, Site, type Way } from "./site.ts";
 import { upgrade } from "./upgrade.ts";
@@ -63,6 +66,23 @@ program.command("rounds").description(
 program.command("upgrade").description("upgrade a site of its own under load, host by host")
   .argument("[commit]", "whose package it has at first", "5cb9a8d")
   .action((commit) => upgrade(commit));
+
+program.command("campaign").description("users, an administrator and faults on a site of their own")
+  .option("--seed <n>", "which", Number, 1)
+  .option("--minutes <m>", "no round begins after this time", Number, 40)
+  .addOption(
+    new Option("--steps <names...>", "only these procedures and faults").choices(STEP_NAMES),
+  )
+  .option("--small", "with a quarter of the data, for shorter rounds")
+  .option("--hold", "after a failure, keep the site until Ctrl-C")
+  .action(async ({ seed, minutes, steps = STEP_NAMES, small = false, hold = false }) => {
+    await runCampaign({ seed, minutes, steps, isSmall: small, holds: hold });
+    console.log("ok");
+  });
+
+program.command("plant").description("show that the campaign finds faults that are planted")
+  .addArgument(new Argument("[names...]", "only these").choices(Object.keys(PLANTED_FAULTS)))
+  .action((names) => plant(names.length > 0 ? names : Object.keys(PLANTED_FAULTS)));
 
 program.command("down").description("remove the site").action(() => new Site(name).remove());
 

@@ -10,7 +10,8 @@ import { Load } from "./load.ts";
 import { type Host, type Site, withSite } from "./site.ts";
 
 const EVENTS = ["poweroff", "reboot", "cut", "kill"] as const;
-type Event = typeof EVENTS[number];
+export type Event = typeof EVENTS[number];
+type Random = Pick<SeededRandom, "below">;
 
 export function rounds(count: number, seed: number): Promise<void> {
   return withSite({ hosts: ["unit", "fstab", "nofail"], archive: true }, async (site) => {
@@ -18,20 +19,8 @@ export function rounds(count: number, seed: number): Promise<void> {
     for (let round = 1; round <= count; round++) {
       await load.goesOn();
       const event = EVENTS[random.below(EVENTS.length)];
-      // All hosts in a third of the rounds, and else one or two.
-      const chosen = random.below(3) === 0 ? 7 : 1 + random.below(6);
-      const hosts = site.hosts.filter((_, i) => chosen >> i & 1);
-      const title = `round ${round}: ${event} of ${hosts.map((host) => host.name).join(", ")}`;
-      const before = site.fenced().length;
-      // Only a majority that runs on may fence, and only the mount that lost its power.
-      const dead = event === "cut" && hosts.length === 1 ? await hosts[0].rid() : null;
-      const remark = await strike(site, event, hosts, random).catch((e) => {
-        throw new Error(title, { cause: e });
-      });
-      const fenced = site.fenced().slice(before).map((line) => line.split(" "));
-      assert.deepEqual(fenced.filter(([, rid]) => rid !== dead), [], `${title}: fenced`);
-      console.log(title + remark + fenced.map(([, , power]) => `; fenced while ${power}`).join(""));
-      await load.check(event === "cut" || event === "kill" ? hosts : []);
+      const said = await strikeAndCheck(site, load, event, someHosts(site, random), random);
+      console.log(`round ${round}: ${said}`);
     }
     await load.finish();
     console.log(
@@ -40,8 +29,42 @@ export function rounds(count: number, seed: number): Promise<void> {
   });
 }
 
+/** All hosts in a third of the cases, and else one or two. */
+export function someHosts(site: Site, random: Random): Host[] {
+  const chosen = random.below(3) === 0 ? 7 : 1 + random.below(6);
+  return site.hosts.filter((_, i) => chosen >> i & 1);
+}
+
+/** Checks who was fenced and what the load has lost. Returns a line on what has happened. */
+export async function strikeAndCheck(
+  site: Site,
+  load: Load,
+  event: Event,
+  hosts: Host[],
+  random: Random,
+  whileOff?: () => Promise<void>,
+): Promise<string> {
+  const title = `${event} of ${hosts.map((host) => host.name).join(", ")}`;
+  const before = site.fenced().length;
+  // Only a majority that runs on may fence, and only the mount that lost its power.
+  const dead = event === "cut" && hosts.length === 1 ? await hosts[0].rid() : null;
+  const remark = await strike(site, event, hosts, random, whileOff).catch((e) => {
+    throw new Error(title, { cause: e });
+  });
+  const fenced = site.fenced().slice(before).map((line) => line.split(" "));
+  assert.deepEqual(fenced.filter(([, rid]) => rid !== dead), [], `${title}: fenced`);
+  await load.check(event === "cut" || event === "kill" ? hosts : []);
+  return title + remark + fenced.map(([, , power]) => `; fenced while ${power}`).join("");
+}
+
 /** Returns when all hosts have mounted again, with a remark on the time that it took. */
-async function strike(site: Site, event: Event, hosts: Host[], random: SeededRandom) {
+async function strike(
+  site: Site,
+  event: Event,
+  hosts: Host[],
+  random: Random,
+  whileOff?: () => Promise<void>,
+) {
   const all = (act: (host: Host) => Promise<unknown>) => Promise.all(hosts.map(act));
   const slowSeconds = random.below(13);
   if (event === "poweroff" || event === "reboot") {
@@ -56,6 +79,7 @@ async function strike(site: Site, event: Event, hosts: Host[], random: SeededRan
     await all((host) => host.poweroff());
     remark = `; off after ${seconds()} s, the slowest service took ${slowSeconds} s`;
   } else await all((host) => host.cutPower());
+  if (event === "poweroff" || event === "cut") await whileOff?.();
   // With two of three hosts there is a majority, which gives the third 30 s. One host that loses its
   // power is fenced within 44 s: before it boots, meanwhile, or not at all.
   const mostMs = event === "cut" && hosts.length === 1 && random.below(2) === 0 ? 50_000 : 8000;

@@ -19,6 +19,8 @@ const ENTER = `nsenter "$@" & pid=$!
   trap "kill $! 2>/dev/null || true" EXIT; wait $pid`;
 /** What takes longer hangs. */
 const HANG_SECONDS = 300;
+/** What systemd says when it has given up waiting for something. */
+export const GIVEN_UP = /timed out|with signal SIGKILL|ordering cycle/i;
 
 export interface SiteOptions {
   /** How each host mounts the volume at boot. Three or more hosts make three members. */
@@ -26,12 +28,19 @@ export interface SiteOptions {
   /** The package; that of this checkout unless it is given. */
   readonly deb?: string;
   readonly archive?: boolean;
+  /** Further options of every mount. */
+  readonly mountOptions?: readonly string[];
+  readonly beforeBoot?: (site: Site) => Promise<void>;
 }
 
 export type Way = "unit" | "fstab" | "nofail";
 
-export async function until(what: string, holds: () => boolean | Promise<boolean>): Promise<void> {
-  const end = performance.now() + HANG_SECONDS * 1000;
+export async function until(
+  what: string,
+  holds: () => boolean | Promise<boolean>,
+  seconds = HANG_SECONDS,
+): Promise<void> {
+  const end = performance.now() + seconds * 1000;
   while (!await holds()) {
     if (performance.now() > end) throw new Error(`waited in vain until ${what}`);
     await pause(250);
@@ -137,6 +146,11 @@ export class Host {
       kill -9 $pid; while [ -e /proc/$pid ]; do sleep 0.1; done`);
   }
 
+  /** The lines in which its systemd has lost its patience. */
+  async givenUp(): Promise<string[]> {
+    return (await this.journal("_PID=1")).split("\n").filter((line) => GIVEN_UP.test(line));
+  }
+
   /** Its journal of all boots, also while it is off. */
   journal(...args: string[]): Promise<string> {
     return bash(
@@ -149,11 +163,18 @@ export class Host {
 
 export class Site implements AsyncDisposable {
   readonly dir: string;
+  /** The network namespace that has its LAN, the bridge `lan`. */
+  readonly network: string;
   readonly hosts: Host[] = [];
 
   /** The site of that name, as it is. */
   constructor(name: string) {
+    // An empty one would be all of `HOME`, which `remove` would take with it.
+    if (!/^\w+$/.test(name)) {
+      throw new Error(`'${name}' is no name for a site: use letters and digits`);
+    }
     this.dir = `${HOME}/${name}`;
+    this.network = `scoutfs-${name}`;
     for (let nr = 1; existsSync(`${this.dir}/host${nr}`); nr++) {
       this.hosts.push(new Host(this.dir, nr));
     }
@@ -169,6 +190,7 @@ export class Site implements AsyncDisposable {
       await bash('"$@"', MACHINE, "build", dir, `${count}`, layers);
       const site = new Site(name);
       await site.each(prepare);
+      await options.beforeBoot?.(site);
       await site.each((host) => host.boot());
       await site.#setUp(options);
       return site;
@@ -178,7 +200,7 @@ export class Site implements AsyncDisposable {
     }
   }
 
-  async #setUp({ hosts: ways, archive }: SiteOptions): Promise<void> {
+  async #setUp({ hosts: ways, archive, mountOptions = [] }: SiteOptions): Promise<void> {
     const [first] = this.hosts;
     const share = (name: string, text: string) =>
       Deno.writeTextFileSync(`${this.dir}/shared/${name}`, text, { mode: 0o755 });
@@ -187,8 +209,8 @@ export class Site implements AsyncDisposable {
     share("bmc", this.hosts.map(({ nr }) => `10.77.0.${nr} ${nr}\n`).join(""));
     share("bmc.password", "none\n");
     await first.sh(`(umask 077; head -c 32 /dev/urandom | base64 >/site/cluster.key)
-      scoutfs mkfs -A -Q ${ways.length < 3 ? 1 : 2} /dev/sdb /dev/sdc`);
-    for (const host of this.hosts) await host.sh(mounting(host, ways[host.nr - 1]));
+      scoutfs ${this.#mkfs} /dev/sdb /dev/sdc`);
+    for (const host of this.hosts) await host.sh(mounting(host, ways[host.nr - 1], mountOptions));
     if (!archive) return;
     await first.sh(`scoutfs archive init --mount /mnt/vol --directory /site/archive
       cp /etc/scoutfs/archive.toml /site`);
@@ -214,10 +236,34 @@ export class Site implements AsyncDisposable {
     return existsSync(path) ? Deno.readTextFileSync(path).trim().split("\n") : [];
   }
 
+  get dataBytes(): number {
+    return Deno.statSync(`${this.dir}/data.img`).size;
+  }
+
+  /** Every host sees the new size. */
+  async resizeDataDisk(bytes: number): Promise<void> {
+    await bash(
+      `cd ${this.dir}; truncate -s ${bytes} data.img; cat host*/data | xargs -n1 losetup -c`,
+    );
+  }
+
   /** Throws unless the volume, which nobody has mounted, is sound. */
-  async fsck(): Promise<void> {
+  fsck(): Promise<void> {
+    return this.#onDisks("fsck -n");
+  }
+
+  /** Makes an empty volume in place of the one that nobody has mounted. */
+  replaceVolume(): Promise<void> {
+    return this.#onDisks(`${this.#mkfs} -f`);
+  }
+
+  get #mkfs(): string {
+    return `mkfs -A -Q ${this.hosts.length < 3 ? 1 : 2}`;
+  }
+
+  async #onDisks(command: string): Promise<void> {
     const disks = `$(cat ${this.dir}/host1/{meta,data})`;
-    await bash(`${Deno.execPath()} run -A scoutfs.ts fsck -n ${disks}`);
+    await bash(`${Deno.execPath()} run -A scoutfs.ts ${command} ${disks}`);
   }
 
   /** The end of each host's journal, for the report of a failure. */
@@ -255,17 +301,21 @@ function prepare({ root, name, nr }: Host): Promise<string> {
     echo 'alice:x:1000:1000::/:/bin/sh' >>etc/passwd; : >etc/fstab
     printf '[Match]\\nName=host0\\n[Network]\\nAddress=10.77.0.${nr}/24\\nLinkLocalAddressing=no\\n' \\
       >etc/systemd/network/10-lan.network
-    systemctl -q --root=. enable systemd-networkd; systemctl -q --root=. disable nfs-server
-    systemctl -q --root=. mask {plocate-updatedb,apt-daily,apt-daily-upgrade,e2scrub_all}.timer
+    systemctl -q --root=. enable systemd-networkd; systemctl -q --root=. disable nfs-server smbd nmbd samba-ad-dc
+    systemctl -q --root=. mask {plocate-updatedb,apt-daily,apt-daily-upgrade,e2scrub_all,logrotate}.timer
     # In a container no udev makes nodes, and systemd leaves out lines of fstab that begin with /dev.
     for i in $(seq 0 255); do echo "b /dev/loop$i 0600 - - - 7:$i"; done >etc/tmpfiles.d/loop.conf
     ln -s /dev/sdb srv/disks/meta; ln -s /dev/sdc srv/disks/data`);
 }
 
 /** As docs/filesystem/cluster.md and mounting.md have it. */
-function mounting({ nr }: Host, way: Way): string {
-  const options = `server_addr=10.77.0.${nr},cluster_key=/etc/scoutfs/cluster.key,` +
-    "fence_run=/etc/scoutfs/fence";
+function mounting({ nr }: Host, way: Way, further: readonly string[]): string {
+  const options = [
+    `server_addr=10.77.0.${nr}`,
+    "cluster_key=/etc/scoutfs/cluster.key",
+    "fence_run=/etc/scoutfs/fence",
+    ...further,
+  ].join();
   const common = `mkdir -p /etc/scoutfs; cp -p /site/{cluster.key,fence} /etc/scoutfs
     systemctl start network-online.target`;
   if (way === "unit") {

@@ -6,11 +6,17 @@ import { openDevice } from "../../fs/sys/device.ts";
 import { pause } from "../../fs/sys/pause.ts";
 import { Surgeon } from "../helpers/damage/repair_support.ts";
 import { onOwnKernel } from "./own_kernel.ts";
-import { type Host, type Site, type SiteOptions, until, type Way, withSite } from "./site.ts";
+import {
+  GIVEN_UP,
+  type Host,
+  type Site,
+  type SiteOptions,
+  until,
+  type Way,
+  withSite,
+} from "./site.ts";
 
 const ALL_WAYS: Way[] = ["unit", "fstab", "nofail"];
-/** What systemd says when it has given up waiting for something. */
-const GIVEN_UP = /timed out|with signal SIGKILL|ordering cycle/i;
 
 /** No test may have a host fenced, or systemd lose its patience. */
 function step(name: string, options: SiteOptions, body: (site: Site) => Promise<void>): void {
@@ -18,10 +24,7 @@ function step(name: string, options: SiteOptions, body: (site: Site) => Promise<
     withSite(options, async (site) => {
       await body(site);
       assert.deepEqual(site.fenced(), []);
-      for (const host of site.hosts) {
-        const lines = (await host.journal("_PID=1")).split("\n");
-        assert.deepEqual(lines.filter((line) => GIVEN_UP.test(line)), []);
-      }
+      for (const host of site.hosts) assert.deepEqual(await host.givenUp(), []);
     }));
 }
 

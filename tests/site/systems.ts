@@ -9,8 +9,11 @@ import { existsSync } from "node:fs";
 
 export const HOME = "/var/tmp/scoutfs-site";
 const ROOT = new URL("../..", import.meta.url).pathname;
-const PACKAGES =
-  "systemd,systemd-sysv,dbus,iproute2,procps,libisal2,python3-minimal,plocate,nfs-kernel-server,udev,kmod";
+const PACKAGES = [
+  "systemd,systemd-sysv,dbus,iproute2,procps,libisal2,plocate,nfs-kernel-server,udev,kmod",
+  // For the campaign's users and administrator.
+  "python3,rsync,git,sqlite3,logrotate,samba,smbclient,age",
+].join();
 const SYSTEM = `${HOME}/debian-${createHash("sha1").update(PACKAGES).digest("hex").slice(0, 12)}`;
 
 /** Runs a script on this machine and returns what it prints. Throws if it fails. */

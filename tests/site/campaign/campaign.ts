@@ -1,0 +1,151 @@
+/**
+ * A campaign on a site of three hosts, which knows the program only by its command line
+ * (tests/README.md). Users work all the time. In each round the administrator follows one procedure
+ * while one fault strikes, and then the site must become healthy by itself.
+ */
+
+import { pause } from "../../../fs/sys/pause.ts";
+import { ensurePackages } from "../../setup.ts";
+import { Site } from "../site.ts";
+import { bash, HOME } from "../systems.ts";
+import { Dice } from "./dice.ts";
+import { CACHE_MIB, requireHealth } from "./health.ts";
+import { History } from "./history.ts";
+import { hostEvent, killAgents } from "./host_faults.ts";
+import { install } from "./installation.ts";
+import * as procedures from "./procedures.ts";
+import { type User, USERS } from "./project.ts";
+import { loseVolume, reclaimAndGoBack, undelete } from "./restores.ts";
+import { fillTarget, loseBothTargets, loseTarget, rot } from "./target_faults.ts";
+import { Targets } from "./targets.ts";
+import { runUser } from "./users.ts";
+import { type Step, World } from "./world.ts";
+
+const { DATA_BYTES, ...changes } = procedures;
+const PROCEDURES: Record<string, Step> = { ...changes, reclaimAndGoBack, undelete, loseVolume };
+const HOST_FAULTS: Record<string, Step> = {
+  poweroff: hostEvent("poweroff"),
+  reboot: hostEvent("reboot"),
+  cutPower: hostEvent("cut"),
+  killMount: hostEvent("kill"),
+  killAgents,
+};
+const FAULTS: Record<string, Step> = {
+  ...HOST_FAULTS,
+  loseDirectory: loseTarget("directory"),
+  loseBucket: loseTarget("bucket"),
+  loseBothTargets,
+  fillTarget,
+  rot,
+};
+export const STEP_NAMES = Object.keys({ ...PROCEDURES, ...FAULTS });
+
+function goTogether(procedure: string | undefined, fault: string): boolean {
+  // These switch hosts themselves.
+  if (procedure === "upgrade" || procedure === "loseVolume") return false;
+  // With one target lost for good, a fault of the other may lose files.
+  return procedure !== "replaceTarget" || fault in HOST_FAULTS;
+}
+
+export interface Settings {
+  /** It fixes the choices, but not how the processes interleave. */
+  readonly seed: number;
+  /** No round begins after this time. */
+  readonly minutes: number;
+  /** The procedures and faults to choose from. */
+  readonly steps: readonly string[];
+  /** A quarter of the data, which hardly exceeds the device. Rounds are shorter. */
+  readonly isSmall: boolean;
+  readonly beforeBoot?: (site: Site) => void;
+  /** After a failure the site stays until Ctrl-C. */
+  readonly holds?: boolean;
+}
+
+/** Each name once in a random order, and then again. */
+function* inTurns(names: readonly string[], dice: Dice): Generator<string, undefined> {
+  while (names.length > 0) yield* dice.shuffled(names);
+}
+
+async function runRounds(world: World, { seed, minutes, steps }: Settings): Promise<void> {
+  const end = performance.now() + minutes * 60_000, { history } = world;
+  const [procedures, faults] = [PROCEDURES, FAULTS].map((table, i) =>
+    inTurns(steps.filter((name) => name in table), new Dice(`${seed} order ${i}`))
+  );
+  let nextFault = faults.next().value;
+  for (let round = 1; performance.now() < end; round++) {
+    const procedure = procedures.next().value, dice = new Dice(`${seed} round ${round}`);
+    const fault = nextFault && goTogether(procedure, nextFault) ? nextFault : undefined;
+    if (fault) nextFault = faults.next().value;
+    history.announce(`round ${round}: ${[procedure, fault].filter(Boolean).join(" and ")}`);
+    const run = async (kind: string, table: Record<string, Step>, name?: string) => {
+      if (name === undefined) return;
+      await pause(dice.below(10_000));
+      await table[name](world, new Dice(`${seed} round ${round} ${kind}`));
+      history.count(`${kind}: ${name}`);
+    };
+    await Promise.all([run("procedures", PROCEDURES, procedure), run("faults", FAULTS, fault)]);
+    await world.targets.discardAllBut(world.configuration.directory);
+    await requireHealth(world, dice);
+  }
+}
+
+async function live(world: World, settings: Settings): Promise<void> {
+  const { history, site } = world, users = Object.keys(USERS) as User[];
+  const diceOf = (name: string) => new Dice(`${settings.seed} ${name}`);
+  await install(world);
+  let goesOn = true;
+  await Promise.all([
+    runRounds(world, settings).finally(() => goesOn = false),
+    ...users.map((user) => runUser(world, user, diceOf(user), () => goesOn)),
+  ]);
+  history.announce("all files are compared, and the volume is checked");
+  await Promise.all(users.map(async (user) => {
+    const dice = diceOf(`${user} compares`);
+    for (const project of world.projects) if (project.user === user) await project.check(dice);
+  }));
+  await requireHealth(world, diceOf("end"));
+  history.count("MiB of data at the end", parseInt(await bash(`du -sm ${world.shared}/twin`)));
+  await site.each((host) => host.poweroff());
+  await site.fsck();
+}
+
+export const INTERRUPTED = new Error("interrupted");
+
+const interrupt = () => new Promise<void>((resolve) => Deno.addSignalListener("SIGINT", resolve));
+
+/** Throws at the first finding. The history and the hosts' journals stay in a directory. */
+export async function runCampaign(settings: Settings): Promise<void> {
+  ensurePackages(["python", "rsync", "git", "sqlite", "logrotate"]);
+  const name = `campaign${Deno.pid}`, ended = new AbortController();
+  await using site = await Site.create(name, {
+    hosts: ["unit", "fstab", "nofail"],
+    mountOptions: [`cache_size=${CACHE_MIB}M`],
+    async beforeBoot(site) {
+      await site.resizeDataDisk(DATA_BYTES.first);
+      settings.beforeBoot?.(site);
+    },
+  });
+  await using targets = await Targets.start(site);
+  const logs = Deno.makeTempDirSync({ dir: HOME, prefix: `logs-seed${settings.seed}-` });
+  const history = new History(`${logs}/history`);
+  try {
+    const world = new World(site, targets, history, ended.signal, settings.isSmall);
+    await Promise.race([
+      live(world, settings),
+      interrupt().then(() => Promise.reject(INTERRUPTED)),
+    ]);
+  } catch (e) {
+    ended.abort();
+    history.note(`failed: ${Deno.inspect(e)}`);
+    if (settings.holds && e !== INTERRUPTED) {
+      console.log(e, `\nthe site stays until Ctrl-C: SCOUTFS_SITE=${name}`);
+      await interrupt();
+    }
+    throw e;
+  } finally {
+    for (const host of site.hosts) {
+      Deno.writeTextFileSync(`${logs}/${host.name}`, await host.journal("-oshort-precise"));
+    }
+    console.log(`${history.counts}\nthe history and the journals are in ${logs}`);
+  }
+}

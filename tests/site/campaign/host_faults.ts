@@ -1,0 +1,37 @@
+/** Hosts are shut down and crash, and their processes are killed. Nobody does more than switch on. */
+
+import assert from "node:assert/strict";
+import { pause } from "../../../fs/sys/pause.ts";
+import { Load } from "../load.ts";
+import { type Event, someHosts, strikeAndCheck } from "../rounds.ts";
+import { until } from "../site.ts";
+import type { Step } from "./world.ts";
+
+/** The users sync what they do, so the site's load is added, which mostly does not. */
+export const hostEvent = (event: Event): Step => async (world, dice) => {
+  const { site, history } = world, hosts = someHosts(site, dice), load = await Load.start(site);
+  const witness = hosts.length === 1 && site.hosts.find((host) => host !== hosts[0]);
+  const whileOff = async () => {
+    if (!witness) return;
+    await until("status misses the host", async () => !await witness.succeeds("scoutfs status"));
+  };
+  await load.goesOn();
+  const said = await world.hosts.strike(
+    hosts,
+    () => strikeAndCheck(site, load, event, hosts, dice, whileOff),
+  );
+  history.announce(`  ${said}`);
+  await load.stop();
+  history.count("files of the load that were kept", load.kept.length);
+  history.count("excused: unsynced files of a mount that crashed", load.excused);
+  await world.administer(dice, "rm -rf /mnt/vol/load");
+  for (const host of site.hosts) assert.deepEqual(await host.givenUp(), [], "systemd gave up");
+};
+
+/** No program may notice. */
+export const killAgents: Step = async (world, dice) => {
+  for (const host of dice.shuffled(world.site.hosts)) {
+    await world.run(host, "systemctl kill --signal=KILL scoutfs-archive");
+    await pause(dice.below(10_000));
+  }
+};

@@ -1,0 +1,73 @@
+/** Faults that the campaign must find, each as one substitution in the program. */
+
+export interface PlantedFault {
+  readonly file: string;
+  readonly right: string;
+  readonly wrong: string;
+  /** What the campaign says when it has found this fault, and not another. */
+  readonly symptom: RegExp;
+  /** The procedures and faults that lead there soonest. */
+  readonly steps: readonly string[];
+}
+
+export const PLANTED_FAULTS: Record<string, PlantedFault> = {
+  "shutdown-kills-mount": {
+    file: "packaging/scoutfs@.service",
+    right: "KillMode=mixed",
+    wrong: "KillMode=mixed\nKillSignal=SIGKILL",
+    symptom: /files are lost|: fenced/,
+    steps: ["poweroff", "reboot"],
+  },
+  "writers-give-up-waiting": {
+    file: "fs/engine/space_watch.ts",
+    right: "if (!this.hasKeeper) return true;",
+    wrong: "return true;",
+    symptom: /No space left on device|NT_STATUS_DISK_FULL|disk is full/,
+    steps: ["loseBothTargets"],
+  },
+  "reclaim-ignores-points": {
+    file: "archive/verify/live_set.ts",
+    right: 'this.#add(knownPieces(record.ino, xattrs, " in the catalog"));',
+    wrong: "",
+    symptom: /restore --at |\/then\//,
+    steps: ["reclaimAndGoBack"],
+  },
+  "restore-takes-later-contents": {
+    file: "archive/restore/planner.ts",
+    right: "time <= at && time > (this.point",
+    wrong: "time > (this.point",
+    symptom: /\/then\/\S* differs/,
+    steps: ["reclaimAndGoBack"],
+  },
+  "restore-splits-hard-links": {
+    file: "archive/restore/plan.ts",
+    right: "item && inodeKeyOf(era, item)",
+    wrong: "item && `${escaped(path)} ${inodeKeyOf(era, item)}`",
+    symptom: /lacks (\S+) .*inode=(\S+)[^]*has \1 .*inode=(?!\2 )/,
+    steps: ["reclaimAndGoBack"],
+  },
+  "release-accepts-one-copy": {
+    file: "archive/space/release.ts",
+    right: "proofs.doubtOf(file)",
+    wrong: "proofs.doubtOf({ ...file, verdict: { ...verdict, copies: [verdict.copies[0]] } })",
+    symptom: /was released with one copy/,
+    steps: ["loseBucket"],
+  },
+  "stage-skips-checksum": {
+    file: "archive/read/piece.ts",
+    right: " || (await hasher.finish()).sha256 !== sha256",
+    wrong: "",
+    symptom: /differ: (byte|char)/,
+    steps: ["rot"],
+  },
+};
+
+/** Returns the text of the fault's file with the fault in it. */
+export function planted(
+  checkout: string,
+  { file, right, wrong }: Pick<PlantedFault, "file" | "right" | "wrong">,
+): string {
+  const parts = Deno.readTextFileSync(`${checkout}/${file}`).split(right);
+  if (parts.length === 2) return parts.join(wrong);
+  throw new Error(`${file} must have '${right}' once: bring planted_faults.ts up to date`);
+}
