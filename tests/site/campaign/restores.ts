@@ -40,6 +40,8 @@ async function restoreBeside(world: World, dice: Dice, { project, time, lines }:
     `scoutfs archive restore --at ${at} --to /mnt/vol/then ${project.path}; sync -f /mnt/vol`,
   ).then(() => true, (e) => isKept() ? Promise.reject(e) : false);
   if (isRestored && isKept()) {
+    // The restore makes it for root alone.
+    await world.administer(dice, "chmod 755 /mnt/vol/then; sync -f /mnt/vol");
     await project.check(dice, { path: `/mnt/vol/then/${project.name}`, lines });
     world.history.count("earlier states restored");
   } else world.history.count("excused: points that expired during their restore");
