@@ -8,6 +8,7 @@ import { awaitsItsImport, originNames, originOf } from "../state/origin.ts";
 import { FOREVER, IMPORTED, isBefore, MOVED, RELEASABLE, TO_COPY } from "../state/queues.ts";
 import { Copies } from "../copies/copies.ts";
 import type { PackRecord } from "../state/pack_records.ts";
+import { leftoverNames } from "../state/stamp.ts";
 import { addTargets, packsToExtend } from "./added_targets.ts";
 import { judgedUpTo } from "./cursor.ts";
 import { hasPlace, notePlaces } from "./moves.ts";
@@ -26,7 +27,7 @@ export interface RequeueOptions {
   ) => boolean;
 }
 
-/** Queues them or their packs, and returns them. Also mends the queue for releasing. */
+/** Queues them or their packs, and returns them. Also mends the queue for releasing, and stamps. */
 export async function requeue(
   archive: Archive,
   { files, above }: Pick<Survey, "files" | "above">,
@@ -53,6 +54,8 @@ export async function requeue(
     if (!await copies.needsPacking(file)) {
       const place = file.stamp === null ? null : placeForReleasing(file, now);
       if (place !== null) changes.push({ ino, set: [RELEASABLE.entry(place)] });
+      const leftovers = file.stamp === null ? [] : leftoverNames(file.info, file.stamp);
+      if (leftovers.length > 0) changes.push({ ino, remove: leftovers });
       // An imported file that no rule copies needs its source only until it is online.
       const remove = originOf(file.info) === null ? originNames([...file.info.xattrs.keys()]) : [];
       if (remove.length > 0) {

@@ -66,15 +66,22 @@ export class Recorder {
   }
 
   async recordDescribed(described: Described): Promise<InodeInfo[]> {
-    const found = await this.#add(described);
+    const found = await this.#add(described), orphans = new Set<number>();
     for (let infos = found; infos.length > 0;) {
       const parents = new Set<number>();
       for (const { links } of infos) {
         for (const { parent } of links) if (!this.present.has(parent)) parents.add(parent);
       }
-      infos = await this.#add(await this.describe([...parents]));
+      const above = await this.#add(await this.describe([...parents]));
+      // Their directory has gone since they were read, so they were moved or removed. Without a second
+      // look a restore would put them into lost+found.
+      const again = infos.filter(({ ino, links }) =>
+        !orphans.has(ino) && links.some(({ parent }) => this.nameless.has(parent))
+      ).map(({ ino }) => ino);
+      for (const ino of again) orphans.add(ino);
+      infos = [...above, ...await this.#add(await this.describe(again))];
     }
-    return found;
+    return found.filter(({ ino }) => !(orphans.has(ino) && this.nameless.has(ino)));
   }
 
   /**

@@ -58,6 +58,47 @@ Deno.test("inodes that are in no walk are neither missed nor taken for deleted",
   await assertRestores(s);
 });
 
+Deno.test("a tree that is removed during a point leaves nothing in lost+found", async () => {
+  for (const census of [false, true]) {
+    for (const isMoved of [false, true]) {
+      const s = await Scene.begin();
+      await s.run();
+      const file = s.put("dir/file", ""), archive = await s.open(), { volume } = archive;
+      // The walk has the file, and its directory is busy and so in none.
+      const walk: typeof volume.walk = async function* (...request) {
+        for await (const batch of volume.walk(...request)) {
+          yield batch.filter(({ ino }) => ino !== s.disk.tree().get("dir")?.ino);
+        }
+      };
+      const describe = async (inos: readonly number[]) => {
+        const infos = await volume.describe(inos);
+        if (inos.includes(file) && s.disk.tree().has("dir")) {
+          if (isMoved) s.move("dir/file", "moved");
+          s.remove(...isMoved ? [] : ["dir/file"], "dir");
+        }
+        return infos;
+      };
+      await writePoint({ ...archive, volume: { ...volume, walk, describe } }, { census });
+      s.lose();
+      assert.deepEqual(await s.restore(), []);
+      assert.deepEqual(Object.keys(await s.texts()), isMoved ? ["moved"] : []);
+    }
+  }
+});
+
+Deno.test("a stamp that was left beside a later one goes with the next point", async () => {
+  const s = await Scene.begin(), ino = s.put("file", "first");
+  await s.run();
+  const first = new Map(s.disk.get(ino).xattrs);
+  s.disk.write(ino, 0, new Uint8Array(9));
+  await s.run();
+  const second = new Map(s.disk.get(ino).xattrs);
+  for (const [name, value] of first) if (!second.has(name)) s.edit("file").xattrs.set(name, value);
+  assert.equal(s.disk.get(ino).xattrs.size, second.size + 2);
+  await s.run();
+  assert.deepEqual(s.disk.get(ino).xattrs, second);
+});
+
 for (const fault of FAULTS) {
   Deno.test(`a target catches up, and has an alert meanwhile: ${fault}`, async () => {
     for (const fromStep of ["", "b: store catalog/points"]) {
