@@ -18,6 +18,7 @@ import { initArchive } from "../../../../archive/state/ownership.ts";
 import { type Node, offlineBlocks } from "../../model/disk.ts";
 import { ModelPlace } from "../../model/target.ts";
 import type { Claims } from "./claims.ts";
+import { Holdings } from "./holdings.ts";
 import type { Version } from "./versions.ts";
 import { noneUnseen, type World } from "./world.ts";
 
@@ -94,15 +95,19 @@ export class Administrator {
   async retire(target: string, look: () => Promise<unknown>): Promise<void> {
     const { world, world: { site } } = this;
     for (let tries = 0; tries < 3; tries++) {
-      const has = (name: string, node: Node) =>
-        world.holdings(name).canStage(node, world.versions.of(node));
-      const held = world.files().filter(([, node]) => has(target, node));
+      const has = (names: string[], node: Node) =>
+        new Holdings(names.map((name) => site.places[name])).canStage(
+          node,
+          world.versions.of(node),
+        );
+      const held = world.files().filter(([, node]) => has([target], node));
       const done = await drain(await openArchive(site.env()), { target, to: ["c"] }).catch(
         survivable,
       );
       world.note(`drained ${target}: ${done instanceof Error ? done : JSON.stringify(done)}`);
       for (const [path, node] of held) {
-        assert.ok(has(target, node) || has("c", node), `the drain has cost ${path} a copy`);
+        // Until the drain has ended, a file in several packs can have some on each of the two.
+        assert.ok(has([target, "c"], node), `the drain has cost ${path} a copy`);
       }
       await look();
       if (done !== null && "left" in done && done.left.length === 0) {

@@ -135,8 +135,10 @@ export class Claims {
         world.count("excused: rot on tape");
       } else if (real.isScattered(node, version)) {
         world.count("excused: scattered");
-      } else if (real.has(version) || world.versions.isWholeOnline(node) && !seeming.has(version)) {
-        safe.add(version);
+      } else if (real.has(version)) safe.add(version);
+      else if (world.versions.isWholeOnline(node)) {
+        // Without a stamp it cannot be released, whatever the targets seem to have.
+        if (currentStamp(node) === null || !seeming.has(version)) safe.add(version);
       }
     }
     return safe;
