@@ -4,7 +4,7 @@
  */
 
 import { type Installation, sleep } from "../../helpers/installation.ts";
-import { Dice } from "./dice.ts";
+import { Dice } from "../../site/campaign/dice.ts";
 import { killAgent, killMount, loseAllTargets, loseTarget, rotCopy } from "./faults.ts";
 import { loseVolume, restoreEarlier, undelete } from "./restores.ts";
 import { changeOfflineFiles, reclaim, releaseAndRead, verify } from "./upkeep.ts";

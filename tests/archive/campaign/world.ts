@@ -11,7 +11,7 @@
 
 import { type Installation, type Outcome, until } from "../../helpers/installation.ts";
 import { type Listing, listTree } from "../../helpers/tree_listing.ts";
-import { Dice } from "./dice.ts";
+import { Dice } from "../../site/campaign/dice.ts";
 import { differences, Oracle } from "./oracle.ts";
 
 export const TARGETS = ["a", "b"] as const;
