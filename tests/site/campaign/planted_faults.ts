@@ -19,9 +19,9 @@ export const PLANTED_FAULTS: Record<string, PlantedFault> = {
     steps: ["poweroff", "reboot"],
   },
   "writers-give-up-waiting": {
-    file: "fs/engine/space_watch.ts",
-    right: "if (!this.hasKeeper) return true;",
-    wrong: "return true;",
+    file: "fs/engine/write_throttle.ts",
+    right: "if (pause === Infinity && watch.isHopeless) return await this.#refuse();",
+    wrong: "if (pause === Infinity) return this.#end(next, noSpace());",
     symptom: /No space left on device|NT_STATUS_DISK_FULL|disk is full/,
     steps: ["loseBothTargets"],
   },
