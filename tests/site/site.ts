@@ -31,6 +31,8 @@ export interface SiteOptions {
   /** Further options of every mount. */
   readonly mountOptions?: readonly string[];
   readonly beforeBoot?: (site: Site) => Promise<void>;
+  /** The hosts only boot, and have the mock of `ipmitool`: the test sets them up. */
+  readonly isBare?: boolean;
 }
 
 export type Way = "unit" | "fstab" | "nofail";
@@ -200,7 +202,7 @@ export class Site implements AsyncDisposable {
     }
   }
 
-  async #setUp({ hosts: ways, archive, mountOptions = [] }: SiteOptions): Promise<void> {
+  async #setUp({ hosts: ways, archive, isBare, mountOptions = [] }: SiteOptions): Promise<void> {
     const [first] = this.hosts;
     const share = (name: string, text: string) =>
       Deno.writeTextFileSync(`${this.dir}/shared/${name}`, text, { mode: 0o755 });
@@ -208,6 +210,7 @@ export class Site implements AsyncDisposable {
     share("bin/ipmitool", IPMITOOL);
     share("bmc", this.hosts.map(({ nr }) => `10.77.0.${nr} ${nr}\n`).join(""));
     share("bmc.password", "none\n");
+    if (isBare) return;
     await first.sh(`(umask 077; head -c 32 /dev/urandom | base64 >/site/cluster.key)
       scoutfs ${this.#mkfs} /dev/sdb /dev/sdc`);
     for (const host of this.hosts) await host.sh(mounting(host, ways[host.nr - 1], mountOptions));
