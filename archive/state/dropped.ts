@@ -12,8 +12,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import type { Archive } from "./home.ts";
 import type { Dropped } from "./home_values.ts";
 
-export const DROPPED_ADVICE = "run `scoutfs archive restore --dropped`, " +
-  "or `scoutfs archive reclaim --give-up-dropped` to do without them";
+export const DROPPED_ADVICE = "run `scoutfs archive restore --dropped`";
 
 export const NONE_DROPPED: Dropped = { seen: 0, repairs: [], inodes: [], files: 0, named: [] };
 
@@ -41,7 +40,9 @@ export async function settleDropped({ home, volume }: Archive, seen: number): Pr
 /** `consequence`: what is not done for that reason. */
 export function requireNoneDropped({ files }: Dropped, consequence: string): void {
   if (files === 0) return;
-  throw new FsError(EINVAL, `${droppedText(files)}, so ${consequence}: ${DROPPED_ADVICE}`);
+  const advice =
+    `${DROPPED_ADVICE}, or \`scoutfs archive reclaim --give-up-dropped\` to do without them`;
+  throw new FsError(EINVAL, `${droppedText(files)}, so ${consequence}: ${advice}`);
 }
 
 export const droppedText = (files: number): string =>

@@ -42,7 +42,7 @@ Deno.test("dropped files are named and kept, and come back without what users ha
   await y.run();
   assert.match(
     await reasons(y),
-    /^critical: fsck has dropped 5 archived files: run .*restore --dropped/,
+    /^critical: fsck has dropped 5 archived files: run `scoutfs archive restore --dropped`$/,
   );
   const { named } = (await archiveStatus(await y.open())).dropped;
   assert.deepEqual(named.toSorted(), ["d", "d/x", "d/y", "f", "only packed"]);
