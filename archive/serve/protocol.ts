@@ -1,4 +1,4 @@
-/** What the server and its own client agree on (docs/archive/other-hosts.md). */
+/** What the server and its own client agree on (docs/archive/requests.md). */
 
 import type { FileStatus } from "../agent/status.ts";
 

@@ -2,27 +2,12 @@
 
 import assert from "node:assert/strict";
 import type { Status } from "../../cli/status/verdict.ts";
-import { LG_SIZE } from "../../format/constants.ts";
-import { inodeKey } from "../../format/items.ts";
-import { openDevice } from "../../fs/sys/device.ts";
-import { Surgeon } from "../helpers/damage/repair_support.ts";
+import { wipeLeaf } from "../helpers/damage/wipe_leaf.ts";
 import { HostAgent } from "../helpers/host_agents.ts";
 import { hostsTest, leaveClean, type TestHost } from "../helpers/hosts.ts";
 import { freePort } from "../helpers/ports.ts";
 
 const FILES = 400;
-
-/** The leaf with this inode, in each tree that has several. */
-function wipeLeaf(path: string, ino: number): void {
-  const meta = openDevice(path, { write: true }),
-    s = new Surgeon(meta),
-    block = meta.allocBuffer(LG_SIZE);
-  for (const { root } of s.itemTrees().filter(({ root }) => root.height > 1)) {
-    meta.write(block, s.leafOf(root, inodeKey(ino))! * LG_SIZE);
-  }
-  meta.flush();
-  meta.close();
-}
 
 const statusOf = async (host: TestHost): Promise<Status> =>
   JSON.parse((await host.scoutfs("status", "--json")).out);

@@ -1,6 +1,6 @@
 /**
  * Tests that are what an administrator types: a bash script with the words of admin.sh, on a fresh
- * volume, in a mount namespace of its own.
+ * volume, with mounts and a host name of its own.
  */
 
 import assert from "node:assert/strict";
@@ -10,13 +10,19 @@ import { mountTest, run, type VolumeOptions } from "./volume.ts";
 
 const PROGRAM = new URL("../../scoutfs.ts", import.meta.url).pathname;
 const WORDS = new URL("./admin.sh", import.meta.url).pathname;
-const OWN_MOUNTS = ["unshare", "--mount", "--propagation", "private"];
+const OWN_MOUNTS = ["unshare", "--uts", "--mount", "--propagation", "private"];
+
+interface AdminOptions extends VolumeOptions {
+  seconds?: number;
+  /** Checks what the script has left in its directory. `failure` is empty if it has succeeded. */
+  inspect?: (dir: string, failure: string) => void;
+}
 
 /** A script that takes more than `seconds` hangs. What it writes into `figures` is printed. */
 export function adminTest(
   name: string,
   script: string,
-  { seconds = 240, ...options }: VolumeOptions & { seconds?: number } = {},
+  { seconds = 240, inspect, ...options }: AdminOptions = {},
 ): void {
   const bounded = ["-k", "10", `${seconds}`, ...OWN_MOUNTS];
   mountTest(name, options, async (v) => {
@@ -33,7 +39,9 @@ export function adminTest(
     const said = await Deno.readTextFile(`${v.dir}/said`);
     // The cause stands last in what the script said, and a shortened message keeps its beginning.
     const cause = said.trimEnd().split("\n").slice(-4).join("\n");
-    assert.equal(code, 0, `status ${code} after:\n${cause}\n-- all output:\n${said}\n${log}`);
+    const failure = `status ${code} after:\n${cause}\n-- all output:\n${said}\n${log}`;
+    inspect?.(v.dir, code === 0 ? "" : failure);
+    assert.equal(code, 0, failure);
     if (existsSync(`${v.dir}/figures`)) console.log(await Deno.readTextFile(`${v.dir}/figures`));
   });
 }

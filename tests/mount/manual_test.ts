@@ -1,6 +1,6 @@
 /**
  * The `sh` examples of the manual, run as they stand. Pages with more than a few have tests of their
- * own; `console` examples are transcripts.
+ * own, and those of the archive are in tests/archive/manual.
  */
 
 import assert from "node:assert/strict";
@@ -13,18 +13,6 @@ const examplesOf = (page: string): string[] =>
 
 /** These have test files of their own. */
 const tested = new Set([
-  "docs/archive/changing-the-configuration.md",
-  "docs/archive/copying-and-releasing.md",
-  "docs/archive/encryption.md",
-  "docs/archive/leaving.md",
-  "docs/archive/monitoring.md",
-  "docs/archive/other-hosts.md",
-  "docs/archive/reading-without-scoutfs.md",
-  "docs/archive/reclaiming.md",
-  "docs/archive/restoring-a-volume.md",
-  "docs/archive/restoring-files.md",
-  "docs/archive/setting-up.md",
-  "docs/archive/verifying.md",
   "docs/developers/offline-data.md",
   "docs/filesystem/fencing.md",
   "docs/tutorial.md",
@@ -90,20 +78,7 @@ adminTest(
 `,
 );
 
-adminTest(
-  "the example of telling a released file's type",
-  `
-  up; mkdir mnt/videos; { echo '%PDF-1.4'; head -c 1M /dev/urandom; } >mnt/videos/film
-  scoutfs archive init -c archive.toml --spool $PWD/spool --mount $MNT --directory $PWD/archive
-  printf '%s\\n' '[[rule]]' 'keep_online = "64 KiB"' >>archive.toml
-  scoutfs archive release -c archive.toml --wait mnt/videos/film
-  is $(scoutfs stat -s online_blocks mnt/videos/film) 16
-  { ${script("docs/archive/staging.md")} } | grep PDF
-  down
-`,
-);
-
 Deno.test("every page with examples has a test", () => {
-  const pages = filesBelow("docs", ".md").filter((page) => !page.startsWith("docs/spec/"));
+  const pages = filesBelow("docs", ".md").filter((page) => !/^docs\/(spec|archive)\//.test(page));
   assert.deepEqual(pages.filter((page) => !tested.has(page) && examplesOf(page).length > 0), []);
 });

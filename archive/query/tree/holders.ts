@@ -10,7 +10,7 @@ import { isUnlinked } from "../../state/inodes.ts";
 import { originOf } from "../../state/origin.ts";
 import { HELD, RELEASABLE } from "../../state/queues.ts";
 
-/** The index stores their numbers. docs/archive/what-holds-space.md explains each. */
+/** The index stores their numbers. docs/archive/space.md explains each. */
 export const HOLDERS = [
   "no_copies",
   "uncopied",

@@ -20,6 +20,7 @@ import { rule } from "../model/site.ts";
 import { before, GRACE, KEEP, Yard } from "../reclaim/yard.ts";
 import { piecesIn } from "../sim/audit.ts";
 import { sampleOr } from "../../helpers/long.ts";
+import { examplesOf } from "../manual/examples.ts";
 
 const CHUNK = 2 * BLOCK, PACK = 8 * CHUNK, SIZE = 4 * PACK + 100;
 const AT_ONCE = { wait: false, dryRun: false };
@@ -337,13 +338,8 @@ Deno.test("an archive of format 1 gets none of this", async () => {
   }
 });
 
-const [UNPACK, JOIN] = /```sh\n(for pack in [^]*?)```[^]*?```sh\n([^]*?)```/
-  .exec(
-    Deno.readTextFileSync(
-      new URL("../../../docs/archive/reading-without-scoutfs.md", import.meta.url),
-    ),
-  )!
-  .slice(1);
+const [{ command: UNPACK }] = examplesOf("leaving#unpack-the-packs");
+const [{ command: JOIN }] = examplesOf("leaving#join-the-pieces-of-large-files");
 
 /** Runs the manual's recipe on the packs of `a`, and then the commands `more`. */
 function unpacked({ places: { a } }: Yard, more = "") {

@@ -15,6 +15,7 @@ import { GRACE, KEEP, textOf, textsOf, Yard } from "../reclaim/yard.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { TapeSite } from "../tape/site.ts";
 import { BOTH, configure, joined, KEY, MIB, newKey, readAll, sh, wrapped } from "./fixtures.ts";
+import { examplesOf } from "../manual/examples.ts";
 
 const OTHER = newKey();
 type Settings = Record<string, EncodingSettings>;
@@ -245,10 +246,8 @@ Deno.test("tape: batches are encrypted, and come back from the cartridges alone"
   // The cartridges' own framing is tar.
   assert.deepEqual(secretsIn(site.library.all.flatMap((c) => c.files().flat())), ["ustar"]);
   assert.ok(first.files().some(([head]) => head && decodeHead(head)?.kind === "manifests"));
-  const page = Deno.readTextFileSync(
-    new URL("../../../docs/archive/encryption.md", import.meta.url),
-  );
-  const byHand = page.match(/(?<=^# )(size=|tail ).*/gm)!.join("\n").replace("safe.key", KEY.file);
+  const byHand = examplesOf("leaving#encrypted-or-compressed-packs/2").slice(1)
+    .map(({ command }) => command).join("").trim().replace("safe.key", KEY.file);
   const pack = first.files().find(([head]) => decodeHead(head)?.kind === "pack")!;
   // Packs are encoded at the same time, so any of them may be the first.
   const path = `${sh(`cat >file; set +o pipefail; ${byHand}; ls d/*`, Buffer.concat(pack))}`.trim();

@@ -1,7 +1,7 @@
 /** The server on a real mount over TLS, with gfal and `--server`; and the recipes of its page. */
 
 import { adminTest } from "../../helpers/admin.ts";
-import { examplesOf } from "../pages.ts";
+import { examplesOf } from "../manual/examples.ts";
 
 const WORDS = new URL("../../cli/archive.sh", import.meta.url).pathname;
 
@@ -57,7 +57,10 @@ adminTest(
 `,
 );
 
-const [whenOnline, stageApp] = examplesOf("other-hosts");
+const [{ command: whenOnline }] = examplesOf(
+  "requests#start-a-batch-job-when-its-data-is-online/1",
+);
+const [{ command: stageApp }] = examplesOf("requests#a-call-out-for-globus");
 
 adminTest(
   "a batch job starts when its data is online, and the call-out of Globus does not wait",

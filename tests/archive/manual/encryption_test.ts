@@ -1,0 +1,22 @@
+/** The life of a target's keys, by the manual. */
+
+import { procedureTest, shown } from "./procedure.ts";
+
+procedureTest(
+  "the examples of encryption",
+  `
+  seq 100000 >report
+  ${shown("encryption#set-it-up")}
+  is "$(grep -rl report /srv/vault || true)" ""
+  ${shown("leaving#encrypted-or-compressed-packs/1")}
+  cmp report unpacked/report
+  ${shown("encryption#if-the-agents-key-is-lost", {}, {}, { exit: 1 })}
+  cmp report $MNT/report
+  ${shown("encryption#add-or-change-a-key")}
+  cd $top
+  ${shown("encryption#retire-a-key-or-convert-a-target")}
+  sed -i '/^.target.vault]/,/^$/d' $TOML; rm /etc/scoutfs/archive.key $MNT/report
+  archive restore $MNT/report; archive stage $MNT/report; cmp report $MNT/report
+  down
+`,
+);
