@@ -9,7 +9,8 @@
 import { cpus } from "node:os";
 import { Coverage } from "./runner/coverage.ts";
 import { Failures } from "./runner/failures.ts";
-import { type FileResult, runTestFile } from "./runner/test_file.ts";
+import { groupsOf } from "./runner/groups.ts";
+import { type FileResult, runTestFiles } from "./runner/test_file.ts";
 import { ensurePackages, TEST_PACKAGES } from "./setup.ts";
 
 /** A test file that takes longer hangs. */
@@ -99,13 +100,14 @@ const golden = Deno.makeTempDirSync({ prefix: "scoutfs-golden-" });
 const results = new Map<string, FileResult>();
 let shown = Promise.resolve();
 
-/** Takes files from `queue` until it is empty. */
-async function work(queue: string[], niceness: number): Promise<void> {
-  for (let file = queue.shift(); file !== undefined && hasTypes; file = queue.shift()) {
+/** Takes groups of files from `queue` until it is empty. */
+async function work(queue: string[][], niceness: number): Promise<void> {
+  for (let group = queue.shift(); group !== undefined && hasTypes; group = queue.shift()) {
     // Files that were asked for by name may be long forms.
     const limit = named.length > 0 ? new AbortController().signal : AbortSignal.timeout(FILE_MS);
     const env = { SCOUTFS_GOLDEN_CACHE: golden };
-    const result = await runTestFile(file, env, limit, niceness, coverage?.testFlags);
+    const result = await runTestFiles(group, env, limit, niceness, coverage?.testFlags);
+    const file = group.length === 1 ? group[0] : `${group[0]} and ${group.length - 1} more`;
     results.set(file, result);
     if (result.failed > 0) failures.keep(file, result.output);
     shown = shown.then(() => show(result.output));
@@ -119,12 +121,13 @@ async function checkTypes(): Promise<void> {
 // Tests of real mounts wait much. They go first, in two rows, and have the processors when they want
 // them. Two more rows use what they leave. Every row ends with the tests that only compute, and those
 // end with short files, so that no processor idles at the end.
+const groups = groupsOf(files, (file) => Deno.readTextFileSync(root + file));
 const [mounts, clusters, commands, computing] = [["mount/"], ["cluster/"], ["cli/"], COMPUTING]
-  .map((folders) => folders.flatMap((folder) => files.filter((file) => isIn([folder], file))));
-const others = files.filter((file) =>
-  ![mounts, clusters, commands, computing].flat().includes(file)
+  .map((folders) => folders.flatMap((folder) => groups.filter(([file]) => isIn([folder], file))));
+const others = groups.filter((group) =>
+  ![mounts, clusters, commands, computing].flat().includes(group)
 );
-const goOn = async (first: Promise<void>, ...queues: string[][]) => {
+const goOn = async (first: Promise<void>, ...queues: string[][][]) => {
   await first;
   for (const queue of queues) await work(queue, YIELDING);
 };

@@ -4,6 +4,7 @@
  * stay open as long as any process that it started.
  */
 
+import { resolve } from "node:path";
 import { run } from "../helpers/volume.ts";
 import { endLeftovers } from "./leftovers.ts";
 
@@ -47,9 +48,9 @@ function processorSecondsIn(output: string): number {
   return parts.reduce((sum, part, i) => sum + (i % 2 === 0 ? 60 * part : part), 0);
 }
 
-/** A file that has not ended when `limit` is aborted has failed. */
-export async function runTestFile(
-  file: string,
+/** The files share one process (groups.ts). If it has not ended when `limit` is aborted, it has failed. */
+export async function runTestFiles(
+  files: readonly string[],
   env: Record<string, string>,
   limit: AbortSignal,
   niceness = 0,
@@ -58,15 +59,17 @@ export async function runTestFile(
   const start = performance.now();
   const log = Deno.makeTempFileSync({ prefix: "scoutfs-test-output-" });
   const mark = { SCOUTFS_TEST_OUTPUT: log };
-  const test = [Deno.execPath(), "test", "-A", "--no-check", V8_FLAGS, "--preload", PRELOAD];
-  const command = [...APART, "nice", `-n${niceness}`, ...test, ...flags, file];
+  // The runtime would give each file that is named an isolate of its own.
+  const preloads = [PRELOAD, ...files.slice(0, -1)].flatMap((f) => ["--preload", resolve(ROOT, f)]);
+  const test = [Deno.execPath(), "test", "-A", "--no-check", V8_FLAGS, ...preloads];
+  const command = [...APART, "nice", `-n${niceness}`, ...test, ...flags, files.at(-1)!];
   const child = new Deno.Command("sh", {
     args: ["-c", SCRIPT, "sh", ...command],
     cwd: ROOT,
     env: { NO_COLOR: "1", DENO_NO_UPDATE_CHECK: "1", ...CHEAP_STARTS, ...env, ...mark },
     stdin: "null",
   }).spawn();
-  const late = new Promise<null>((resolve) => limit.onabort = () => resolve(null));
+  const late = new Promise<null>((end) => limit.onabort = () => end(null));
   const status = await Promise.race([child.status, late]);
   const leftovers = await endLeftovers(mark);
   const logged = Deno.readTextFileSync(log), said = logged.replace(TIMES, "").trimEnd();
@@ -75,7 +78,9 @@ export async function runTestFile(
     .exec(said);
   const [passed, failed, skipped] = [1, 2, 3].map((i) => Number(counts?.[i] ?? 0));
   const notes = leftovers.map((line) => `killed: ${line}`);
-  if (status === null) notes.unshift(`${file} did not end in time`);
+  if (status === null) notes.unshift(`${files.join(", ")} did not end in time`);
+  // The runtime names only the last one.
+  const heading = files.slice(0, -1).map((file) => `with ${file}`);
   const well = status?.success === true && counts !== null;
   return {
     passed,
@@ -83,6 +88,6 @@ export async function runTestFile(
     skipped,
     seconds: (performance.now() - start) / 1000,
     processorSeconds: processorSecondsIn(logged),
-    output: [said, ...notes, "\n"].join("\n"),
+    output: [...heading, said, ...notes, "\n"].join("\n"),
   };
 }

@@ -4,16 +4,18 @@ import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { processesWith, until } from "../helpers/volume.ts";
 import { Failures } from "./failures.ts";
-import { runTestFile } from "./test_file.ts";
+import { groupsOf } from "./groups.ts";
+import { runTestFiles } from "./test_file.ts";
 
-/** Runs `source` as a test file, whose time is over when it makes the file `$DIR/late`. */
-async function outcome(source: string) {
+/** Runs each source as a test file. Their time is over when one makes the file `$DIR/late`. */
+async function outcome(...sources: string[]) {
   const DIR = Deno.makeTempDirSync();
-  Deno.writeTextFileSync(`${DIR}/a_test.ts`, source);
+  const files = sources.map((_, i) => `${DIR}/${i}_test.ts`);
+  files.forEach((file, i) => Deno.writeTextFileSync(file, sources[i]));
   const limit = new AbortController();
   const watch = setInterval(() => existsSync(`${DIR}/late`) && limit.abort(), 20);
   try {
-    const result = await runTestFile(`${DIR}/a_test.ts`, { DIR }, limit.signal);
+    const result = await runTestFiles(files, { DIR }, limit.signal);
     await until(() => processesWith({ DIR }).length === 0, "what it started to end");
     return result;
   } finally {
@@ -60,4 +62,22 @@ Deno.test("a failure's message is kept whole and told shortly, also if a later t
     /FAILED: x\/long\n.*\n.*cause\.+…\nFAILED: x\/hung[^]*cause\.end[^]*in time/,
   );
   assert.ok(summary.length < 4000, summary);
+});
+
+Deno.test("of files that share a process all tests are counted, and any can fail it", async () => {
+  const good = `Deno.test("a", () => {});`, bad = `Deno.test("b", () => { throw new Error(); });`;
+  const { passed, failed, output } = await outcome(bad, good, good);
+  assert.deepEqual([passed, failed], [2, 1]);
+  assert.match(output, /^b => .*0_test.ts/m);
+  assert.equal((await outcome("throw new Error();", good)).failed, 1);
+});
+
+Deno.test("each file is in one group, and one that mounts is alone", () => {
+  const short = [..."0123456789"].map((name) => `tests/fs/fuse/${name}`);
+  const others = ["tests/format/a", "tests/sim/a", "tests/sim/b"];
+  const read = (file: string) => file === short[9] ? "../helpers/" + "admin.ts" : "";
+  assert.deepEqual(groupsOf([...short, ...others], read), [
+    short.slice(0, 8),
+    ...[short[8], short[9], ...others].map((file) => [file]),
+  ]);
 });
