@@ -39,7 +39,7 @@ ${fitted}export -p >.variables`).then((printed) => printed.replaceAll(/.*allowin
 const AWAITED: readonly [command: RegExp, printed: RegExp][] = [
   [/^scoutfs status\n/, /3 of 3[^]*^ok/m],
   [/status \| tail/, /^ok/],
-  [/archive top/, /( idle\n[^]*){3}/],
+  [/archive top/, /( idle\b[^]*){3}/],
   [/\^keeper/, /pid/],
 ];
 
