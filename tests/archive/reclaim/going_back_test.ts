@@ -440,6 +440,8 @@ Deno.test("every stamp on a file keeps its pack: a second one, and one that lack
   y.put("f", "new");
   await y.run();
   for (const [name, value] of old) y.edit("f").xattrs.set(name, value);
+  // Or the earlier stamp would be removed, since the present contents have one.
+  y.put("f", "not copied");
   await reclaimAll(y);
   assert.deepEqual(packs.map((key) => y.places.a.objects.has(key)), [true, true]);
   dropXattrs(y, "f", /archive\.1$/);
