@@ -6,6 +6,8 @@ const SURGERY = import.meta.resolve("../../../helpers/damage/wipe_leaf.ts");
 
 /** Which files share the wiped block depends on when the mount has committed. */
 const varies = /\d[\d.]*( .?B)?/g;
+/** A file at the block's edge may have lost only its stamp. A running agent would copy it again. */
+const COPY_AGAIN = "archive run --once";
 
 procedureTest(
   "recovery: from snapshots, after fsck, and without the configuration",
@@ -18,7 +20,7 @@ procedureTest(
   ino=$(stat -c %i $MNT/mail/200); fstrim $MNT; down
   "$DENO" eval -c $CHECKOUT/deno.json "(await import('${SURGERY}')).wipeLeaf('$META', $ino)"
   fails 1 . scoutfs fsck -y $META $DATA; up; test ! -e $MNT/mail/200
-  ${shown("recovery#after-fsck", { exit: 1, varies }, { varies }, { varies })}
+  ${shown("recovery#after-fsck", { exit: 1, varies }, { varies }, { varies, before: COPY_AGAIN })}
   archive stage -r $MNT/mail; is "$(cat $MNT/mail/*)" "$(seq 400 | sort)"
   rm -r $MNT/mail
 
