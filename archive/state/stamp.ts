@@ -261,12 +261,12 @@ export function stamping({ pieces, ...stamp }: Stamp, had: readonly string[]): X
 
 /**
  * The stamps of earlier contents beside the file's own, with their tags. Two copiers at once or a crash
- * can leave them, and they would keep their packs for ever.
+ * can leave them, and they would keep their packs for ever. None if some stamp is not understood.
  */
 export function leftoverNames(file: Stamped, own: Stamp): readonly string[] {
   const ofOtherVersion = (name: string) =>
     (PIECE_NAME.exec(name)?.[1] ?? `${own.dataVersion}`) !== `${own.dataVersion}`;
-  return file.xattrs.keys().some(ofOtherVersion)
+  return file.xattrs.keys().some(ofOtherVersion) && unknownPiece(file.xattrs) === undefined
     ? stamping(own, replaceableNames(file)).remove
     : [];
 }

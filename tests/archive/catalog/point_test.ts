@@ -1,6 +1,7 @@
 /** Writing points: their cost, and what they hold after faults. */
 
 import assert from "node:assert/strict";
+import { requeueChanged } from "../../../archive/copy/requeue.ts";
 import { EIO } from "../../../format/errno.ts";
 import { errnoError } from "../../../fs/io/errors.ts";
 import {
@@ -97,6 +98,10 @@ Deno.test("a stamp that was left beside a later one goes with the next point", a
   assert.equal(s.disk.get(ino).xattrs.size, second.size + 2);
   await s.run();
   assert.deepEqual(s.disk.get(ino).xattrs, second);
+
+  s.edit("file").xattrs.set("scoutfs.hide.archive.1", "of a newer program");
+  await s.point({ onInodes: requeueChanged(await s.open()) });
+  assert.equal(s.disk.get(ino).xattrs.get("scoutfs.hide.archive.1"), "of a newer program");
 });
 
 for (const fault of FAULTS) {
