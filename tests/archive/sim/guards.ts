@@ -5,7 +5,7 @@
  */
 
 import { system, THIS_CHECKOUT } from "../../helpers/installation.ts";
-import { planted } from "../campaign/planted_faults.ts";
+import { planted } from "../../site/campaign/planted_faults.ts";
 import { MishapLife } from "./mishaps/life.ts";
 
 const MOST_LIVES = Number(Deno.env.get("SCOUTFS_LIVES") ?? 300);
