@@ -62,7 +62,7 @@ async function* filesOf(agent: Agent, roots: readonly number[], tell: Tell = () 
 
 /** With `wait`, repeats `round` until it leaves no file for `later`. */
 async function inRounds(
-  { monitor, volume, clock }: Agent,
+  { monitor, volume, clock, targets }: Agent,
   { wait, dryRun }: CommandOptions,
   tell: Tell,
   round: (tell: Tell) => Promise<void>,
@@ -76,9 +76,12 @@ async function inRounds(
       if (isFirst) monitor.log(`waiting for ${result.path}: ${result.reason}`);
     });
     await volume.sync();
-    if (later === 0) return;
+    if (later === 0) break;
     await clock.sleep(pause);
   }
+  if (!wait) return;
+  // No file waits for these targets any more, though an agent may have done the work in our place.
+  for (const name of targets.keys()) monitor.alerts.delete(`target ${name}`);
 }
 
 /** `blocksOf`: the work that a file means, for the progress line. */

@@ -1,6 +1,7 @@
 /** What the agent does and when: rules, settling, watermarks, cold targets, repairs, status. */
 
 import assert from "node:assert/strict";
+import { copyFiles } from "../../../archive/agent/commands.ts";
 import { EIO } from "../../../format/errno.ts";
 import { FsError } from "../../../fs/io/errors.ts";
 import { rescan } from "../../../archive/agent/commands.ts";
@@ -258,4 +259,19 @@ Deno.test("a pack whose record cannot be written fails no file of another pack",
   assert.deepEqual(rig.log.filter((line) => line.includes("cannot copy")), []);
   assert.equal(await rig.once(), "");
   assert.ok(files.every((file) => file.stamp() !== null));
+});
+
+Deno.test("a command that has outlasted an outage keeps no alert, though an agent did its work", async () => {
+  const rig = await Rig.make(["a", "b"]), archive = await rig.archive(), results: string[] = [];
+  rig.file("f");
+  rig.places.b.fault = "away";
+  const sleep = async () => {
+    assert.deepEqual([...archive.monitor.alerts.keys()], ["target b"]);
+    rig.places.b.fault = null;
+    rig.now += 60_000;
+    await rig.once();
+  };
+  const waiting = { ...archive, clock: { ...archive.clock, sleep } };
+  await copyFiles(waiting, [1], { wait: true, dryRun: false }, (o) => results.push(o.result));
+  assert.deepEqual([results.at(-1), [...archive.monitor.alerts]], ["already", []]);
 });
