@@ -77,6 +77,7 @@ export class Monitor {
   writers = { mounts: 0, waitedMs: 0 };
   /** What is wrong now, by subject, such as `target nas`. */
   readonly alerts = new Map<string, string>();
+  readonly #leftOut = new Set<string>();
 
   /** Those that have begun and not ended, the latest last. */
   readonly phases = new Set<Phase>();
@@ -113,6 +114,7 @@ export class Monitor {
 
   /** Logged once, however long it lasts and whatever else fails because of it. */
   raise(subject: string, line: string): void {
+    if (this.#isLeftOut(subject, line)) return;
     const isTold = this.alerts.values().some((cause) => line.endsWith(cause));
     if (!this.alerts.has(subject) && !isTold) this.log(`error: ${line}`, { alert: subject });
     this.alerts.set(subject, line);
@@ -122,5 +124,26 @@ export class Monitor {
     if (!this.alerts.delete(subject)) return;
     this.log(`${subject}: working again`);
     this.listener?.cleared(subject);
+  }
+
+  /**
+   * Drops the alerts about a target that was taken out of the configuration, and those that work under
+   * way will yet raise. No later work would clear them.
+   */
+  leaveOut(target: string): void {
+    this.#leftOut.add(target);
+    for (const [subject, line] of this.alerts) {
+      if (this.#isLeftOut(subject, line)) this.alerts.delete(subject);
+    }
+  }
+
+  takeIn(target: string): void {
+    this.#leftOut.delete(target);
+  }
+
+  #isLeftOut(subject: string, line: string): boolean {
+    return this.#leftOut.values().some((name) =>
+      subject.endsWith(` ${name}`) || line.includes(`target ${name}:`)
+    );
   }
 }

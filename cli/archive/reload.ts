@@ -83,6 +83,8 @@ export class Reloader implements AsyncDisposable {
   /** Puts `config` in force, unless it is unfit or `lastStep` throws. `isAsked`: by SIGHUP. */
   async take(config: Config, isAsked: boolean, lastStep: () => Promise<void>): Promise<void> {
     const { monitor, signal, volume } = this.env, old = this.#config;
+    // First, since an alert says why a target that comes back is refused.
+    for (const name of config.targets.keys()) monitor.takeIn(name);
     if (config.mount !== old.mount) {
       throw new FsError(EINVAL, `mount: this agent serves ${old.mount} until it is restarted`);
     }
@@ -107,17 +109,9 @@ export class Reloader implements AsyncDisposable {
     await requireOneTapeHost(archive);
     for (const [name, target] of targets) if (!isSame(name)) await requireUsable(archive, target);
     await lastStep();
-    for (const name of leftOut) this.#dropAlertsOf(name);
+    for (const name of leftOut) monitor.leaveOut(name);
     this.#opened.use(opening.move());
     [this.#config, this.#inForce, this.#fingerprints] = [config, next, fingerprints];
-  }
-
-  /** No work would ever clear them. */
-  #dropAlertsOf(name: string): void {
-    const { alerts } = this.env.monitor;
-    for (const [subject, line] of alerts) {
-      if (subject.endsWith(` ${name}`) || line.includes(`target ${name}:`)) alerts.delete(subject);
-    }
   }
 
   [Symbol.asyncDispose](): Promise<void> {

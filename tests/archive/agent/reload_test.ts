@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import type { ArchiveEnv, Configured } from "../../../archive/base/env.ts";
+import { Monitor } from "../../../archive/base/monitor.ts";
 import { agentOf } from "../../../archive/copies/destinations.ts";
 import { releaseOldest, releasePass } from "../../../archive/space/release.ts";
 import type { Policy } from "../../../archive/policy/policy.ts";
@@ -111,4 +112,20 @@ Deno.test("releasing that is under way follows new rules and watermarks after on
   assert.equal(await releasedAfter({ rules: [rule("", ["a"], false)] }, makeRoom), 4);
   assert.equal(await releasedAfter({ rules: [rule("", ["a", "b"])] }, makeRoom), 4);
   assert.equal(await releasedAfter({}, makeRoom), 12);
+});
+
+Deno.test("no alert stands about a target that was taken out, though old work fails on it later", () => {
+  const monitor = new Monitor(() => {}), subjects = () => [...monitor.alerts.keys()];
+  const failOn = (name: string) => {
+    monitor.raise(`listing ${name}`, `cannot list ${name}`);
+    monitor.raise(`reclaiming ${name} now`, `nothing is removed: target ${name}: it is away`);
+  };
+  failOn("a");
+  monitor.leaveOut("a");
+  failOn("a");
+  failOn("b");
+  assert.deepEqual(subjects(), ["listing b", "reclaiming b now"]);
+  monitor.takeIn("a");
+  failOn("a");
+  assert.equal(subjects().length, 4);
 });
