@@ -16,11 +16,17 @@ export const hostEvent = (event: Event): Step => async (world, dice) => {
     await until("status misses the host", async () => !await witness.succeeds("scoutfs status"));
   };
   await load.goesOn();
+  const since = `--since=@${Date.now() / 1000}`;
   const said = await world.hosts.strike(
     hosts,
     () => strikeAndCheck(site, load, event, hosts, dice, whileOff),
   );
   history.announce(`  ${said}`);
+  // A mount that is killed at a shutdown loses little, so that the load seldom shows it.
+  for (const host of event === "poweroff" || event === "reboot" ? site.hosts : []) {
+    const failed = (await host.journal(since, "-ocat", "_PID=1")).match(/^scoutfs.*: Failed .*/gm);
+    assert.equal(failed, null, `${host.name}: a service did not end in good order: ${failed}`);
+  }
   await load.stop();
   history.count("files of the load that were kept", load.kept.length);
   history.count("excused: unsynced files of a mount that crashed", load.excused);

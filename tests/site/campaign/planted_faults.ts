@@ -15,7 +15,7 @@ export const PLANTED_FAULTS: Record<string, PlantedFault> = {
     file: "packaging/scoutfs@.service",
     right: "KillMode=mixed",
     wrong: "KillMode=mixed\nKillSignal=SIGKILL",
-    symptom: /files are lost|: fenced/,
+    symptom: /files are lost|: fenced|did not end in good order: .*/,
     steps: ["poweroff", "reboot"],
   },
   "writers-give-up-waiting": {

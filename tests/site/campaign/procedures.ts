@@ -27,12 +27,12 @@ async function reconfigure({ configuration, site }: World, meanwhile?: () => Pro
 export const addAndDrain: Step = async (world, dice) => {
   const { configuration } = world, old = configuration.directory, next = nextName(old);
   configuration.directories = [old, next];
-  await reconfigure(world, () => world.administer(dice, "scoutfs archive init"));
-  await world.administer(dice, `scoutfs archive drain ${old} --to ${next} --keep`);
+  await reconfigure(world, () => world.administerTargets(dice, "scoutfs archive init"));
+  await world.administerTargets(dice, `scoutfs archive drain ${old} --to ${next} --keep`);
   configuration.directory = next;
   await reconfigure(world);
   // "Otherwise it says what it is waiting for, and you can run it again at any time."
-  await world.administer(dice, `until scoutfs archive drain ${old}; do sleep 5; done`);
+  await world.administerTargets(dice, `until scoutfs archive drain ${old}; do sleep 5; done`);
   configuration.directories = [next];
   await reconfigure(world);
 };
@@ -44,11 +44,17 @@ export const replaceTarget: Step = async (world, dice) => {
   world.points = [];
   if (isBucket) {
     configuration.bucket = nextName(configuration.bucket);
-    await reconfigure(world, () => world.administer(dice, "scoutfs archive init --replace cloud"));
+    await reconfigure(
+      world,
+      () => world.administerTargets(dice, "scoutfs archive init --replace cloud"),
+    );
   } else {
     const path = `${targets.nas}/${configuration.directory}`;
     await bash(`mv ${path} ${path}.lost; mkdir ${path}`);
-    await world.administer(dice, `scoutfs archive init --replace ${configuration.directory}`);
+    await world.administerTargets(
+      dice,
+      `scoutfs archive init --replace ${configuration.directory}`,
+    );
   }
 };
 
@@ -70,7 +76,7 @@ export const changeKey: Step = async (world, dice) => {
       Deno.writeTextFileSync(`${root}/etc/scoutfs/both.key`, text, { mode: 0o600 });
       Deno.renameSync(`${root}/etc/scoutfs/both.key`, `${root}/etc/scoutfs/archive.key`);
     }
-    await world.administer(dice, "scoutfs archive init");
+    await world.administerTargets(dice, "scoutfs archive init");
   }
 };
 

@@ -35,7 +35,7 @@ async function notePoint(world: World, dice: Dice, project: Project): Promise<Po
 async function restoreBeside(world: World, dice: Dice, { project, time, lines }: Point) {
   const isKept = () => Date.now() - time < KEEP_SECONDS * 1000, at = new Date(time).toISOString();
   if (!isKept()) return;
-  const isRestored = await world.administer(
+  const isRestored = await world.administerTargets(
     dice,
     `scoutfs archive restore --at ${at} --to /mnt/vol/then ${project.path}; sync -f /mnt/vol`,
   ).then(() => true, (e) => isKept() ? Promise.reject(e) : false);
@@ -64,7 +64,7 @@ export const reclaimAndGoBack: Step = async (world, dice) => {
       }),
   );
   for (const _ of ["marks", "deletes"]) {
-    await world.administer(dice, "scoutfs archive reclaim --audit");
+    await world.administerTargets(dice, "scoutfs archive reclaim --audit");
     await pause(GRACE_SECONDS * 1000);
   }
   for (const point of [...points, ...earlier ? [earlier] : []]) {
@@ -81,7 +81,7 @@ export const undelete: Step = (world, dice) =>
       dice,
       `find ${path} -type f -printf '%s %p\\n' | sort -n | tail -1`,
     )).split(" ");
-    const listed = await world.administer(
+    const listed = await world.administerTargets(
       dice,
       `scoutfs archive versions --json '${file.join(" ")}'`,
     );
@@ -91,7 +91,10 @@ export const undelete: Step = (world, dice) =>
     if (dice.oneIn(2)) await awaitPoint(world, dice);
     // By its time, since a later point may have caught the removal half done.
     const at = new Date(time).toISOString();
-    await world.administer(dice, `scoutfs archive restore --at ${at} ${path}; sync -f /mnt/vol`);
+    await world.administerTargets(
+      dice,
+      `scoutfs archive restore --at ${at} ${path}; sync -f /mnt/vol`,
+    );
     await project.check(dice);
   });
 

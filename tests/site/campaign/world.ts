@@ -88,7 +88,6 @@ export class World {
     for (const project of this.projects) project.isTaken = false;
   }
 
-  /** While a target fails, the manual lets the administrator's commands fail too. */
   async duringOutage(outage: Promise<unknown>): Promise<void> {
     this.#outages++;
     this.#outage = outage;
@@ -96,18 +95,31 @@ export class World {
     this.#outage = null;
   }
 
-  /** Runs a script as root. It is repeated if its host went down or a target failed meanwhile. */
+  /** Runs a script as root. It is repeated if its host went down. */
   async administer(dice: Dice, script: string): Promise<string> {
     for (;;) {
-      const calm = this.#outage === null ? this.#outages : null;
       try {
         return await this.hosts.use(dice, (host) => this.run(host, script));
       } catch (e) {
-        if (e instanceof Interrupted) {
-          this.history.count("excused: commands on a host that went down");
-        } else if (calm !== this.#outages) {
-          this.history.count("excused: commands while a target failed");
-        } else throw e;
+        if (!(e instanceof Interrupted)) throw e;
+        this.history.count("excused: commands on a host that went down");
+      }
+    }
+  }
+
+  /**
+   * For the commands of which the manual says that they need the targets, and do not wait for them.
+   * One that fails during an outage must name a target, and is repeated afterwards.
+   */
+  async administerTargets(dice: Dice, script: string): Promise<string> {
+    for (;;) {
+      const calm = this.#outage === null ? this.#outages : null;
+      try {
+        return await this.administer(dice, script);
+      } catch (e) {
+        const said = Deno.inspect(e);
+        if (calm === this.#outages || !/target (nas\d+|cloud):/.test(said)) throw e;
+        this.history.count("excused: commands that need a target while it failed");
         await this.#outage;
       }
     }
