@@ -4,6 +4,8 @@
  *
  * Invariants:
  * - Only `prepare` creates the root: where it is missing, its filesystem may not be mounted.
+ * - Only `prepare` and a label are the first to write in a root. One without labels may be a bare
+ *   mount point or a replacement, which work that is under way must leave empty.
  * - No call stops the event loop. While one is overdue no other is made, so that a server that
  *   hangs does not use up the runtime's threads.
  */
@@ -52,7 +54,7 @@ const CHUNK = 4 << 20;
 const SMALL_READ = 1 << 20;
 /** As many as the catalog is read with at once: making a pair costs more than reading a head. */
 const SPARE_PAIRS = 8;
-const INCOMING = ".incoming";
+const INCOMING = ".incoming", LABELS = "labels/";
 const SWEEP_MS = 60_000;
 const AT_FDCWD = -100, RENAME_NOREPLACE = 1;
 
@@ -175,6 +177,7 @@ export class DirectoryTarget implements RemovableTarget {
 
   async prepare(): Promise<void> {
     await this.#call("create", this.root, makeRoot);
+    await this.#makeDirectories(`${INCOMING}/`);
     await proveTarget(this, probeKey(), `it overwrites files; ${OTHER_FILESYSTEM}`);
   }
 
@@ -206,7 +209,11 @@ export class DirectoryTarget implements RemovableTarget {
 
   /** Failures name `path`. */
   async #beginIncoming(path: string): Promise<IncomingFile> {
-    await this.#makeDirectories(`${INCOMING}/`);
+    const labels = `${this.root}/${LABELS}`;
+    if (await this.#find(`${this.root}/${INCOMING}`, Deno.stat, "write to") === null) {
+      if (!path.startsWith(labels)) await this.#call("read", labels, Deno.stat);
+      await this.#makeDirectories(`${INCOMING}/`);
+    }
     if (Math.abs(Date.now() - this.#sweptAt) >= SWEEP_MS) await this.#sweep();
     const name = takeIncomingName(), temporary = `${this.root}/${INCOMING}/${name}`;
     const open = () => DiskFile.open(temporary, CREATE_NEW);

@@ -39,6 +39,19 @@ Deno.test("a directory", async (t) => {
   assert.equal(at.sh("ls m/root/.incoming"), "new\n");
 });
 
+Deno.test("nothing is stored in the empty directory that has taken a target's place", async () => {
+  using at = place(), target = new DirectoryTarget("t", at.root);
+  await target.prepare();
+  at.sh("mv m/root lost; mkdir m/root");
+  await assert.rejects(target.store("catalog/a", small), /labels.*is it mounted/);
+  assert.equal(await target.beginDraft(0), null);
+  assert.deepEqual(readdirSync(at.root), []);
+  await target.store("labels/1", small);
+  // As in a copy of a target that has left out empty directories.
+  at.sh("rmdir m/root/.incoming");
+  await target.store("catalog/a", small);
+});
+
 testUnless(whyNoTmpfs(), "a directory without direct I/O", async (t) => {
   using at = place("mount -t ramfs none"), target = new DirectoryTarget("t", at.root);
   await targetSuite(t, target);
@@ -105,7 +118,7 @@ Deno.test("on a server whose clock is days behind, only what is old by that cloc
 
 testUnless(whyNoTmpfs(), "a draft that has lost a write is not committed", async () => {
   using at = place("mount -t tmpfs -o size=1M none"), target = new DirectoryTarget("t", at.root);
-  at.sh("mkdir m/root");
+  await target.prepare();
   assert.equal(await target.beginDraft(2 << 20), null);
   const draft = (await target.beginDraft(1 << 19))!;
   await draft.write(LARGE, 0);
@@ -134,7 +147,7 @@ testUnless(
 
 testUnless(whyNoExt4(), "a filesystem that hangs under a draft holds up one write", async () => {
   using at = place(EXT4), target = new DirectoryTarget("t", at.root, 3000);
-  at.sh("mkdir m/root");
+  await target.prepare();
   const draft = (await target.beginDraft(0))!;
   at.sh("fsfreeze -f m");
   try {

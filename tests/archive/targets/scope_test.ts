@@ -80,6 +80,7 @@ Deno.test("a file that the kernel cannot open is damaged, and a leftover holds u
   await using stack = new AsyncDisposableStack();
   const root = stack.adopt(Deno.makeTempDirSync(), (dir) => Deno.remove(dir, { recursive: true }));
   const target = new DirectoryTarget("t", root);
+  await target.prepare();
   await target.store("packs/a", sourceOf(SMALL));
   Deno.symlinkSync("loop", `${root}/packs/loop`);
   await assert.rejects(assertReads(target, "packs/loop", SMALL), DAMAGE);

@@ -149,6 +149,7 @@ benchTest("a read over a line that breaks again and again comes to its end", asy
 
 benchTest("a directory may take the time of a file's bytes to sync it", async (b) => {
   const target = new DirectoryTarget("t", b.dir, SHORT_MS), { sync } = DiskFile.prototype;
+  await new DirectoryTarget("t", b.dir).prepare();
   const bytes = LARGE.subarray(0, 1 << 20), draft = (await target.beginDraft(0))!;
   await draft.write(bytes, 0);
   const slowly = async (store: () => Promise<void>) => {
