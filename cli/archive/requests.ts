@@ -3,16 +3,23 @@
 import { parseDuration } from "../../archive/policy/units.ts";
 import { type AskedPath, isOver, type RequestStatus } from "../../archive/requests/api.ts";
 import { isDirectory, isFile } from "../../archive/state/inodes.ts";
-import { ECONNREFUSED } from "../../format/errno.ts";
 import { O_PATH } from "../../format/linux.ts";
 import { jsonText } from "../../format/text.ts";
-import { errnoOf, FsError } from "../../fs/io/errors.ts";
+import { FsError } from "../../fs/io/errors.ts";
 import { openFile } from "../../fs/live/file.ts";
 import { pause } from "../../fs/sys/pause.ts";
 import { UsageError } from "../terminal/command.ts";
-import { askedOrMissing, connect, type Connection, mountFor, watch } from "./connection.ts";
+import {
+  askedOrMissing,
+  connect,
+  type Connection,
+  isAgentAway,
+  mountFor,
+  watch,
+} from "./connection.ts";
 import { type FileOptions, Outcomes } from "./outcomes.ts";
 import { type ListOption, withListed } from "./path_list.ts";
+import { patient } from "./patient_requests.ts";
 import { needsRecursive } from "./paths.ts";
 import type { Report } from "./report.ts";
 import { requestJson, requestLines, requestTable } from "./request_lines.ts";
@@ -24,12 +31,18 @@ interface ServerOption {
   readonly server?: string;
 }
 
-const reach = async (
-  report: Report,
-  { server }: ServerOption,
-  path?: string,
-): Promise<Connection> =>
-  server === undefined ? connect(report, path) : (await import("./remote.ts")).connectTo(server);
+interface Reached extends Connection {
+  /** For the calls that have no waiting of their own. */
+  readonly patiently: Connection["requests"];
+}
+
+async function reach(report: Report, { server }: ServerOption, path?: string): Promise<Reached> {
+  const connection = server === undefined
+    ? await connect(report, path)
+    : await (await import("./remote.ts")).connectTo(server);
+  const { requests } = connection, usesAgent = server === undefined && Deno.uid() !== 0;
+  return { ...connection, patiently: usesAgent ? patient(requests) : requests };
+}
 
 export interface StageOptions extends FileOptions, ListOption, ServerOption {
   readonly detach?: boolean;
@@ -109,7 +122,7 @@ export async function stage(report: Report, paths: readonly string[], options: S
     await using connection = await reach(report, options, given[0][0]);
     const { requests } = connection;
     if (options.detach) {
-      const status = await requests.submit(
+      const status = await connection.patiently.submit(
         given.map((one) => askedOrMissing(connection, ...one)),
         terms,
       );
@@ -142,7 +155,7 @@ async function whenAgentRuns(
     try {
       return await submit();
     } catch (e) {
-      if (errnoOf(e) !== ECONNREFUSED) throw e;
+      if (!isAgentAway(e)) throw e;
       if (waitedMs === 0 && await needsNoAgent()) return null;
       if (waitedMs === HINT_AFTER_MS) {
         report.note(`waiting for the agent: ${(e as FsError).message}`);
@@ -154,7 +167,7 @@ async function whenAgentRuns(
 
 async function stageNow(
   report: Report,
-  { requests }: Connection,
+  { requests, patiently }: Reached,
   { id, keepMs }: RequestStatus,
   outcomes: Outcomes,
 ): Promise<void> {
@@ -171,12 +184,12 @@ async function stageNow(
     listeners.defer(() => Deno.removeSignalListener(name, end));
   }
   await follow(report, requests, id);
-  for await (const { path, ino, bytes, state, reason, wasOnline } of requests.files(id)) {
+  for await (const { path, ino, bytes, state, reason, wasOnline } of patiently.files(id)) {
     if (state === "cancelled" && wasOnline) continue;
     const result = state !== "online" ? "failed" : wasOnline ? "already" : "done";
     outcomes.add({ ino, path, bytes, result, reason: state === "online" ? null : reason ?? state });
   }
-  if (keepMs === 0) await requests.forget(id);
+  if (keepMs === 0) await patiently.forget(id);
 }
 
 /** Shows the progress of a request until it is over. */
@@ -205,7 +218,7 @@ export async function showRequests(
   options: ServerOption & { files?: boolean },
 ) {
   await using connection = await reach(report, options);
-  const { requests } = connection;
+  const requests = connection.patiently;
   if (id === undefined) return requestTable(report, await requests.list());
   if (options.files) {
     for await (const file of requests.files(id)) {
@@ -244,7 +257,7 @@ export async function cancel(
   options: ServerOption,
 ): Promise<void> {
   await using connection = await reach(report, options);
-  const { requests } = connection;
+  const requests = connection.patiently;
   for (const id of ids) {
     await report.attempt(async () => {
       const wasOver = isOver(await requests.status(id));

@@ -15,10 +15,9 @@ adminTest(
   mkdir $MNT/d; odd=$MNT/d/$'\xff\n'; echo odd >"$odd"
   for name in a b; do cp original $MNT/d/$name; done; install -m600 original $MNT/secret
   archive release -r --wait $MNT
-  refused 'no archive agent on this host' user stage -d $MNT/d/a
   archive stage $MNT/d/a; has "$(user stage $MNT/d/a)" '1 already online'; archive release $MNT/d/a
-  start_agent; mv nas away
-  id=$(user stage --detach --keep 3d -r $MNT/d)
+  mv nas away; user stage --detach --keep 3d -r $MNT/d >id & asker=$!
+  start_agent; wait $asker; id=$(<id)
   eventually "user requests $id | grep -q waiting"
   user wait $id >waited 2>&1 & waiter=$!
   kill -9 $agent; wait $agent || true; rm -rf nas; mv away nas; start_agent
