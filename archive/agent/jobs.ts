@@ -16,6 +16,8 @@ const TICK_MS = 250;
 const MOST_TOOK_MS = 300_000;
 /** What fails is likely to read the same backlog again, and gets a fifth of the time. */
 export const FAILURE_REST = 4;
+/** A job of each hour must not keep its alert for an hour after a short outage. */
+const FIRST_RETRY_MS = 15_000;
 /** A site whose writers always wait must be verified too. */
 const MOST_YIELDING_MS = 3_600_000;
 
@@ -27,7 +29,10 @@ export interface Job {
   /** Resolves with null if it has failed. */
   readonly run: (agent: Agent) => Promise<unknown>;
   readonly pauseMs: number | Pause;
-  /** The pause after its own failure. Absent: the usual one, and `FAILURE_REST` times what it took. */
+  /**
+   * The pause after its own failure. Absent: one that doubles up to the usual one, and `FAILURE_REST`
+   * times what it took.
+   */
   readonly retryMs?: number | Pause;
   /** While this is true the job is not begun, although it is due. */
   readonly yields?: () => boolean;
@@ -39,6 +44,7 @@ class Runner {
   /** Since it began or ended. */
   #ms = 0;
   #yieldedMs = 0;
+  #failuresInARow = 0;
 
   constructor(readonly job: Job) {}
 
@@ -47,7 +53,9 @@ class Runner {
     const { agent, tookMs, hasFailed } = this.#last, { pauseMs, retryMs } = this.job;
     const of = (pause: number | Pause) => typeof pause === "number" ? pause : pause(agent, tookMs);
     if (!hasFailed) return of(pauseMs) - this.#ms;
-    return (retryMs === undefined ? of(pauseMs) + FAILURE_REST * tookMs : of(retryMs)) - this.#ms;
+    if (retryMs !== undefined) return of(retryMs) - this.#ms;
+    const doubled = FIRST_RETRY_MS * 2 ** (this.#failuresInARow - 1);
+    return Math.min(doubled, of(pauseMs)) + FAILURE_REST * tookMs - this.#ms;
   }
 
   get state(): JobState {
@@ -70,6 +78,7 @@ class Runner {
     const began = agent.clock.now(), hasFailed = await this.job.run(agent) === null;
     const tookMs = Math.min(Math.max(0, agent.clock.now() - began), MOST_TOOK_MS);
     this.#last = { agent, tookMs, hasFailed };
+    this.#failuresInARow = hasFailed ? this.#failuresInARow + 1 : 0;
     this.#ms = 0;
   }
 }

@@ -57,6 +57,15 @@ function lockPauseOf({ targets }: Agent): number {
   return Math.min(lockMs / LOOKS_PER_LOCK, UPKEEP_MS);
 }
 
+/** A step that goes on after some failures, whose alerts begin with its name. It has failed all the same. */
+function upkeep(name: string, work: (agent: Agent) => Promise<unknown>) {
+  const run = async (agent: Agent) => {
+    const result = await attempt(agent, name, () => work(agent));
+    return agent.monitor.alerts.keys().some((subject) => subject.startsWith(name)) ? null : result;
+  };
+  return { name, run };
+}
+
 /** Returns when all of the keeper's jobs have ended; `end` has the reason. */
 export async function keep(
   agent: Agent,
@@ -143,11 +152,7 @@ class Keeper {
       { name: "repairing", run: mend, pauseMs: (_, took) => CHORES_MS + FAILURE_REST * took },
       { name: "repairing the catalog", run: watchPoints, pauseMs: CHORES_MS },
       // A repair needs the volume unmounted, so it is the first look that counts.
-      {
-        ...lookForDropped,
-        pauseMs: UPKEEP_MS,
-        retryMs: (_, took) => CHORES_MS + FAILURE_REST * took,
-      },
+      { ...lookForDropped, pauseMs: UPKEEP_MS },
       { name: "checking offline files", run: watchFiles, pauseMs: CHORES_MS },
       { ...step("storing the configuration", storeConfiguration), pauseMs: CHORES_MS },
       { name: "extending locks", run: extendLocks, pauseMs: lockPauseOf },
@@ -171,13 +176,13 @@ class Keeper {
         yields,
       },
       {
-        ...step("verifying", (agent) => verifyDue(agent, this.term)),
+        ...upkeep("verifying", (agent) => verifyDue(agent, this.term)),
         pauseMs: ({ policy }) => Math.min(policy.verify.everyMs, UPKEEP_MS),
         yields,
       },
       {
         // It does not yield: a target that is full may be why writers wait.
-        ...step("reclaiming", (agent) => reclaimIfDue(agent, this.term)),
+        ...upkeep("reclaiming", (agent) => reclaimIfDue(agent, this.term)),
         pauseMs: ({ policy }) => Math.min(policy.reclaim.everyMs ?? Infinity, UPKEEP_MS),
       },
       {

@@ -275,3 +275,19 @@ Deno.test("a command that has outlasted an outage keeps no alert, though an agen
   await copyFiles(waiting, [1], { wait: true, dryRun: false }, (o) => results.push(o.result));
   assert.deepEqual([results.at(-1), [...archive.monitor.alerts]], ["already", []]);
 });
+
+Deno.test("the alert of an hourly job ends soon after the outage that it has met", async () => {
+  const rig = await Rig.make(["a", "b"]), { verify } = rig.policy;
+  rig.file("f");
+  await rig.once();
+  rig.set({ verify: { ...verify, everyMs: 3_600_000 } });
+  rig.now += 3_600_001;
+  rig.places.b.fault = "away";
+  await rig.whileRunning(async ({ alerts }) => {
+    await rig.sleep(20_000);
+    assert.ok(alerts.has("verifying b"));
+    rig.places.b.fault = null;
+    await rig.sleep(60_000);
+    assert.deepEqual([...alerts], []);
+  });
+});
