@@ -13,6 +13,7 @@ import type { Targets } from "./targets.ts";
 export interface Status {
   readonly health: string;
   readonly reasons: readonly { readonly id: string; readonly text: string }[];
+  readonly agents: readonly { readonly alerts: readonly string[] | null }[];
   readonly newestPoint: number | null;
   readonly imports: readonly { readonly canGo: boolean }[];
 }
@@ -142,7 +143,8 @@ export class World {
     await until(what, async () => {
       const text = await (on === undefined ? this.administer(dice, script) : this.run(on, script));
       status = text === "" ? undefined : JSON.parse(text.split("\n")[0]);
-      this.history.note(`status: ${status?.reasons.map(({ text }) => text).join("; ")}`);
+      const alerts = status?.agents.flatMap(({ alerts }) => alerts ?? []) ?? [];
+      this.history.note([`status: ${JSON.stringify(status?.reasons)}`, ...alerts].join("\n  "));
       return (status !== undefined && isSo(status)) || await pause(POLL_MS).then(() => false);
     }, CATCH_UP_SECONDS).catch((cause) => {
       throw new Error(`the last status was ${JSON.stringify(status?.reasons)}`, { cause });
