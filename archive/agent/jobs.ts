@@ -34,6 +34,8 @@ export interface Job {
    * times what it took.
    */
   readonly retryMs?: number | Pause;
+  /** It keeps to `audit.share` of the time by itself, and needs no `FAILURE_REST`. */
+  readonly restsItself?: boolean;
   /** While this is true the job is not begun, although it is due. */
   readonly yields?: () => boolean;
 }
@@ -50,12 +52,12 @@ class Runner {
 
   get #leftMs(): number {
     if (this.#last === null || isOutdated(this.#last.agent)) return 0;
-    const { agent, tookMs, hasFailed } = this.#last, { pauseMs, retryMs } = this.job;
+    const { agent, tookMs, hasFailed } = this.#last, { pauseMs, retryMs, restsItself } = this.job;
     const of = (pause: number | Pause) => typeof pause === "number" ? pause : pause(agent, tookMs);
     if (!hasFailed) return of(pauseMs) - this.#ms;
     if (retryMs !== undefined) return of(retryMs) - this.#ms;
     const doubled = FIRST_RETRY_MS * 2 ** (this.#failuresInARow - 1);
-    return Math.min(doubled, of(pauseMs)) + FAILURE_REST * tookMs - this.#ms;
+    return Math.min(doubled, of(pauseMs)) + (restsItself ? 0 : FAILURE_REST * tookMs) - this.#ms;
   }
 
   get state(): JobState {

@@ -184,6 +184,7 @@ class Keeper {
         // It does not yield: a target that is full may be why writers wait.
         ...upkeep("reclaiming", (agent) => reclaimIfDue(agent, this.term)),
         pauseMs: ({ policy }) => Math.min(policy.reclaim.everyMs ?? Infinity, UPKEEP_MS),
+        restsItself: true,
       },
       {
         ...step("auditing the catalog", async (agent) => {
