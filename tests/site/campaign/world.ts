@@ -119,7 +119,7 @@ export class World {
         return await this.administer(dice, script);
       } catch (e) {
         const said = Deno.inspect(e);
-        if (calm === this.#outages || !/target (nas\d+|cloud):/.test(said)) throw e;
+        if (calm === this.#outages || !/target (nas\d+|cloud)\b/.test(said)) throw e;
         this.history.count("excused: commands that need a target while it failed");
         await this.#outage;
       }
