@@ -4,7 +4,6 @@
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
-import type { TargetError } from "../base/errors.ts";
 import { mendIncomplete } from "../verify/mend.ts";
 import type { Archive } from "../state/home.ts";
 import { FOREVER, START } from "../state/queues.ts";
@@ -26,6 +25,7 @@ import {
 } from "../copies/survey.ts";
 import { safetyOf } from "../copies/safety.ts";
 import { noteApplied, rulesKey } from "../copy/changed_rules.ts";
+import { FsError } from "../../fs/io/errors.ts";
 
 const FIRST_PAUSE_MS = 500;
 const MAX_PAUSE_MS = 30_000;
@@ -186,7 +186,7 @@ export const stageFiles: Command = async (archive, roots, options, tell) => {
 export async function rescan(archive: Archive, { dryRun }: { dryRun: boolean }, tell: Tell) {
   if (!dryRun) await catchUp(archive);
   const key = await rulesKey(archive);
-  let refusal: TargetError | undefined;
+  let refusal: FsError | undefined;
   for await (const entries of archive.volume.walk("data_seq", START, FOREVER)) {
     const { unreadable, ...found } = await survey(archive, entries);
     for (const inode of unreadable) tell(unreadableOutcome(inode));
@@ -207,7 +207,7 @@ async function thawForCopying(archive: Archive, files: readonly Subject[]) {
     if (!isOffline || file.verdict === null || !await copies.needsPacking(file)) continue;
     for (const { pack } of file.stamp?.pieces ?? []) packs.add(pack);
   }
-  const { ordered, refusal } = await thawPacks(archive, copies, packs);
+  const { ordered, refusal } = await thawPacks(copies, packs);
   if (ordered > 0) archive.monitor.log(`thaws ordered, which are billed: ${ordered}`);
   return refusal;
 }

@@ -140,14 +140,17 @@ export async function* chunksOf(source: Source): AsyncGenerator<Uint8Array> {
   }
 }
 
-/** The bytes of a range; fewer where the object ends. */
-export async function readRange(target: Readable, key: string, range: Range): Promise<Uint8Array> {
-  const bytes = new Uint8Array(range.length);
+/** Returns the part of `into` that the chunks have filled. Bytes that do not fit are dropped. */
+export async function filledFrom(chunks: AsyncIterable<Uint8Array>, into: Uint8Array) {
   let at = 0;
-  for await (const chunk of target.read(key, { range })) {
-    const part = chunk.subarray(0, bytes.length - at);
-    bytes.set(part, at);
+  for await (const chunk of chunks) {
+    const part = chunk.subarray(0, into.length - at);
+    into.set(part, at);
     at += part.length;
   }
-  return bytes.subarray(0, at);
+  return into.subarray(0, at);
 }
+
+/** The bytes of a range; fewer where the object ends. */
+export const readRange = (target: Readable, key: string, range: Range): Promise<Uint8Array> =>
+  filledFrom(target.read(key, { range }), new Uint8Array(range.length));

@@ -3,11 +3,12 @@
 import type { InodeInfo } from "../../fs/live/volume.ts";
 import type { Verdict } from "../policy/policy.ts";
 import type { Archive } from "../state/home.ts";
-import { isUnlinked, millisecondsOf } from "../state/inodes.ts";
-import { type Copy, type PackRecord, PackRecords, storedAt } from "../state/pack_records.ts";
-import { currentStamp, type Stamp, trustedStamp } from "../state/stamp.ts";
-import { EarlierInodes } from "./earlier_inodes.ts";
+import { isUnlinked } from "../state/inodes.ts";
+import { type Copy, type PackRecord, PackRecords } from "../state/pack_records.ts";
+import type { Stamp } from "../state/stamp.ts";
 import { Editions } from "./editions.ts";
+import type { CopyLocation } from "./listing.ts";
+import { FsError } from "../../fs/io/errors.ts";
 
 /** What decides whether a file needs a copy. */
 interface Judged {
@@ -18,28 +19,24 @@ interface Judged {
 
 /** Remembers what it has read: make one for each batch of work. */
 export class Copies {
-  private constructor(
-    readonly records: PackRecords,
-    /** Of all configured targets. */
-    readonly names: readonly string[],
-    /** Of the targets that this volume has labelled. Of two names for one place, only the first has it. */
-    readonly ids: ReadonlyMap<string, string>,
-    readonly editions: Editions,
-    private readonly earlierInodes: EarlierInodes,
-  ) {}
+  readonly records: PackRecords;
+  /** Of all configured targets. */
+  readonly names: readonly string[];
+  readonly editions: Editions;
+
+  /** `ids`: of the targets that this volume has labelled. Of two names for one place, only the first has it. */
+  private constructor(readonly archive: Archive, readonly ids: ReadonlyMap<string, string>) {
+    this.records = new PackRecords(archive);
+    this.names = [...archive.targets.keys()];
+    this.editions = new Editions(archive.id);
+  }
 
   static async of(archive: Archive): Promise<Copies> {
-    const names = [...archive.targets.keys()], ids = new Map<string, string>();
-    for (const [name, id] of await archive.home.targetIds(names)) {
+    const ids = new Map<string, string>();
+    for (const [name, id] of await archive.home.targetIds(archive.targets.keys())) {
       if (!ids.values().some((other) => other === id)) ids.set(name, id);
     }
-    return new Copies(
-      new PackRecords(archive),
-      names,
-      ids,
-      new Editions(archive.id),
-      new EarlierInodes(archive),
-    );
+    return new Copies(archive, ids);
   }
 
   on(name: string, record: PackRecord | null): Copy | undefined {
@@ -60,23 +57,36 @@ export class Copies {
     return record.targets.includes(name) || this.on(name, record) !== undefined;
   }
 
+  /** The targets that it `belongs` on. */
+  namesOf(record: PackRecord | null): string[] {
+    return record === null ? [] : this.names.filter((name) => this.belongs(name, record));
+  }
+
+  verifiedOn(record: PackRecord | null): string[] {
+    return this.names.filter((name) => this.isVerified(name, record));
+  }
+
+  /** Of the copies that are recorded on these targets. */
+  locationsOn(names: readonly string[], record: PackRecord | null): CopyLocation[] {
+    return names.flatMap((name) => {
+      const key = this.on(name, record)?.key;
+      return key === undefined ? [] : [{ target: this.archive.targets.get(name)!, key }];
+    });
+  }
+
   packsOf({ pieces }: Stamp): Promise<(PackRecord | null)[]> {
     return Promise.all(pieces.map((piece) => this.records.get(piece.pack)));
   }
 
-  /** The stamp whose checksums the file's present data must have, trusted or not. */
-  async recordedStamp(info: InodeInfo): Promise<Stamp | null> {
-    const stamp = currentStamp(info);
-    if (stamp === null || trustedStamp(info) !== null) return stamp;
-    return await this.#isOfEarlierInode(stamp, info) ? null : stamp;
-  }
-
-  /** Whether fsck has made the inode anew since the copy, so that the version is another one. */
-  async #isOfEarlierInode({ pieces: [piece] }: Stamp, info: InodeInfo): Promise<boolean> {
-    const copies = (await this.records.get(piece.pack))?.copies.values() ?? [];
-    if ([...copies].some((copy) => storedAt(copy) < millisecondsOf(info.crtime))) return true;
-    // The record may be lost too, or made anew, and a repaired copy is younger than its contents.
-    return await this.earlierInodes.hasPiece(info, piece);
+  /** Records and reports the damage, if that copy was thought good. */
+  async markBad(record: PackRecord | null, { target: { name }, key }: CopyLocation, e: FsError) {
+    const { clock, monitor } = this.archive, copy = this.on(name, record);
+    if (record === null || copy?.key !== key || copy.state !== "verified") return;
+    monitor.failures.badCopy++;
+    const line = `error: target ${name}: bad copy ${key}: ${e.message}`;
+    monitor.log(line, { pack: record.id, target: name });
+    const bad = { ...copy, state: "bad", at: clock.now() } as const;
+    await this.records.setCopy(record, this.ids.get(name)!, bad);
   }
 
   /**
@@ -93,8 +103,6 @@ export class Copies {
   /** Whether the pack has a good copy, and is on all of these targets or is to get there. */
   async serves(pack: string, names: readonly string[]): Promise<boolean> {
     const record = await this.records.get(pack);
-    if (record === null || !names.every((name) => this.belongs(name, record))) return false;
-    for (const name of this.ids.keys()) if (this.isVerified(name, record)) return true;
-    return false;
+    return this.verifiedOn(record).length > 0 && names.every((name) => this.belongs(name, record!));
   }
 }

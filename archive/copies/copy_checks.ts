@@ -104,48 +104,23 @@ export async function proofOfDamage(
   return new DamageError("it is missing");
 }
 
-/** Records and reports a copy that was thought good. */
-export async function markBad(
-  { clock, monitor }: Archive,
-  copies: Copies,
-  { name, record }: { name: string; record: PackRecord },
-  damage: FsError,
-): Promise<void> {
-  const copy = copies.on(name, record);
-  if (copy?.state !== "verified") return;
-  monitor.failures.badCopy++;
-  const line = `error: target ${name}: bad copy ${copy.key}: ${damage.message}`;
-  monitor.log(line, { pack: record.id, target: name });
-  const bad = { ...copy, state: "bad", at: clock.now() } as const;
-  await copies.records.setCopy(record, copies.ids.get(name)!, bad);
-}
-
 /** Records the copies as bad that the cartridges of a target have lost. */
 export async function markLostOnTapes(archive: Archive, target: Target): Promise<void> {
   let copies: Copies | undefined;
   await tapesOf(target)?.reportLosses(async (key, damage) => {
     copies ??= await Copies.of(archive);
-    const { name } = target, id = packOfKey(key);
-    const record = id === null ? null : await copies.records.reread(id);
-    if (record === null || copies.on(name, record)?.key !== key) return;
-    await markBad(archive, copies, { name, record }, damage);
+    const id = packOfKey(key);
+    if (id !== null) await copies.markBad(await copies.records.reread(id), { target, key }, damage);
   });
 }
 
 /** Only where the target answers. One that is away, or a cartridge, has an alert of its own. */
-async function noteFailure(
-  archive: Archive,
-  copies: Copies,
-  record: PackRecord,
-  { target, key }: CopyLocation,
-  e: unknown,
-): Promise<void> {
-  if (!isObstacle(e) || isColdFailure(e) || target.readCost === "cartridge") return;
-  const targetId = await requireOwned(archive, target.name), at = archive.clock.now();
-  const copy = (await copies.records.reread(record.id))?.copies.get(targetId);
+async function noteFailure(copies: Copies, record: PackRecord, { target, key }: CopyLocation) {
+  const { archive, records } = copies, targetId = await requireOwned(archive, target.name);
+  const copy = (await records.reread(record.id))?.copies.get(targetId), at = archive.clock.now();
   if (copy?.key !== key || copy.state !== "verified") return;
   const failure = { since: copy.failure?.since ?? at, at };
-  await copies.records.setCopy(record, targetId, { ...copy, failure });
+  await records.setCopy(record, targetId, { ...copy, failure });
 }
 
 /**
@@ -153,34 +128,34 @@ async function noteFailure(
  * damage. Throws what proves nothing, and records that the copy could not be read.
  */
 export async function verifyCopy(
-  archive: Archive,
   copies: Copies,
   record: PackRecord,
-  { target, key }: CopyLocation,
+  location: CopyLocation,
   dryRun = false,
 ): Promise<"contents" | "size" | FsError> {
-  const { name } = target, { monitor: { done: { verified } }, clock } = archive;
+  const { archive, records } = copies, { target, key } = location, { name } = target;
   const found = await recheckCopy(target, key, record, archive.hashers)
-    .catch((e) => proofOfDamage(archive, { target, key }, e))
+    .catch((e) => proofOfDamage(archive, location, e))
     .catch(async (e: unknown) => {
-      if (!dryRun) await noteFailure(archive, copies, record, { target, key }, e).catch(survivable);
+      const isOfCopy = isObstacle(e) && !isColdFailure(e) && target.readCost !== "cartridge";
+      if (isOfCopy && !dryRun) await noteFailure(copies, record, location).catch(survivable);
       throw e;
     });
-  verified.files++;
-  verified.bytes += record.size;
+  archive.monitor.done.verified.files++;
+  archive.monitor.done.verified.bytes += record.size;
   if (dryRun) return found;
   // The copy may have been replaced, drained or reclaimed while it was read.
-  const fresh = await copies.records.reread(record.id), known = copies.on(name, fresh);
+  const fresh = await records.reread(record.id), known = copies.on(name, fresh);
   if (fresh === null || known?.key !== copies.on(name, record)?.key) return found;
   const id = copies.ids.get(name)!;
   const note = (state: Copy["state"]) =>
-    copies.records.setCopy(record, id, { key, state, at: clock.now() });
+    records.setCopy(record, id, { key, state, at: archive.clock.now() });
   if (known !== undefined) record.copies.set(id, known);
   if (found === "contents") await note("verified");
   else if (known === undefined) {
     // A cold target has checked the sums when it took the pack.
     if (found === "size" && target.isCold) await note("verified");
   } else if (found === "size" || known.state === "bad") await note(known.state);
-  else await markBad(archive, copies, { name, record }, found);
+  else await copies.markBad(record, location, found);
   return found;
 }

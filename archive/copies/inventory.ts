@@ -68,7 +68,7 @@ export class PackInventory implements Disposable {
   }
 
   get reader(): PackReader {
-    return new PackReader(this.agent, this.copies);
+    return new PackReader(this.copies);
   }
 
   /** Adds a pack that may have neither a record nor a copy. */

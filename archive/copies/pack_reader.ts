@@ -11,11 +11,16 @@ import { firstReadable } from "../base/first_readable.ts";
 import { readChecked } from "../base/media.ts";
 import { byReadCost, type Target } from "../base/target.ts";
 import { checkPack } from "../pack/check.ts";
-import { type Manifest, packPrefix, parseManifest } from "../pack/manifest.ts";
-import type { Archive } from "../state/home.ts";
+import {
+  type Manifest,
+  type ManifestEntry,
+  packPrefix,
+  parseManifest,
+  readManifest,
+} from "../pack/manifest.ts";
 import type { PackFacts, PackRecord } from "../state/pack_records.ts";
 import type { Copies } from "./copies.ts";
-import { checkSize, markBad, proofOfDamage, whileLabelled } from "./copy_checks.ts";
+import { checkSize, proofOfDamage, whileLabelled } from "./copy_checks.ts";
 import type { CopyLocation } from "./listing.ts";
 
 export interface PackToRead {
@@ -25,10 +30,15 @@ export interface PackToRead {
   readonly locations?: readonly CopyLocation[] | undefined;
 }
 
+/** The manifest that each batch of work has read last: its files mostly come pack by pack. */
+const lastManifests = new WeakMap<
+  Copies,
+  { id: string; entries: Promise<readonly ManifestEntry[]> }
+>();
+
 export class PackReader {
   /** `preferred`: names of targets that are read first, whatever that costs. */
   constructor(
-    private readonly archive: Archive,
     private readonly copies: Copies,
     private readonly preferred: readonly string[] = [],
   ) {}
@@ -36,10 +46,7 @@ export class PackReader {
   /** DamageError: all copies are bad. TargetError: one that may be good cannot be read now. */
   read<T>(pack: PackToRead, read: (location: CopyLocation) => Promise<T>): Promise<T> {
     const { record } = pack, targets = this.targetsOf(record);
-    const recorded = targets.flatMap((target) => {
-      const key = this.copies.on(target.name, record)?.key;
-      return key === undefined ? [] : [{ target, key }];
-    });
+    const recorded = this.copies.locationsOn(this.copies.names, record);
     const obstacles = new Map<Target, TargetError>();
     const readAt = (location: CopyLocation) =>
       this.#readCopy(record, location, read).catch((e: unknown) => {
@@ -63,16 +70,13 @@ export class PackReader {
     location: CopyLocation,
     read: (location: CopyLocation) => Promise<T>,
   ): Promise<T> {
-    const { archive, copies } = this, { target: { name }, key } = location;
     try {
       return await read(location);
     } catch (e) {
-      const damage = await proofOfDamage(archive, location, e);
-      if (record !== null && copies.on(name, record)?.key === key) {
-        // A full metadata device must not keep a reader from the next copy.
-        await markBad(archive, copies, { name, record }, damage).catch(survivable);
-      }
-      throw damageFrom([damage], `${name}: ${damage.message}`);
+      const damage = await proofOfDamage(this.copies.archive, location, e);
+      // A full metadata device must not keep a reader from the next copy.
+      await this.copies.markBad(record, location, damage).catch(survivable);
+      throw damageFrom([damage], `${location.target.name}: ${damage.message}`);
     }
   }
 
@@ -83,25 +87,34 @@ export class PackReader {
     check = ({ target, key }: CopyLocation): Promise<unknown> =>
       checkSize(target, key, record!.size),
   ): Promise<void> {
-    const target = this.archive.targets.get(name)!, copy = this.copies.on(name, record);
-    if (copy?.state !== "verified") {
+    if (!this.copies.isVerified(name, record)) {
       throw new TargetError(name, "unavailable", "it has no verified copy");
     }
-    await this.#readCopy(record, { target, key: copy.key }, check);
+    await this.#readCopy(record, this.copies.locationsOn([name], record)[0], check);
+  }
+
+  /** Of its manifest, which no target needs a cartridge or a thaw for. Fails as `read` does. */
+  async entriesOf(id: string): Promise<readonly ManifestEntry[]> {
+    const { copies } = this, pack = { id, record: await copies.records.get(id) };
+    if (lastManifests.get(copies)?.id !== id) {
+      const manifest = this.read(pack, ({ target, key }) => readManifest(target, key));
+      lastManifests.set(copies, { id, entries: manifest.then(({ entries }) => entries) });
+    }
+    return await lastManifests.get(copies)!.entries;
   }
 
   /** Puts a whole, checked copy into the file. */
   spool(pack: PackToRead, facts: PackFacts, file: SpoolFile): Promise<Manifest> {
     return this.read(pack, async ({ target, key }) => {
       const read = () =>
-        checkPack(spooled(target.read(key), file, facts.size), facts, this.archive.hashers);
+        checkPack(spooled(target.read(key), file, facts.size), facts, this.copies.archive.hashers);
       return parseManifest(await readChecked(target, key, read), pack.id);
     });
   }
 
   /** The targets that may have the pack, in the order of reading. Without a record any may. */
   targetsOf(record: PackRecord | null): Target[] {
-    const all = [...this.archive.targets.values()].sort((a, b) => this.#compare(a, b));
+    const all = [...this.copies.archive.targets.values()].sort((a, b) => this.#compare(a, b));
     const known = all.filter(({ name }) => record !== null && this.copies.belongs(name, record));
     return known.length === 0 ? all : known;
   }
@@ -125,7 +138,7 @@ export class PackReader {
     const { name } = target, recorded = this.copies.on(name, record)?.key;
     const list = () => Array.fromAsync(target.list(packPrefix(id)));
     let keys = await list();
-    if (keys.length === 0) keys = await whileLabelled(this.archive, target, list);
+    if (keys.length === 0) keys = await whileLabelled(this.copies.archive, target, list);
     const others = keys.filter((key) => key !== recorded).map((key) => ({ target, key }));
     if (others.length > 0) return others;
     throw new DamageError(

@@ -45,8 +45,7 @@ export const goodCopies = (copies: Copies, record: PackRecord | null): number =>
 
 /** Whether the pack has fewer good copies than it should, or none. Its files may then be unsafe. */
 export function isWeak(copies: Copies, record: PackRecord): boolean {
-  const wanted = copies.names.filter((name) => copies.belongs(name, record));
-  return goodCopies(copies, record) < Math.max(1, wanted.length);
+  return goodCopies(copies, record) < Math.max(1, copies.namesOf(record).length);
 }
 
 export async function safetyOf(copies: Copies, file: Subject): Promise<Safety> {

@@ -11,11 +11,11 @@ import { isAtHand, readRange } from "../base/target.ts";
 import type { Copies } from "../copies/copies.ts";
 import { PackReader } from "../copies/pack_reader.ts";
 import { type Subject, survey } from "../copies/survey.ts";
-import { readManifest } from "../pack/manifest.ts";
 import { judge, type Rule } from "../policy/policy.ts";
-import type { Archive } from "../state/home.ts";
 import type { PackRecord } from "../state/pack_records.ts";
 import { packTag } from "../state/stamp.ts";
+import type { CopyLocation } from "../copies/listing.ts";
+import type { ManifestEntry } from "../pack/manifest.ts";
 
 /** By the question. A record lives as long as its `Copies`, which is for one batch. */
 const answers = new WeakMap<PackRecord, Map<string, boolean>>();
@@ -28,20 +28,14 @@ async function once(record: PackRecord, question: string, ask: () => Promise<boo
 }
 
 /** A bucket's lifecycle rule can make any pack cold, and only a read tells. */
-async function hasBecomeCold(
-  { targets }: Archive,
-  copies: Copies,
-  record: PackRecord,
-  name: string,
-) {
-  const target = targets.get(name)!, { key } = copies.on(name, record)!;
+function hasBecomeCold(record: PackRecord, { target, key }: CopyLocation) {
   const read = () => readRange(target, key, { offset: 0, length: 1 }).catch(unreadable);
-  return isAtHand(target) &&
-    await once(record, `cold ${name}`, async () => isColdFailure(await read()));
+  return isAtHand(target) && once(record, `cold ${target.name}`, () => read().then(isColdFailure));
 }
 
 /** Its present files go by their rules, and the others by the names that they were copied under. */
-async function allWant(archive: Archive, copies: Copies, record: PackRecord, names: string[]) {
+async function allWant(copies: Copies, record: PackRecord, names: string[]) {
+  const { archive } = copies;
   const wants = ({ copies }: Pick<Rule, "copies">) =>
     copies.length === 0 || names.every((name) => copies.includes(name));
   if (archive.policy.rules.every(wants)) return true;
@@ -53,58 +47,45 @@ async function allWant(archive: Archive, copies: Copies, record: PackRecord, nam
     }
     for (const { info } of files) present.add(info.ino);
   }
-  const manifest = await new PackReader(archive, copies)
-    .read({ id: record.id, record }, ({ target, key }) => readManifest(target, key))
-    .catch(unreadable);
-  return !(manifest instanceof Error) &&
-    manifest.entries.every((entry) =>
-      present.has(entry.ino) ||
-      wants(judge(archive.policy, { ...entry, project: 0n }, [entry.path]))
-    );
+  const mayGo = (entry: ManifestEntry) =>
+    present.has(entry.ino) || wants(judge(archive.policy, { ...entry, project: 0n }, [entry.path]));
+  const entries = await new PackReader(copies).entriesOf(record.id).catch(unreadable);
+  return !(entries instanceof Error) && entries.every(mayGo);
 }
 
-export const mayGoTo = (archive: Archive, copies: Copies, record: PackRecord, names: string[]) =>
-  once(record, `to ${names.join("\n")}`, () => allWant(archive, copies, record, names));
+export const mayGoTo = (copies: Copies, record: PackRecord, names: string[]) =>
+  once(record, `to ${names.join("\n")}`, () => allWant(copies, record, names));
 
 /** The file's packs that lack targets, if adding those is all that it needs. Otherwise null. */
-export async function packsToExtend(archive: Archive, copies: Copies, file: Subject) {
+export async function packsToExtend(copies: Copies, file: Subject) {
   const { stamp, verdict, info } = file, lacking: PackRecord[] = [];
   if (stamp === null || verdict === null) return null;
   // Reading the volume is cheaper than loading a cartridge.
-  const isSource = (name: string) => {
-    const target = archive.targets.get(name)!;
-    return isAtHand(target) || (!target.isCold && info.offlineBlocks > 0);
-  };
+  const isSource = ({ target }: CopyLocation) =>
+    isAtHand(target) || (!target.isCold && info.offlineBlocks > 0);
   for (const record of new Set(await copies.packsOf(stamp))) {
     if (record === null) return null;
-    const has = copies.names.filter((name) => copies.belongs(name, record));
+    const has = copies.namesOf(record);
     const gained = verdict.copies.filter((name) => !has.includes(name));
-    const sources = has.filter((name) => copies.isVerified(name, record) && isSource(name));
+    const sources = copies.locationsOn(copies.verifiedOn(record), record).filter(isSource);
     if (sources.length === 0) return null;
     if (gained.length === 0) continue;
     // A file that is to leave a target must leave its pack too.
     if (has.some((name) => !verdict.copies.includes(name))) return null;
     if (!gained.every((name) => copies.ids.has(name))) return null;
-    if (!await mayGoTo(archive, copies, record, gained)) return null;
-    const cold = await Promise.all(
-      sources.map((name) => hasBecomeCold(archive, copies, record, name)),
-    );
+    if (!await mayGoTo(copies, record, gained)) return null;
+    const cold = await Promise.all(sources.map((copy) => hasBecomeCold(record, copy)));
     if (!cold.includes(false)) return null;
     lacking.push(record);
   }
   return lacking;
 }
 
-export async function addTargets(
-  { monitor }: Archive,
-  { records }: Copies,
-  packs: readonly PackRecord[],
-  names: readonly string[],
-): Promise<void> {
+export async function addTargets(copies: Copies, packs: PackRecord[], names: readonly string[]) {
   for (const { id } of packs) {
-    const record = await records.reread(id);
+    const record = await copies.records.reread(id);
     if (record === null) continue;
-    await records.add({ ...record, targets: [...new Set([...record.targets, ...names])] });
-    monitor.extendedPacks++;
+    await copies.records.add({ ...record, targets: [...new Set([...record.targets, ...names])] });
+    copies.archive.monitor.extendedPacks++;
   }
 }

@@ -53,7 +53,7 @@ function allowance({ targets, policy }: Archive, copies: Copies, scan: RulesScan
   const { billed, bytes: most } = policy.unaskedDownload;
   return {
     allows({ info }, packs, bytes) {
-      const sources = packs.map((pack) => copies.names.filter((n) => copies.isVerified(n, pack)))
+      const sources = packs.map((pack) => copies.verifiedOn(pack))
         .filter((names) => names.length > 0)
         .map((names) => names.filter((name) => isAtHand(targets.get(name)!)));
       const isSlow = sources.some((names) => names.length === 0);

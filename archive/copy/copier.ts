@@ -48,6 +48,7 @@ import { stageFile } from "../stage/stage_file.ts";
 import { nameOf, outcome, type Subject, survey, type Tell } from "../copies/survey.ts";
 import { filesBeingWritten } from "../state/space.ts";
 import type { Fetched } from "../read/piece.ts";
+import { recordedStamp } from "../copies/earlier_inodes.ts";
 
 /** Files up to this size are read many at a time, and so many bytes of them. From a source, up to a chunk. */
 const SMALL_BYTES = 256 << 10;
@@ -119,9 +120,9 @@ export class Copier implements AsyncDisposable {
   }
 
   async #addTargets(file: Subject, copies: Copies): Promise<boolean> {
-    const packs = await packsToExtend(this.agent, copies, file);
+    const packs = await packsToExtend(copies, file);
     if (packs === null) return false;
-    await addTargets(this.agent, copies, packs, file.verdict!.copies);
+    await addTargets(copies, packs, file.verdict!.copies);
     return true;
   }
 
@@ -199,7 +200,7 @@ export class Copier implements AsyncDisposable {
       if (contents !== null) return await this.#copySmall(file, contents);
       const origin = originOf(file.info);
       if (origin !== null) return await this.#copyImported(file, origin, copies);
-      const stamp = await copies.recordedStamp(file.info);
+      const stamp = await recordedStamp(copies, file.info);
       if (stamp === null) await this.#copyLarge(file, copies);
       else await this.#copyAgain(file, stamp, copies);
     });
@@ -263,7 +264,7 @@ export class Copier implements AsyncDisposable {
     const dataRanges = () => ranges ??= Array.fromAsync(contents.dataRanges());
     const same = contents.mustBeReadWhole
       ? []
-      : await unchangedPieces(agent, copies, { ...file, dataRanges, read, pieceLimit });
+      : await unchangedPieces(copies, { ...file, dataRanges, read, pieceLimit });
     // A pack that was opened before an upgrade cannot name pieces in other packs.
     const canShare = same.length > 0 && (await packs.roomFor(names, 0)).writer.head.format >= 2;
     const kept = canShare ? same : [];
@@ -295,7 +296,7 @@ export class Copier implements AsyncDisposable {
     if (old.some(({ length }) => length > this.agent.spool.freeBytes() / 2)) {
       throw new FsError(EFBIG, "the spool is too small for the pieces of its earlier copy");
     }
-    const fetcher = fetcherOf(this.agent, copies, file);
+    const fetcher = fetcherOf(copies, file);
     const isOffline = info.onlineBlocks === 0 && info.offlineBlocks > 0;
     await using open = isOffline ? null : await this.agent.volume.open(info.ino);
     const online = open &&

@@ -38,7 +38,7 @@ export async function requeue(
   const extended = new Map<PackRecord, readonly string[]>();
   const queue = async (file: Subject) => {
     const { info, stamp, verdict } = file;
-    const packs = (await packsToExtend(archive, copies, file))?.filter((pack) =>
+    const packs = (await packsToExtend(copies, file))?.filter((pack) =>
       !verdict!.copies.every((name) => extended.get(pack)?.includes(name))
     );
     const read = packs ?? (stamp && info.offlineBlocks > 0 ? await copies.packsOf(stamp) : []);
@@ -64,7 +64,7 @@ export async function requeue(
     } else if (isBefore({ seq: dataSeq, ino }, judged) && !isQueued(file.info)) await queue(file);
   }
   if (dryRun) return queued;
-  for (const [pack, names] of extended) await addTargets(archive, copies, [pack], names);
+  for (const [pack, names] of extended) await addTargets(copies, [pack], names);
   await notePlaces(archive, above);
   await changeAll(archive.volume, changes);
   return queued;

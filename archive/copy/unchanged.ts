@@ -14,15 +14,15 @@ import { DamageError } from "../base/errors.ts";
 import { unreadable } from "../base/first_readable.ts";
 import type { Hasher } from "../base/hasher.ts";
 import type { Copies } from "../copies/copies.ts";
-import type { Agent } from "../copies/destinations.ts";
 import { PackReader } from "../copies/pack_reader.ts";
 import { nameOf, type Subject } from "../copies/survey.ts";
 import { type Chunk, chunksOf, type MappedPiece, sliceOf, tableSum } from "../pack/chunks.ts";
 import { contentsOf, memberOf } from "../pack/editions.ts";
-import { type ManifestEntry, type Piece, readManifest, sha256Of } from "../pack/manifest.ts";
+import { type Piece, sha256Of } from "../pack/manifest.ts";
 import { clipped, encodeMap, endOf } from "../pack/sparse_map.ts";
 import type { Cut } from "../pack/writer.ts";
 import { stampedPieces, type StampPiece } from "../state/stamp.ts";
+import { filledFrom } from "../base/target.ts";
 
 /** A member stays whole on the targets while any of it is shared, so this much of it must be. */
 const LEAST_SHARE = 0.5;
@@ -44,11 +44,7 @@ const rangeOf = ({ offset, bytes }: Piece): Range => ({ offset, length: bytes })
 const byOffset = (a: Piece, b: Piece): number => a.offset - b.offset;
 
 /** Sorted pieces that do not overlap. */
-export async function unchangedPieces(
-  agent: Agent,
-  copies: Copies,
-  file: OpenSubject,
-): Promise<Piece[]> {
+export async function unchangedPieces(copies: Copies, file: OpenSubject): Promise<Piece[]> {
   const { info, verdict } = file, stored: StampPiece[] = [];
   for (const one of stampedPieces(info.xattrs)) {
     const { table, pack } = one.piece;
@@ -65,7 +61,7 @@ export async function unchangedPieces(
     }
   }
   const earlier = stored.filter((one) => !isResumed(one)).map(({ piece }) => piece).sort(byOffset);
-  const shared = await new Comparison(agent, copies, file, resumed).sharedOf(earlier);
+  const shared = await new Comparison(copies, file, resumed).sharedOf(earlier);
   return [...resumed, ...fewEnough(shared, file.pieceLimit)].sort(byOffset);
 }
 
@@ -79,11 +75,9 @@ interface Run {
 class Comparison {
   /** The ranges of the file that have a piece already, sorted. */
   #taken: Range[];
-  #manifest: { pack: string; entries: readonly ManifestEntry[] } | null = null;
   #buffer = new Uint8Array(0);
 
   constructor(
-    private readonly agent: Agent,
     private readonly copies: Copies,
     private readonly file: OpenSubject,
     resumed: readonly Piece[],
@@ -120,7 +114,9 @@ class Comparison {
 
   /** Returns slices of the member; none if too little of it is unchanged. */
   async #unchangedRuns(member: MappedPiece, chunks: readonly Chunk[]): Promise<Piece[]> {
-    const { hashers } = this.agent, least = LEAST_SHARE * member.piece.length, slices: Piece[] = [];
+    const { hashers } = this.copies.archive,
+      least = LEAST_SHARE * member.piece.length,
+      slices: Piece[] = [];
     const endRun = async ({ first: { offset, at }, end, hasher }: Run) => {
       const { sha256 } = await hasher.finish();
       slices.push(sliceOf(member, { offset, bytes: end - offset, at, sha256 }).piece);
@@ -150,12 +146,7 @@ class Comparison {
   /** What the file has in the place of a chunk. It is good until the next call. */
   async #read({ piece, ranges }: MappedPiece): Promise<Uint8Array> {
     if (this.#buffer.length < piece.length) this.#buffer = new Uint8Array(piece.length);
-    let at = 0;
-    for await (const part of this.file.read({ ...piece, ranges })) {
-      this.#buffer.set(part, at);
-      at += part.length;
-    }
-    return this.#buffer.subarray(0, at);
+    return await filledFrom(this.file.read({ ...piece, ranges }), this.#buffer);
   }
 
   #mayBeShared({ piece, ranges }: MappedPiece, present: readonly Range[]): boolean {
@@ -165,12 +156,10 @@ class Comparison {
       JSON.stringify(merged(clipped(present, range))) === JSON.stringify(merged(ranges));
   }
 
-  /** From the manifest, which no target needs a cartridge or a thaw for. */
-  async #tableOf(
-    member: Piece,
-  ): Promise<{ sums: readonly string[]; ranges: readonly Range[] } | null> {
-    const entry = (await this.#entriesOf(member.pack))
-      .find(({ piece }) => contentsOf(piece) === contentsOf(member));
+  async #tableOf(member: Piece) {
+    const entries = await new PackReader(this.copies).entriesOf(member.pack)
+      .catch((e) => this.#warn(member.pack, unreadable(e)));
+    const entry = entries?.find(({ piece }) => contentsOf(piece) === contentsOf(member));
     if (entry === undefined) return null;
     const { chunks: sums = [], ranges = [{ offset: 0, length: member.length }] } = entry;
     const mapSum = member.map && sha256Of(encodeMap(ranges, member.bytes));
@@ -181,22 +170,9 @@ class Comparison {
     return null;
   }
 
-  async #entriesOf(id: string): Promise<readonly ManifestEntry[]> {
-    if (this.#manifest?.pack === id) return this.#manifest.entries;
-    const { agent, copies } = this, record = await copies.records.get(id);
-    const entries = await new PackReader(agent, copies)
-      .read({ id, record }, async ({ target, key }) => (await readManifest(target, key)).entries)
-      .catch((e: unknown) => {
-        this.#warn(id, unreadable(e));
-        return [];
-      });
-    this.#manifest = { pack: id, entries };
-    return entries;
-  }
-
   #warn(pack: string, { message }: Error): void {
     const what = `what ${nameOf(this.file)} has in pack ${pack} is stored again`;
-    this.agent.monitor.log(`warning: ${what}: ${message}`);
+    this.copies.archive.monitor.log(`warning: ${what}: ${message}`);
   }
 }
 

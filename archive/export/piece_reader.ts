@@ -7,23 +7,23 @@
  */
 
 import type { Range } from "../../fs/live/volume.ts";
-import { ColdError, TargetError } from "../base/errors.ts";
+import { ColdError, isObstacle, TargetError } from "../base/errors.ts";
 import { tapesOf } from "../base/media.ts";
 import { readRange, type Target } from "../base/target.ts";
-import { Fetcher, type ReadCopy, type Via } from "../read/fetch.ts";
+import { Fetcher, type Through, type Via } from "../read/fetch.ts";
 import { ForwardReader } from "../read/forward_reader.ts";
-import { dataSpan, type Fetched, fetchPiece, type FromCopies, readRanges } from "../read/piece.ts";
-import { orderThaw } from "../read/thaw.ts";
+import type { Fetched, PieceCopy } from "../read/piece.ts";
 import type { Inventory, Reading } from "../restore/inventory.ts";
 import { ListedCopies } from "../restore/listed_copies.ts";
 import type { Read, Schedule } from "./schedule.ts";
+import { thawOne } from "../read/thaw.ts";
 
 export class PieceReader implements AsyncDisposable {
   readonly #copies: ListedCopies;
   #reader: ForwardReader | null = null;
   /** The pack of the last read, and why its copies cannot be reached, by "TARGET KEY". */
   #pack = "";
-  readonly #obstacles = new Map<string, TargetError>();
+  readonly #obstacles = new Map<string, unknown>();
   /** By target and barcode: whether the cartridge is in its library. */
   readonly #atHand = new Map<string, boolean>();
 
@@ -41,51 +41,38 @@ export class PieceReader implements AsyncDisposable {
     this.#copies = new ListedCopies(env, sources.archive, (work) => work(inventory), onDamage);
   }
 
-  /** As `fetchPiece`. */
+  /** As `Fetcher.fetch`. */
   read<T>(read: Read, use: (fetched: Fetched) => Promise<T>): Promise<T> {
-    const { piece } = read;
-    const from: FromCopies = (spanOf, readCopy, ofAnyVersion) =>
-      this.#fromCopies(
-        read,
-        async (target, key, found) => {
-          if (this.#reader?.target !== target) await this.#endRequest();
-          // The schedule knows nothing of other packs.
-          if (found.pack !== piece.pack) return await readCopy(target, key, found);
-          const reader = this.#reader ??= new ForwardReader(target);
-          reader.aheadTo = () => this.schedule.endOfRun(read);
-          try {
-            return await readCopy(reader, key, found);
-          } catch (e) {
-            await this.#endRequest();
-            throw e;
-          }
-        },
-        spanOf,
-        ofAnyVersion,
-      );
-    return fetchPiece(from, this.reading.env.hashers, piece, use);
+    const forward: Through = async (found, readCopy) => {
+      if (this.#reader?.target !== found.target) await this.#endRequest();
+      // The schedule knows nothing of other packs.
+      if (found.piece.pack !== read.piece.pack) return await readCopy(found);
+      const source = this.#reader ??= new ForwardReader(found.target);
+      source.aheadTo = () => this.schedule.endOfRun(read);
+      try {
+        return await readCopy({ ...found, source });
+      } catch (e) {
+        await this.#endRequest();
+        throw e;
+      }
+    };
+    return this.#fetching(read, (fetcher) => fetcher.fetch(read.piece, use), forward);
   }
 
-  /** Where the piece has data. It reads only the map, and nothing of a piece without holes. */
-  async rangesOf(read: Read): Promise<Range[]> {
-    if (read.piece.map === undefined) return [{ offset: 0, length: read.piece.length }];
+  async rangesOf(read: Read): Promise<readonly Range[]> {
     await this.#endRequest();
-    return await this.#fromCopies(read, readRanges);
+    return await this.#fetching(read, (fetcher) => fetcher.rangesOf(read.piece));
   }
 
   /** Throws if the piece's pack is lost, cold or out of its library. It loads no cartridge. */
   requireAtHand(read: Read): Promise<void> {
-    return this.#fromCopies(read, async (target, key) => {
+    const probe = async ({ target, key }: PieceCopy) => {
       if (target.isCold) await readRange(target, key, { offset: 0, length: 1 });
-    });
+    };
+    return this.#fetching(read, (fetcher) => fetcher.fromCopies(read.piece, probe));
   }
 
-  async #fromCopies<T>(
-    { piece, ino }: Read,
-    read: ReadCopy<T>,
-    spanOf = dataSpan,
-    ofAnyVersion = false,
-  ): Promise<T> {
+  async #fetching<T>({ piece, ino }: Read, work: (by: Fetcher) => Promise<T>, through?: Through) {
     const { env, mayThaw } = this.reading;
     env.signal.throwIfAborted();
     if (this.#pack !== piece.pack) {
@@ -94,16 +81,10 @@ export class PieceReader implements AsyncDisposable {
       this.#pack = piece.pack;
     }
     try {
-      return await new Fetcher(env, this.#copies, ino, this.#via).fromCopies(
-        piece,
-        spanOf,
-        read,
-        ofAnyVersion,
-      );
+      return await work(new Fetcher(env, this.#copies, ino, this.#via, through));
     } catch (e) {
       if (!(e instanceof ColdError) || !mayThaw) throw e;
-      const outcome: unknown = await orderThaw(env, e).catch((outcome) => outcome);
-      if (!(outcome instanceof TargetError)) throw outcome;
+      const outcome = await thawOne(env, e);
       for (const { target, key } of e.copies) this.#obstacles.set(`${target} ${key}`, outcome);
       throw outcome;
     }
@@ -116,8 +97,7 @@ export class PieceReader implements AsyncDisposable {
       if (target.media !== undefined) await this.#requireCartridge(target, key);
       return await read();
     } catch (e) {
-      const isObstacle = e instanceof TargetError && e.kind !== "missing";
-      if (isObstacle) this.#obstacles.set(`${target.name} ${key}`, e);
+      if (isObstacle(e)) this.#obstacles.set(`${target.name} ${key}`, e);
       throw e;
     }
   };

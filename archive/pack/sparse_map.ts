@@ -30,6 +30,10 @@ export function clipped(ranges: readonly Range[], window: Range): Range[] {
   return parts;
 }
 
+/** As `clipped`, but they keep their offsets. */
+export const within = (ranges: readonly Range[], window: Range): Range[] =>
+  clipped(ranges, window).map(({ offset, length }) => ({ offset: window.offset + offset, length }));
+
 /** In whole blocks of tar. An empty range at the end tells GNU tar of a last hole. */
 export function encodeMap(ranges: readonly Range[], size: number): Uint8Array {
   const last = ranges.at(-1);

@@ -13,14 +13,14 @@ import { FairSlots } from "../base/fair_slots.ts";
 import type { Target } from "../base/target.ts";
 import type { ChunkPiece } from "../pack/chunks.ts";
 import type { Piece } from "../pack/manifest.ts";
-import { Fetcher, type ReadCopy, type Via } from "../read/fetch.ts";
-import { dataSpan } from "../read/piece.ts";
-import { orderThaw } from "../read/thaw.ts";
+import { Fetcher, type Via } from "../read/fetch.ts";
 import { ListedCopies } from "../restore/listed_copies.ts";
 import type { Allowances, Settle } from "../stage/allowances.ts";
 import { type ChargedFile, Prepaid } from "../stage/prepaid.ts";
 import { overLimit } from "../stage/refusals.ts";
 import type { Views } from "./views.ts";
+import { thawOne } from "../read/thaw.ts";
+import type { PieceCopy } from "../read/piece.ts";
 
 export interface Allowed {
   readonly tape?: boolean | undefined;
@@ -69,20 +69,20 @@ export class CopyReader {
   /** Throws what `read` would, if that is known without reading. */
   requireCopy(ino: number, piece: Piece): Promise<void> {
     const fetcher = new Fetcher(this.env, this.#copies, ino);
-    const check = (target: Target) => Promise.try(() => this.#requireAllowed(target));
-    return fetcher.fromCopies(piece, dataSpan, check);
+    const check = ({ target }: PieceCopy) => Promise.try(() => this.#requireAllowed(target));
+    return fetcher.fromCopies(piece, check);
   }
 
-  /** As `Fetcher.fromCopies`, for the data of `chunk`, or else for the piece's table and map. */
-  async read<T>(reading: Reading, piece: Piece, read: ReadCopy<T>, chunk?: ChunkPiece): Promise<T> {
-    const via: Via = (target, _key, _span, work) => {
+  /** `work` fetches the data of `chunk`, or else the piece's table and map. */
+  async read<T>(reading: Reading, piece: Piece, work: (by: Fetcher) => Promise<T>, chunk?: Piece) {
+    const via: Via = (target, _key, _span, read) => {
       this.#requireAllowed(target);
-      return this.#slots.get(target.name)!.run(work, reading.user, true);
+      return this.#slots.get(target.name)!.run(read, reading.user, true);
     };
     const fetcher = new Fetcher(this.env, this.#copies, reading.info.ino, via);
     const settle = chunk && await this.#charge(reading, chunk);
     try {
-      return await fetcher.fromCopies(piece, dataSpan, read, chunk !== undefined);
+      return await work(fetcher);
     } catch (e) {
       settle?.(0);
       if (!(e instanceof ColdError && this.allowed.thaw)) throw e;
@@ -93,8 +93,7 @@ export class CopyReader {
   /** Charges the whole piece, whose chunks are then free for a day. */
   async #thaw(reading: Reading, piece: Piece, cold: ColdError): Promise<never> {
     const { user } = reading, range = rangeOf(piece), settle = await this.#charge(reading, piece);
-    const outcome: unknown = await orderThaw(this.env, cold).catch((e) => e);
-    const now = this.env.clock.now();
+    const outcome = await thawOne(this.env, cold), now = this.env.clock.now();
     // The kernel has several reads under way, and another may have paid meanwhile.
     if (!isColdFailure(outcome) || this.#prepaid.covers(user, reading, range, now)) settle(0);
     else await this.#prepaid.add(user, reading, range, now);

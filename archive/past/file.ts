@@ -11,9 +11,8 @@ import { FsError } from "../../fs/io/errors.ts";
 import type { TreeFile } from "../../fs/io/read_only_tree.ts";
 import type { SpoolFile } from "../base/env.ts";
 import { isColdFailure, survivable } from "../base/errors.ts";
-import type { Hashers } from "../base/hasher.ts";
 import type { InodeRecord } from "../catalog/record.ts";
-import { type Chunk, type ChunkPiece, chunksOf } from "../pack/chunks.ts";
+import type { Chunk, ChunkPiece } from "../pack/chunks.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { clipped } from "../pack/sparse_map.ts";
 import { RefusalError } from "../stage/refusals.ts";
@@ -22,13 +21,11 @@ import type { ChunkCache, Fetch } from "./chunk_cache.ts";
 import type { CopyReader, Reading } from "./copy_reader.ts";
 import type { NamedPoint } from "./view.ts";
 import type { Views } from "./views.ts";
-import { dataOf, readRanges, readTable } from "../read/piece.ts";
 
 export interface FileParts {
   readonly views: Views;
   readonly reader: CopyReader;
   readonly cache: ChunkCache;
-  readonly hashers: Hashers;
   /** Adds the file's path to the line. */
   readonly log: (kind: "warning" | "error", message: string) => void;
   readonly logRefusal: (refusal: RefusalError) => void;
@@ -166,12 +163,8 @@ export class PastFile implements TreeFile {
   }
 
   #fetchOf({ piece }: Layout, chunk: ChunkPiece): Fetch {
-    const { reader, hashers } = this.parts;
     return (take) =>
-      reader.read(this.reading, piece, (target, key, found) => {
-        const at = found.at + chunk.at - piece.at;
-        return take(dataOf(target, key, { ...chunk, at }, hashers));
-      }, chunk);
+      this.parts.reader.read(this.reading, piece, (by) => by.fetchChunk(piece, chunk, take), chunk);
   }
 
   #layoutOf(piece: Piece): Promise<Layout> {
@@ -185,23 +178,7 @@ export class PastFile implements TreeFile {
 
   async #readLayout(stamped: Piece): Promise<Layout> {
     const piece = await this.#locate(stamped), { reader } = this.parts;
-    // A piece of one chunk needs no table: its own checksum is that chunk's.
-    const needsTable = piece.length > (piece.table?.chunkBytes ?? Infinity);
-    if (piece.length === 0) return { piece, chunks: [{ piece, ranges: [] }] };
-    if (!needsTable && piece.map === undefined) {
-      return { piece, chunks: [{ piece, ranges: [{ offset: 0, length: piece.length }] }] };
-    }
-    const chunks = await reader.read(
-      this.reading,
-      piece,
-      async (target, key, found) => {
-        // The table lies before the map, and a tape reads forward.
-        const sums = needsTable && await readTable(target, key, found);
-        const mapped = { piece, ranges: await readRanges(target, key, found) };
-        return sums ? chunksOf(mapped, sums) : [mapped];
-      },
-    );
-    return { piece, chunks };
+    return { piece, chunks: await reader.read(this.reading, piece, (by) => by.chunksOf(piece)) };
   }
 
   #locate(stamped: Piece): Promise<Piece> {

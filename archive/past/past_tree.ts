@@ -190,7 +190,6 @@ export class PastTree implements ReadOnlyTree, Disposable {
       views: this.views,
       reader: this.#reader,
       cache: this.#cache,
-      hashers: this.env.hashers,
       log,
       logRefusal: (refusal: RefusalError) =>
         this.#refusals.log(refusal, () => `${this.#pathOf(point, record)} is not read`),

@@ -10,13 +10,13 @@ import type { Range } from "../../fs/live/volume.ts";
 import { giveBlockBack, takeBlock } from "../base/blocks.ts";
 import { DamageError, RefusedObjectError } from "../base/errors.ts";
 import type { Hashers } from "../base/hasher.ts";
-import { isAtHand, type Target } from "../base/target.ts";
+import { isAtHand } from "../base/target.ts";
 import { type Chunk, chunksOf, tableRange } from "../pack/chunks.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { endOf } from "../pack/sparse_map.ts";
 import type { Fetcher } from "./fetch.ts";
 import { ForwardReader } from "./forward_reader.ts";
-import { dataSpan, readRanges, readTable } from "./piece.ts";
+import { dataSpan, type PieceCopy, readRanges, readTable } from "./piece.ts";
 
 /** One is being read, two are hashed, and one is taken. */
 const CHUNKS_AT_ONCE = 4;
@@ -26,11 +26,7 @@ export interface ChunkUser {
    * Returns the chunks to read from the next copy, in the order in which they are wanted. `ranges` are
    * those of the piece's data. `canJump`: reading them out of order costs little.
    */
-  choose(
-    chunks: readonly Chunk[],
-    ranges: readonly Range[],
-    canJump: boolean,
-  ): Promise<Chunk[]>;
+  choose(chunks: readonly Chunk[], ranges: readonly Range[], canJump: boolean): Promise<Chunk[]>;
   /** Called as bytes arrive, before they are checked. */
   onData(bytes: number): void;
   /** Gets one chunk at a time, filled with zeros to whole blocks, while the next ones are read. */
@@ -49,18 +45,19 @@ export async function readChunks(
   user: ChunkUser,
 ): Promise<boolean> {
   let sums: string[] | null = null, tablesRead = 0;
-  const read = () =>
-    fetcher.fromCopies(piece, readSpan, async (target, key, found) => {
-      // The table lies before the map, and a tape reads forward.
-      if (sums === null) {
-        tablesRead++;
-        sums = await readTable(target, key, found);
-      }
-      const ranges = await readRanges(target, key, found);
-      const chunks = chunksOf({ piece: found, ranges }, sums);
-      const chosen = await user.choose(chunks, ranges, isAtHand(target));
-      await readFromCopy(target, key, chosen, hashers, user);
-    }, true);
+  const readCopy = async (found: PieceCopy) => {
+    // The table lies before the map, and a tape reads forward.
+    if (sums === null) tablesRead++;
+    sums ??= await readTable(found);
+    const ranges = await readRanges(found), chunks = chunksOf({ piece: found.piece, ranges }, sums);
+    await readFromCopy(
+      found,
+      await user.choose(chunks, ranges, isAtHand(found.target)),
+      hashers,
+      user,
+    );
+  };
+  const read = () => fetcher.fromCopies(piece, readCopy, readSpan, true);
   try {
     await read();
   } catch (e) {
@@ -80,8 +77,7 @@ function readSpan(piece: Piece): Range {
 }
 
 async function readFromCopy(
-  target: Target,
-  key: string,
+  { target, key }: PieceCopy,
   chunks: readonly Chunk[],
   hashers: Hashers,
   user: ChunkUser,

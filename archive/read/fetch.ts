@@ -4,7 +4,9 @@
  * then what `ignore_writes` hides, the surplus packs that had the same contents of the file, and last
  * the file's other versions.
  *
- * Invariant: only the checksum of the caller's piece decides, so no place has to be trusted.
+ * Invariants:
+ * - Only the checksum of the caller's piece decides, so no place has to be trusted.
+ * - Copies that are bad in different chunks give a whole piece.
  */
 
 import type { Range } from "../../fs/live/volume.ts";
@@ -12,12 +14,13 @@ import type { ReadingEnv } from "../base/env.ts";
 import { DamageError, damageFrom, TargetError } from "../base/errors.ts";
 import { firstReadable, unreadable } from "../base/first_readable.ts";
 import { readChecked } from "../base/media.ts";
-import { isAtHand, type Target } from "../base/target.ts";
+import { filledFrom, isAtHand, type Target } from "../base/target.ts";
 import type { Editions } from "../copies/editions.ts";
 import type { CopyLocation } from "../copies/listing.ts";
 import { contentsOf, memberOf, movedTo, stemOf } from "../pack/editions.ts";
 import type { Piece } from "../pack/manifest.ts";
-import { type Fetched, fetchPiece, type FromCopies } from "./piece.ts";
+import { dataOf, dataSpan, type Fetched, type PieceCopy, readRanges, readTable } from "./piece.ts";
+import { type Chunk, type ChunkPiece, chunksOf, tableRange } from "../pack/chunks.ts";
 
 /** What is known of packs: from the volume's records, or from the catalog. */
 export interface KnownCopies {
@@ -44,8 +47,10 @@ export type Via = <T>(
   read: () => Promise<T>,
 ) => Promise<T>;
 
-/** Reads from one copy. `piece` is as it lies there, which may be in another pack. */
-export type ReadCopy<T> = (target: Target, key: string, piece: Piece) => Promise<T>;
+/** Reads from one copy, which may be of another pack. */
+export type ReadCopy<T> = (found: PieceCopy) => Promise<T>;
+/** Lets a caller wrap each read, as to give it a `source`. */
+export type Through = <T>(found: PieceCopy, read: ReadCopy<T>) => Promise<T>;
 
 /** Of a piece without a table, no more is fetched from each other version in the hope that it fits. */
 const MOST_GUESSED_BYTES = 16 << 20;
@@ -59,34 +64,75 @@ export class Fetcher {
     private readonly known: KnownCopies,
     private readonly ino: number,
     private readonly via: Via = (_target, _key, _span, read) => read(),
+    private readonly through: Through = (found, read) => read(found),
   ) {}
 
-  /** As `fetchPiece`. */
-  fetch<T>(piece: Piece, use: (fetched: Fetched) => Promise<T>): Promise<T> {
-    const from: FromCopies = (...request) => this.fromCopies(piece, ...request);
-    return fetchPiece(from, this.env.hashers, piece, use);
-  }
-
-  /** Where the piece has data. It reads only the map. */
-  rangesOf(piece: Piece): Promise<readonly Range[]> {
-    return this.fetch(piece, ({ ranges }) => Promise.resolve(ranges));
-  }
-
-  /** As `fetch`, for a caller that reads and checks by itself, as `FromCopies` says. */
-  async fromCopies<T>(
-    piece: Piece,
-    spanOf: (piece: Piece) => Range,
-    read: ReadCopy<T>,
-    ofAnyVersion = false,
-  ): Promise<T> {
-    const tried: CopyLocation[] = [];
-    const use: ReadCopy<T> = (target, key, found) => {
-      tried.push({ target, key });
-      const checked = () => readChecked(target, key, () => read(target, key, found));
-      return this.via(target, key, spanOf(found), checked);
+  /**
+   * Calls `use` again and again until it returns. DamageError: no copy has some part right.
+   * TargetError: one that may be good cannot be read now.
+   */
+  async fetch<T>(piece: Piece, use: (fetched: Fetched) => Promise<T>): Promise<T> {
+    let isFound = false;
+    const readWhole = async (found: PieceCopy) => {
+      isFound = true;
+      return await use({ ranges: await readRanges(found), data: dataOf(found, this.env.hashers) });
     };
     try {
-      return await this.known.read(piece.pack, ({ target, key }) => use(target, key, piece));
+      return await this.fromCopies(piece, readWhole, dataSpan, piece.table === undefined);
+    } catch (e) {
+      if (!(e instanceof DamageError) || piece.table === undefined || !isFound) throw e;
+      const ranges = await this.rangesOf(piece);
+      return await use({ ranges, data: this.#chunkByChunk(piece, ranges) });
+    }
+  }
+
+  async *#chunkByChunk(piece: Piece, ranges: readonly Range[]): AsyncIterable<Uint8Array> {
+    for (const { piece: chunk } of await this.chunksOf(piece, ranges)) {
+      yield await this.fetchChunk(
+        piece,
+        chunk,
+        (data) => filledFrom(data, new Uint8Array(chunk.length)),
+      );
+    }
+  }
+
+  /** Where the piece has data. It reads only the map, and nothing of a piece without holes. */
+  async rangesOf(piece: Piece): Promise<readonly Range[]> {
+    if (piece.map === undefined) return [{ offset: 0, length: piece.length }];
+    return piece.length === 0 ? [] : await this.fromCopies(piece, readRanges);
+  }
+
+  /** They cover the piece. It reads the table first, since that lies before the map on a tape. */
+  async chunksOf(piece: Piece, ranges?: readonly Range[]): Promise<Chunk[]> {
+    // A piece of one chunk needs no table: its own checksum is that chunk's.
+    const needsTable = piece.length > (piece.table?.chunkBytes ?? Infinity);
+    const sums = needsTable && await this.fromCopies(piece, readTable, tableRange);
+    const mapped = { piece, ranges: ranges ?? await this.rangesOf(piece) };
+    return sums ? chunksOf(mapped, sums) : [mapped];
+  }
+
+  /** As `fetch`, of the data of one of those. */
+  fetchChunk<T>(piece: Piece, chunk: ChunkPiece, use: (data: Fetched["data"]) => Promise<T>) {
+    const within = ({ at }: Piece) => ({ ...chunk, at: at + chunk.at - piece.at });
+    const read = (found: PieceCopy) =>
+      use(dataOf({ ...found, piece: within(found.piece) }, this.env.hashers));
+    return this.fromCopies(piece, read, (found) => dataSpan(within(found)), true);
+  }
+
+  /**
+   * Calls `read` with one copy after another until it returns. It stays within the bytes of `spanOf`. With
+   * `ofAnyVersion` it is also shown where other versions of the file have these bytes, so it must check them.
+   */
+  async fromCopies<T>(piece: Piece, read: ReadCopy<T>, spanOf = dataSpan, ofAnyVersion = false) {
+    const tried: CopyLocation[] = [];
+    const use: ReadCopy<T> = (found) => {
+      const { target, key } = found;
+      tried.push(found);
+      const checked = () => readChecked(target, key, () => this.through(found, read));
+      return this.via(target, key, spanOf(found.piece), checked);
+    };
+    try {
+      return await this.known.read(piece.pack, (copy) => use({ ...copy, piece }));
     } catch (e) {
       if (!(e instanceof DamageError)) throw e;
       const listed = (one: Piece) => this.#fromListed(one, tried, use);
@@ -129,7 +175,7 @@ export class Fetcher {
         ? piece
         : await known.editions.find(piece, [{ id, facts: null, locations }]);
       if (found === null) throw new DamageError(`pack ${id} has other contents`);
-      return await read(id, ({ target, key }) => use(target, key, found), locations);
+      return await read(id, (copy) => use({ ...copy, piece: found }), locations);
     };
     return await firstReadable(Map.groupBy(untried, ({ id }) => id), readFrom).catch((e) => {
       throw e instanceof DamageError ? obstacles.at(0) ?? e : e;
@@ -147,7 +193,7 @@ export class Fetcher {
       const copies = listed.flatMap(([id, key]) =>
         id === piece.pack ? { target: target!, key } : []
       );
-      return await known.read(piece.pack, ({ target, key }) => use(target, key, piece), copies);
+      return await known.read(piece.pack, (copy) => use({ ...copy, piece }), copies);
     });
   }
 
@@ -164,16 +210,14 @@ export class Fetcher {
     );
     const guess: KnownCopies["read"] = (_pack, read, copies) =>
       firstReadable(copies!.filter(({ target }) => isAtHand(target)), read);
-    const useInPlace: ReadCopy<T> = (target, key, { pack, at, offset }) => {
+    const useInPlace: ReadCopy<T> = ({ piece: { pack, at, offset }, ...copy }) => {
       const moved = movedTo(piece, { ...own, pack, at: at + own.offset - offset });
-      if (spanOf(moved).offset >= 0) return use(target, key, moved);
+      if (spanOf(moved).offset >= 0) return use({ ...copy, piece: moved });
       return Promise.reject(new DamageError("it begins later"));
     };
     const distinct = new Map(others.toReversed().map((other) => [contentsOf(other), other]));
-    return await firstReadable(
-      distinct.values(),
-      (one) => this.#fromListed(one, [], useInPlace, guess),
-    )
+    const fromOther = (one: Piece) => this.#fromListed(one, [], useInPlace, guess);
+    return await firstReadable(distinct.values(), fromOther)
       .catch((e) => Promise.reject(new DamageError(unreadable(e).message)));
   }
 

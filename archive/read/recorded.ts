@@ -7,10 +7,9 @@ import { PackReader } from "../copies/pack_reader.ts";
 import type { Subject } from "../copies/survey.ts";
 import { KeptIndex } from "../index/open.ts";
 import type { Piece } from "../pack/manifest.ts";
-import type { Archive } from "../state/home.ts";
 import { findSources } from "../state/sources.ts";
 import { packTag } from "../state/stamp.ts";
-import { Fetcher, type Via } from "./fetch.ts";
+import { Fetcher, type KnownCopies, type Via } from "./fetch.ts";
 
 /** A reader waits for so many segments and points to be indexed. */
 const MOST_STEPS = 500;
@@ -18,7 +17,8 @@ const MOST_STEPS = 500;
 const updates = new WeakMap<Copies, Promise<unknown>>();
 
 /** A host whose index is far behind finds less. The keeper's is current, and it copies the file anew. */
-async function piecesInPoints(archive: Archive, batch: Copies, ino: number): Promise<Piece[]> {
+async function piecesInPoints(batch: Copies, ino: number): Promise<Piece[]> {
+  const { archive } = batch;
   using kept = new KeptIndex(archive, archive.id);
   const warn = (e: unknown) => {
     const { message } = survivable(e);
@@ -38,28 +38,22 @@ async function piecesInPoints(archive: Archive, batch: Copies, ino: number): Pro
 
 /** The targets of the file's rule are read first. */
 export function fetcherOf(
-  archive: Archive,
   copies: Copies,
   { info, verdict }: Pick<Subject, "info"> & Partial<Pick<Subject, "verdict">>,
   via?: Via,
 ): Fetcher {
-  const { records, editions } = copies, reader = new PackReader(archive, copies, verdict?.copies);
-  const isOwn = (pack: string) => info.xattrs.has(packTag(pack));
-  return new Fetcher(
-    archive,
-    {
-      editions,
-      read: async (id, read, locations) =>
-        await reader.read({ id, record: await records.get(id), locations }, read),
-      list: (target, pack) => Array.fromAsync(packsOn(target, pack)),
-      async isExpected(target, pack) {
-        const record = await records.reread(pack);
-        // A surplus pack without a record was reclaimed.
-        return (record !== null || isOwn(pack)) && reader.targetsOf(record).includes(target);
-      },
-      piecesOf: (ino) => piecesInPoints(archive, copies, ino),
+  const { archive, records, editions } = copies, reader = new PackReader(copies, verdict?.copies);
+  const known: KnownCopies = {
+    editions,
+    read: async (id, read, locations) =>
+      await reader.read({ id, record: await records.get(id), locations }, read),
+    list: (target, pack) => Array.fromAsync(packsOn(target, pack)),
+    async isExpected(target, pack) {
+      const record = await records.reread(pack), isOwn = info.xattrs.has(packTag(pack));
+      // A surplus pack without a record was reclaimed.
+      return (record !== null || isOwn) && reader.targetsOf(record).includes(target);
     },
-    info.ino,
-    via,
-  );
+    piecesOf: (ino) => piecesInPoints(copies, ino),
+  };
+  return new Fetcher(archive, known, info.ino, via);
 }

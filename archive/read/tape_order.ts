@@ -23,45 +23,37 @@ export interface TapePlace {
 
 /** Null unless the copy that is read first is on tape. */
 async function placeOf(
-  archive: Archive,
   copies: Copies,
-  preferred: readonly string[],
-  { pack, at }: Piece,
+  { verdict }: Subject,
+  piece: Piece,
 ): Promise<TapePlace | null> {
-  const record = await copies.records.get(pack);
-  const [target] = new PackReader(archive, copies, preferred).targetsOf(record);
-  const key = copies.on(target.name, record)?.key;
-  const place = key === undefined ? null : tapesOf(target)?.placeOf(key);
-  return place ? { cartridge: `${target.name} ${place.barcode}`, file: place.file, at } : null;
+  const record = await copies.records.get(piece.pack);
+  const [{ name }] = new PackReader(copies, verdict?.copies).targetsOf(record);
+  const [copy] = copies.locationsOn([name], record),
+    place = copy && tapesOf(copy.target)?.placeOf(copy.key);
+  return place ? { cartridge: `${name} ${place.barcode}`, file: place.file, at: piece.at } : null;
 }
 
 /** Where each of the files begins. */
 export async function tapePlaces(archive: Archive, files: readonly Subject[]) {
   if (files.length === 0 || !archive.targets.values().some(tapesOf)) return [];
   const copies = await Copies.of(archive);
-  return await Promise.all(files.map(({ info, verdict }) => {
-    const piece = stampForStaging(info)?.pieces[0];
+  return await Promise.all(files.map((file) => {
+    const piece = stampForStaging(file.info)?.pieces[0];
     // A record that cannot be read fails that file alone, when it is staged.
-    return piece && placeOf(archive, copies, verdict?.copies ?? [], piece).catch(nullForFailure);
+    return piece && placeOf(copies, file, piece).catch((e) => survivable(e) && null);
   }));
 }
-
-const nullForFailure = (e: unknown): null => survivable(e) && null;
 
 /**
  * Gathers the pieces whose first copy is on tape by cartridge, front to back. The first piece stays
  * the first, and the pieces that come from elsewhere keep their order.
  */
-export async function inTapeOrder(
-  archive: Archive,
-  copies: Copies,
-  preferred: readonly string[],
-  pieces: readonly Piece[],
-): Promise<readonly Piece[]> {
-  if (pieces.length < 3 || !archive.targets.values().some(tapesOf)) return pieces;
+export async function inTapeOrder(copies: Copies, subject: Subject, pieces: readonly Piece[]) {
+  if (pieces.length < 3 || !copies.archive.targets.values().some(tapesOf)) return pieces;
   const placed: { piece: Piece; cartridge: string | null; file: number }[] = [];
   for (const piece of pieces) {
-    const { cartridge = null, file = 0 } = await placeOf(archive, copies, preferred, piece) ?? {};
+    const { cartridge = null, file = 0 } = await placeOf(copies, subject, piece) ?? {};
     placed.push({ piece, cartridge, file });
   }
   return [...Map.groupBy(placed, ({ cartridge }) => cartridge)].flatMap(([cartridge, group]) => {

@@ -6,43 +6,35 @@
  */
 
 import type { InodeInfo, Range } from "../../fs/live/volume.ts";
-import { ColdError, isColdFailure, obstacleAmong, TargetError } from "../base/errors.ts";
+import { ColdError, isColdFailure, isTargetFailure, TargetError } from "../base/errors.ts";
 import { inFlight } from "../base/in_flight.ts";
 import { tapesOf } from "../base/media.ts";
-import { byReadCost, readRange, type Target } from "../base/target.ts";
-import { packKey } from "../pack/manifest.ts";
+import { readRange } from "../base/target.ts";
 import { clipped } from "../pack/sparse_map.ts";
 import type { Archive } from "../state/home.ts";
 import { stampForStaging } from "../state/stamp.ts";
 import type { Copies } from "../copies/copies.ts";
 import { blocksOf } from "./compare.ts";
+import { firstReadable, unreadable } from "../base/first_readable.ts";
+import { cheapestFirst, type CopyLocation } from "../copies/listing.ts";
+import { PackReader } from "../copies/pack_reader.ts";
+import { FsError } from "../../fs/io/errors.ts";
 
 const PACKS_AT_ONCE = 8;
 
-/**
- * For `catch`, after all copies of a pack were tried. If `failure` says that they are cold, this
- * orders the thaw of one. It throws "thawing" then, or why no target took the order, or `failure`.
- */
-export async function orderThaw(
-  { targets }: Pick<Archive, "targets">,
-  failure: unknown,
-): Promise<never> {
-  if (!(failure instanceof ColdError)) throw failure;
-  const obstacles: TargetError[] = [];
-  const inOrder = failure.copies.toSorted((a, b) =>
-    byReadCost(targets.get(a.target)!, targets.get(b.target)!)
-  );
-  for (const { target, key } of inOrder) {
-    try {
-      await targets.get(target)!.thaw(key);
-      obstacles.push(new TargetError(target, "thawing", `${key} is being thawed`));
-      break;
-    } catch (e) {
-      if (!(e instanceof TargetError)) throw e;
-      obstacles.push(e);
-    }
-  }
-  throw obstacleAmong(obstacles);
+/** Orders the thaw of one of the copies. Returns "thawing", or why no target took the order. */
+export async function thawOne({ targets }: Pick<Archive, "targets">, { copies }: ColdError) {
+  const locations = copies.map(({ target, key }) => ({ target: targets.get(target)!, key }));
+  const order = async ({ target, key }: CopyLocation) => {
+    await target.thaw(key);
+    return new TargetError(target.name, "thawing", `${key} is being thawed`);
+  };
+  return await firstReadable(cheapestFirst(locations), order).catch(unreadable);
+}
+
+/** For `catch`, after all copies of a pack were tried: `thawOne` if they are cold. */
+export async function orderThaw(env: Pick<Archive, "targets">, failure: unknown): Promise<never> {
+  throw failure instanceof ColdError ? await thawOne(env, failure) : failure;
 }
 
 /**
@@ -50,34 +42,27 @@ export async function orderThaw(
  * needs, so that the file waits for all of its packs at once. `range` limits them to that part.
  */
 export async function thawFile(
-  archive: Archive,
   copies: Copies,
   info: InodeInfo,
   failure: unknown,
   range: Range = { offset: 0, length: Infinity },
 ): Promise<never> {
-  if (!isColdFailure(failure)) throw failure;
-  const outcome: unknown = await orderThaw(archive, failure).catch((e) => e);
+  const outcome: unknown = await orderThaw(copies.archive, failure).catch((e) => e);
   if (!isColdFailure(outcome)) throw outcome;
-  const packs = await offlinePacks(archive, info, range);
-  throw (await thawPacks(archive, copies, packs)).refusal ?? outcome;
+  const packs = await offlinePacks(copies.archive, info, range);
+  throw (await thawPacks(copies, packs)).refusal ?? outcome;
 }
 
 /** Orders the thaw of those that cannot be read without. Returns how many, and the first refusal. */
-export async function thawPacks(archive: Archive, copies: Copies, packs: Iterable<string>) {
-  const refusals: TargetError[] = [];
-  let ordered = 0;
+export async function thawPacks(copies: Copies, packs: Iterable<string>) {
+  const outcomes: FsError[] = [];
   await inFlight(PACKS_AT_ONCE, packs, async (pack) => {
-    archive.signal.throwIfAborted();
-    const obstacle = await obstacleTo(archive, copies, pack);
-    if (!(obstacle instanceof ColdError)) return;
-    await orderThaw(archive, obstacle).catch((e: unknown) => {
-      if (!(e instanceof TargetError)) throw e;
-      if (e.kind === "thawing") ordered++;
-      else refusals.push(e);
-    });
+    copies.archive.signal.throwIfAborted();
+    const obstacle = await probe(copies, pack).catch(unreadable);
+    if (obstacle instanceof ColdError) outcomes.push(await thawOne(copies.archive, obstacle));
   });
-  return { ordered, refusal: refusals.at(0) };
+  const refusals = outcomes.filter((e) => !isTargetFailure(e, "thawing"));
+  return { ordered: outcomes.length - refusals.length, refusal: refusals.at(0) };
 }
 
 /** The packs of the pieces that are not online. None for a file in one pack, which was just tried. */
@@ -93,27 +78,16 @@ async function offlinePacks({ volume }: Archive, info: InodeInfo, range: Range):
   return [...packs];
 }
 
-/** Why the pack cannot be read now, found by asking for one byte of it. Null if it can. */
-async function obstacleTo(archive: Archive, copies: Copies, pack: string) {
-  const record = await copies.records.get(pack), obstacles: TargetError[] = [];
-  const mayServe = ({ name }: Target) =>
-    record === null || copies.belongs(name, record) && copies.on(name, record)?.state !== "bad";
-  for (const target of [...archive.targets.values()].filter(mayServe).sort(byReadCost)) {
-    const key = copies.on(target.name, record)?.key ?? packKey(pack);
-    try {
-      if (await isReadable(target, key)) return null;
-    } catch (e) {
-      if (!(e instanceof TargetError)) throw e;
-      obstacles.push(e);
+/** Throws why the pack cannot be read now, found by asking for one byte of it. */
+async function probe(copies: Copies, id: string): Promise<void> {
+  const record = await copies.records.get(id), good = copies.verifiedOn(record);
+  const locations = good.length === 0 ? undefined : copies.locationsOn(good, record);
+  await new PackReader(copies).read({ id, record, locations }, async ({ target, key }) => {
+    const tapes = tapesOf(target), barcode = tapes?.placeOf(key)?.barcode;
+    // Reading would load the cartridge out of turn.
+    if (tapes === null) await readRange(target, key, { offset: 0, length: 1 });
+    else if (barcode === undefined || !await tapes.isAtHand(barcode)) {
+      throw new TargetError(target.name, "unavailable", `${key} is not at hand`);
     }
-  }
-  return obstacleAmong(obstacles);
-}
-
-async function isReadable(target: Target, key: string): Promise<boolean> {
-  const tapes = tapesOf(target);
-  if (tapes === null) return (await readRange(target, key, { offset: 0, length: 1 })).length > 0;
-  // Reading would load the cartridge out of turn.
-  const position = tapes.placeOf(key);
-  return position !== null && await tapes.isAtHand(position.barcode);
+  });
 }

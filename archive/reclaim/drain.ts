@@ -167,7 +167,7 @@ class Drain {
     }
     const names = [...wanted].filter(lacks),
       gained = names.filter((n) => !copies.belongs(n, record));
-    if (gained.length > 0 && !await mayGoTo(agent, copies, record, gained)) {
+    if (gained.length > 0 && !await mayGoTo(copies, record, gained)) {
       await queueFilesOf(agent, id);
       return false;
     }
@@ -281,7 +281,7 @@ class Drain {
         continue;
       }
       const record = await inventory.ensureRecord(pack);
-      await verifyCopy(agent, copies, record, { target, key }).catch(survivable);
+      await verifyCopy(copies, record, { target, key }).catch(survivable);
     }
     if (this.#lacking(pack).length === 0) return;
     using file = agent.spool.create();

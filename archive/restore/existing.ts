@@ -8,10 +8,8 @@
 import { S_IFMT } from "../../format/linux.ts";
 import type { InodeInfo } from "../../fs/live/volume.ts";
 import type { ArchiveEnv } from "../base/env.ts";
-import { firstReadable } from "../base/first_readable.ts";
 import { type InodeRecord, storedTime } from "../catalog/record.ts";
 import { compareOnline } from "../read/compare.ts";
-import { cheapestFirst } from "../copies/listing.ts";
 import { dataKeyOf } from "../pack/editions.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { REPAIR_ADVICE } from "../state/damage.ts";
@@ -72,10 +70,7 @@ async function compareContents(
     (own.get(cutOf(piece)) ?? dataKeyOf(piece)) !== dataKeyOf(piece);
   if (pieces.some(isOther)) return OTHER_CONTENTS;
   const readMap = (piece: Piece) =>
-    firstReadable(
-      cheapestFirst(packs.get(piece.pack).locations),
-      ({ target, key }) => readRanges(target, key, piece),
-    );
+    packs.read(piece.pack, (copy) => readRanges({ ...copy, piece }));
   const { damaged, offline, doubt } = await compareOnline(env, info, pieces, readMap);
   if (damaged.keys().some((piece) => own.has(cutOf(piece)))) {
     return { is: "different", why: `exists, but is damaged: ${REPAIR_ADVICE}`, isDamaged: true };

@@ -4,7 +4,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import { unreadable } from "../base/first_readable.ts";
 import { type InodeRecord, isRecord, timeOf } from "../catalog/record.ts";
 import type { ReadingEnv } from "../base/env.ts";
-import { Editions, SpooledManifests } from "../copies/editions.ts";
+import { Editions } from "../copies/editions.ts";
 import type { CatalogIndex } from "../index/catalog_index.ts";
 import type { Findings } from "../index/update.ts";
 import { dataKeyOf } from "../pack/editions.ts";
@@ -15,7 +15,7 @@ import { History, type Point } from "./history.ts";
 import { KnownPacks } from "./known_packs.ts";
 import { joined, PackedFiles, type PackedVersion } from "./packed_files.ts";
 import type { Tell } from "./results.ts";
-import { type Sources } from "../state/sources.ts";
+import type { Sources } from "../state/sources.ts";
 import { Tables } from "../base/tables.ts";
 
 /** An inode as it can be restored. */
@@ -120,7 +120,7 @@ export class Inventory implements Disposable {
     const packs = this.packs = new KnownPacks(index.packs, this.tables, tell);
     const manifests = { packs, indexed: index.entries, archive, env, mayThaw, tell };
     this.packed = new PackedFiles(this.tables, manifests);
-    this.#editions = new Editions(archive, new SpooledManifests(this.tables));
+    this.#editions = new Editions(archive, this.tables);
   }
 
   [Symbol.dispose](): void {

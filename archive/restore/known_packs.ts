@@ -4,20 +4,26 @@
  */
 
 import { firstReadable, unreadable } from "../base/first_readable.ts";
-import { readChecked } from "../base/media.ts";
 import { DamageError } from "../base/errors.ts";
 import type { Tables } from "../base/tables.ts";
 import type { Target } from "../base/target.ts";
-import { cheapestFirst, type ListedPack, listingGap, packsOn } from "../copies/listing.ts";
+import {
+  cheapestFirst,
+  type CopyLocation,
+  type ListedPack,
+  listingGap,
+  packsOn,
+} from "../copies/listing.ts";
 import { type IndexedPack, type PackTables, unknownPack } from "../index/packs.ts";
-import { checkPack } from "../pack/check.ts";
 import { latestFirst, stemOf } from "../pack/editions.ts";
 import type { Piece } from "../pack/manifest.ts";
 import type { Archive } from "../state/home.ts";
 import { type Copy, type PackFacts, PackRecords } from "../state/pack_records.ts";
 import type { Source } from "../state/sources.ts";
 import type { Tell } from "./results.ts";
-import { dataOf, readRanges } from "../read/piece.ts";
+import { inThisThread } from "../base/hasher.ts";
+import { readPieceBack } from "../read/piece.ts";
+import { readBack } from "../copies/copy_checks.ts";
 
 export interface KnownPack extends ListedPack {
   /** The first point with its record. */
@@ -34,7 +40,8 @@ export interface KnownPack extends ListedPack {
 const STEMS_IN_MEMORY = 8192;
 const PAGE_ROWS = 1024;
 
-const falseIfDamaged = (e: unknown) => e instanceof DamageError ? false : Promise.reject(e);
+const passes = (check: Promise<unknown>): Promise<boolean> =>
+  check.then(() => true, (e) => e instanceof DamageError ? false : Promise.reject(e));
 
 /** A pack has its `locations` if it is asked for after `locate` or `listAll`. */
 export class KnownPacks {
@@ -69,18 +76,14 @@ export class KnownPacks {
 
   /** Any id has an answer. */
   get(id: string): KnownPack {
-    const editions = this.#editionsOf(id);
+    const editions = this.editionsOf(id);
     let pack = editions.find((one) => one.id === id);
     if (pack === undefined) editions.push(pack = this.#known(id));
     return pack;
   }
 
   /** The editions of the pack that the catalog or a listing has, in no order. */
-  editionsOf(id: string): readonly KnownPack[] {
-    return this.#editionsOf(id);
-  }
-
-  #editionsOf(id: string): KnownPack[] {
+  editionsOf(id: string): KnownPack[] {
     const stem = stemOf(id), kept = this.#editions.get(stem);
     if (kept !== undefined) return kept;
     const editions = this.indexed.editionsOf(id).map((pack) => this.#known(pack.id, pack));
@@ -218,32 +221,27 @@ export class KnownPacks {
   /** False if all copies are damaged. It reads a pack that the agent is not known to have read back. */
   async isSound(id: string): Promise<boolean> {
     if (this.wasVerified(id)) return true;
-    if (!this.#soundness.has(id)) this.#soundness.set(id, await this.#check(this.get(id)));
-    return this.#soundness.get(id)!;
-  }
-
-  #check({ locations, facts }: KnownPack): Promise<boolean> {
-    return firstReadable(cheapestFirst(locations), async ({ target, key }) => {
+    const check = async ({ target, key }: CopyLocation) => {
       // A cold target has checked the sums when it took the pack.
-      if (target.isCold) return true;
-      await readChecked(target, key, () => checkPack(target.read(key), facts!)).catch(
-        (e: unknown) => {
-          const message = `target ${target.name}: ${key}: ${unreadable(e).message}`;
-          this.tell({ kind: "note", path: null, message });
-          throw e;
-        },
-      );
-      return true;
-    }).catch(falseIfDamaged);
+      if (target.isCold) return;
+      await readBack(target, key, this.get(id).facts!, inThisThread).catch((e: unknown) => {
+        const message = `target ${target.name}: ${key}: ${unreadable(e).message}`;
+        this.tell({ kind: "note", path: null, message });
+        throw e;
+      });
+    };
+    if (!this.#soundness.has(id)) this.#soundness.set(id, await passes(this.read(id, check)));
+    return this.#soundness.get(id)!;
   }
 
   /** Whether some copy has the piece right, whatever else of its pack is damaged. */
   hasWhole(piece: Piece): Promise<boolean> {
-    return firstReadable(cheapestFirst(this.get(piece.pack).locations), async ({ target, key }) => {
-      await readRanges(target, key, piece);
-      for await (const _ of dataOf(target, key, piece));
-      return true;
-    }).catch(falseIfDamaged);
+    return passes(this.read(piece.pack, (copy) => readPieceBack({ ...copy, piece }, inThisThread)));
+  }
+
+  /** From the first listed copy that has it right. */
+  read<T>(id: string, read: (copy: CopyLocation) => Promise<T>): Promise<T> {
+    return firstReadable(cheapestFirst(this.get(id).locations), read);
   }
 
   /** Adds to the volume's records what they lack. The agent then looks for missing copies. */
@@ -255,9 +253,8 @@ export class KnownPacks {
     for (const [target, copy] of copies) {
       if (!record.copies.has(target)) await records.setCopy(record, target, copy);
     }
-    for (
-      const name of isSound === false ? [] : new Set(locations.map(({ target }) => target.name))
-    ) {
+    if (isSound === false) return;
+    for (const name of new Set(locations.map(({ target }) => target.name))) {
       const isRecorded = record.copies.has(await archive.home.get(`target.${name}`) ?? "");
       if (!isRecorded && record.targets.includes(name)) await records.setUnread(record, name, true);
     }

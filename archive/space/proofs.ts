@@ -66,7 +66,7 @@ export class Proofs {
     for (const piece of shared) {
       const record = (await copies.records.get(piece.pack))!;
       const read = (copy: CopyLocation) =>
-        readPieceBack(copy, piece, agent.hashers, onData).catch((e: unknown) => {
+        readPieceBack({ ...copy, piece }, agent.hashers, onData).catch((e: unknown) => {
           // A bucket's lifecycle rule can make any pack cold.
           if (!isColdFailure(e)) throw e;
         });
@@ -82,7 +82,7 @@ export class Proofs {
 
   /** A copy that fails it is marked as bad. */
   #check(name: string, record: PackRecord, check?: (copy: CopyLocation) => Promise<void>) {
-    return new PackReader(this.agent, this.copies).requireCopy(record, name, check).then(
+    return new PackReader(this.copies).requireCopy(record, name, check).then(
       () => null,
       (e) => e instanceof DamageError ? `its copy on ${name} is bad` : survivable(e).message,
     );

@@ -12,6 +12,7 @@ import { errnoOf, FsError } from "../../fs/io/errors.ts";
 import { nullFor } from "../../fs/live/descriptor.ts";
 import type {
   FileVersion,
+  InodeChange,
   InodeInfo,
   Range,
   ScratchFile,
@@ -19,7 +20,7 @@ import type {
 } from "../../fs/live/volume.ts";
 import { DamageError, SpoolError, survivable } from "../base/errors.ts";
 import type { Piece } from "../pack/manifest.ts";
-import { clipped, endOf } from "../pack/sparse_map.ts";
+import { clipped, endOf, within } from "../pack/sparse_map.ts";
 import type { Archive } from "../state/home.ts";
 import { isDamaged, unmarkingDamaged } from "../state/damage.ts";
 import { changeAll, describeOne } from "../state/inodes.ts";
@@ -72,31 +73,14 @@ export interface StageOptions {
   readonly wanted?: number;
   readonly via?: Via;
   /** Called as bytes arrive. It ends the staging by throwing. */
-  readonly onData?: (bytes: number) => void;
+  readonly onData?: Count;
+  /** Only the chunks that it touches, and all of each piece without a table that it touches. */
+  readonly range?: Range;
+  /** Of a caller that has made the room, after `copyFirst`. */
+  readonly room?: Room;
 }
 
-/** The staging of one file, or of a part of it. */
-interface Job extends StageOptions {
-  readonly stamp: Stamp;
-  /** The contents that are staged. */
-  readonly info: InodeInfo;
-  /** The same file, with the counts and the entries in queues that it has now. */
-  readonly current: InodeInfo;
-  readonly copies: Copies;
-  /** The names of the targets that are read first. */
-  readonly preferred: readonly string[];
-  readonly fetcher: Fetcher;
-}
-
-async function jobOf(agent: Agent, file: Subject, copies: Copies, options: StageOptions) {
-  const { info, verdict } = file, stamp = requireStamp(info);
-  const preferred = verdict?.copies ?? [];
-  const fetcher = fetcherOf(agent, copies, file, options.via);
-  // From tape each piece is a call of its own, and `info` is older than the earlier ones.
-  const hasParts = stamp.pieces.length > 1 || stamp.pieces[0].table !== undefined;
-  const current = hasParts ? await describeOne(agent.volume, info.ino) : info;
-  return { ...options, stamp, info, current, copies, preferred, fetcher } satisfies Job;
-}
+type Count = (bytes: number) => void;
 
 /** DamageError: no good copy. NoRoomError: it does not fit, and nothing was fetched. */
 export async function stageFile(
@@ -105,191 +89,144 @@ export async function stageFile(
   copies: Copies,
   options: StageOptions = {},
 ): Promise<void> {
-  const { ino } = file.info;
-  if (originOf(file.info) !== null) {
-    await copyFirst(agent, file.info);
-    const bytesNow = async () => bytesLacking(await describeOne(agent.volume, ino));
-    using room = await roomFor(agent, ino, bytesLacking(file.info), bytesNow);
-    return await stageInto(agent, file, copies, room, options);
-  }
-  const job = await jobOf(agent, file, copies, options);
-  const bytesNow = async () => bytesLacking(await describeOne(agent.volume, ino), job.stamp);
-  using room = await roomFor(agent, ino, bytesLacking(job.current, job.stamp), bytesNow);
-  await stageAll(agent, job, room);
-}
-
-/** As `stageFile`, for a caller that has the room. */
-export async function stageInto(
-  agent: Agent,
-  file: Subject,
-  copies: Copies,
-  room: Room,
-  options: StageOptions,
-): Promise<void> {
-  const all = { offset: 0, length: file.info.size };
-  const stamped = await unlessImported(agent, file, copies, all, room, options);
-  if (stamped !== null) await stageAll(agent, await jobOf(agent, stamped, copies, options), room);
-}
-
-/** Stages the chunks that `range` touches, and all of each piece without a table that it touches. */
-export async function stageRange(
-  agent: Agent,
-  file: Subject,
-  copies: Copies,
-  range: Range,
-  room: Room,
-  options: StageOptions,
-): Promise<void> {
-  const stamped = await unlessImported(agent, file, copies, range, room, options);
-  if (stamped === null) return;
-  const job = await jobOf(agent, stamped, copies, options);
-  const pieces = job.stamp.pieces.filter((piece) => clipped([blocksOf(piece)], range).length > 0);
-  await forgetDamage(agent, job.current);
-  await stagePieces(agent, job, room, pieces, range);
-  const { offlineBlocks } = await describeOne(agent.volume, job.info.ino);
-  if (offlineBlocks === 0) agent.monitor.done.staged.files++;
-}
-
-/** Stages an imported file from its source, and returns null. Returns any other file. */
-async function unlessImported(
-  agent: Agent,
-  file: Subject,
-  copies: Copies,
-  range: Range,
-  room: Room,
-  options: StageOptions,
-): Promise<Subject | null> {
-  const origin = originOf(file.info), now = () => describeOne(agent.volume, file.info.ino);
-  if (origin === null) return file;
+  const { info } = file, { ino } = info, now = () => describeOne(agent.volume, ino);
+  const origin = originOf(info), stamp = origin === null ? requireStamp(info) : undefined;
+  // From tape each piece is a call of its own, and `info` is older than the earlier ones.
+  const hasParts = stamp && (stamp.pieces.length > 1 || stamp.pieces[0].table !== undefined);
+  const current = hasParts ? await now() : info;
+  const bytesNow = async () => bytesLacking(await now(), stamp);
+  if (!options.room) await copyFirst(agent, info);
+  using own = options.room
+    ? null
+    : await roomFor(agent, ino, bytesLacking(current, stamp), bytesNow);
+  const room = options.room ?? own!, job = new Job(agent, file, current, copies, room, options);
   try {
-    await stageFromSource(agent, file.info, origin, copies, range, room, options);
+    await (origin === null ? job.fromPacks(stamp!) : job.fromSource(origin));
   } catch (e) {
+    if (origin === null) throw e;
     survivable(e);
     // It may have got its copy meanwhile, and its source may then be removed.
-    const info = await now();
-    if (stampForStaging(info) === null) throw e;
-    return { ...file, info };
+    const copied = await now();
+    if (stampForStaging(copied) === null) throw e;
+    return await stageFile(agent, { ...file, info: copied }, copies, { ...options, room });
   }
-  if ((await now()).offlineBlocks === 0) agent.monitor.done.staged.files++;
-  return null;
+  const isWhole = origin === null && options.range === undefined;
+  if (isWhole || (await now()).offlineBlocks === 0) agent.monitor.done.staged.files++;
 }
 
-async function stageFromSource(
-  agent: Agent,
-  info: InodeInfo,
-  origin: Origin,
-  copies: Copies,
-  range: Range,
-  room: Room,
-  { wanted = 0, onData }: StageOptions,
-): Promise<void> {
-  await using open = await agent.volume.open(info.ino);
-  const staging = new Staging(agent, open, info, fetcherOf(agent, copies, { info }));
-  let isInQueue = false;
-  await stageImported(agent, origin, {
-    open,
-    range,
-    wanted,
-    onData: counting(agent, onData),
-    clear: (hole) => staging.clear(hole),
-    async put({ offset, length }, data) {
+/** The staging of one file, or of a part of it. */
+class Job {
+  readonly #fetcher: Fetcher;
+  /** The file's entries in the queue for releasing, and whether anything was staged since they were made. */
+  #entries: readonly string[];
+  #hasStaged = false;
+
+  /** `current`: the same file, with the marks and entries that it has now. */
+  constructor(
+    private readonly agent: Agent,
+    private readonly file: Subject,
+    private readonly current: InodeInfo,
+    private readonly copies: Copies,
+    private readonly room: Room,
+    private readonly options: StageOptions,
+  ) {
+    this.#fetcher = fetcherOf(copies, file, options.via);
+    this.#entries = RELEASABLE.entriesOf(current);
+  }
+
+  readonly #count: Count = (bytes) => {
+    this.agent.signal.throwIfAborted();
+    this.options.onData?.(bytes);
+    this.agent.monitor.done.staged.bytes += bytes;
+  };
+
+  readonly #onStaged: Count = (bytes) => {
+    this.room.bytes = Math.max(0, this.room.bytes - roundUp(bytes));
+    this.#hasStaged = true;
+  };
+
+  /** Puts the file into the queue for releasing. Should that fail, requeue.ts does it. */
+  #enqueue(also?: Pick<InodeChange, "stage">): Promise<FsError | null> {
+    const { agent, file: { info: { ino } } } = this;
+    const entry = RELEASABLE.entry(agent.clock.now() + GRACE_MS);
+    const remove = this.#entries.filter((name) => name !== entry[0]);
+    if (!also) [this.#entries, this.#hasStaged] = [[entry[0]], false];
+    return agent.change({ ino, set: [entry], remove, ...also });
+  }
+
+  async fromSource(origin: Origin): Promise<void> {
+    const { agent, file: { info }, options } = this;
+    const { wanted = 0, range = { offset: 0, length: info.size } } = options;
+    await using open = await agent.volume.open(info.ino);
+    const staging = new Staging(agent, open, info, this.#fetcher);
+    let isInQueue = false;
+    const put = async ({ offset, length }: Range, data: Uint8Array) => {
       const chunk = { piece: { offset, bytes: length, length }, ranges: [{ offset: 0, length }] };
       await withRoom(agent, () => length, () => staging.putChecked(chunk, data));
-      room.bytes = Math.max(0, room.bytes - data.length);
-      if (!isInQueue) await agent.change(enqueuing(agent, info.ino, RELEASABLE.entriesOf(info)));
+      this.#onStaged(length);
+      if (!isInQueue) await this.#enqueue();
       isInQueue = true;
-    },
-  });
-}
-
-async function stageAll(agent: Agent, job: Job, room: Room): Promise<void> {
-  const { stamp, wanted = 0 } = job, { pieces } = stamp;
-  await forgetDamage(agent, job.current);
-  if (await stageInOneCall(agent, job)) room.bytes = 0;
-  else {
-    const fromWanted = rotated(pieces, pieces.indexOf(pieceAt(stamp, wanted)));
-    const inOrder = await inTapeOrder(agent, job.copies, job.preferred, fromWanted);
-    await stagePieces(agent, job, room, inOrder, { offset: 0, length: roundUp(stamp.size) });
+    };
+    const clear = (hole: Range) => staging.clear(hole);
+    await stageImported(agent, origin, { open, range, wanted, onData: this.#count, clear, put });
   }
-  agent.monitor.done.staged.files++;
-}
 
-/** The damage went with the data that was released, and its mark would count again from now on. */
-async function forgetDamage({ volume }: Agent, info: InodeInfo): Promise<void> {
-  if (!DAMAGED.has(info) || isDamaged(info)) return;
-  await changeAll(volume, [unmarkingDamaged(info)]).catch(nullFor(ENOSPC));
-}
-
-/** Puts a staged file into the queue for releasing. Should that fail, requeue.ts does it. */
-function enqueuing({ clock }: Agent, ino: number, entries: readonly string[]) {
-  const entry = RELEASABLE.entry(clock.now() + GRACE_MS);
-  return { ino, set: [entry], remove: entries.filter((name) => name !== entry[0]) };
-}
-
-/** Of a small file without holes. False leaves it to `stagePieces`, which knows what failures mean. */
-async function stageInOneCall(agent: Agent, { info, stamp, fetcher, onData }: Job) {
-  const { size, dataVersion } = info, [piece] = stamp.pieces;
-  if (size > ONE_CALL_BYTES || piece.length !== size || info.onlineBlocks > 0) return false;
-  if (piece.table !== undefined) return false;
-  const data = new Uint8Array(size), count = counting(agent, onData);
-  await fetcher.fetch(piece, (fetched) => receive(fetched.data, count, (c, at) => data.set(c, at)));
-  const change = enqueuing(agent, info.ino, RELEASABLE.entriesOf(info));
-  return await agent.change({ ...change, stage: { dataVersion, data } }) === null;
-}
-
-async function stagePieces(
-  agent: Agent,
-  { info, current, stamp, fetcher, wanted = 0, onData }: Job,
-  room: Room,
-  pieces: readonly Piece[],
-  range: Range,
-) {
-  await using open = await agent.volume.open(info.ino);
-  const staging = new Staging(agent, open, info, fetcher, onData), end = roundUp(stamp.size);
-  let entries = RELEASABLE.entriesOf(current), isInQueue = true;
-  const enqueue = async () => {
-    const change = enqueuing(agent, info.ino, entries);
-    await agent.change(change);
-    [entries, isInQueue] = [change.set.map(([name]) => name), true];
-  };
-  const onStaged = (bytes: number) => {
-    room.bytes = Math.max(0, room.bytes - roundUp(bytes));
-    isInQueue = false;
-  };
-  for (const piece of pieces) {
-    const offline = piece.bytes === 0 ? [] : await open.offlineRanges(blocksOf(piece));
-    if (clipped(offline, range).length === 0) continue;
-    // Should this process die, what it has staged would be out of reach until the next restore point.
-    if (entries.length === 0) await enqueue();
-    try {
-      const bytes = () => Math.min(piece.length, room.bytes);
-      await withRoom(agent, bytes, () => staging.stage(piece, { range, wanted, onStaged }));
-    } finally {
-      // After each piece: a file that gets stuck must give way, or two that fit only alone both wait.
-      if (!isInQueue) await enqueue();
+  async fromPacks(stamp: Stamp): Promise<void> {
+    const { agent, current, file, file: { info }, options: { wanted = 0, range } } = this;
+    const { pieces } = stamp, end = roundUp(stamp.size);
+    // The damage went with the data that was released, and its mark would count again from now on.
+    if (DAMAGED.has(current) && !isDamaged(current)) {
+      await changeAll(agent.volume, [unmarkingDamaged(current)]).catch(nullFor(ENOSPC));
     }
+    if (!range && await this.#inOneCall(pieces[0])) return;
+    const inOrder = range
+      ? pieces.filter((piece) => clipped([blocksOf(piece)], range).length > 0)
+      : await inTapeOrder(
+        this.copies,
+        file,
+        rotated(pieces, pieces.indexOf(pieceAt(stamp, wanted))),
+      );
+    await using open = await agent.volume.open(info.ino);
+    const staging = new Staging(agent, open, info, this.#fetcher, this.#count);
+    const demand = { range: range ?? { offset: 0, length: end }, wanted, onStaged: this.#onStaged };
+    for (const piece of inOrder) {
+      const offline = piece.bytes === 0 ? [] : await open.offlineRanges(blocksOf(piece));
+      if (clipped(offline, demand.range).length === 0) continue;
+      // Should this process die, what it has staged would be out of reach until the next restore point.
+      if (this.#entries.length === 0) await this.#enqueue();
+      try {
+        const bytes = () => Math.min(piece.length, this.room.bytes);
+        await withRoom(agent, bytes, () => staging.stage(piece, demand));
+      } finally {
+        // After each piece: a file that gets stuck must give way, or two that fit only alone both wait.
+        if (this.#hasStaged) await this.#enqueue();
+      }
+    }
+    if (info.size > end) await staging.clear({ offset: end, length: roundUp(info.size) - end });
   }
-  if (info.size > end) await staging.clear({ offset: end, length: roundUp(info.size) - end });
+
+  /** Of a small file without holes. False leaves it to the caller, who knows what failures mean. */
+  async #inOneCall(piece: Piece): Promise<boolean> {
+    const { size, dataVersion, onlineBlocks } = this.file.info;
+    if (size > ONE_CALL_BYTES || piece.length !== size || onlineBlocks > 0 || piece.table) {
+      return false;
+    }
+    const data = new Uint8Array(size), keep = (part: Uint8Array, at: number) => data.set(part, at);
+    await this.#fetcher.fetch(piece, (fetched) => receive(fetched.data, this.#count, keep));
+    if (await this.#enqueue({ stage: { dataVersion, data } }) !== null) return false;
+    this.room.bytes = 0;
+    return true;
+  }
 }
 
-type Count = (bytes: number) => void;
+type Keep = (part: Uint8Array, at: number) => unknown;
 
-const counting = ({ signal, monitor }: Archive, onData?: Count): Count => (bytes) => {
-  signal.throwIfAborted();
-  onData?.(bytes);
-  monitor.done.staged.bytes += bytes;
-};
-
-async function receive(
-  data: Fetched["data"],
-  count: Count,
-  keep: (chunk: Uint8Array, at: number) => unknown,
-) {
+async function receive(data: Fetched["data"], count: Count, keep: Keep): Promise<void> {
   let at = 0;
-  for await (const chunk of data) {
-    count(chunk.length);
-    await keep(chunk, at);
-    at += chunk.length;
+  for await (const part of data) {
+    count(part.length);
+    await keep(part, at);
+    at += part.length;
   }
 }
 
@@ -309,12 +246,12 @@ async function withRoom(agent: Agent, bytes: () => number, stage: () => Promise<
 /** Gives a restored file its holes, which cannot be punched once it is under retention. */
 export async function punchHoles(archive: Archive, ino: number, stamp: Stamp): Promise<void> {
   const copies = await Copies.of(archive), info = await describeOne(archive.volume, ino);
-  const fetcher = fetcherOf(archive, copies, { info });
+  const fetcher = fetcherOf(copies, { info });
   await using open = await archive.volume.open(ino);
   const staging = new Staging(archive, open, { ino, ...stamp }, fetcher);
   for (const piece of stamp.pieces.filter(({ map }) => map !== undefined)) {
-    await fetcher.fetch(piece, ({ ranges }) => staging.clearHoles(piece, ranges))
-      .catch((e) => thawFile(archive, copies, info, e));
+    const ranges = await fetcher.rangesOf(piece).catch((e) => thawFile(copies, info, e));
+    await staging.clearHoles(piece, ranges);
   }
 }
 
@@ -334,17 +271,13 @@ interface Demand {
 }
 
 class Staging {
-  readonly #count: Count;
-
   constructor(
     private readonly archive: Archive,
     private readonly open: VolumeFile,
     private readonly file: FileVersion,
     private readonly fetcher: Fetcher,
-    onData?: Count,
-  ) {
-    this.#count = counting(archive, onData);
-  }
+    private readonly count: Count = () => {},
+  ) {}
 
   async stage(piece: Piece, demand: Demand): Promise<void> {
     if (chunkBytesOf(piece) !== null && await this.#stageChunks(piece, demand)) return;
@@ -356,16 +289,12 @@ class Staging {
   #stageChunks(piece: Piece, { range, wanted, onStaged }: Demand): Promise<boolean> {
     return readChunks(this.fetcher, this.archive.hashers, piece, {
       choose: async (chunks, ranges, canJump) => {
-        const offline = await this.clearHoles(piece, ranges);
-        const needed = clipped(offline, range).map((r) => ({
-          ...r,
-          offset: r.offset + range.offset,
-        }));
+        const needed = within(await this.clearHoles(piece, ranges), range);
         const chosen = chunks.filter((chunk) => clipped(needed, blocksOf(chunk.piece)).length > 0);
         const first = chosen.findIndex((chunk) => endOf(blocksOf(chunk.piece)) > wanted);
         return rotated(chosen, canJump ? Math.max(0, first) : 0);
       },
-      onData: this.#count,
+      onData: this.count,
       take: async (chunk, data) => {
         await this.putChecked(chunk, data);
         onStaged(chunk.piece.length);
@@ -392,13 +321,13 @@ class Staging {
     return this.fetcher.fetch(piece, async ({ ranges, data }) => {
       if (piece.length <= IN_MEMORY_BYTES) {
         const all = new Uint8Array(roundUp(piece.length));
-        await receive(data, this.#count, (chunk, at) => all.set(chunk, at));
+        await receive(data, this.count, (chunk, at) => all.set(chunk, at));
         await this.clearHoles(piece, ranges);
         return await this.putChecked({ piece, ranges }, all);
       }
       await using scratch = await this.#scratchFile().catch(nullFor(EDQUOT, ENOSPC));
       if (scratch === null) return await this.#throughSpool(piece, { ranges, data });
-      await receive(data, this.#count, (chunk, at) => scratch.write(chunk, at));
+      await receive(data, this.count, (chunk, at) => scratch.write(chunk, at));
       await this.clearHoles(piece, ranges);
       await this.#moveIn(piece, ranges, scratch);
     });
@@ -419,7 +348,7 @@ class Staging {
       throw new SpoolError(ENOSPC, "neither the volume nor the spool has room to check its data");
     }
     using held = spool.create();
-    await receive(data, this.#count, (chunk, at) => held.write(chunk, at));
+    await receive(data, this.count, (chunk, at) => held.write(chunk, at));
     await this.clearHoles(piece, ranges);
     const buffer = new Uint8Array(ZEROS.length);
     await this.#place(piece, ranges, async ({ offset, length }, from) => {
@@ -464,10 +393,7 @@ class Staging {
     if (ranges.some(({ offset }) => offset % SM_SIZE !== 0)) {
       throw new DamageError("a hole ends within a block");
     }
-    const data = ranges.map((r) => ({
-      offset: piece.offset + r.offset,
-      length: roundUp(r.length),
-    }));
+    const data = ranges.map((r) => blocksOf({ offset: piece.offset + r.offset, bytes: r.length }));
     const offline = await this.open.offlineRanges(blocksOf(piece)), holes = without(offline, data);
     for (const hole of holes) await this.clear(hole);
     return without(offline, holes);

@@ -10,7 +10,7 @@
 import type { InodeInfo, Range, VolumeFile } from "../../fs/live/volume.ts";
 import { ENOSPC } from "../../format/errno.ts";
 import { nullFor } from "../../fs/live/descriptor.ts";
-import { clipped, endOf, lengthOf } from "../pack/sparse_map.ts";
+import { endOf, lengthOf, within } from "../pack/sparse_map.ts";
 import type { Archive } from "../state/home.ts";
 import { changeAll } from "../state/inodes.ts";
 import { awaitsItsImport, type Origin } from "../state/origin.ts";
@@ -60,10 +60,7 @@ export async function stageImported(archive: Archive, origin: Origin, staging: I
   const all = blocksOf({ offset: 0, bytes: size });
   const uncleared = lengthOf(data) === size ? [] : await open.offlineRanges(all);
   for (const hole of without(uncleared, blocks)) await staging.clear(hole);
-  const lacking = offline.flatMap((range) =>
-    clipped(data, range).map(({ offset, length }) => ({ offset: range.offset + offset, length }))
-  );
-  const chunks = [...chunked(lacking, chunkBytes)];
+  const chunks = [...chunked(offline.flatMap((range) => within(data, range)), chunkBytes)];
   const first = Math.max(0, chunks.findIndex((chunk) => endOf(chunk) > staging.wanted));
   for (const chunk of rotated(chunks, first)) {
     const { offset, length } = chunk;

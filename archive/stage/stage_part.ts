@@ -21,8 +21,8 @@ import {
   pieceAt,
   requireStamp,
   roundUp,
+  stageFile,
   type StageOptions,
-  stageRange,
 } from "./stage_file.ts";
 import { chunksAround, copyFirst } from "./stage_imported.ts";
 import { type Subject, survey } from "../copies/survey.ts";
@@ -98,7 +98,7 @@ export async function stagePart(
 ): Promise<void> {
   await copyFirst(agent, file.info);
   using room = await roomForPart(agent, file, part);
-  await stageRange(agent, file, copies, part, room, options);
+  await stageFile(agent, file, copies, { ...options, range: part, room });
 }
 
 /**

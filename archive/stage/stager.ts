@@ -97,7 +97,7 @@ export class Stager {
       file.info.offlineBlocks * SM_SIZE,
       (via) =>
         stageFile(agent, file, copies, { via, onData })
-          .catch((e) => thawFile(agent, copies, file.info, e)),
+          .catch((e) => thawFile(copies, file.info, e)),
     );
     const mayPass = failure instanceof NoRoomError && !failure.isForEver;
     return await outcomeOfStaging(agent, file, failure, isPatient && mayPass);

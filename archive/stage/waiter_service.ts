@@ -27,13 +27,7 @@ import { Progress } from "./progress.ts";
 import { overLimit, RefusalError, RefusalLog } from "./refusals.ts";
 import { NoRoomError, spareRoomFor } from "../space/room.ts";
 import { outcomeOfStaging, type Scheduler } from "./scheduler.ts";
-import {
-  bytesLacking,
-  IN_MEMORY_BYTES,
-  stageFile,
-  stageInto,
-  type StageOptions,
-} from "./stage_file.ts";
+import { bytesLacking, IN_MEMORY_BYTES, stageFile, type StageOptions } from "./stage_file.ts";
 import { copyFirst } from "./stage_imported.ts";
 import { partsAt, stagePart } from "./stage_part.ts";
 import { nameOf, type Subject, survey } from "../copies/survey.ts";
@@ -294,7 +288,7 @@ export class WaiterService {
   async #attempt(
     one: Case,
     extent: Extent,
-    stage: (options: Required<StageOptions>) => Promise<void>,
+    stage: (options: StageOptions & { via: Via }) => Promise<void>,
   ): Promise<FsError | null> {
     const { agent, waiter, recall: { end: { signal } }, file, copies, user } = one;
     const settle = await this.#charge(one, extent);
@@ -313,7 +307,7 @@ export class WaiterService {
         extent.bytes,
         (via) =>
           stage({ wanted: waiter.offset, via: progress.watching(via), onData })
-            .catch((e) => thawFile(agent, copies, file.info, e, thawed)),
+            .catch((e) => thawFile(copies, file.info, e, thawed)),
       );
       if (failure === null) await this.#prepaid.end(user, file, extent);
       else if (isColdFailure(failure) && !this.#isElsewhere(failure)) {
@@ -389,7 +383,7 @@ export class WaiterService {
       settle = await this.allowances.charge(user, verdict, bytes);
       if (settle === null) return;
       await copyFirst(agent, info);
-      await stageInto(agent, file, copies, room, { via, onData: (length) => fetched += length });
+      await stageFile(agent, file, copies, { room, via, onData: (length) => fetched += length });
     } finally {
       settle?.(fetched);
       this.#waits.forget(recall);

@@ -18,6 +18,7 @@ import { Condemned } from "../state/condemned.ts";
 import { readPieceBack } from "../read/piece.ts";
 import { LiveSet } from "./live_set.ts";
 import { takeListable } from "./reconcile.ts";
+import type { CopyLocation } from "../copies/listing.ts";
 
 const READS_AT_ONCE = 8;
 /** Common contents are in many packs, and one good one is enough. */
@@ -58,10 +59,8 @@ async function holds(
   const locations = pack.locations.filter(({ target }) => isAtHand(target));
   let others = inventory.namesOf(pack).filter((name) => !isAtHand(agent.targets.get(name)!));
   try {
-    await inventory.reader.read(
-      { id, record, locations },
-      (location) => readPieceBack(location, piece, agent.hashers),
-    );
+    const check = (copy: CopyLocation) => readPieceBack({ ...copy, piece }, agent.hashers);
+    await inventory.reader.read({ id, record, locations }, check);
     return true;
   } catch (e) {
     // A bucket's lifecycle rule can make any pack cold.

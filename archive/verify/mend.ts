@@ -99,7 +99,7 @@ export class Mending {
   async #read(finding: Finding, key: string, dryRun: boolean): Promise<void> {
     const { agent, copies, record } = this, target = agent.targets.get(finding.target)!;
     try {
-      const found = await verifyCopy(agent, copies, record, { target, key }, dryRun);
+      const found = await verifyCopy(copies, record, { target, key }, dryRun);
       if (found instanceof FsError) {
         Object.assign(finding, { result: "bad", reason: found.message });
       }
@@ -155,7 +155,7 @@ export class Mending {
     const locations = good.map(({ target }) => (
       { target: agent.targets.get(target)!, key: copies.on(target, record)!.key }
     ));
-    const failure = await new PackReader(agent, copies)
+    const failure = await new PackReader(copies)
       .spool({ id: record.id, record, locations }, record, file)
       .catch((e: unknown) => mayThaw ? orderThaw(agent, e) : Promise.reject(e))
       .then(() => null, unreadable);

@@ -10,7 +10,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import type { Volume } from "../../fs/live/volume.ts";
 import { Copies } from "../copies/copies.ts";
 import { verifyCopy } from "../copies/copy_checks.ts";
-import { type Agent } from "../copies/destinations.ts";
+import type { Agent } from "../copies/destinations.ts";
 import { newestPointTime } from "../points/point.ts";
 import { isOutdated } from "../base/env.ts";
 import { survivable } from "../base/errors.ts";
@@ -191,7 +191,7 @@ async function verifyRecorded(agent: Agent, name: string, id: string) {
   const copies = await Copies.of(agent);
   const record = await copies.records.reread(id), key = copies.on(name, record)?.key;
   if (record === null || key === undefined) return null;
-  return await verifyCopy(agent, copies, record, { target: agent.targets.get(name)!, key });
+  return await verifyCopy(copies, record, { target: agent.targets.get(name)!, key });
 }
 
 async function rest(agent: Agent, bytes: number): Promise<0> {

@@ -28,6 +28,7 @@ import { markingDamaged, unmarkingDamaged } from "../state/damage.ts";
 import { type Archive, PRIVATE_DIRECTORY } from "../state/home.ts";
 import { changeAll, changeOne, describeOne, ensure } from "../state/inodes.ts";
 import { DAMAGED } from "../state/queues.ts";
+import { recordedStamp } from "../copies/earlier_inodes.ts";
 
 /** Files up to this size are read many at a time. */
 const SMALL_BYTES = 256 << 10, SMALL_AT_ONCE = 32;
@@ -111,12 +112,12 @@ async function examine(
   file: Subject,
   { repair, dryRun }: OnlineOptions,
 ): Promise<Result> {
-  const { info } = file, fetcher = fetcherOf(agent, copies, file);
+  const { info } = file, fetcher = fetcherOf(copies, file);
   const compare = (file: InodeInfo, pieces: readonly Piece[]) =>
     compareOnline(agent, file, pieces, (piece) => fetcher.rangesOf(piece));
   let reason: string | null = null;
   try {
-    const stamp = await copies.recordedStamp(info);
+    const stamp = await recordedStamp(copies, info);
     if (stamp === null) return { result: "unchecked", reason: "it has no copy yet" };
     const { damaged, doubt } = await compare(info, stamp.pieces), pieces = [...damaged.keys()];
     if (pieces.length === 0) {

@@ -88,7 +88,7 @@ export class Trial {
   read({ piece, keys }: Located): Promise<void> {
     const { target, archive: { monitor, signal, hashers } } = this;
     const check = (key: string) =>
-      readPieceBack({ target, key }, piece, hashers, (bytes) => {
+      readPieceBack({ target, key, piece }, hashers, (bytes) => {
         signal.throwIfAborted();
         monitor.done.compared.bytes += bytes;
       });
