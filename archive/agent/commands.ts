@@ -6,7 +6,6 @@
 import { SM_SIZE } from "../../format/constants.ts";
 import { mendIncomplete } from "../verify/mend.ts";
 import type { Archive } from "../state/home.ts";
-import { FOREVER, START } from "../state/queues.ts";
 import { Copier } from "../copy/copier.ts";
 import { Copies } from "../copies/copies.ts";
 import { catchUp } from "../copy/copy_pass.ts";
@@ -18,7 +17,7 @@ import { stagingHere } from "../requests/here.ts";
 import {
   outcome,
   type Subject,
-  survey,
+  surveyAll,
   surveyTrees,
   type Tell,
   unreadableOutcome,
@@ -39,15 +38,8 @@ export interface CommandOptions {
   readonly force?: boolean;
 }
 
-type Command = (
-  archive: Archive,
-  roots: readonly number[],
-  options: CommandOptions,
-  tell: Tell,
-) => Promise<void>;
-
-type Round = (
-  agent: Agent,
+type Command<A = Archive> = (
+  archive: A,
   roots: readonly number[],
   options: CommandOptions,
   tell: Tell,
@@ -86,7 +78,7 @@ async function inRounds(
 
 /** `blocksOf`: the work that a file means, for the progress line. */
 const command =
-  (blocksOf: (file: Subject) => number, round: Round): Command =>
+  (blocksOf: (file: Subject) => number, round: Command<Agent>): Command =>
   async (archive, roots, options, tell) => {
     const agent = agentOf(archive), { monitor } = agent, expected = { files: 0, bytes: 0 };
     for await (const files of filesOf(agent, monitor.showsProgress ? roots : [])) {
@@ -159,10 +151,8 @@ export const releaseFiles: Command = command(
     };
     if (wait && !dryRun) await copyNow(agent, roots, tellFailure);
     for await (const files of filesOf(agent, roots, tell)) {
-      await releaseBatch(agent, files.filter(({ info }) => !failed.has(info.ino)), tell, {
-        dryRun,
-        force,
-      });
+      const copied = files.filter(({ info }) => !failed.has(info.ino));
+      await releaseBatch(agent, copied, tell, { dryRun, force });
     }
   },
 );
@@ -187,8 +177,7 @@ export async function rescan(archive: Archive, { dryRun }: { dryRun: boolean }, 
   if (!dryRun) await catchUp(archive);
   const key = await rulesKey(archive);
   let refusal: FsError | undefined;
-  for await (const entries of archive.volume.walk("data_seq", START, FOREVER)) {
-    const { unreadable, ...found } = await survey(archive, entries);
+  for await (const { unreadable, ...found } of surveyAll(archive)) {
     for (const inode of unreadable) tell(unreadableOutcome(inode));
     const queued = await requeue(archive, found, { dryRun });
     for (const file of queued) tell(outcome(file, "done"));

@@ -14,7 +14,6 @@ import type { Term } from "../state/term.ts";
 import { copyPass } from "../copy/copy_pass.ts";
 import { type Agent, tendTapes } from "../copies/destinations.ts";
 import { BEAT_MS, Forecaster } from "./forecaster.ts";
-import { Gateway } from "./gateway.ts";
 import { FAILURE_REST, type Job, Jobs } from "./jobs.ts";
 import { Pressure } from "../space/pressure.ts";
 import { releasePass } from "../space/release.ts";
@@ -36,6 +35,7 @@ import {
 } from "./steps.ts";
 import { applyChangedRules } from "../copy/changed_rules.ts";
 import { storeConfiguration } from "../state/configurations.ts";
+import { followGateway } from "./gateway.ts";
 
 /** Between two looks at what is due for verifying and reclaiming. */
 const UPKEEP_MS = 3_600_000;
@@ -85,7 +85,6 @@ export async function keep(
 /** The work of one agent in a cluster. Its jobs end with a `DeposedError` when another takes over. */
 class Keeper {
   readonly #pressure = new Pressure();
-  readonly #gateway = new Gateway();
   readonly #forecaster: Forecaster;
   /** When there was room or a release last, and the count of released files then. */
   #hadRoomAt: number | null = null;
@@ -253,7 +252,7 @@ class Keeper {
   async #flags(agent: Agent): Promise<unknown> {
     if (!agent.policy.samFlags) return agent.monitor.clear(GATEWAY_ALERT);
     return await attempt(agent, GATEWAY_ALERT, async () => {
-      if (await this.#gateway.step(agent)) await this.queue.take();
+      if (await followGateway(agent)) await this.queue.take();
     });
   }
 

@@ -7,7 +7,7 @@
 
 import type { Position } from "../../fs/live/volume.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { survey } from "../copies/survey.ts";
+import { MAX_COUNTED, survey } from "../copies/survey.ts";
 import { copyCursor } from "../copy/cursor.ts";
 import type { Entry } from "../query/tree/entry.ts";
 import { type Holder, HOLDERS } from "../query/tree/holders.ts";
@@ -20,7 +20,7 @@ import { usagesOf } from "../requests/limits.ts";
 import type { Archive } from "../state/home.ts";
 import { hasPins, pinLookup } from "../state/pins.ts";
 import { FOREVER, RELEASABLE, TO_COPY } from "../state/queues.ts";
-import { MAX_COUNTED, visit } from "./status.ts";
+import { visit } from "./status.ts";
 
 interface Amount {
   readonly files: number;

@@ -29,17 +29,20 @@ import { changedSince, lastLook } from "../copy/ages.ts";
 import { copyCursor } from "../copy/cursor.ts";
 import { heirsUpTo } from "../copy/names.ts";
 import { type Failure, failureOf } from "../copies/retries.ts";
-import { nameOf, type Subject, survey, surveyTrees } from "../copies/survey.ts";
-import type { OfflineStatus } from "./offline.ts";
+import {
+  MAX_COUNTED,
+  MAX_NAMED,
+  nameOf,
+  type Subject,
+  survey,
+  surveyTrees,
+} from "../copies/survey.ts";
 import { longestPins, type ShownPin } from "./pins.ts";
-import { packStatus } from "./pack_status.ts";
+import { type OfflineStatus, packStatus } from "./pack_status.ts";
 import { heldWriters, type WriterStatus } from "./writers.ts";
-import { type Safety, safetyOf, stateOn } from "../copies/safety.ts";
+import { isGood, type Safety, safetyOf, stateOn } from "../copies/safety.ts";
 import { type RulesStatus, rulesStatus } from "../copy/changed_rules.ts";
 
-/** Entries of an index that are looked at, and files that are named. */
-export const MAX_COUNTED = 100_000;
-const MAX_NAMED = 100;
 /** For so long `status` waits to see whether an agent serves this node's readers. */
 const PATIENCE_MS = 2 * TOLD_WAIT_MS, POLL_MS = 200;
 
@@ -184,20 +187,19 @@ export async function archiveStatus(archive: Archive, host?: string): Promise<Ar
         : { name, problem: null, state };
     }),
   );
-  let { files: stageRequests } = await waitingInRequests(archive),
+  let stageRequests = (await waitingInRequests(archive)).files,
     incompletePacks = 0,
     unreadPacks = 0;
   await visit(archive, TO_STAGE.walk(volume, FOREVER), () => stageRequests++);
-  const copies = await Copies.of(archive), names = [...archive.targets.keys()];
+  const copies = await Copies.of(archive);
   await visit(archive, INCOMPLETE.walk(volume, FOREVER), ({ info }) => {
-    const record = recordOf(info), isUnread = (name: string) => copies.isUnread(name, record);
-    const lacks = (name: string) =>
-      copies.belongs(name, record!) && stateOn(copies, name, record) !== "verified";
-    if (record === null || !names.filter(lacks).every(isUnread)) incompletePacks++;
-    else if (names.some(isUnread)) unreadPacks++;
+    const record = recordOf(info),
+      states = copies.namesOf(record).map((n) => stateOn(copies, n, record));
+    if (record === null || !states.every(isGood)) incompletePacks++;
+    else if (copies.names.some((name) => copies.isUnread(name, record))) unreadPacks++;
   });
-  const packs = await packStatus(archive, copies), newestPoint = await newestPointTime(archive);
-  const lacking = incompletePacks + packs.health.endangered.files + packs.offline.withoutCopy;
+  const packs = await packStatus(archive), newestPoint = await newestPointTime(archive);
+  const lacking = incompletePacks + packs.endangered.files + packs.offline.withoutCopy;
   const hasAllCopies = lacking === 0 &&
     targets.every(({ problem, state }) => problem === null && state !== "went back");
   return {
@@ -213,7 +215,6 @@ export async function archiveStatus(archive: Archive, host?: string): Promise<Ar
     hasMuteAgent: await hasMuteAgent(archive),
     space: await volume.dataSpace(),
     metaSpace: await volume.metaSpace(),
-    offline: packs.offline,
     targets,
     locks: await Promise.all(
       archive.targets.values().filter(({ locks }) => locks).map((t) => lockStatus(archive, t)),
@@ -228,15 +229,11 @@ export async function archiveStatus(archive: Archive, host?: string): Promise<Ar
     rules: await rulesStatus(archive),
     newestPoint,
     imports: await importStatuses(archive, { hasAllCopies, newestPoint }),
-    ...packs.health,
+    ...packs,
   };
 }
 
-export async function statusOf(
-  archive: Archive,
-  file: Subject,
-  copies: Copies,
-): Promise<FileStatus> {
+export async function statusOf(copies: Copies, file: Subject): Promise<FileStatus> {
   const { info, verdict } = file, stamp = stampForStaging(info), pieces = stamp?.pieces ?? [];
   const { level, copies: states } = await safetyOf(copies, file), origin = originOf(info);
   return {
@@ -254,7 +251,8 @@ export async function statusOf(
     sha256: pieces[0]?.length === info.size ? pieces[0].sha256 : null,
     pieces,
     failure: failureOf(info),
-    ...origin && { source: (await new Imports(archive).get(origin.import))?.name ?? "unknown" },
+    ...origin &&
+      { source: (await new Imports(copies.archive).get(origin.import))?.name ?? "unknown" },
   };
 }
 
@@ -269,7 +267,7 @@ export async function* fileStatuses(archive: Archive, roots: readonly number[]) 
       const pin = pins.at(i), holders = holdersOf(file.info);
       if (holders instanceof FsError) throw holders;
       const held = holders.length > 0 && { requests: holders.map(({ head }) => head.id) };
-      yield { ...await statusOf(archive, file, copies), ...pin && { pin }, ...held };
+      yield { ...await statusOf(copies, file), ...pin && { pin }, ...held };
     }
     if (broken) {
       throw new FsError(broken.error.errno, `inode ${broken.ino}: ${broken.error.message}`);

@@ -4,9 +4,7 @@ import { writePoint } from "../points/point.ts";
 import { isTargetFailure, SpoolError, survivable } from "../base/errors.ts";
 import { freePreallocated } from "../query/preallocation.ts";
 import { enforceQuotas } from "../query/quota/enforce.ts";
-import { watchDamagedFiles } from "../copies/damaged_files.ts";
-import { followChanges } from "../verify/following.ts";
-import { recordStorage } from "../verify/growth.ts";
+import { followChanges, recordStorage } from "../verify/following.ts";
 import { extendLocksIfDue, relockUnmarked } from "../reclaim/locks.ts";
 import { mendIncomplete } from "../verify/mend.ts";
 import { watchCatalog } from "../verify/mend_catalog.ts";
@@ -17,6 +15,7 @@ import { followPins } from "../stage/pinned.ts";
 import { hasPins } from "../state/pins.ts";
 import { requeueChanged } from "../copy/requeue.ts";
 import { noteDropped } from "../restore/dropped.ts";
+import { watchDamagedFiles } from "../copies/health.ts";
 
 /** Between two looks at the targets, the incomplete packs and the requests to stage. */
 export const CHORES_MS = 10_000;

@@ -1,21 +1,20 @@
-/** For `status`: when each medium was read, and which files have too few good copies. */
+/** For `status`: when each medium was read, and which files have too few good copies or damage. */
 
 import type { Copies } from "./copies.ts";
 import { dependentsOf } from "./stamped_files.ts";
-import { nameOf } from "./survey.ts";
+import { MAX_COUNTED, MAX_NAMED, nameOf, survey } from "./survey.ts";
 import { clockJump } from "../state/clock.ts";
 import type { Archive } from "../state/home.ts";
 import { lossOn } from "../state/losses.ts";
 import { goodCopies, isGood, safetyOf } from "./safety.ts";
 import { isRestoreDue } from "../state/unread.ts";
-import { type DamagedFiles, damagedFiles } from "./damaged_files.ts";
-import type { GroupSum, Kind, Medium } from "./media.ts";
+import { type Kind, type Medium, sumOf } from "./media.ts";
 import { lossText } from "../catalog/advice.ts";
 import { survivable } from "../base/errors.ts";
 import { droppedState } from "../state/dropped.ts";
-
-const MAX_COUNTED = 100_000;
-const MAX_NAMED = 100;
+import { DAMAGE_ALERT, isDamaged, REPAIR_ADVICE, unmarkingDamaged } from "../state/damage.ts";
+import { changeAll } from "../state/inodes.ts";
+import { DAMAGED, FOREVER } from "../state/queues.ts";
 
 export interface MediumStatus {
   readonly target: string;
@@ -53,7 +52,7 @@ export interface Health {
     named: { path: string; good: number; wanted: number }[];
   };
   /** Files whose online data does not have its checksum. */
-  readonly damaged: DamagedFiles;
+  readonly damaged: { files: number; named: string[] };
   /** The volume has adopted the archive, and `restore --all` is outstanding. */
   readonly isRestoreDue: boolean;
   /** Files that fsck has dropped. `isPartial`: a repair has yet to be looked at. */
@@ -65,9 +64,6 @@ export interface Health {
   /** A line for each target on which a kept point was found unreadable. */
   readonly catalogProblems: string[];
 }
-
-const sumOf = (groups: readonly GroupSum[], field: "packs" | "bytes"): number =>
-  groups.reduce((sum, group) => sum + group[field], 0);
 
 const statusOf = ({ target, barcode, groups }: Medium): MediumStatus => ({
   target,
@@ -87,64 +83,66 @@ function verifyRoundOf({ targets, policy }: Archive, media: readonly Medium[]): 
   return { bytes, ms, bytesPerSecond, everyMs, isTooSlow: ms !== null && ms > everyMs };
 }
 
-async function* weakestFirst(copies: Copies, weak: readonly Kind[]) {
-  const goodOf = ({ sample }: Kind) => goodCopies(copies, sample);
-  for (const kind of weak.toSorted((a, b) => goodOf(a) - goodOf(b))) yield* kind.packs();
-}
-
-async function endangeredIn(archive: Archive, copies: Copies, weak: readonly Kind[]) {
-  const seen = new Set<number>();
+async function endangeredIn(copies: Copies, weak: readonly Kind[]) {
+  const seen = new Set<number>(), goodOf = ({ sample }: Kind) => goodCopies(copies, sample);
   const found: Health["endangered"] = { files: 0, isPartial: false, named: [] };
-  for await (const id of weakestFirst(copies, weak)) {
-    for await (const files of dependentsOf(archive, id)) {
-      if (seen.size >= MAX_COUNTED) return { ...found, isPartial: true };
-      for (const file of files.filter(({ info }) => !seen.has(info.ino) && seen.add(info.ino))) {
-        const wanted = file.verdict?.copies ?? [];
-        const good = (await safetyOf(copies, file)).copies
-          .filter(({ target, state }) => wanted.includes(target) && isGood(state)).length;
-        if (good === wanted.length) continue;
-        if (found.files++ < MAX_NAMED) {
-          found.named.push({ path: nameOf(file), good, wanted: wanted.length });
-        }
-      }
+  async function* weakestFirst() {
+    for (const kind of weak.toSorted((a, b) => goodOf(a) - goodOf(b))) {
+      for await (const id of kind.packs()) yield* dependentsOf(copies.archive, id);
+    }
+  }
+  for await (const files of weakestFirst()) {
+    if (seen.size >= MAX_COUNTED) return { ...found, isPartial: true };
+    for (const file of files.filter(({ info }) => !seen.has(info.ino) && seen.add(info.ino))) {
+      const wanted = file.verdict?.copies ?? [];
+      const good = (await safetyOf(copies, file)).copies
+        .filter(({ target, state }) => wanted.includes(target) && isGood(state)).length;
+      if (good === wanted.length || found.files++ >= MAX_NAMED) continue;
+      found.named.push({ path: nameOf(file), good, wanted: wanted.length });
     }
   }
   return found;
 }
 
-async function volumeHealth(
-  archive: Archive,
-): Promise<Pick<Health, "dropped" | "isVolumeDamaged">> {
-  const record = await archive.volume.damage().catch(survivable),
-    isKnown = !(record instanceof Error);
-  const { dropped: { files, named }, unseen } = await droppedState(
-    archive,
-    isKnown ? record : null,
-  );
-  return {
-    dropped: { files, named, isPartial: unseen !== null },
-    isVolumeDamaged: isKnown ? (record?.findings.length ?? 0) > 0 : null,
-  };
+/** `tidies`: drops the marks of files that were rewritten or released since, up to the first damaged one. */
+async function damagedFiles(archive: Archive, tidies = false): Promise<Health["damaged"]> {
+  const names: string[] = [];
+  for await (const entries of DAMAGED.walk(archive.volume, FOREVER)) {
+    const { files } = await survey(archive, entries);
+    const outdated = files.map(({ info }) => info).filter((info) => tidies && !isDamaged(info));
+    await changeAll(archive.volume, outdated.map(unmarkingDamaged));
+    names.push(...files.filter(({ info }) => isDamaged(info)).map(nameOf));
+    if (names.length >= (tidies ? 1 : MAX_COUNTED)) break;
+  }
+  return { files: names.length, named: names.slice(0, MAX_NAMED) };
+}
+
+/** For the keeper's alert. */
+export async function watchDamagedFiles(archive: Archive): Promise<void> {
+  const [name] = (await damagedFiles(archive, true)).named;
+  if (name === undefined) return archive.monitor.clear(DAMAGE_ALERT);
+  const what = `files are damaged on the data device, such as ${name}`;
+  archive.monitor.raise(DAMAGE_ALERT, `${what}: ${REPAIR_ADVICE}`);
 }
 
 /** `weak`: the kinds of records that are so by `isWeak`. */
-export async function healthOf(
-  archive: Archive,
-  copies: Copies,
-  media: readonly Medium[],
-  weak: readonly Kind[],
-): Promise<Health> {
-  const losses = await Promise.all(archive.targets.keys().map((name) => lossOn(archive, name)));
+export async function healthOf(copies: Copies, media: Medium[], weak: Kind[]): Promise<Health> {
+  const { archive } = copies, damage = await archive.volume.damage().catch(survivable);
+  const losses = await Promise.all(copies.names.map((name) => lossOn(archive, name)));
+  const isKnown = !(damage instanceof Error);
+  const { dropped: { files, named }, unseen } = await droppedState(
+    archive,
+    isKnown ? damage : null,
+  );
   return {
-    catalogProblems: losses.flatMap((loss) =>
-      loss === null ? [] : lossText(loss.reason, loss.triedAt > 0)
-    ),
+    catalogProblems: losses.flatMap((loss) => loss ? lossText(loss.reason, loss.triedAt > 0) : []),
     media: media.map(statusOf),
     verifyRound: verifyRoundOf(archive, media),
-    endangered: await endangeredIn(archive, copies, weak),
+    endangered: await endangeredIn(copies, weak),
     damaged: await damagedFiles(archive),
     isRestoreDue: await isRestoreDue(archive),
-    ...await volumeHealth(archive),
+    dropped: { files, named, isPartial: unseen !== null },
+    isVolumeDamaged: isKnown ? (damage?.findings.length ?? 0) > 0 : null,
     clockProblem: await clockJump(archive, archive.clock.now()),
   };
 }

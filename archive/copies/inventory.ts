@@ -25,6 +25,7 @@ import {
   readListedManifest,
 } from "./listing.ts";
 import { PackReader } from "./pack_reader.ts";
+import type { SealedPack } from "../pack/writer.ts";
 
 export interface InventoryPack extends ListedPack {
   record: PackRecord | null;
@@ -106,10 +107,8 @@ export class PackInventory implements Disposable {
 
   async *#recordsOfMentioned(): AsyncIterable<PackRecord> {
     for await (const editions of this.editions()) {
-      for (const { id } of editions) {
-        const record = await this.copies.records.get(id);
-        if (record !== null) yield record;
-      }
+      const records = await Promise.all(editions.map(({ id }) => this.copies.records.get(id)));
+      yield* records.filter((record) => record !== null);
     }
   }
 
@@ -180,7 +179,7 @@ export class PackInventory implements Disposable {
 
   /** The targets that it has a copy on, or is to get one. */
   namesOf({ record }: Pick<InventoryPack, "record">): string[] {
-    return this.copies.names.filter((name) => record && this.copies.belongs(name, record));
+    return this.copies.namesOf(record);
   }
 
   /** When removing it from there costs nothing extra. `since`: for a copy of unknown age. */
@@ -202,6 +201,17 @@ export class PackInventory implements Disposable {
     return pack.facts = pack.record;
   }
 
+  /** Stores a copy and records it. Returns its key, or why there is none. */
+  async store(pack: InventoryPack, sealed: SealedPack & PackFacts, name: string) {
+    const { agent, copies: { records } } = this,
+      stored = await agent.destinations.store(name, sealed);
+    if (stored instanceof FsError) return stored;
+    pack.facts = pack.record ??= await records.add(sealed);
+    await records.setCopy(pack.record, stored.id, stored.copy);
+    pack.locations.push({ target: agent.targets.get(name)!, key: stored.copy.key });
+    return stored.copy.key;
+  }
+
   async manifestOf(pack: InventoryPack): Promise<Manifest> {
     return (await readListedManifest(pack, this.agent.id)).manifest;
   }
@@ -221,20 +231,12 @@ export class PackInventory implements Disposable {
 
   #packOf(id: string, rows: readonly Row[]): InventoryPack {
     const all = (kind: Row["kind"]) => rows.filter((row) => row.kind === kind);
-    const locate = ({ target, text }: Row) => ({
-      target: this.agent.targets.get(target)!,
-      key: text,
-    });
+    const located = (kind: Row["kind"]) =>
+      all(kind).map(({ target, text: key }) => ({ target: this.agent.targets.get(target)!, key }));
     const stored = JSON.parse(all("record")[0]?.text ?? "null");
     const record: PackRecord | null = stored && { ...stored, copies: new Map(stored.copies) };
-    const locations = all("copy").map(locate), manifests = all("manifest").map(locate);
-    return {
-      id,
-      facts: record,
-      record,
-      locations,
-      manifests,
-      isMentioned: all("mention").length > 0,
-    };
+    const locations = located("copy"), manifests = located("manifest");
+    const isMentioned = all("mention").length > 0;
+    return { id, facts: record, record, locations, manifests, isMentioned };
   }
 }

@@ -8,9 +8,9 @@
  */
 
 import { FsError } from "../../fs/io/errors.ts";
-import type { InodeChange, InodeInfo, Volume } from "../../fs/live/volume.ts";
+import type { InodeInfo, Volume } from "../../fs/live/volume.ts";
 import { survivable } from "../base/errors.ts";
-import type { Copies } from "./copies.ts";
+import { Copies } from "./copies.ts";
 import type { Archive } from "../state/home.ts";
 import { describePresent } from "../state/inodes.ts";
 import { type PackRecord, recordOf } from "../state/pack_records.ts";
@@ -34,6 +34,9 @@ export interface Medium {
   readonly groups: GroupSum[];
 }
 
+export const sumOf = (groups: readonly GroupSum[], field: "packs" | "bytes"): number =>
+  groups.reduce((sum, group) => sum + group[field], 0);
+
 /** Records that differ in nothing that says whether a pack has its copies. */
 export interface Kind {
   readonly sample: PackRecord;
@@ -52,15 +55,11 @@ export async function* describedInTurn(volume: Volume, batches: AsyncIterable<nu
 
 /** Works out what the tallies of records should be. Make one for each batch of work. */
 export class Tallier {
-  private constructor(
-    readonly archive: Archive,
-    readonly copies: Copies,
-    /** The inodes of the folders of records, by name. */
-    readonly folders: ReadonlyMap<string, number>,
-  ) {}
+  /** `folders`: the inodes of the folders of records, by name. */
+  private constructor(readonly copies: Copies, readonly folders: ReadonlyMap<string, number>) {}
 
-  static async of(archive: Archive, copies: Copies): Promise<Tallier> {
-    return new Tallier(archive, copies, await new RecordFolders(archive).list());
+  static async of(archive: Archive): Promise<Tallier> {
+    return new Tallier(await Copies.of(archive), await new RecordFolders(archive).list());
   }
 
   /** `record` is null for an inode that is none, or is not where its pack's record is looked for. */
@@ -74,9 +73,8 @@ export class Tallier {
     for (const [targetId, { key, state }] of record?.copies ?? []) {
       groups.push({ targetId, state, barcode: await this.#barcodeOf(info, targetId, key) });
     }
-    const wanted = record === null ? NO_TALLY : tally.tallyOf(record, groups);
-    const change: InodeChange | null = tally.tallying(info, wanted);
-    return { record, groups, change };
+    const wanted = record === null ? new Map() : tally.tallyOf(record, groups);
+    return { record, groups, change: tally.tallying(info, wanted) };
   }
 
   /** A host without the target's tapes keeps what the host that has them has noted. */
@@ -88,11 +86,9 @@ export class Tallier {
 
   mediaOf(targetId: string) {
     const [name] = this.copies.ids.entries().find(([, id]) => id === targetId) ?? [""];
-    return this.archive.targets.get(name)?.media;
+    return this.copies.archive.targets.get(name)?.media;
   }
 }
-
-const NO_TALLY = new Map<string, string>();
 
 /** One reading of the tallies. Ask it for the media and the kinds once. */
 export class Tallies {
@@ -102,7 +98,7 @@ export class Tallies {
   readonly lackingFolders = new Set<string>();
   /** What those records are, and what the totals have of them instead. */
   readonly #sums = new Map<bigint, GroupSum>();
-  readonly #excess = new Map<bigint, { packs: number; bytes: number }>();
+  readonly #excess: { number: bigint; bytes: number }[] = [];
   readonly #kinds = new Map<number, { sample: PackRecord; ids: string[] }>();
   #usesTotals = true;
 
@@ -134,10 +130,7 @@ export class Tallies {
     const { record, groups, change } = await this.tallier.judge(info);
     if (change === null) return record;
     this.outdated.add(info.ino);
-    for (const { number, bytes } of tally.talliedGroups(info)) {
-      const excess = this.#excess.get(number) ?? { packs: 0, bytes: 0 };
-      this.#excess.set(number, { packs: excess.packs + 1, bytes: excess.bytes + bytes });
-    }
+    this.#excess.push(...tally.talliedGroups(info));
     if (record !== null) this.#count(record, groups);
     else for (const folder of talliedFolders(info)) this.lackingFolders.add(folder);
     return null;
@@ -150,20 +143,17 @@ export class Tallies {
       sum.bytes += record.size;
     }
     if (!this.isWanted(record)) return;
-    const kind = tally.kindOf(record);
-    if (!this.#kinds.has(kind)) this.#kinds.set(kind, { sample: record, ids: [] });
-    this.#kinds.get(kind)!.ids.push(record.id);
+    this.#kinds.getOrInsert(tally.kindOf(record), { sample: record, ids: [] }).ids.push(record.id);
   }
 
   /** Returns the group's sum, whose times then include that of the record's copy. */
   #sumOf({ targetId, state, barcode }: tally.Group, record: PackRecord): GroupSum {
     const group = { targetId, state, barcode }, number = tally.groupNumber(group);
     const { at } = record.copies.get(targetId)!;
-    const sum = this.#sums.get(number) ??
-      { ...group, number, packs: 0, bytes: 0, oldest: at, newest: at };
+    const empty = { ...group, number, packs: 0, bytes: 0, oldest: at, newest: at };
+    const sum = this.#sums.getOrInsert(number, empty);
     sum.oldest = Math.min(sum.oldest, at);
     sum.newest = Math.max(sum.newest, at);
-    this.#sums.set(number, sum);
     return sum;
   }
 
@@ -172,7 +162,7 @@ export class Tallies {
    * changing their records, and they are found so.
    */
   async #seeFirst(number: bigint, batches: AsyncIterable<number[]>): Promise<void> {
-    for await (const info of describedInTurn(this.tallier.archive.volume, batches)) {
+    for await (const info of describedInTurn(this.tallier.copies.archive.volume, batches)) {
       const record = await this.see(info);
       const group = tally.talliedGroups(info).find((group) => group.number === number);
       if (record === null || group === undefined) continue;
@@ -184,17 +174,18 @@ export class Tallies {
 
   /** Of the configured targets, in their order and then by barcode. */
   async media(): Promise<Medium[]> {
-    const { archive: { volume, targets }, copies } = this.tallier;
+    const { copies } = this.tallier, { volume, targets } = copies.archive;
     const totals = this.#usesTotals ? await Array.fromAsync(tally.groupTotals(volume)) : [];
     for (const { number } of totals) {
       await this.#seeFirst(number, tally.oldestFirst(volume, number));
       await this.#seeFirst(number, tally.newestFirst(volume, number));
     }
+    const excesses = Map.groupBy(this.#excess, ({ number }) => number);
     for (const { number, packs, bytes } of totals) {
-      const sum = this.#sums.get(number), excess = this.#excess.get(number);
+      const sum = this.#sums.get(number), excess = excesses.get(number) ?? [];
       if (sum === undefined) continue;
-      sum.packs += Math.max(0, packs - (excess?.packs ?? 0));
-      sum.bytes += Math.max(0, bytes - (excess?.bytes ?? 0));
+      sum.packs += Math.max(0, packs - excess.length);
+      sum.bytes += Math.max(0, excess.reduce((left, one) => left - one.bytes, bytes));
     }
     return [...targets].flatMap(([target, { media }]) => {
       const own = this.#sums.values().filter(({ targetId }) => targetId === copies.ids.get(target));
@@ -206,7 +197,7 @@ export class Tallies {
 
   /** A pack can come in two of them. */
   async kinds(): Promise<Kind[]> {
-    const { volume } = this.tallier.archive, kinds: Kind[] = [];
+    const { volume } = this.tallier.copies.archive, kinds: Kind[] = [];
     for (let from = 0; this.#usesTotals;) {
       const [first] = await BY_KIND.head(volume, FOREVER, { seq: from, ino: 0 });
       if (first === undefined) break;
@@ -220,7 +211,7 @@ export class Tallies {
 
   /** Returns null for a kind that is not wanted, or has no records any more. */
   async #kindAt(place: bigint): Promise<Kind | null> {
-    const { volume } = this.tallier.archive, { isWanted } = this;
+    const { volume } = this.tallier.copies.archive, { isWanted } = this;
     const members = () => describedInTurn(volume, BY_KIND.inodes(volume, place, place));
     async function* packs() {
       for await (const info of members()) {

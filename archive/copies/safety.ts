@@ -48,27 +48,23 @@ export function isWeak(copies: Copies, record: PackRecord): boolean {
   return goodCopies(copies, record) < Math.max(1, copies.namesOf(record).length);
 }
 
-export async function safetyOf(copies: Copies, file: Subject): Promise<Safety> {
+export async function safetyOf(known: Copies, file: Subject): Promise<Safety> {
   const { info, verdict } = file, stamp = stampForStaging(info), wanted = verdict?.copies ?? [];
-  const packs = stamp === null ? [null] : await copies.packsOf(stamp);
-  const had = copies.names.filter((name) => packs.some((record) => copies.on(name, record)));
-  const all = [...new Set([...wanted, ...had])].map((target) => {
-    const states = packs.map((record) => stateOn(copies, target, record));
+  const packs = stamp === null ? [null] : await known.packsOf(stamp);
+  const had = known.names.filter((name) => packs.some((record) => known.on(name, record)));
+  const copies = [...new Set([...wanted, ...had])].map((target) => {
+    const states = packs.map((record) => stateOn(known, target, record));
     return { target, state: STATES.find((state) => states.includes(state))! };
   });
-  const judged = (level: Safety["level"], reason: string | null) => ({
-    level,
-    reason,
-    copies: all,
-  });
+  const judged = (level: Safety["level"], reason: string | null) => ({ level, reason, copies });
   const needsCopy = info.offlineBlocks > 0 && originOf(info) === null;
-  if (needsCopy && packs.some((record) => goodCopies(copies, record) === 0)) {
+  if (needsCopy && packs.some((record) => goodCopies(known, record) === 0)) {
     return judged("lost", "it is offline, and no good copy is known");
   }
   if (verdict === null) return judged("unknown", "its directory is being moved");
   if (wanted.length === 0) return judged("safe", null);
   if (file.stamp === null) return judged("short", "it has no copy yet");
-  const asked = all.slice(0, wanted.length);
+  const asked = copies.slice(0, wanted.length);
   const lacking = asked.find(({ state }) => state === "bad" || state === "missing");
   const doubtful = lacking ?? asked.find(({ state }) => state !== "verified");
   if (doubtful === undefined) return judged("safe", null);

@@ -10,8 +10,12 @@ import { isDirectory, isFile, isUnlinked } from "../state/inodes.ts";
 import { NO_COPIES, samFlagsOf } from "../state/sam_flags.ts";
 import { type Stamp, trustedStamp } from "../state/stamp.ts";
 import { Copies } from "./copies.ts";
+import { FOREVER, START } from "../state/queues.ts";
 
 const BATCH = 1024;
+/** Files that `status` counts of each kind, and those that it names. */
+export const MAX_COUNTED = 100_000;
+export const MAX_NAMED = 100;
 
 /** A regular file. */
 export interface Subject {
@@ -44,6 +48,9 @@ export interface Outcome {
 export type Tell = (outcome: Outcome) => void;
 
 export const nameOf = ({ paths, info }: Subject): string => paths[0] ?? `inode ${info.ino}`;
+
+/** A restore builds its files in the archive's own directory, and stamps them there. */
+export const isOfArchive = (file: Subject): boolean => file.paths.length === 0 && !!file.verdict;
 
 export function outcome(file: Subject, result: Outcome["result"], reason?: string): Outcome {
   const { ino, size } = file.info;
@@ -91,7 +98,7 @@ async function judgeUnlinked(archive: Archive, file: Subject): Promise<Subject> 
   if (stamp === null || info.offlineBlocks === 0) return file;
   const copies = await Copies.of(archive), packs = await copies.packsOf(stamp);
   const names = [...new Set(archive.policy.rules.flatMap((rule) => rule.copies))]
-    .filter((name) => packs.every((record) => record !== null && copies.belongs(name, record)));
+    .filter((name) => packs.every((record) => copies.namesOf(record).includes(name)));
   return { ...file, verdict: { rules: [], copies: names, release: true } };
 }
 
@@ -122,11 +129,8 @@ async function sorted(archive: Archive, inos: readonly number[], maxDepth?: numb
     if (!(found instanceof FsError)) infos.push(found);
     else if (found.errno !== ENOENT) unreadable.push({ ino: inos[i], error: found });
   });
-  return {
-    ...await subjectsOf(archive, infos, maxDepth),
-    unreadable,
-    dirs: infos.filter(isDirectory),
-  };
+  const dirs = infos.filter(isDirectory);
+  return { ...await subjectsOf(archive, infos, maxDepth), unreadable, dirs };
 }
 
 /**
@@ -138,6 +142,13 @@ export const survey = (
   entries: readonly { ino: number }[],
   maxDepth?: number,
 ): Promise<Survey> => sorted(archive, [...new Set(entries.map((entry) => entry.ino))], maxDepth);
+
+/** All files of the volume. */
+export async function* surveyAll(archive: Archive): AsyncIterable<Survey> {
+  for await (const entries of archive.volume.walk("data_seq", START, FOREVER)) {
+    yield await survey(archive, entries);
+  }
+}
 
 /** The given inodes and all below them. */
 export async function* surveyTrees(archive: Archive, roots: readonly number[]) {

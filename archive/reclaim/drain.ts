@@ -73,13 +73,12 @@ export interface Drained {
 const NO_WHOLE_COPY = "run `scoutfs archive verify`, which repairs it or puts its readable files " +
   "into new packs. Delete the files that have no other copy. `reclaim` removes the pack after " +
   "catalog.keep and reclaim.grace; taking the target out sooner loses the earlier versions in it";
+const FOR_THE_AGENT = "the agent has to copy some of its files to the targets of their rules";
+const FOR_RECLAIM = "it is damaged and has no record: run `scoutfs archive reclaim` first";
 
 const invalid = (why: string) => new FsError(EINVAL, why);
 
-function destinationsOf(
-  { policy, targets }: Archive,
-  { target, to, keep }: DrainRequest,
-): string[] {
+function destinationsOf({ policy, targets }: Archive, { target, to, keep }: DrainRequest) {
   const unknown = [target, ...to ?? []].find((name) => !targets.has(name));
   if (unknown !== undefined) throw invalid(`the configuration has no target ${unknown}`);
   if (to?.includes(target)) throw invalid(`target ${target} cannot be drained onto itself`);
@@ -90,10 +89,8 @@ function destinationsOf(
       "each rule's copies, let the agents reload, and drain it again";
     throw invalid(`target ${target} is still in use: ${advice}`);
   }
-  const names = [
-    ...new Set(to ?? lists.reduce((all, list) => all.filter((n) => list.includes(n)))),
-  ];
-  if (names.length > 0) return names;
+  const names = to ?? lists.reduce((all, list) => all.filter((name) => list.includes(name)));
+  if (names.length > 0) return [...new Set(names)];
   throw invalid("the rules have no target in common: say with --to where the packs go");
 }
 
@@ -149,9 +146,8 @@ class Drain {
   }
 
   #lacking(pack: InventoryPack): string[] {
-    return this.#destinationsOf(pack).filter((name) =>
-      !this.inventory.copies.isVerified(name, pack.record)
-    );
+    const { copies } = this.inventory;
+    return this.#destinationsOf(pack).filter((name) => !copies.isVerified(name, pack.record));
   }
 
   /**
@@ -184,21 +180,15 @@ class Drain {
     for (const name of this.keeps ? [] : this.agent.policy.catalog.targets) {
       for (const point of missingPoints(from, await this.#shelf(name))) points.add(point);
     }
-    return {
-      target: this.name,
-      to: this.to,
-      packs: packs.length,
-      bytes: sizeOf(packs),
-      bytesToCopy: sizeOf(packs.filter((pack) => this.#lacking(pack).length > 0)),
-      points: points.size,
-    };
+    const bytesToCopy = amountOf(packs.filter((pack) => this.#lacking(pack).length > 0)).bytes;
+    return { target: this.name, to: this.to, ...amountOf(packs), bytesToCopy, points: points.size };
   }
 
   async run(): Promise<Drained> {
     const { agent } = this, moved: InventoryPack[] = [], removed: InventoryPack[] = [];
     const removing = new Set((await new Condemned(agent).list("removing")).map(({ id }) => id));
     const lastNr = (await POINTS.numbers(agent.targets.get(this.name)!)).at(-1);
-    agent.monitor.expected = { files: this.packs.length, bytes: sizeOf(this.packs) };
+    agent.monitor.expected = { files: this.packs.length, bytes: amountOf(this.packs).bytes };
     for (const pack of this.packs) {
       if (removing.has(pack.id)) this.#waits(pack, "`scoutfs archive reclaim` is removing it");
       else if (await this.#attempt(pack.id, () => this.#move(pack))) moved.push(pack);
@@ -207,7 +197,7 @@ class Drain {
     }
     if (this.keeps) {
       await agent.volume.sync();
-      return { packs: moved.length, bytes: sizeOf(moved), left: this.#left };
+      return { ...amountOf(moved), left: this.#left };
     }
     await writeFreshPoint(agent);
     await this.#saveOnTapes();
@@ -216,7 +206,7 @@ class Drain {
     }
     await this.#attempt("catalog", () => this.#movePoints());
     await this.#lookAgain(lastNr);
-    return { packs: removed.length, bytes: sizeOf(removed), left: this.#left };
+    return { ...amountOf(removed), left: this.#left };
   }
 
   /** An agent with the old configuration goes on storing there, and releases those files. */
@@ -235,16 +225,9 @@ class Drain {
 
   /** Returns whether nothing is left to do for it but removing. */
   async #move(pack: InventoryPack): Promise<boolean> {
-    const { inventory, name, agent } = this, { records, ids } = inventory.copies;
-    if (!this.keeps && !await this.#addWanted(pack)) {
-      return this.#waits(
-        pack,
-        "the agent has to copy some of its files to the targets of their rules",
-      );
-    }
-    for (
-      const other of this.to.filter((other) => inventory.copies.isVerified(other, pack.record))
-    ) {
+    const { inventory, name, agent } = this, { copies } = inventory;
+    if (!this.keeps && !await this.#addWanted(pack)) return this.#waits(pack, FOR_THE_AGENT);
+    for (const other of this.to.filter((other) => copies.isVerified(other, pack.record))) {
       if (this.#doubted.has(other)) throw this.#doubted.get(other);
       await this.#gate.requireReadBack(inventory, pack.record, other).catch((e) => {
         // It is marked as bad, and made anew.
@@ -255,20 +238,16 @@ class Drain {
       if (this.#lacking(pack).length > 0) await this.#copy(pack).catch((e) => orderThaw(agent, e));
     } catch (e) {
       if (!(e instanceof DamageError) || pack.record !== null) throw e;
-      return this.#waits(
-        pack,
-        "it is damaged and has no record: run `scoutfs archive reclaim` first",
-      );
+      return this.#waits(pack, FOR_RECLAIM);
     }
     if (this.keeps) return true;
-    const until = inventory.copies.on(name, pack.record) ? inventory.paidUntil(pack, name, 0) : 0;
+    const until = copies.on(name, pack.record) ? inventory.paidUntil(pack, name, 0) : 0;
     if (until > agent.clock.now()) {
       return this.#waits(pack, `it is copied, and paid for until ${timeText(until, agent.zone)}`);
     }
     // A drain that is repeated would put every record into the catalog again.
-    if (inventory.copies.belongs(name, pack.record!)) {
-      await records.dropCopy(pack.record!, name, ids.get(name)!);
-    }
+    const record = pack.record!, { records, ids } = copies;
+    if (copies.belongs(name, record)) await records.dropCopy(record, name, ids.get(name)!);
     return true;
   }
 
@@ -277,9 +256,8 @@ class Drain {
     const facts = pack.facts ?? await inventory.learnFacts(pack);
     // Copies that an interrupted drain stored, and whose records a crash took back.
     for (const { target, target: { name }, key } of pack.locations) {
-      if (!this.#lacking(pack).includes(name) || copies.on(name, pack.record)?.key === key) {
-        continue;
-      }
+      const isRecorded = copies.on(name, pack.record)?.key === key;
+      if (isRecorded || !this.#lacking(pack).includes(name)) continue;
       const record = await inventory.ensureRecord(pack);
       await verifyCopy(copies, record, { target, key }).catch(survivable);
     }
@@ -290,30 +268,20 @@ class Drain {
     });
     const sealed = { ...facts, read: (into: Uint8Array, at: number) => file.read(into, at) };
     for (const name of this.#lacking(pack)) {
-      const stored = await agent.destinations.store(name, sealed);
+      const stored = await inventory.store(pack, sealed, name);
       if (stored instanceof FsError) {
         if (copies.on(name, pack.record)?.state === "bad") this.#doubted.set(name, stored);
         throw stored;
       }
-      pack.record ??= await copies.records.add(facts);
-      await copies.records.setCopy(pack.record, stored.id, stored.copy);
-      this.#gate.noteReadBack(name, stored.copy.key);
+      this.#gate.noteReadBack(name, stored);
     }
   }
 
   async #remove(pack: InventoryPack): Promise<boolean> {
-    const { inventory, name } = this;
-    const record = await this.#gate.removeDrained(
-      inventory,
-      pack,
-      name,
-      this.#destinationsOf(pack),
-    );
-    if (
-      inventory.namesOf({ record }).every((other) => inventory.copies.isVerified(other, record))
-    ) {
-      await inventory.copies.records.setComplete(record);
-    }
+    const { inventory, inventory: { copies } } = this, to = this.#destinationsOf(pack);
+    const record = await this.#gate.removeDrained(inventory, pack, this.name, to);
+    const isComplete = copies.namesOf(record).every((name) => copies.isVerified(name, record));
+    if (isComplete) await copies.records.setComplete(record);
     return true;
   }
 
@@ -363,15 +331,13 @@ class Drain {
       return await work();
     } catch (e) {
       const isThawing = isTargetFailure(e, "thawing");
-      this.#left.push({
-        pack,
-        reason: isThawing ? "it is being thawed" : survivable(e).message,
-        isWaiting: isThawing || isTargetFailure(e, "locked"),
-      });
+      const reason = isThawing ? "it is being thawed" : survivable(e).message;
+      this.#left.push({ pack, reason, isWaiting: isThawing || isTargetFailure(e, "locked") });
       return false;
     }
   }
 }
 
-const sizeOf = (packs: readonly InventoryPack[]): number =>
-  packs.reduce((sum, { facts }) => sum + (facts?.size ?? 0), 0);
+const amountOf = (packs: readonly InventoryPack[]) => (
+  { packs: packs.length, bytes: packs.reduce((sum, { facts }) => sum + (facts?.size ?? 0), 0) }
+);

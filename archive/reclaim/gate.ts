@@ -68,11 +68,7 @@ export class Gate {
   }
 
   /** Throws unless the copy is recorded as verified, was read back, and is there now. */
-  async requireReadBack(
-    inventory: PackInventory,
-    record: PackRecord | null,
-    name: string,
-  ): Promise<void> {
+  async requireReadBack(inventory: PackInventory, record: PackRecord | null, name: string) {
     const key = inventory.copies.on(name, record)?.key ?? "";
     const target = this.archive.targets.get(name)!, isRead = this.#readBack.has(`${name} ${key}`);
     const read = () => recheckCopy(target, key, record!, this.archive.hashers);
@@ -81,11 +77,7 @@ export class Gate {
   }
 
   /** Removes all copies and the record. Returns false if the pack has come into use again. */
-  async removeUnused(
-    inventory: PackInventory,
-    live: LiveSet,
-    unused: UnusedPack,
-  ): Promise<boolean> {
+  async removeUnused(inventory: PackInventory, live: LiveSet, unused: UnusedPack) {
     const { archive } = this, { records } = inventory.copies;
     const { mark, replacedBy, isBegun } = unused, marks = new Condemned(archive);
     if (replacedBy !== null) {

@@ -301,7 +301,7 @@ export class Judgement {
 
   #mayRepack(pack: InventoryPack, needed: number): boolean {
     const { inventory, judging: { now, fetchesAll } } = this, names = inventory.namesOf(pack);
-    const sources = names.filter((name) => inventory.copies.isVerified(name, pack.record));
+    const sources = inventory.copies.verifiedOn(pack.record);
     const isLean = needed > (1 - LEAST_GAIN) * (pack.record!.leanAt ?? Infinity) &&
       this.#spareKeysOf(pack) <= 0;
     return !isLean && names.every((name) => inventory.paidUntil(pack, name, now) <= now) &&

@@ -139,7 +139,7 @@ class Renewal {
       const record = await copies.records.reread(pack).catch((e) => survivable(e) && null);
       if (record === null || copies.belongs(target.name, record)) return true;
       // Unless a drain has moved it, and waits for the lock to end.
-      return !archive.targets.keys().some((name) => copies.isVerified(name, record));
+      return copies.verifiedOn(record).length === 0;
     };
   }
 }

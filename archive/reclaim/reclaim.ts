@@ -92,9 +92,8 @@ export async function reclaim(
   announce: (plan: Reclaiming) => void = () => {},
 ): Promise<Reclaiming | null> {
   using _lock = await archive.spool.lock("reclaim");
-  using live = new LiveSet(archive);
-  using pass = new Pass(agentOf(archive), live, options);
-  const { clock, home } = archive;
+  using live = new LiveSet(archive), inventory = new PackInventory(agentOf(archive));
+  const pass = new Pass(inventory.agent, inventory, live, options), { clock, home } = archive;
   const { dryRun = false, audits = false } = options, at = clock.now();
   await pass.requireReady();
   if (!audits && !await needsWholePass(archive, dryRun)) {
@@ -138,14 +137,12 @@ export async function reclaimIfDue(archive: Archive, term?: Term): Promise<void>
 interface Plan {
   readonly told: Reclaiming;
   readonly keepings: readonly Keeping[];
-  readonly inventory: PackInventory;
   readonly judgement: Judgement;
   /** Those of the judgement that this pass acts on. */
   readonly dead: readonly Dead[];
 }
 
-class Pass implements Disposable {
-  readonly #held = new DisposableStack();
+class Pass {
   readonly #now: number;
   readonly #condemned: Condemned;
   readonly #gate: Gate;
@@ -166,6 +163,7 @@ class Pass implements Disposable {
 
   constructor(
     private readonly agent: Agent,
+    private readonly inventory: PackInventory,
     private readonly live: LiveSet,
     private readonly options: ReclaimOptions,
   ) {
@@ -174,19 +172,12 @@ class Pass implements Disposable {
     this.#gate = new Gate(agent, options.term);
   }
 
-  [Symbol.dispose](): void {
-    this.#held.dispose();
-  }
-
   async requireReady(): Promise<void> {
     const { agent, options: { dryRun, trustsClock } } = this, now = this.#now;
     await this.#gate.requireTerm();
     if (await isRestoreDue(agent)) {
-      const advice = "run `scoutfs archive restore --all` first";
-      throw new FsError(
-        EINVAL,
-        `this volume has only a part of the archive, so nothing is removed: ${advice}`,
-      );
+      const why = "this volume has only a part of the archive, so nothing is removed";
+      throw new FsError(EINVAL, `${why}: run \`scoutfs archive restore --all\` first`);
     }
     requireNoneDropped(await noteDropped(agent, { dryRun }), "nothing is removed");
     if (!trustsClock) await requireSteadyClock(agent, now);
@@ -195,7 +186,7 @@ class Pass implements Disposable {
   }
 
   async plan(): Promise<Plan> {
-    const { agent, options: { dryRun, term } } = this, now = this.#now;
+    const { agent, inventory, live, options: { dryRun = false, term } } = this, now = this.#now;
     this.#sentences = (await this.#condemned.list("condemned")).sort((a, b) => b.since - a.since);
     const timely = this.#sentences.filter(({ since }) => since <= now + SKEW_MS);
     this.#oldest = new Map(timely.map((s) => [s.id, s]));
@@ -210,22 +201,14 @@ class Pass implements Disposable {
     }).catch((e) => {
       throw unreadableCatalog(unreadable(e), !dryRun);
     });
-    if (!dryRun) await retag(agent.volume, this.live.untagged);
-    const { unstamped } = this.live;
-    for (
-      const { file, stamp, unread } of await restoreLostStamps(agent, unstamped, {
-        dryRun: dryRun ?? false,
-      })
-    ) {
+    if (!dryRun) await retag(agent.volume, live.untagged);
+    for (const { file, stamp, unread } of await restoreLostStamps(agent, live.unstamped, dryRun)) {
       if (unread !== null) {
-        const why = `${
-          nameOf(file)
-        } is offline without a stamp, and ${unread} that may hold it is cold or away`;
-        throw new FsError(EIO, `nothing is removed: ${why}: thaw the pack, or delete the file`);
+        const advice = "thaw the pack, or delete the file";
+        throw new FsError(EIO, `nothing is removed: ${nameOf(file)} is ${unread}: ${advice}`);
       }
-      if (stamp !== null) this.live.addStamp(stamp);
+      if (stamp !== null) live.addStamp(stamp);
     }
-    const inventory = this.#held.use(new PackInventory(agent));
     await inventory.take([...agent.targets.keys()]);
     // One that was unmounted meanwhile has listed nothing.
     await this.#requireTargets();
@@ -235,14 +218,14 @@ class Pass implements Disposable {
       now,
       removing: new Set(this.#removing.keys()),
       fetchesAll: term === undefined,
-      dueAt: (pack: InventoryPack, death: Death) => this.#dueAt(inventory, pack, death),
+      dueAt: (pack: InventoryPack, death: Death) => this.#dueAt(pack, death),
     };
     const judgement = await Judgement.of(inventory, this.live, judging);
     for (const failure of judgement.failures) this.#failures.push(failure);
     const dead = judgement.dead.filter(({ pack, heir }) =>
       unwritten === null || heir === null && !unwritten.stems.has(stemOf(pack))
     );
-    const plan = { told: nothing(), keepings, inventory, judgement, dead };
+    const plan = { told: nothing(), keepings, judgement, dead };
     this.#tell(plan);
     return plan;
   }
@@ -274,7 +257,7 @@ class Pass implements Disposable {
     return keepings;
   }
 
-  #tell({ told, keepings, inventory, judgement, dead: all }: Plan): void {
+  #tell({ told, keepings, judgement, dead: all }: Plan): void {
     for (const { pack, bytes, until } of all) {
       if (until <= this.#now) told.remove.push({ pack, bytes });
       else told.wait.push({ pack, bytes, until });
@@ -284,17 +267,13 @@ class Pass implements Disposable {
       if (base !== null) told.merge.push({ target: target.name, points: live.indexOf(cut!) + 1 });
     }
     for (const { editions: [pack], bytes } of judgement.repackings) {
-      const frees = Math.max(0, heldBy(pack) - bytes * inventory.namesOf(pack).length);
+      const frees = Math.max(0, heldBy(pack) - bytes * this.inventory.namesOf(pack).length);
       told.repack.push({ ...deedOf(pack), frees });
     }
     for (const deed of judgement.postponed) told.postpone.push(deed);
   }
 
-  async #dueAt(
-    inventory: PackInventory,
-    pack: InventoryPack,
-    { heir, mayBeYoung }: Death,
-  ): Promise<number> {
+  async #dueAt(pack: InventoryPack, { heir, mayBeYoung }: Death): Promise<number> {
     let lockedUntil = 0;
     for (const { target: { locks }, key } of [...pack.locations, ...pack.manifests]) {
       if (locks !== undefined) lockedUntil = Math.max(lockedUntil, await locks.lockedUntil(key));
@@ -305,17 +284,14 @@ class Pass implements Disposable {
     return Math.max(
       lockedUntil,
       since + graceMs + (mayBeYoung ? policy.catalog.keepMs : 0),
-      ...pack.locations.map(({ target }) => inventory.paidUntil(pack, target.name, since)),
+      ...pack.locations.map(({ target }) => this.inventory.paidUntil(pack, target.name, since)),
     );
   }
 
   async perform(plan: Plan): Promise<Reclaiming> {
     await this.#findMissing(plan);
     const leftovers = this.#unwritten ? [] : await this.#mergePoints(plan);
-    const dead = new Set([
-      ...plan.dead.map(({ pack }) => pack),
-      ...leftovers.map(({ id }) => id),
-    ]);
+    const dead = new Set(plan.dead.map(({ pack }) => pack).concat(leftovers.map(({ id }) => id)));
     for (const sentence of this.#sentences) {
       if (dead.has(sentence.id) && this.#oldest.get(sentence.id) === sentence) continue;
       await this.#condemned.drop("condemned", sentence);
@@ -328,15 +304,15 @@ class Pass implements Disposable {
   }
 
   /** The targets were listed anyway. A copy that is needed and not among them is made again. */
-  async #findMissing({ inventory, judgement, told }: Plan): Promise<void> {
-    const dead = new Set(judgement.dead.map(({ pack }) => pack));
+  async #findMissing({ judgement, told }: Plan): Promise<void> {
+    const { inventory } = this, dead = new Set(judgement.dead.map(({ pack }) => pack));
     const leaving = new Set(told.remove.map(({ pack }) => pack));
     const newest = new NewestCopies(inventory, leaving);
     for await (const packs of inventory.editions()) {
       for (const pack of packs.filter(({ id }) => !dead.has(id))) {
         await this.#attempt(
           pack.id,
-          async () => void (this.#missing += await markMissing(inventory, pack)),
+          async () => this.#missing += await markMissing(inventory, pack),
         );
       }
       newest.add(packs);
@@ -344,18 +320,17 @@ class Pass implements Disposable {
     if (this.#failures.length === 0) await newest.renewLastStored();
   }
 
-  async #tendLiving({ inventory, judgement }: Plan): Promise<void> {
-    for (const pack of judgement.unrecorded) await inventory.copies.records.add(pack.facts!);
+  async #tendLiving({ judgement }: Plan): Promise<void> {
+    const { inventory } = this, { records } = inventory.copies;
+    for (const pack of judgement.unrecorded) await records.add(pack.facts!);
     if (judgement.unrecorded.length + this.#missing > 0) await mendIncomplete(this.agent);
-    for (const [pack, bytes] of judgement.lean) {
-      await inventory.copies.records.setLean(pack.record!, bytes);
-    }
+    for (const [pack, bytes] of judgement.lean) await records.setLean(pack.record!, bytes);
     for (const { from, to } of judgement.restampings) {
       await this.#attempt(to.id, () => restamp(inventory, from, to));
     }
     using phase = this.agent.monitor.begin("repacking", "pack");
     for (const { editions } of judgement.repackings) {
-      await this.#attempt(editions[0].id, () => this.#repack(inventory, editions));
+      await this.#attempt(editions[0].id, () => this.#repack(editions));
       phase.count++;
     }
     for (const deed of judgement.postponed) this.#done.postpone.push(deed);
@@ -400,19 +375,19 @@ class Pass implements Disposable {
   async #executeAll(plan: Plan): Promise<void> {
     using phase = this.agent.monitor.begin("marking and removing unused packs", "pack");
     for (const one of plan.dead) {
-      await this.#attempt(one.pack, () => this.#execute(plan, one));
+      await this.#attempt(one.pack, () => this.#execute(one));
       phase.count++;
     }
   }
 
-  async #execute({ inventory }: Plan, { pack: id, bytes, heir, until }: Dead): Promise<void> {
+  async #execute({ pack: id, bytes, heir, until }: Dead): Promise<void> {
     const sentence = this.#removing.get(id) ?? this.#oldest.get(id);
     if (sentence === undefined) await this.#condemn(id);
     if (sentence === undefined || until > this.#now) {
       return void this.#done.wait.push({ pack: id, bytes, until });
     }
     const unused = { mark: sentence, replacedBy: heir, isBegun: this.#removing.has(id) };
-    if (!await this.#gate.removeUnused(inventory, this.live, unused)) return;
+    if (!await this.#gate.removeUnused(this.inventory, this.live, unused)) return;
     this.#done.remove.push({ pack: id, bytes });
   }
 
@@ -421,8 +396,8 @@ class Pass implements Disposable {
     return this.#condemned.condemn({ id, since: Math.max(this.#now, this.agent.clock.now()) });
   }
 
-  async #repack(inventory: PackInventory, editions: readonly InventoryPack[]): Promise<void> {
-    const [latest] = editions;
+  async #repack(editions: readonly InventoryPack[]): Promise<void> {
+    const { inventory } = this, [latest] = editions;
     // A new edition would only add to such a target.
     if (inventory.namesOf(latest).some((name) => this.#gate.letsNothingGo(name))) return;
     await this.#gate.requireTerm();
@@ -431,14 +406,12 @@ class Pass implements Disposable {
     await restamp(inventory, editions.map(({ id }) => id), made);
     // The pass that removes them judges them anew.
     for (const { id } of editions) await this.#condemn(id);
-    this.#done.repack.push({
-      ...deedOf(latest),
-      frees: Math.max(0, heldBy(latest) - heldBy(made)),
-    });
+    const frees = Math.max(0, heldBy(latest) - heldBy(made));
+    this.#done.repack.push({ ...deedOf(latest), frees });
   }
 
   /** One pack that fails holds up no other. */
-  async #attempt(id: string, work: () => Promise<void>): Promise<void> {
+  async #attempt(id: string, work: () => Promise<unknown>): Promise<void> {
     this.agent.signal.throwIfAborted();
     await work().catch((e) => this.#failures.push([id, survivable(e)]));
   }

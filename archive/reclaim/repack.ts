@@ -12,10 +12,9 @@ import { DamageError } from "../base/errors.ts";
 import { contentsOf, nextEditionId } from "../pack/editions.ts";
 import type { Manifest, ManifestEntry, Piece } from "../pack/manifest.ts";
 import { decodeMap } from "../pack/sparse_map.ts";
+import { chunksOf } from "../base/target.ts";
 import { PackWriter } from "../pack/writer.ts";
 import type { InventoryPack, PackInventory } from "../copies/inventory.ts";
-
-const CHUNK_BYTES = 1 << 20;
 
 async function bytesAt(file: SpoolFile, offset: number, length: number): Promise<Uint8Array> {
   const bytes = new Uint8Array(length);
@@ -23,14 +22,8 @@ async function bytesAt(file: SpoolFile, offset: number, length: number): Promise
   return bytes;
 }
 
-async function* dataOf(file: SpoolFile, { at, length }: Piece): AsyncIterable<Uint8Array> {
-  const buffer = new Uint8Array(Math.min(CHUNK_BYTES, length));
-  for (let done = 0; done < length; done += buffer.length) {
-    const chunk = buffer.subarray(0, length - done);
-    await file.read(chunk, at + done);
-    yield chunk;
-  }
-}
+const dataOf = (file: SpoolFile, { at, length }: Piece) =>
+  chunksOf({ size: length, read: (into, offset) => file.read(into, at + offset) });
 
 /** Of a piece without a table only the member's name has it, in the headers between the entry `before` and its data. */
 async function partNumber(file: SpoolFile, { path, piece, size }: ManifestEntry, before?: Piece) {
@@ -78,13 +71,11 @@ export async function repack(
   editions: readonly InventoryPack[],
   needed: ReadonlySet<string>,
 ): Promise<InventoryPack> {
-  const { agent: { spool, random, destinations, hashers }, copies: { records } } = inventory;
+  const { agent: { spool, random, hashers }, copies: { records } } = inventory;
   const wanted = new Set(needed), [{ id, facts }] = editions;
   const targets = [...new Set(editions.flatMap((pack) => inventory.namesOf(pack)))];
-  const repacked = {
-    origin: facts!.repacked?.origin ?? id,
-    edition: (facts!.repacked?.edition ?? 0) + 1,
-  };
+  const { origin = id, edition = 0 } = facts!.repacked ?? {};
+  const repacked = { origin, edition: edition + 1 };
   using cleanup = new DisposableStack();
   let writer: PackWriter | null = null, damage: DamageError | null = null;
   for (const source of editions) {
@@ -100,19 +91,10 @@ export async function repack(
     await copyEntries(file, manifest, writer, wanted);
   }
   if (writer === null || wanted.size > 0 && damage !== null) throw damage;
-  const { pieces } = writer, sealed = await writer.finish(), pack = inventory.get(sealed.id);
-  let failure: FsError | undefined;
-  for (const name of targets) {
-    const stored = await destinations.store(name, sealed);
-    if (stored instanceof FsError) {
-      failure = stored;
-      continue;
-    }
-    pack.facts = pack.record ??= await records.add({ ...sealed, targets, pieces, repacked });
-    await records.setCopy(pack.record, stored.id, stored.copy);
-    pack.locations.push({ target: inventory.agent.targets.get(name)!, key: stored.copy.key });
-  }
-  if (failure !== undefined) throw failure;
+  const { pieces } = writer, sealed = { ...await writer.finish(), targets, pieces, repacked };
+  const pack = inventory.get(sealed.id), results: (string | FsError)[] = [];
+  for (const name of targets) results.push(await inventory.store(pack, sealed, name));
+  for (const result of results) if (result instanceof FsError) throw result;
   await records.setComplete(pack.record!);
   return pack;
 }

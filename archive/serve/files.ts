@@ -53,11 +53,8 @@ async function* shownFiles(
     if (error !== null) yield { path, error };
     else if (subject === undefined) yield* filesBelow(call, path, found as InodeInfo);
     else {
-      const { ino, size, data, sha256, pieces, safety, copies: states } = await statusOf(
-        archive,
-        subject,
-        copies,
-      );
+      const status = await statusOf(copies, subject);
+      const { ino, size, data, sha256, pieces, safety, copies: states } = status;
       yield { ino, path, size, data, sha256, pieces, safety, copies: states };
     }
   }

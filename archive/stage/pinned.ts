@@ -13,16 +13,10 @@
  */
 
 import { FsError } from "../../fs/io/errors.ts";
-import type { InodeChange, InodeInfo, Position } from "../../fs/live/volume.ts";
+import type { InodeChange, InodeInfo } from "../../fs/live/volume.ts";
 import { clockJump } from "../state/clock.ts";
 import type { Archive } from "../state/home.ts";
-import {
-  changeAll,
-  describeReadable,
-  isDirectory,
-  isFile,
-  millisecondsOf,
-} from "../state/inodes.ts";
+import { changeAll, isDirectory, isFile, millisecondsOf } from "../state/inodes.ts";
 import {
   Coverage,
   hasPins,
@@ -33,9 +27,10 @@ import {
   pinsOn,
   unpinning,
 } from "../state/pins.ts";
-import { FOREVER, HELD, PINS, RELEASABLE } from "../state/queues.ts";
+import { HELD, PINS, type Queue, RELEASABLE } from "../state/queues.ts";
 import { surveyTrees } from "../copies/survey.ts";
 import { queueing, queueNames } from "./queue.ts";
+import { changesFrom, inodesIn } from "../state/changes.ts";
 
 const CURSOR = "pins.cursor";
 
@@ -76,13 +71,6 @@ function changesOf({ clock }: Archive, coverage: Coverage, infos: readonly Inode
   });
 }
 
-async function described({ volume, home, signal }: Archive, entries: readonly Position[]) {
-  signal.throwIfAborted();
-  // Storing the cursor changes the state's inode, which must not be a reason to store it again.
-  const inos = [...new Set(entries.map(({ ino }) => ino))].filter((ino) => ino !== home.stateIno);
-  return await describeReadable(volume, inos);
-}
-
 async function walk(archive: Archive, roots: ReadonlySet<number>): Promise<void> {
   for await (const { files, dirs } of surveyTrees(archive, [...roots])) {
     const infos = [...files.map(({ info }) => info), ...dirs.filter(({ ino }) => !roots.has(ino))];
@@ -105,16 +93,15 @@ async function look(archive: Archive, infos: readonly InodeInfo[]): Promise<void
   await changeAll(volume, ofTops);
 }
 
-async function lookAtAll(archive: Archive, index: AsyncIterable<Position[]>): Promise<void> {
-  for await (const entries of index) await look(archive, await described(archive, entries));
+async function lookAtAll(archive: Archive, queue: Queue): Promise<void> {
+  for await (const infos of inodesIn(archive, queue)) await look(archive, infos);
 }
 
 async function removeEnded(archive: Archive): Promise<void> {
   const { volume, clock } = archive, now = clock.now();
-  for await (const entries of PINS.walk(volume, now)) {
+  for await (const infos of inodesIn(archive, PINS, now)) {
     if (await clockJump(archive, now) !== null) return;
-    const ended = (await described(archive, entries))
-      .filter((info) => pinsOn(info).every(({ until }) => until <= now));
+    const ended = infos.filter((info) => pinsOn(info).every(({ until }) => until <= now));
     await changeAll(volume, ended.map(unpinning));
     await volume.sync();
   }
@@ -125,20 +112,18 @@ export async function followPins(archive: Archive): Promise<void> {
   const { volume, home } = archive, cursor = await home.get(CURSOR);
   await removeEnded(archive);
   if (!await hasPins(archive)) {
-    await lookAtAll(archive, HELD.walk(volume, FOREVER));
+    await lookAtAll(archive, HELD);
     if (cursor !== null) await home.set(CURSOR, null);
     return;
   }
   const last = await volume.committedSeq();
   if (cursor === null) {
-    await lookAtAll(archive, HELD.walk(volume, FOREVER));
-    await lookAtAll(archive, PINS.walk(volume, FOREVER));
+    await lookAtAll(archive, HELD);
+    await lookAtAll(archive, PINS);
     return await home.set(CURSOR, { seq: last + 1, ino: 0 });
   }
-  for await (const entries of volume.walk("meta_seq", cursor, last)) {
-    const infos = await described(archive, entries), { seq, ino } = entries.at(-1)!;
-    if (infos.length === 0) continue;
+  for await (const { infos, next } of changesFrom(archive, cursor, last)) {
     await look(archive, infos);
-    await home.set(CURSOR, { seq, ino: ino + 1 });
+    await home.set(CURSOR, next);
   }
 }

@@ -11,7 +11,6 @@
 import { FsError } from "../../fs/io/errors.ts";
 import type { InodeChange, InodeInfo } from "../../fs/live/volume.ts";
 import { survivable } from "../base/errors.ts";
-import { Copies } from "../copies/copies.ts";
 import type { Archive } from "../state/home.ts";
 import type { OfflineCursor } from "../state/home_values.ts";
 import { changeAll, describeReadable } from "../state/inodes.ts";
@@ -27,7 +26,10 @@ import {
 } from "../state/record_folders.ts";
 import { lacksStamp } from "../state/origin.ts";
 import { packsInUse, stampForStaging } from "../state/stamp.ts";
-import { Tallier, Tallies } from "../copies/media.ts";
+import { sumOf, Tallier, Tallies } from "../copies/media.ts";
+import { batchesOf } from "../catalog/inode_set.ts";
+import { changesFrom } from "../state/changes.ts";
+import { recordSample } from "../state/growth.ts";
 
 const KEY = "offline.cursor";
 const ALERT = "records of packs";
@@ -39,7 +41,7 @@ export const followedUpTo = async ({ home }: Archive): Promise<OfflineCursor> =>
 export const isOffline = (info: InodeInfo): boolean => info.offlineBlocks > 0;
 
 /** The folders that exist, and those that should because a file names a pack of theirs. */
-export async function allFolders({ archive, folders }: Tallier): Promise<string[]> {
+export async function allFolders({ copies: { archive }, folders }: Tallier): Promise<string[]> {
   const names = new Set(folders.keys());
   for await (const pack of packsInUse(archive.volume)) names.add(folderOf(pack));
   return FOLDERS.filter((name) => names.has(name));
@@ -59,12 +61,8 @@ class Follower {
   /** Why the first record that could not be read was not. */
   failure: FsError | null = null;
 
-  private constructor(private readonly archive: Archive, private tallier: Tallier) {
+  constructor(private readonly archive: Archive, private tallier: Tallier) {
     this.#folders = new RecordFolders(archive);
-  }
-
-  static async of(archive: Archive): Promise<Follower> {
-    return new Follower(archive, await Tallier.of(archive, await Copies.of(archive)));
   }
 
   /** Compares the folders that may have lost a record; with `troubledToo`, also those that had. */
@@ -105,27 +103,22 @@ class Follower {
   }
 
   async retally(inos: readonly number[]): Promise<void> {
-    for (let at = 0; at < inos.length; at += BATCH) {
-      await this.#tally(await describeReadable(this.archive.volume, inos.slice(at, at + BATCH)));
+    for (const batch of batchesOf(inos, BATCH)) {
+      await this.#tally(await describeReadable(this.archive.volume, batch));
     }
   }
 
   async #walk(): Promise<void> {
     const { archive } = this, { volume, home } = archive, last = await volume.committedSeq();
     let cursor = await followedUpTo(archive), knowsFolders = false;
-    for await (const entries of volume.walk("meta_seq", cursor.next, last)) {
-      // Storing the cursor changes the state's inode, which must not be a reason to store it again.
-      const inos = entries.map(({ ino }) => ino).filter((ino) => ino !== home.stateIno);
-      if (inos.length === 0) continue;
+    for await (const { infos, next } of changesFrom(archive, cursor.next, last)) {
       // A list from after `last` has the folders of all records that the walk gives.
-      if (!knowsFolders) this.tallier = await Tallier.of(archive, await Copies.of(archive));
+      if (!knowsFolders) this.tallier = await Tallier.of(archive);
       knowsFolders = true;
-      archive.signal.throwIfAborted();
-      const infos = await describeReadable(volume, inos), offline = infos.filter(isOffline);
+      const offline = infos.filter(isOffline);
       await this.#change(infos.flatMap(queuing));
       await this.#tally(infos);
       await this.#checkRecordsOf(offline);
-      const next = { seq: entries.at(-1)!.seq, ino: entries.at(-1)!.ino + 1 };
       cursor = { ...cursor, next, hasOffline: cursor.hasOffline || offline.length > 0 };
       await home.set(KEY, cursor);
     }
@@ -134,8 +127,8 @@ class Follower {
   /** The cursor passes an offline file only when the loss of its packs' records would be noticed. */
   async #checkRecordsOf(files: readonly InodeInfo[]): Promise<void> {
     const records = new PackRecords(this.archive), troubled = new Map<string, null>();
-    const pieces = files.flatMap((info) => stampForStaging(info)?.pieces ?? []),
-      inos: number[] = [];
+    const pieces = files.flatMap((info) => stampForStaging(info)?.pieces ?? []);
+    const inos: number[] = [];
     for (const pack of new Set(pieces.map(({ pack }) => pack))) {
       const record = await records.get(pack).catch((e) => this.#fail(e));
       if (record === null) troubled.set(folderOf(pack), null);
@@ -216,7 +209,7 @@ class Follower {
  */
 export async function followChanges(archive: Archive, { isThorough = false } = {}): Promise<void> {
   using _lock = await archive.spool.lock(`tally-${archive.id}`);
-  const follower = await Follower.of(archive), { monitor } = archive;
+  const follower = new Follower(archive, await Tallier.of(archive)), { monitor } = archive;
   await follower.checkFolders(isThorough);
   await follower.audit();
   if (isThorough) await follower.followCartridges();
@@ -230,5 +223,17 @@ export async function followChanges(archive: Archive, { isThorough = false } = {
 export async function retally(archive: Archive, inos: readonly number[]): Promise<void> {
   if (inos.length === 0) return;
   using _lock = await archive.spool.lock(`tally-${archive.id}`);
-  await (await Follower.of(archive)).retally(inos);
+  await new Follower(archive, await Tallier.of(archive)).retally(inos);
 }
+
+/** The daily sample of what the data device and the targets hold (state/growth.ts). */
+export const recordStorage = (archive: Archive): Promise<void> =>
+  recordSample(archive, "growth.storage", async (day) => {
+    if (!(await followedUpTo(archive)).isTallied) return null;
+    const stored = new Map(archive.targets.keys().map((name) => [name, 0]));
+    for (const { target, groups } of await new Tallies(await Tallier.of(archive)).media()) {
+      stored.set(target, stored.get(target)! + sumOf(groups, "bytes"));
+    }
+    const { total, free } = await archive.volume.dataSpace();
+    return [day, total - free, Object.fromEntries(stored)];
+  });

@@ -9,7 +9,7 @@
 import type { InodeInfo } from "../../fs/live/volume.ts";
 import { batchesOf } from "../catalog/inode_set.ts";
 import { type InodeRecord, inodeRecord, storedTime } from "../catalog/record.ts";
-import { type Subject, subjectsOf } from "../copies/survey.ts";
+import { isOfArchive, type Subject, subjectsOf } from "../copies/survey.ts";
 import { type Inventory, isCopyOf } from "../restore/inventory.ts";
 import { replayedInventory } from "../restore/load.ts";
 import { findSources } from "../state/sources.ts";
@@ -44,11 +44,8 @@ async function findStamp(
   record: InodeRecord,
   info: InodeInfo,
 ): Promise<Stamp | null> {
-  const { record: { version, size }, pieces, wanted } = await inventory.itemOf(
-    era,
-    record,
-    () => false,
-  );
+  const item = await inventory.itemOf(era, record, () => false);
+  const { record: { version, size }, pieces, wanted } = item;
   if (!pieces?.length) return null;
   const stamp = { dataVersion: BigInt(version), size, pieces };
   if (wanted !== undefined || isChanging(pieces)) {
@@ -96,12 +93,8 @@ async function findAnywhere(inventory: Inventory, present: number, file: Subject
     const state = statesOf(inventory, identity).findLast((other) =>
       isSameState(other, record) && `${other.crtime}` === `${record.crtime}`
     );
-    const stamp = await findStamp(
-      inventory,
-      identity.era,
-      state ?? { ...record, ino: identity.ino },
-      info,
-    );
+    const known = state ?? { ...record, ino: identity.ino };
+    const stamp = await findStamp(inventory, identity.era, known, info);
     if (stamp?.dataSeq === info.dataSeq && state !== undefined) return stamp;
     if (stamp?.dataSeq === 0) earlier ??= stamp;
   }
@@ -110,19 +103,19 @@ async function findAnywhere(inventory: Inventory, present: number, file: Subject
 
 /**
  * Looks at the inodes, and loads the catalog if some lack their stamp. Returns those, each with the
- * stamp that it got or would get. `unread`: what cannot be read now and may have its stamp.
+ * stamp that it got or would get. `unread`: what the file is, if something that may have its stamp
+ * cannot be read now.
  */
 export async function restoreLostStamps(
   archive: Archive,
   inos: Iterable<number>,
-  { dryRun }: { dryRun: boolean },
+  dryRun: boolean,
 ): Promise<{ file: Subject; stamp: Stamp | null; unread: string | null }[]> {
   const { volume, home } = archive, files: Subject[] = [];
   for (const batch of batchesOf(inos, BATCH)) {
     const infos = (await describePresent(volume, batch)).filter(lacksStamp);
     const found = infos.length === 0 ? [] : (await subjectsOf(archive, infos)).files;
-    // A restore builds its files in the archive's own directory, and stamps them there.
-    files.push(...found.filter(({ paths, verdict }) => paths.length > 0 || verdict === null));
+    files.push(...found.filter((file) => !isOfArchive(file)));
   }
   if (files.length === 0) return [];
   const sources = await findSources(archive);
@@ -139,14 +132,17 @@ export async function restoreLostStamps(
     const { info } = file, stamp = await findAnywhere(inventory, era, file);
     const { packs, history, packed } = inventory;
     const [pack] = packed.unread, isAway = !packs.isListComplete || history.hasObstacle;
-    const unread = pack ? `pack ${pack.id}` : isAway ? "a pack" : null;
+    const what = `offline without a stamp, and ${
+      pack ? `pack ${pack.id}` : "a pack"
+    } that may hold it`;
+    const unread = pack || isAway ? `${what} is cold or away` : null;
     results.push({ file, stamp, unread: stamp?.dataSeq === info.dataSeq ? null : unread });
+    if (dryRun) continue;
     // So that `status` knows: the stamp may have gone without a change of the inode.
-    if (!dryRun && !UNSTAMPED.has(info)) {
+    if (!UNSTAMPED.has(info)) {
       await changeAll(volume, [{ ino: info.ino, set: [UNSTAMPED.entry(0)] }]);
     }
-    if (stamp === null || dryRun) continue;
-    await changeAll(volume, [{ ino: info.ino, ...stamping(stamp, []) }]);
+    if (stamp !== null) await changeAll(volume, [{ ino: info.ino, ...stamping(stamp, []) }]);
   }
   return results;
 }

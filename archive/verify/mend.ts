@@ -5,7 +5,6 @@
  */
 
 import { FsError } from "../../fs/io/errors.ts";
-import type { SpoolFile } from "../base/env.ts";
 import { isTargetFailure, survivable } from "../base/errors.ts";
 import { unreadable } from "../base/first_readable.ts";
 import { Copies } from "../copies/copies.ts";
@@ -13,14 +12,16 @@ import { verifyCopy } from "../copies/copy_checks.ts";
 import type { Agent } from "../copies/destinations.ts";
 import { PackReader } from "../copies/pack_reader.ts";
 import { dependentsOf, queueFilesOf } from "../copies/stamped_files.ts";
-import { type Subject, survey } from "../copies/survey.ts";
+import type { Subject } from "../copies/survey.ts";
 import { orderThaw } from "../read/thaw.ts";
 import { packPrefix } from "../pack/manifest.ts";
 import { requireOwned } from "../state/ownership.ts";
 import { type Copy, type PackRecord, recordOf } from "../state/pack_records.ts";
-import { FOREVER, INCOMPLETE } from "../state/queues.ts";
+import { INCOMPLETE } from "../state/queues.ts";
 import { stampForStaging } from "../state/stamp.ts";
 import { stateOn } from "../copies/safety.ts";
+import type { Target } from "../base/target.ts";
+import { inodesIn } from "../state/changes.ts";
 
 /** Of one pack, or of the catalog (`pack` is "catalog"), on one target. */
 export interface Finding {
@@ -36,11 +37,17 @@ export interface Finding {
 
 export const SIZE_ONLY = "it has become cold, so only its size was checked";
 const LONGEST_PAUSE_MS = 3_600_000;
-const FOUND_DAMAGED = { result: "bad", reason: "it was found damaged" } as const;
+
+export type Result = Pick<Finding, "result" | "reason">;
+
+const GOOD: Result = { result: "good", reason: null };
+const FOUND_DAMAGED: Result = { result: "bad", reason: "it was found damaged" };
+const unchecked = (reason: string): Result => ({ result: "unchecked", reason });
 
 export class Mending {
   readonly findings: Finding[] = [];
 
+  /** `failing`: the targets where a copy could not be read again just now. */
   constructor(
     private readonly agent: Agent,
     private readonly copies: Copies,
@@ -53,63 +60,57 @@ export class Mending {
     const { agent, copies, record } = this;
     // A restore knows some packs from their manifests alone.
     const isUnknown = record.copies.size === 0;
-    for (const target of agent.targets.keys().filter((name) => copies.belongs(name, record))) {
+    for (const name of copies.namesOf(record)) {
       agent.signal.throwIfAborted();
-      const finding: Finding = { pack: record.id, target, result: "good", reason: null };
-      const copy = copies.on(target, record);
-      this.findings.push(finding);
-      const isUnread = copies.isUnread(target, record);
-      if (copy === undefined) await this.#find(finding, reads || isUnknown || isUnread, dryRun);
-      else if (copy.state === "bad" && (!reads || agent.targets.get(target)!.isCold)) {
-        Object.assign(finding, FOUND_DAMAGED);
-      } else if (reads) await this.#read(finding, copy.key, dryRun);
-      else if (copy.failure) await this.#readAgain(finding, copy);
-      if (isUnread && !dryRun && finding.result !== "unchecked") {
-        await copies.records.setUnread(record, target, false);
+      const target = agent.targets.get(name)!, copy = copies.on(name, record);
+      const isUnread = copies.isUnread(name, record), looks = reads || isUnknown || isUnread;
+      const checking = copy
+        ? this.#check(target, copy, reads, dryRun)
+        : this.#find(target, looks, dryRun);
+      const found = await checking.catch((e) => unchecked(survivable(e).message));
+      this.findings.push({ pack: record.id, target: name, ...found });
+      if (isUnread && !dryRun && found.result !== "unchecked") {
+        await copies.records.setUnread(record, name, false);
       }
     }
   }
 
-  /** Ever more rarely, and no further copy of a target where one has just failed: each try may be billed. */
-  async #readAgain(finding: Finding, { key, failure }: Copy): Promise<void> {
-    const { since, at } = failure!, pauseMs = Math.min(at - since, LONGEST_PAUSE_MS);
-    if (this.failing.has(finding.target) || Math.abs(this.agent.clock.now() - at) < pauseMs) {
-      return void Object.assign(finding, { result: "unchecked", reason: "it could not be read" });
+  async #check(target: Target, { key, state, failure }: Copy, reads: boolean, dryRun: boolean) {
+    if (state === "bad" && (!reads || target.isCold)) return FOUND_DAMAGED;
+    if (reads) return await this.#read(target, key, dryRun);
+    if (!failure) return GOOD;
+    // Ever more rarely, and no further copy of a target where one has just failed: each try may be billed.
+    const pauseMs = Math.min(failure.at - failure.since, LONGEST_PAUSE_MS);
+    if (this.failing.has(target.name) || Math.abs(this.agent.clock.now() - failure.at) < pauseMs) {
+      return unchecked("it could not be read");
     }
-    await this.#read(finding, key, false);
-    if (finding.result === "unchecked") this.failing.add(finding.target);
+    const found = await this.#read(target, key, false).catch((e) =>
+      unchecked(survivable(e).message)
+    );
+    if (found.result === "unchecked") this.failing.add(target.name);
+    return found;
   }
 
   /** Of a copy that is not recorded. `looks`: the target may have it all the same. */
-  async #find(finding: Finding, looks: boolean, dryRun: boolean): Promise<void> {
-    const { agent, record } = this, target = agent.targets.get(finding.target)!;
-    Object.assign(finding, { result: "bad", reason: "it was never made" });
-    if (!looks) return;
-    try {
-      await requireOwned(agent, target.name);
-      for await (const key of target.list(packPrefix(record.id))) {
-        await this.#read(Object.assign(finding, { result: "good", reason: null }), key, dryRun);
-        if (finding.result !== "bad") return;
-      }
-    } catch (e) {
-      Object.assign(finding, { result: "unchecked", reason: survivable(e).message });
+  async #find(target: Target, looks: boolean, dryRun: boolean): Promise<Result> {
+    let found: Result = { result: "bad", reason: "it was never made" };
+    if (!looks) return found;
+    await requireOwned(this.agent, target.name);
+    for await (const key of target.list(packPrefix(this.record.id))) {
+      if ((found = await this.#read(target, key, dryRun)).result !== "bad") break;
     }
+    return found;
   }
 
-  async #read(finding: Finding, key: string, dryRun: boolean): Promise<void> {
-    const { agent, copies, record } = this, target = agent.targets.get(finding.target)!;
-    try {
-      const found = await verifyCopy(copies, record, { target, key }, dryRun);
-      if (found instanceof FsError) {
-        Object.assign(finding, { result: "bad", reason: found.message });
-      }
-      if (found !== "size" || target.isCold) return;
-      const state = copies.on(target.name, record)?.state;
-      if (state === "bad") Object.assign(finding, FOUND_DAMAGED);
-      else Object.assign(finding, { result: state ? "good" : "unchecked", reason: SIZE_ONLY });
-    } catch (e) {
-      Object.assign(finding, { result: "unchecked", reason: survivable(e).message });
-    }
+  async #read(target: Target, key: string, dryRun: boolean): Promise<Result> {
+    const { copies, record } = this,
+      found = await verifyCopy(copies, record, { target, key }, dryRun);
+    if (found instanceof FsError) return { result: "bad", reason: found.message };
+    if (found !== "size" || target.isCold) return GOOD;
+    const state = copies.on(target.name, record)?.state;
+    return state === "bad"
+      ? FOUND_DAMAGED
+      : { result: state ? "good" : "unchecked", reason: SIZE_ONLY };
   }
 
   #with(result: Finding["result"]): Finding[] {
@@ -122,41 +123,27 @@ export class Mending {
 
   async repair({ mayThaw }: { mayThaw: boolean }): Promise<void> {
     const { agent, copies, record } = this;
-    const ids = await Promise.all(
-      this.#with("bad").map((f) => agent.destinations.writable(f.target)),
-    );
+    const lacking = this.#with("bad").map(({ target }) => target);
+    const ids = await Promise.all(lacking.map((name) => agent.destinations.writable(name)));
     if (ids.some((id) => !(id instanceof FsError))) await this.#copyAnew(mayThaw);
     if (this.hasNoWholeCopy) {
       await copies.records.setHadHistory(record, await this.hasHistory());
       await queueFilesOf(agent, record.id);
     }
-    const isWhole = this.findings.every(({ target }) =>
-      stateOn(copies, target, record) === "verified"
-    );
+    const isWhole = copies.namesOf(record).every((n) => stateOn(copies, n, record) === "verified");
     await copies.records.setComplete(record, isWhole || this.hasNoWholeCopy);
   }
 
   async #copyAnew(mayThaw: boolean): Promise<void> {
     const { agent, copies, record } = this;
-    using file = agent.spool.create();
-    if (!await this.#spoolGoodCopy(file, mayThaw)) return;
-    const pack = { ...record, read: (into: Uint8Array, at: number) => file.read(into, at) };
-    for (const finding of this.#with("bad")) {
-      const stored = await agent.destinations.store(finding.target, pack);
-      if (stored instanceof FsError) continue;
-      await copies.records.setCopy(record, stored.id, stored.copy);
-      finding.result = "repaired";
-    }
-  }
-
-  async #spoolGoodCopy(file: SpoolFile, mayThaw: boolean): Promise<boolean> {
-    const { agent, copies, record } = this;
     const good = this.#with("good").filter(({ target }) => copies.isVerified(target, record));
-    const locations = good.map(({ target }) => (
-      { target: agent.targets.get(target)!, key: copies.on(target, record)!.key }
-    ));
-    const failure = await new PackReader(copies)
-      .spool({ id: record.id, record, locations }, record, file)
+    const locations = copies.locationsOn(good.map(({ target }) => target), record);
+    using file = agent.spool.create();
+    const failure = await new PackReader(copies).spool(
+      { id: record.id, record, locations },
+      record,
+      file,
+    )
       .catch((e: unknown) => mayThaw ? orderThaw(agent, e) : Promise.reject(e))
       .then(() => null, unreadable);
     const reason = isTargetFailure(failure, "thawing")
@@ -164,9 +151,16 @@ export class Mending {
       : failure?.message;
     for (const finding of good) {
       if (!copies.isVerified(finding.target, record)) Object.assign(finding, FOUND_DAMAGED);
-      else if (failure !== null) Object.assign(finding, { result: "unchecked", reason });
+      else if (reason !== undefined) Object.assign(finding, unchecked(reason));
     }
-    return failure === null;
+    if (failure !== null) return;
+    const pack = { ...record, read: (into: Uint8Array, at: number) => file.read(into, at) };
+    for (const finding of this.#with("bad")) {
+      const stored = await agent.destinations.store(finding.target, pack);
+      if (stored instanceof FsError) continue;
+      await copies.records.setCopy(record, stored.id, stored.copy);
+      finding.result = "repaired";
+    }
   }
 
   /** Call it after `check`. Reclaiming removes the record first, and may have done so meanwhile. */
@@ -192,18 +186,14 @@ export class Mending {
 /** Makes the copies that are known to be missing or bad. */
 export async function mendIncomplete(agent: Agent): Promise<void> {
   const failing = new Set<string>();
-  for await (const entries of INCOMPLETE.walk(agent.volume, FOREVER)) {
+  for await (const infos of inodesIn(agent, INCOMPLETE)) {
     const copies = await Copies.of(agent);
-    for (const { info } of (await survey(agent, entries)).files) {
-      const record = recordOf(info);
-      if (record === null) continue;
+    for (const record of infos.map(recordOf).filter((record) => record !== null)) {
       const mending = new Mending(agent, copies, record, failing);
       await mending.check({ reads: false, dryRun: false });
       await mending.repair({ mayThaw: false });
-      for (const { result, target, reason } of mending.findings) {
-        if (result === "repaired") {
-          agent.monitor.log(`copied pack ${record.id} to ${target}: ${reason}`);
-        }
+      for (const { target, reason } of mending.findings.filter((f) => f.result === "repaired")) {
+        agent.monitor.log(`copied pack ${record.id} to ${target}: ${reason}`);
       }
     }
   }

@@ -35,11 +35,9 @@ export async function takeListable(inventory: PackInventory, onlyMentioned = fal
 /** Marks the recorded copies of the pack as bad that their target does not have. Returns how many. */
 export async function markMissing(inventory: PackInventory, pack: InventoryPack): Promise<number> {
   const { copies } = inventory;
+  const listed = new Set(pack.locations.map(({ target, key }) => `${target.name} ${key}`));
   const isMissing = (name: string, record: PackRecord | null) =>
-    copies.isVerified(name, record) &&
-    !pack.locations.some(({ target, key }) =>
-      target.name === name && key === copies.on(name, record)!.key
-    );
+    copies.isVerified(name, record) && !listed.has(`${name} ${copies.on(name, record)!.key}`);
   let missing = 0;
   for (const name of inventory.listed.filter((name) => isMissing(name, pack.record))) {
     // It may have been reclaimed, drained or stored anew since it was listed.
@@ -55,13 +53,11 @@ export async function markMissing(inventory: PackInventory, pack: InventoryPack)
 
 /** Has mend.ts read the listed copies that the record lacks, if it has no good one left. */
 async function noteUnrecorded({ copies }: PackInventory, { record, locations }: InventoryPack) {
-  if (record === null || copies.names.some((name) => copies.isVerified(name, record))) return;
-  const names = new Set(
-    locations.map(({ target }) => target.name).filter((n) => !copies.on(n, record)),
-  );
-  if (names.size === 0 || await copies.records.reread(record.id) === null) return;
+  if (record === null || copies.verifiedOn(record).length > 0) return;
+  const names = locations.map(({ target }) => target.name).filter((n) => !copies.on(n, record));
+  if (names.length === 0 || await copies.records.reread(record.id) === null) return;
   // The pack may have been drained onto them.
-  await copies.records.add({ ...record, targets: [...new Set(record.targets).union(names)] });
+  await copies.records.add({ ...record, targets: [...new Set([...record.targets, ...names])] });
   for (const name of names) await copies.records.setUnread(record, name, true);
 }
 

@@ -7,7 +7,6 @@
  */
 
 import { FsError } from "../../fs/io/errors.ts";
-import type { Volume } from "../../fs/live/volume.ts";
 import { Copies } from "../copies/copies.ts";
 import { verifyCopy } from "../copies/copy_checks.ts";
 import type { Agent } from "../copies/destinations.ts";
@@ -44,25 +43,24 @@ const pauseOf = ({ policy: { verify: { everyMs } } }: Agent, state: Copy["state"
 async function currentTallies(agent: Agent, isWanted?: (record: PackRecord) => boolean) {
   await agent.volume.sync();
   await followChanges(agent, { isThorough: true });
-  return new Tallies(await Tallier.of(agent, await Copies.of(agent)), isWanted);
+  return new Tallies(await Tallier.of(agent), isWanted);
 }
 
-/** Only a clock that was ahead can have put a copy's last reading at `future` or later. */
-async function* readOutside(volume: Volume, group: bigint, past: number, future: number) {
-  yield* oldestFirst(volume, group, 0, past);
-  yield* oldestFirst(volume, group, future);
-}
+const isDue = (agent: Agent, { state, at }: Pick<Copy, "state" | "at">, now: number): boolean =>
+  at <= now - pauseOf(agent, state) || at > agent.clock.now() + SKEW_MS;
 
 /** The records of the groups' copies that were due at `now`, the longest unread first. */
 async function* dueIn(agent: Agent, groups: readonly GroupSum[], now: number) {
-  const { volume } = agent;
+  const { volume, clock } = agent;
   for (const { number, state, targetId } of groups) {
-    const pauseMs = pauseOf(agent, state);
-    const batches = readOutside(volume, number, now - pauseMs, agent.clock.now() + SKEW_MS);
-    for await (const info of describedInTurn(volume, batches)) {
-      const record = recordOf(info), copy = record?.copies.get(targetId);
-      if (copy?.state !== state) continue;
-      if (copy.at <= now - pauseMs || copy.at > agent.clock.now() + SKEW_MS) yield record!;
+    // Only a clock that was ahead can have put a copy's last reading into the future.
+    for (
+      const [from, to] of [[0, now - pauseOf(agent, state)], [clock.now() + SKEW_MS, Infinity]]
+    ) {
+      for await (const info of describedInTurn(volume, oldestFirst(volume, number, from, to))) {
+        const record = recordOf(info), copy = record?.copies.get(targetId);
+        if (copy?.state === state && isDue(agent, copy, now)) yield record!;
+      }
     }
   }
 }
@@ -70,16 +68,13 @@ async function* dueIn(agent: Agent, groups: readonly GroupSum[], now: number) {
 /** The records of a cartridge's groups, as their copies were written. `only`: those that are due. */
 async function onCartridge(agent: Agent, groups: readonly GroupSum[], only: "due" | "all") {
   const { volume, clock } = agent, found = new Map<string, PackRecord>();
-  const tallies = new Tallies(await Tallier.of(agent, await Copies.of(agent)));
+  const tallies = new Tallies(await Tallier.of(agent));
   const copyOf = ({ copies }: PackRecord) => copies.get(groups[0].targetId)!;
-  for (const { number, state } of groups) {
+  for (const { number } of groups) {
     for await (const info of describedInTurn(volume, oldestFirst(volume, number))) {
       const record = await tallies.see(info);
-      if (record === null || !talliedGroups(info).some((group) => group.number === number)) {
-        continue;
-      }
-      const isDue = isOlder(copyOf(record).at, pauseOf(agent, state), clock.now());
-      if (isDue || only === "all") found.set(record.id, record);
+      if (!record || !talliedGroups(info).some((group) => group.number === number)) continue;
+      if (only === "all" || isDue(agent, copyOf(record), clock.now())) found.set(record.id, record);
     }
   }
   // Those that have moved to another cartridge are read with that one.
@@ -92,8 +87,8 @@ export async function verifyDue(agent: Agent, term?: Term): Promise<void> {
   const { clock } = agent;
   if (agent.policy.verify.bytesPerSecond === 0) return;
   const media = await (await currentTallies(agent)).media(), now = clock.now();
-  const isDue = ({ state, oldest, newest }: GroupSum) =>
-    [oldest, newest].some((at) => isOlder(at, pauseOf(agent, state), now));
+  const hasDue = ({ state, oldest, newest }: GroupSum) =>
+    [oldest, newest].some((at) => isDue(agent, { state, at }, now));
   const oldest = ({ groups }: Medium) => Math.min(...groups.map((group) => group.oldest));
   // The packs that are due can take years.
   let lookedAt = now;
@@ -108,13 +103,14 @@ export async function verifyDue(agent: Agent, term?: Term): Promise<void> {
     const { barcode } = medium, target = agent.targets.get(medium.target)!;
     // The right size does not clear a cold copy.
     const readable = medium.groups.filter(({ state }) => !target.isCold || state === "verified");
-    const due = readable.filter(isDue).sort((a, b) => a.oldest - b.oldest);
-    // A command may have read what has failed here, or reclaimed it.
-    if (due.length === 0) agent.monitor.clear(subjectOf(medium));
+    const due = readable.filter(hasDue).sort((a, b) => a.oldest - b.oldest);
+    if (due.length === 0) {
+      // A command may have read what has failed here, or reclaimed it.
+      agent.monitor.clear(subjectOf(medium));
+      continue;
+    }
     // Asking an operator would stop the copying. `status` shows how long it has not been read.
-    if (
-      due.length === 0 || barcode !== null && await tapesOf(target)?.isAtHand(barcode) === false
-    ) continue;
+    if (barcode !== null && await tapesOf(target)?.isAtHand(barcode) === false) continue;
     // A cartridge is loaded for all of its packs, which are then due together again.
     const isWhole = due.some(({ state }) => state === "verified");
     const records = barcode === null
@@ -129,9 +125,8 @@ async function lookAround(agent: Agent): Promise<void> {
   const { home, clock, policy, monitor } = agent, now = clock.now();
   await watchLosses(agent);
   const at = await home.get("verify.catalog");
-  if (
-    at !== null && !isOlder(at, policy.verify.everyMs, now) || await newestPointTime(agent) === null
-  ) return;
+  if (at !== null && !isOlder(at, policy.verify.everyMs, now)) return;
+  if (await newestPointTime(agent) === null) return;
   try {
     if (at !== null) {
       await unlessJustFailed(agent, "verify.failed", async () => {
@@ -188,10 +183,9 @@ async function verifyMedium(
 
 /** Returns what was checked, or the damage; null if the copy is gone. */
 async function verifyRecorded(agent: Agent, name: string, id: string) {
-  const copies = await Copies.of(agent);
-  const record = await copies.records.reread(id), key = copies.on(name, record)?.key;
-  if (record === null || key === undefined) return null;
-  return await verifyCopy(copies, record, { target: agent.targets.get(name)!, key });
+  const copies = await Copies.of(agent), record = await copies.records.get(id);
+  const [location] = copies.locationsOn([name], record);
+  return location ? await verifyCopy(copies, record!, location) : null;
 }
 
 async function rest(agent: Agent, bytes: number): Promise<0> {

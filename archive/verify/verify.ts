@@ -6,11 +6,10 @@
 import { FsError } from "../../fs/io/errors.ts";
 import { newestPointTime } from "../points/point.ts";
 import { survivable } from "../base/errors.ts";
-import { FOREVER, START } from "../state/queues.ts";
 import { newestStamp, packTag } from "../state/stamp.ts";
 import { lacksStamp } from "../state/origin.ts";
 import { restoreLostStamps } from "./lost_stamps.ts";
-import { type Finding, Mending } from "./mend.ts";
+import { type Finding, Mending, type Result } from "./mend.ts";
 import { inspectCatalog, mendCatalog } from "./mend_catalog.ts";
 import type { Archive } from "../state/home.ts";
 import { lossOn } from "../state/losses.ts";
@@ -19,10 +18,10 @@ import { Copies } from "../copies/copies.ts";
 import { copyQueued } from "../copy/copy_pass.ts";
 import { requeue } from "../copy/requeue.ts";
 import { type Agent, agentOf } from "../copies/destinations.ts";
-import { nameOf, survey, surveyTrees } from "../copies/survey.ts";
+import { nameOf, surveyAll, surveyTrees } from "../copies/survey.ts";
 import { reconcile, takeListable } from "./reconcile.ts";
 import { type InventoryPack, PackInventory } from "../copies/inventory.ts";
-import type { FileFinding } from "./verify_online.ts";
+import { type FileFinding, unreadableFinding } from "./verify_online.ts";
 import { GIVE_UP } from "../catalog/advice.ts";
 import { rescueFilesOf } from "./duplicates.ts";
 import { dependentsOf, retag } from "../copies/stamped_files.ts";
@@ -35,31 +34,20 @@ export interface VerifyOptions {
   readonly tellFile?: (finding: FileFinding) => void;
 }
 
-async function* allFiles(agent: Agent) {
-  await agent.volume.sync();
-  for await (const entries of agent.volume.walk("data_seq", START, FOREVER)) {
-    yield await survey(agent, entries);
-  }
-}
-
 /** Mentions the packs that files name, and gives files back the stamps and tags that they lost. */
-async function scanFiles(
-  agent: Agent,
-  options: VerifyOptions,
-  inventory: PackInventory,
-): Promise<void> {
-  const { roots, dryRun, tellFile = () => {} } = options;
+async function scanFiles(inventory: PackInventory, options: VerifyOptions): Promise<void> {
+  const { agent } = inventory, { roots, dryRun, tellFile = () => {} } = options;
   const unstamped: number[] = [], untagged: number[] = [];
   using phase = agent.monitor.begin("finding the packs of the files", "file");
-  for await (const found of roots ? surveyTrees(agent, roots) : allFiles(agent)) {
-    const { files, above, unreadable } = found;
+  if (!roots) await agent.volume.sync();
+  for await (
+    const { files, above, unreadable } of roots ? surveyTrees(agent, roots) : surveyAll(agent)
+  ) {
     phase.count += files.length;
     // An online file that has lost its stamp has not changed, so no pass would copy it again.
     const online = files.filter(({ info, stamp }) => stamp === null && info.offlineBlocks === 0);
     if (!dryRun && online.length > 0) await requeue(agent, { files: online, above });
-    for (const { ino, error: { message: reason } } of unreadable) {
-      tellFile({ ino, path: `inode ${ino}`, result: "unchecked", reason, isFailure: true });
-    }
+    for (const inode of unreadable) tellFile(unreadableFinding(inode));
     for (const { info } of files) {
       const pieces = newestStamp(info.xattrs)?.pieces ?? [];
       for (const { pack } of pieces) inventory.mention(pack);
@@ -68,13 +56,13 @@ async function scanFiles(
     }
   }
   if (!dryRun) await retag(agent.volume, untagged);
-  for (const { file, stamp, unread } of await restoreLostStamps(agent, unstamped, { dryRun })) {
+  for (const { file, stamp, unread } of await restoreLostStamps(agent, unstamped, dryRun)) {
     const { info } = file, isCurrent = stamp?.dataSeq === info.dataSeq;
     for (const { pack } of stamp?.pieces ?? []) inventory.mention(pack);
     const reason = isCurrent
       ? "it had lost its stamp"
       : unread !== null
-      ? `it is offline without a stamp, and ${unread} that may hold it is cold or away`
+      ? `it is ${unread}`
       : stamp !== null || newestStamp(info.xattrs) !== null
       ? "it is offline, and only other contents have a copy: move it aside and restore it"
       : "it is offline, and has no copy";
@@ -111,7 +99,7 @@ async function madeUpRecord(
 /** With their records as they are when their turn comes. */
 async function* packsInTurn(agent: Agent, options: VerifyOptions): AsyncIterable<Mending> {
   using inventory = new PackInventory(agent);
-  await scanFiles(agent, options, inventory);
+  await scanFiles(inventory, options);
   await takeListable(inventory, options.roots !== undefined);
   const failures = options.dryRun ? null : await reconcile(inventory);
   const amount = { files: 0, bytes: 0 };
@@ -168,11 +156,7 @@ export async function verify(
   await agent.volume.sync();
 }
 
-async function verifyPoints(
-  agent: Agent,
-  target: string,
-  dryRun: boolean,
-): Promise<Pick<Finding, "result" | "reason">> {
+async function verifyPoints(agent: Agent, target: string, dryRun: boolean): Promise<Result> {
   const reason = "it was damaged or missing";
   try {
     const { wasWhole, loss } = await (dryRun ? inspectCatalog : mendCatalog)(agent, target);

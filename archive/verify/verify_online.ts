@@ -20,7 +20,7 @@ import { type Agent, agentOf } from "../copies/destinations.ts";
 import type { Fetcher } from "../read/fetch.ts";
 import { fetcherOf } from "../read/recorded.ts";
 import { stageFile } from "../stage/stage_file.ts";
-import { nameOf, type Subject, survey, surveyTrees } from "../copies/survey.ts";
+import { nameOf, type Subject, type Survey, survey, surveyTrees } from "../copies/survey.ts";
 import { orderThaw } from "../read/thaw.ts";
 import { type Piece, sha256Of } from "../pack/manifest.ts";
 import { endOf } from "../pack/sparse_map.ts";
@@ -29,6 +29,7 @@ import { type Archive, PRIVATE_DIRECTORY } from "../state/home.ts";
 import { changeAll, changeOne, describeOne, ensure } from "../state/inodes.ts";
 import { DAMAGED } from "../state/queues.ts";
 import { recordedStamp } from "../copies/earlier_inodes.ts";
+import { batchesOf } from "../catalog/inode_set.ts";
 
 /** Files up to this size are read many at a time. */
 const SMALL_BYTES = 256 << 10, SMALL_AT_ONCE = 32;
@@ -55,6 +56,10 @@ export interface OnlineOptions {
 
 type Result = Omit<FileFinding, "ino" | "path">;
 
+export const unreadableFinding = ({ ino, error }: Survey["unreadable"][number]): FileFinding => (
+  { ino, path: `inode ${ino}`, result: "unchecked", reason: error.message, isFailure: true }
+);
+
 /** `roots` are inodes; of a directory all below it is meant. Files without online data are left out. */
 export async function verifyOnline(
   archive: Archive,
@@ -64,9 +69,7 @@ export async function verifyOnline(
 ): Promise<void> {
   const agent = agentOf(archive), { compared } = agent.monitor.done;
   for await (const { files, unreadable } of surveyTrees(agent, roots)) {
-    for (const { ino, error: { message: reason } } of unreadable) {
-      tell({ ino, path: `inode ${ino}`, result: "unchecked", reason, isFailure: true });
-    }
+    for (const inode of unreadable) tell(unreadableFinding(inode));
     const copies = await Copies.of(agent), online = files.filter(hasOnlineData);
     const good = await goodSmallFiles(agent, online);
     for (const file of online) {
@@ -96,8 +99,7 @@ async function goodSmallFiles({ volume }: Agent, files: readonly Subject[]): Pro
   const small = files.filter(({ info, stamp }) =>
     info.size <= SMALL_BYTES && stamp?.pieces[0].length === info.size
   );
-  for (let from = 0; from < small.length; from += SMALL_AT_ONCE) {
-    const group = small.slice(from, from + SMALL_AT_ONCE);
+  for (const group of batchesOf(small, SMALL_AT_ONCE)) {
     (await volume.readWhole(group.map(({ info }) => info))).forEach((data, i) => {
       if (data instanceof FsError || sha256Of(data) !== group[i].stamp!.pieces[0].sha256) return;
       good.add(group[i]);

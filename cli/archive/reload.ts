@@ -13,7 +13,6 @@ import { ElsewhereTarget } from "../../archive/base/elsewhere.ts";
 import type { Configured } from "../../archive/base/env.ts";
 import { TargetError } from "../../archive/base/errors.ts";
 import type { Target } from "../../archive/base/target.ts";
-import { Copies } from "../../archive/copies/copies.ts";
 import { runningAgents } from "../../archive/nodes/roster.ts";
 import type { Config } from "../../archive/policy/config.ts";
 import type { Archive } from "../../archive/state/home.ts";
@@ -58,7 +57,7 @@ async function requireUsable(archive: Archive, target: Target): Promise<void> {
 /** A file that was cut off may lack a target, and readers of what only that has would get EIO. */
 async function requireDrained(archive: Archive, names: readonly string[]): Promise<void> {
   if (names.length === 0) return;
-  const { media } = (await packStatus(archive, await Copies.of(archive))).health;
+  const { media } = await packStatus(archive);
   const inUse = media.find(({ target, packs }) => names.includes(target) && packs > 0);
   if (inUse === undefined) return;
   const advice = "drain it first, or send SIGHUP to do without them";
