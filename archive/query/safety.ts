@@ -1,7 +1,6 @@
 /** Tells an ordinary user how safe the files are that she may read. */
 
-import { ROOT_INO } from "../../format/constants.ts";
-import type { InodeInfo, Link } from "../../fs/live/volume.ts";
+import type { InodeInfo } from "../../fs/live/volume.ts";
 import { batchesOf } from "../catalog/inode_set.ts";
 import { ACCESS_ACL } from "../catalog/record.ts";
 import { Copies } from "../copies/copies.ts";
@@ -28,24 +27,16 @@ export async function tellSafety(
 ): Promise<void> {
   for (const batch of batchesOf(inos, BATCH)) {
     const { files } = await survey(archive, batch.map((ino) => ({ ino })));
-    const { directories } = await Coverage.of(archive, files.map(({ info }) => info));
-    const open = new Map(
-      directories.filter((dir) => maySearch(viewer, rightsOf(dir))).map((dir) => [dir.ino, dir]),
-    );
-    // Directories that were read during a move can form a circle.
-    const isReached = ({ links }: InodeInfo, depth = 0): boolean =>
-      depth <= open.size &&
-      links.some(({ parent }) =>
-        open.has(parent) && (parent === ROOT_INO || isReached(open.get(parent)!, depth + 1))
-      );
+    const above = await Coverage.of(archive, files.map(({ info }) => info));
+    const open = new Set(above.directories.filter((dir) => maySearch(viewer, rightsOf(dir))));
     const copies = await Copies.of(archive);
     for (const file of files) {
-      const { info } = file;
+      const { info } = file, lines = above.linesOf(info);
       // She could try all numbers, and must not learn of files whose names she cannot know.
-      const isListed = ({ parent }: Link) =>
-        open.has(parent) && mayList(viewer, rightsOf(open.get(parent)!));
-      const isKnown = info.uid === viewer.uid || info.links.some(isListed);
-      if (!isKnown || !mayRead(viewer, rightsOf(info)) || !isReached(info)) continue;
+      const isKnown = info.uid === viewer.uid ||
+        lines.some(([parent]) => open.has(parent) && mayList(viewer, rightsOf(parent)));
+      const isReached = lines.some((line) => line.every((dir) => open.has(dir)));
+      if (!isKnown || !isReached || !mayRead(viewer, rightsOf(info))) continue;
       const { level, copies: states } = await safetyOf(copies, file);
       await send({ ino: info.ino, safety: level, copies: states });
     }

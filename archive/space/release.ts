@@ -29,6 +29,7 @@ import { Proofs } from "./proofs.ts";
 import { type Agent, renewedAgent } from "../copies/destinations.ts";
 import { type Outcome, outcome, type Subject, survey, type Tell } from "../copies/survey.ts";
 import { filesBeingWritten, readSpaceState } from "../state/space.ts";
+import { batchesOf } from "../catalog/inode_set.ts";
 
 /** Files whose beginning stays online are released one by one. */
 const FILES_AT_ONCE = 8;
@@ -151,10 +152,8 @@ async function release(
 ): Promise<(FsError | null)[]> {
   const headed = new Map<Subject, FsError | null>();
   await inFlight(FILES_AT_ONCE, files.filter((file) => headOf(file).length > 0), async (file) => {
-    headed.set(
-      file,
-      await releaseExcept(volume, file, [headOf(file)]).then(() => null, survivable),
-    );
+    const failure = await releaseExcept(volume, file, [headOf(file)]).then(() => null, survivable);
+    headed.set(file, failure);
   });
   const changed = await volume.change(files.map((file) => {
     const { ino, dataVersion } = file.info, remove = RELEASABLE.entriesOf(file.info);
@@ -306,10 +305,8 @@ export async function hasFreeable(
     !isDamaged(file.info);
   for (const walk of walks) {
     for await (const entries of walk) {
-      for (let at = 0; at < entries.length; at += SEARCH_BATCH) {
-        const files = (await survey(agent, entries.slice(at, at + SEARCH_BATCH))).files.filter(
-          mayGo,
-        );
+      for (const batch of batchesOf(entries, SEARCH_BATCH)) {
+        const files = (await survey(agent, batch)).files.filter(mayGo);
         const pinsOf = await pinsOfFiles(agent, files);
         for (const file of files) {
           const pins = pinsOf(file), mayBeUnpinned = pins instanceof FsError || pins.length === 0;

@@ -112,11 +112,13 @@ export class Coverage {
   }
 
   /** Whether one of the inode's names is below one of the directories. */
-  isBelow({ links }: InodeInfo, dirs: ReadonlySet<number>): boolean {
-    return links.some(({ parent }) => {
-      const line = this.#lineFrom(parent);
-      return !(line instanceof FsError) && line.some(({ ino }) => dirs.has(ino));
-    });
+  isBelow(info: InodeInfo, dirs: ReadonlySet<number>): boolean {
+    return this.linesOf(info).some((line) => line.some(({ ino }) => dirs.has(ino)));
+  }
+
+  /** For each of its names that can be traced, the directories from there up to the root. */
+  linesOf({ links }: InodeInfo): Line[] {
+    return links.map(({ parent }) => this.#lineFrom(parent)).filter((line) => Array.isArray(line));
   }
 
   /** From the root, by its first name. Null: it has none, or that cannot be traced. */
