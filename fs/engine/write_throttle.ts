@@ -97,6 +97,11 @@ export class WriteThrottle {
     return this.#queue.size;
   }
 
+  /** Whether a write of the file waits. Unlike the list of waiters, it tells from the first moment. */
+  holdsBack(ino: number): boolean {
+    return this.#queue.size > 0 && this.#queue.values().some((turn) => turn.ino === ino);
+  }
+
   /** The time that writes have waited, in all. */
   get waitedMs(): number {
     const now = this.source.clock.now();
@@ -316,7 +321,7 @@ export class WriteThrottle {
     for (const turn of turns) this.#end(turn, noSpace());
   }
 
-  /** As a waiter for offline data, it is ended by signals, and keeps others off its locked inode. */
+  /** As a waiter for offline data, it is shown, and ended by signals. */
   async #list(turn: Turn): Promise<void> {
     const { waiters } = this;
     try {

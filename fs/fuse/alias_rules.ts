@@ -72,7 +72,7 @@ export class AliasRules {
     const purpose = await settledPurpose(this.threads, this.fs.clock, thread);
     if (purpose.call === "change") return true;
     // Without a writer the file may be running or leased, which only its own node knows.
-    if (!this.fs.waiters.isChanging(ino)) return false;
+    if (!this.fs.waiters.isChanging(ino) && !this.fs.throttle.holdsBack(ino)) return false;
     if (purpose.call !== "open") return purpose.call === "truncate";
     const { flags } = purpose;
     // Emptying the file ends all waits before the kernel takes the lock.

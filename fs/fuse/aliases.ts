@@ -57,11 +57,12 @@ export class NodeAliases {
 
   /** Puts itself before the handlers of `table`. */
   begin(table: HandlerTable): void {
-    const { waiters } = this.context.fs, lookup = table[abi.LOOKUP]!;
+    const { waiters, throttle } = this.context.fs, lookup = table[abi.LOOKUP]!;
     table[abi.LOOKUP] = (req) => {
       const answer = lookup(req);
       if (answer instanceof Promise) return answer.then((length) => this.#lead(req, length));
-      return waiters.size === 0 && req.ino !== this.agentDir ? answer : this.#lead(req, answer);
+      const isPlain = waiters.size + throttle.waiting === 0 && req.ino !== this.agentDir;
+      return isPlain ? answer : this.#lead(req, answer);
     };
     table.forEach((plain, opcode) => {
       if (plain === undefined) return;
@@ -74,7 +75,7 @@ export class NodeAliases {
     const { fs } = this.context, { view, bytes } = req.out;
     const ino = length > 0 ? getU64(view, 0) : 0;
     const forAgent = req.ino === this.agentDir && ino !== 0 && !isHiddenNode(ino);
-    if (!forAgent && !fs.waiters.isAwaited(ino)) return length;
+    if (!forAgent && !fs.waiters.isAwaited(ino) && !fs.throttle.holdsBack(ino)) return length;
     // Also for the file's own node: its cluster lock may go before the answer does.
     bytes.fill(0, ...ENTRY_LIFETIMES);
     if (forAgent) {
