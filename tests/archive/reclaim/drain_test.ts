@@ -7,6 +7,7 @@ import { writePoint } from "../../../archive/points/point.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { drain, type DrainRequest } from "../../../archive/reclaim/drain.ts";
 import { openArchive } from "../../../archive/state/home.ts";
+import { PackRecords } from "../../../archive/state/pack_records.ts";
 import { offlineBlocks } from "../model/disk.ts";
 import { rule } from "../model/site.ts";
 import type { Step } from "../model/volume.ts";
@@ -196,6 +197,17 @@ Deno.test("what an agent with the old configuration stores meanwhile is told", a
   const { left } = await drained(y, {}, before(/^b: store packs/, oldAgent));
   assert.deepEqual(left.map(({ pack }) => pack), [y.packOf("z"), "catalog"]);
   assert.match(reasons({ left }), /restart all agents/);
+});
+
+Deno.test("a copy that an agent puts back on record during the drain stays", async () => {
+  const [y] = await begin(), pack = y.packOf("y");
+  const oldAgent = async () => {
+    const records = new PackRecords(await y.open());
+    await records.add({ ...(await records.get(pack))!, targets: ["a", "b"] });
+  };
+  const left = await drained(y, {}, before(/^b: store catalog/, oldAgent));
+  assert.match(reasons(left), /an agent has put it back/);
+  assert.ok(y.has(pack, "a"));
 });
 
 Deno.test("the advice for a pack whose only copy is damaged ends the drain, soon or late", async () => {

@@ -1,0 +1,112 @@
+/** The guards of removing and releasing, each with the change that switches it off (guards.ts). */
+
+export interface Guard {
+  readonly file: string;
+  /** The text that is the guard, and what takes its place. */
+  readonly right: string;
+  readonly wrong: string;
+  /** Of a guard that the lives do not reach: why not, and the test that holds it instead. */
+  readonly instead?: { readonly why: string; readonly file: string; readonly test: string };
+}
+
+const GATE = "archive/reclaim/gate.ts", PROOFS = "archive/space/proofs.ts";
+const RELEASE = "archive/space/release.ts", GUARDS_TEST = "reclaim/guards_test.ts";
+
+export const GUARDS: Record<string, Guard> = {
+  "duplicates-are-read": {
+    file: GATE,
+    right: "!isBegun && await leadBackTo",
+    wrong: "false && await leadBackTo",
+  },
+  "drained-copy-is-read": { file: GATE, right: "isRead ? undefined : read", wrong: "undefined" },
+  "copies-are-verified": {
+    file: PROOFS,
+    right: "if (reason !== null) return reason;",
+    wrong: "if (reason) return null;",
+  },
+  "copies-are-there": { file: PROOFS, right: "await this.#check(name, record!))", wrong: "null)" },
+  "shared-chunks-are-read": { file: PROOFS, right: "this.dryRun ? null :", wrong: "true ? null :" },
+  "pins-hold": { file: RELEASE, right: "info.onlineBlocks > 0 ? pinsOver(info) : []", wrong: "[]" },
+  "later-edition-is-read": {
+    file: GATE,
+    right: "if (replacedBy !== null) {",
+    wrong: "if (false) {",
+    instead: {
+      why: "they seldom have rot in a new edition before the old one goes",
+      file: "reclaim/repack_test.ts",
+      test: "the old edition stays while the new one is damaged",
+    },
+  },
+  "stamped-packs-stay": {
+    file: GATE,
+    right: "mark.id)) return false;",
+    wrong: "mark.id));",
+    instead: {
+      why: "no file gets a stamp of an unused pack during a pass",
+      file: GUARDS_TEST,
+      test: "a file that no point has keeps its pack",
+    },
+  },
+  "unmarked-packs-stay": {
+    file: GATE,
+    right: "marks.beginRemoving(mark)) return false;",
+    wrong: "marks.beginRemoving(mark));",
+    instead: { why: "no restore runs beside a pass", file: GUARDS_TEST, test: "a restore pardons" },
+  },
+  "term-is-checked": {
+    file: GATE,
+    right: "await this.term?.require();",
+    wrong: "",
+    instead: { why: "they have one keeper", file: GUARDS_TEST, test: "a keeper stops removing" },
+  },
+  "owner-is-checked": {
+    file: GATE,
+    right: "await requireOwned(archive, name)",
+    wrong: "await archive.home.get(`target.${name}`)",
+    instead: {
+      why: "no second volume adopts a target during a pass",
+      file: GUARDS_TEST,
+      test: "a keeper stops removing",
+    },
+  },
+  "recorded-copies-stay": {
+    file: GATE,
+    right: "record !== null && inventory.copies.belongs(from, record)",
+    wrong: "false",
+    instead: {
+      why: "no agent with an old configuration runs beside a drain",
+      file: "reclaim/drain_test.ts",
+      test: "a copy that an agent puts back",
+    },
+  },
+  "targets-are-ours": {
+    file: PROOFS,
+    right: "if (reached instanceof FsError) return reached.message;",
+    wrong: "",
+    instead: {
+      why: "the check of each copy also stops at a target that is away, and no snapshot releases",
+      file: "agent/invariants_test.ts",
+      test: "a snapshot of the volume neither stores packs nor releases",
+    },
+  },
+  "damage-holds": {
+    file: RELEASE,
+    right: "if (isDamaged(info)) return outcome",
+    wrong: "if (false) return outcome",
+    instead: {
+      why: "such a release loses only the damaged bytes, which their oracle does not ask for",
+      file: "reclaim/contents_test.ts",
+      test: "a file that was misread once",
+    },
+  },
+  "rules-hold": {
+    file: RELEASE,
+    right: "if (verdict?.release !== false ||",
+    wrong: "if (true ||",
+    instead: {
+      why: "none of their rules has release = false",
+      file: "agent/pins_test.ts",
+      test: "force overrides pins and rules",
+    },
+  },
+};
