@@ -3,7 +3,8 @@
 import type { Site } from "../site.ts";
 import { BUCKET_SERVER } from "./targets.ts";
 
-export const KEEP_SECONDS = 240, GRACE_SECONDS = 5;
+/** A point must outlast a round on a busy machine, or no restore of it is checked. */
+export const KEEP_SECONDS = 900, GRACE_SECONDS = 5;
 
 /** Every rule has both copies, so that the loss of one target loses nothing. */
 export const RULES: readonly (readonly string[])[] = [

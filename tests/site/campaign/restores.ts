@@ -7,6 +7,8 @@ import type { Dice } from "./dice.ts";
 import type { Project } from "./project.ts";
 import type { Point, Step, World } from "./world.ts";
 
+const EXPIRED = "excused: points that expired before they were restored";
+
 /** Returns the time of a restore point that has the trees as they are now. */
 async function awaitPoint(world: World, dice: Dice, ...trees: string[]): Promise<number> {
   for (const tree of trees) await world.administer(dice, `scoutfs archive copy --wait -r ${tree}`);
@@ -34,7 +36,7 @@ async function notePoint(world: World, dice: Dice, project: Project): Promise<Po
 /** Whether the point has expired is decided afterwards, so a slow machine raises no false alarm. */
 async function restoreBeside(world: World, dice: Dice, { project, time, lines }: Point) {
   const isKept = () => Date.now() - time < KEEP_SECONDS * 1000, at = new Date(time).toISOString();
-  if (!isKept()) return;
+  if (!isKept()) return world.history.count(EXPIRED);
   const isRestored = await world.administerTargets(
     dice,
     `scoutfs archive restore --at ${at} --to /mnt/vol/then ${project.path}; sync -f /mnt/vol`,
@@ -44,7 +46,7 @@ async function restoreBeside(world: World, dice: Dice, { project, time, lines }:
     await world.administer(dice, "chmod 755 /mnt/vol/then; sync -f /mnt/vol");
     await project.check(dice, { path: `/mnt/vol/then/${project.name}`, lines });
     world.history.count("earlier states restored");
-  } else world.history.count("excused: points that expired during their restore");
+  } else world.history.count(EXPIRED);
   await world.administer(dice, "rm -rf /mnt/vol/then; sync -f /mnt/vol");
 }
 
