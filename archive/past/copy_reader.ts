@@ -7,7 +7,6 @@
  * - Data counts against the reader's `stage_per_day` before it is fetched or thawed.
  */
 
-import type { ReadingEnv } from "../base/env.ts";
 import { ColdError, isColdFailure, TargetError } from "../base/errors.ts";
 import { FairSlots } from "../base/fair_slots.ts";
 import type { Target } from "../base/target.ts";
@@ -38,21 +37,17 @@ const rangeOf = ({ offset, bytes }: ChunkPiece) => ({ offset, length: bytes });
 const SLOTS = 6, TAPE_SLOTS = 2;
 
 export class CopyReader {
-  /** By the name of the target. */
-  readonly #slots = new Map<string, FairSlots>();
+  readonly #slots = new WeakMap<Target, FairSlots>();
   readonly #copies: ListedCopies;
   readonly #prepaid: Prepaid;
 
   constructor(
-    private readonly env: ReadingEnv,
-    views: Views,
+    private readonly views: Views,
     private readonly allowed: Allowed,
     private readonly allowances: Allowances,
   ) {
+    const { env } = views;
     this.#prepaid = new Prepaid(env.clock);
-    for (const { name, readCost } of env.targets.values()) {
-      this.#slots.set(name, new FairSlots(readCost === "cartridge" ? TAPE_SLOTS : SLOTS));
-    }
     this.#copies = new ListedCopies(
       env,
       views.current.inventory.sources.archive,
@@ -68,7 +63,7 @@ export class CopyReader {
 
   /** Throws what `read` would, if that is known without reading. */
   requireCopy(ino: number, piece: Piece): Promise<void> {
-    const fetcher = new Fetcher(this.env, this.#copies, ino);
+    const fetcher = new Fetcher(this.views.env, this.#copies, ino);
     const check = ({ target }: PieceCopy) => Promise.try(() => this.#requireAllowed(target));
     return fetcher.fromCopies(piece, check);
   }
@@ -77,9 +72,11 @@ export class CopyReader {
   async read<T>(reading: Reading, piece: Piece, work: (by: Fetcher) => Promise<T>, chunk?: Piece) {
     const via: Via = (target, _key, _span, read) => {
       this.#requireAllowed(target);
-      return this.#slots.get(target.name)!.run(read, reading.user, true);
+      const most = target.readCost === "cartridge" ? TAPE_SLOTS : SLOTS;
+      const slots = this.#slots.getOrInsertComputed(target, () => new FairSlots(most));
+      return slots.run(read, reading.user, true);
     };
-    const fetcher = new Fetcher(this.env, this.#copies, reading.info.ino, via);
+    const fetcher = new Fetcher(this.views.env, this.#copies, reading.info.ino, via);
     const settle = chunk && await this.#charge(reading, chunk);
     try {
       return await work(fetcher);
@@ -93,7 +90,7 @@ export class CopyReader {
   /** Charges the whole piece, whose chunks are then free for a day. */
   async #thaw(reading: Reading, piece: Piece, cold: ColdError): Promise<never> {
     const { user } = reading, range = rangeOf(piece), settle = await this.#charge(reading, piece);
-    const outcome = await thawOne(this.env, cold), now = this.env.clock.now();
+    const outcome = await thawOne(this.views.env, cold), now = this.views.env.clock.now();
     // The kernel has several reads under way, and another may have paid meanwhile.
     if (!isColdFailure(outcome) || this.#prepaid.covers(user, reading, range, now)) settle(0);
     else await this.#prepaid.add(user, reading, range, now);
@@ -102,7 +99,7 @@ export class CopyReader {
 
   async #charge(reading: Reading, part: ChunkPiece): Promise<Settle> {
     const { user, verdict } = reading;
-    const isFree = this.#prepaid.covers(user, reading, rangeOf(part), this.env.clock.now());
+    const isFree = this.#prepaid.covers(user, reading, rangeOf(part), this.views.env.clock.now());
     const settle = await this.allowances.charge(user, isFree ? null : verdict, part.length);
     if (settle === null) throw overLimit(user);
     return settle;

@@ -73,19 +73,21 @@ export class PastTree implements ReadOnlyTree, Disposable {
   readonly #plain = new Set<number>();
   #lastLine = { line: "", at: 0 };
 
-  private constructor(
-    private readonly env: ReadingEnv,
-    private readonly views: Views,
-    options: PastOptions,
-  ) {
-    this.#reader = new CopyReader(env, views, options, options.allowances);
+  private constructor(private readonly views: Views, options: PastOptions) {
+    const { env } = views;
+    this.#reader = new CopyReader(views, options, options.allowances);
     this.#refusals = new RefusalLog(env);
     this.#cache = new ChunkCache(env.spool);
     this.#openedAt = env.clock.now();
   }
 
   static async open(env: ReadingEnv, options: PastOptions): Promise<PastTree> {
-    return new PastTree(env, await Views.open(env, options.refreshMs), options);
+    return new PastTree(await Views.open(env, options.refreshMs), options);
+  }
+
+  /** As `Views.reconfigure`. Open files go on from the new targets. */
+  reconfigure(env: ReadingEnv): Promise<void> {
+    return this.views.reconfigure(env);
   }
 
   get archiveId(): string {
@@ -204,7 +206,7 @@ export class PastTree implements ReadOnlyTree, Disposable {
     point: NamedPoint,
     record: InodeRecord,
   ): Verdict | null {
-    const { policy } = this.env, { size, uid, project = "0" } = record;
+    const { policy } = this.views.env, { size, uid, project = "0" } = record;
     if (!limitsStaging(policy)) return null;
     const paths = record.links.map((link) => history.pathOf(point, { ...record, links: [link] }));
     return judge(policy, { size, uid, project: BigInt(project) }, paths);
@@ -241,10 +243,10 @@ export class PastTree implements ReadOnlyTree, Disposable {
   }
 
   #log(line: string): void {
-    const now = this.env.clock.now(), last = this.#lastLine;
+    const now = this.views.env.clock.now(), last = this.#lastLine;
     if (line === last.line && Math.abs(now - last.at) < SAME_LINE_MS) return;
     this.#lastLine = { line, at: now };
-    this.env.monitor.log(line);
+    this.views.env.monitor.log(line);
   }
 
   [Symbol.dispose](): void {

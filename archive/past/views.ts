@@ -11,11 +11,13 @@ import type { CatalogIndex } from "../index/catalog_index.ts";
 import { IndexError } from "../base/database.ts";
 import { KeptIndex, replay } from "../index/open.ts";
 import type { Findings } from "../index/update.ts";
-import { Inventory } from "../restore/inventory.ts";
+import { Inventory, type Reading } from "../restore/inventory.ts";
 import type { RestoreEvent } from "../restore/results.ts";
 import { findSources, type Sources } from "../state/sources.ts";
 import { Shared } from "./shared.ts";
 import { PointNames, View } from "./view.ts";
+import { EINVAL } from "../../format/errno.ts";
+import { FsError } from "../../fs/io/errors.ts";
 
 /** A listing waits so long for a look, and then does with the last one. */
 const PATIENCE_MS = 2000;
@@ -33,12 +35,13 @@ export class Views implements Disposable {
   /** What a reader of the index has met. */
   #damage: IndexError | null = null;
 
-  private constructor(private readonly env: ReadingEnv, private readonly intervalMs: number) {}
+  /** `env` has the configuration that the current view was made by. */
+  private constructor(public env: ReadingEnv, private readonly intervalMs: number) {}
 
   /** The first look can take hours on a host that has no index. */
   static async open(env: ReadingEnv, intervalMs: number): Promise<Views> {
-    const views = new Views(env, intervalMs), sources = await views.#findSources();
-    const view = await views.#indexed(sources).catch((e: unknown) => {
+    const views = new Views(env, intervalMs), sources = await views.#findSources(env);
+    const view = await views.#indexed(env, sources).catch((e: unknown) => {
       const kinds = [DamageError, TargetError, IndexError, SpoolError];
       if (!kinds.some((kind) => e instanceof kind)) throw e;
       env.monitor.log(`warning: ${(e as Error).message}: the whole catalog is read instead`);
@@ -67,6 +70,15 @@ export class Views implements Disposable {
     await this.#dueLook()?.awaited;
   }
 
+  /** Goes by another configuration from now on. Throws, and changes nothing, if its look fails. */
+  async reconfigure(env: ReadingEnv): Promise<void> {
+    while (this.#look !== null) await this.#look.ended;
+    const renewing = this.#renew(env);
+    // Those who wait for this look go on with the last view.
+    this.#begin(renewing.catch(() => {}));
+    await renewing;
+  }
+
   /** Has the index built anew. */
   noteDamage(view: View, damage: IndexError): void {
     if (view !== this.current || !view.index.db.isKept || this.#look !== null) return;
@@ -79,39 +91,51 @@ export class Views implements Disposable {
     const isDue = this.#damage !== null ||
       Math.abs(clock.now() - this.#lookedAt) >= this.intervalMs;
     if (this.#look !== null || !isDue) return this.#look;
-    const ended = this.#renew().then(() => monitor.clear("catalog"), (e: unknown) => {
-      if (signal.aborted) return;
-      monitor.raise("catalog", `new restore points cannot be shown: ${survivable(e).message}`);
-    }).finally(() => [this.#look, this.#lookedAt] = [null, clock.now()]);
+    return this.#begin(
+      this.#renew(this.env).catch((e: unknown) => {
+        if (signal.aborted) return;
+        monitor.raise("catalog", `new restore points cannot be shown: ${survivable(e).message}`);
+      }),
+    );
+  }
+
+  #begin(look: Promise<void>): Look {
+    const { clock } = this.env;
+    const ended = look.finally(() => [this.#look, this.#lookedAt] = [null, clock.now()]);
     const late = clock.sleep(PATIENCE_MS).catch(() => {}); // Only stopping rejects.
     return this.#look = { ended, awaited: Promise.race([ended, late]) };
   }
 
-  async #renew(): Promise<void> {
-    const view = await this.#indexed(await this.#findSources());
+  async #renew(env: ReadingEnv): Promise<void> {
+    const sources = await this.#findSources(env);
+    if (sources.archive !== this.current.inventory.sources.archive) {
+      throw new FsError(EINVAL, `target ${sources.usable[0].target.name} holds another archive`);
+    }
+    const view = await this.#indexed(env, sources);
     using _former = this.#view;
-    this.#view = new Shared(view);
+    [this.#view, this.env] = [new Shared(view), env];
+    env.monitor.clear("catalog");
   }
 
-  async #findSources(): Promise<Sources> {
-    const { monitor } = this.env, sources = await findSources(this.env);
+  async #findSources(env: ReadingEnv): Promise<Sources> {
+    const { monitor } = env, sources = await findSources(env);
     for (const { target, message } of sources.unusable) monitor.raise(`target ${target}`, message);
     for (const { target } of sources.usable) monitor.clear(`target ${target.name}`);
     return sources;
   }
 
   /** Opens the index anew, since another process may have replaced it. */
-  async #indexed(sources: Sources): Promise<View> {
+  async #indexed(env: ReadingEnv, sources: Sources): Promise<View> {
     using held = new DisposableStack();
-    const kept = held.use(new KeptIndex(this.env, sources.archive));
+    const kept = held.use(new KeptIndex(env, sources.archive));
     return await kept.repairing(async () => {
       const damage = this.#damage;
       this.#damage = null;
-      if (kept.index.state.last === null) this.env.monitor.log("indexing the catalog");
+      if (kept.index.state.last === null) env.monitor.log("indexing the catalog");
       else if (damage !== null) throw damage;
       const findings = await kept.update(sources);
       try {
-        return await this.#viewOf(kept.index, findings, sources, held);
+        return await this.#viewOf({ env, sources }, kept.index, findings, held);
       } finally {
         kept.index.db.endSnapshot();
       }
@@ -122,7 +146,7 @@ export class Views implements Disposable {
   async #replayed(sources: Sources): Promise<View> {
     using held = new DisposableStack();
     const { index, findings } = held.use(await replay(this.env, sources));
-    const view = await this.#viewOf(index, findings, sources, held);
+    const view = await this.#viewOf({ env: this.env, sources }, index, findings, held);
     const damaged = view.points.byName.values().filter(({ damage }) => damage !== null);
     for (const [damage, [{ name }]] of Map.groupBy(damaged, ({ damage }) => damage)) {
       this.env.monitor.log(`warning: from ${name} on, files may be missing or old: ${damage}`);
@@ -131,8 +155,13 @@ export class Views implements Disposable {
   }
 
   /** The view takes over `held`. */
-  async #viewOf(index: CatalogIndex, findings: Findings, sources: Sources, held: DisposableStack) {
-    const { env } = this, tell = ({ message }: RestoreEvent) => env.monitor.log(message);
+  async #viewOf(
+    { env, sources }: Pick<Reading, "env" | "sources">,
+    index: CatalogIndex,
+    findings: Findings,
+    held: DisposableStack,
+  ) {
+    const tell = ({ message }: RestoreEvent) => env.monitor.log(message);
     for (const { message } of findings.failures) env.monitor.log(`warning: ${message}`);
     using own = new DisposableStack();
     const inventory = own.use(

@@ -20,11 +20,14 @@ export type UseInventory = <T>(work: (inventory: Inventory) => Promise<T>) => Pr
 
 export class ListedCopies implements KnownCopies {
   readonly editions: Editions;
-  readonly #failures = new Map<Target, { at: number; ms: number }>();
+  readonly #failures = new WeakMap<Target, { at: number; ms: number }>();
   /** As "TARGET KEY". */
   readonly #damaged = new Set<string>();
   /** Or each file of a lost pack would list the targets again. */
-  readonly #listings = new Map<Target, { pack: string; at: number; found: [string, string][] }>();
+  readonly #listings = new WeakMap<
+    Target,
+    { pack: string; at: number; found: [string, string][] }
+  >();
 
   /** `onDamage` is called once for each copy. */
   constructor(

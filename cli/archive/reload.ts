@@ -1,13 +1,9 @@
 /**
  * What an agent makes of its configuration, for as long as it serves one mount.
  *
- * Invariants:
- * - Nothing of a new configuration is used before all of it was checked.
- * - A target whose settings are the same stays open, with its drives and connections. One that was
- *   replaced or taken out stays open too, for the work that is under way on it.
+ * Invariant: nothing of a new configuration is used before all of it was checked.
  */
 
-import { isDeepStrictEqual } from "node:util";
 import { packStatus } from "../../archive/agent/pack_status.ts";
 import { ElsewhereTarget } from "../../archive/base/elsewhere.ts";
 import type { Configured } from "../../archive/base/env.ts";
@@ -19,7 +15,8 @@ import type { Archive } from "../../archive/state/home.ts";
 import { requireOwned } from "../../archive/state/ownership.ts";
 import { EINVAL } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { type HostEnv, openTargets, requireOutside } from "./env.ts";
+import { type HostEnv, requireOutside } from "./env.ts";
+import { OpenTargets } from "./open_targets.ts";
 
 /** A new target that hangs must not keep the next change of the file from being taken. */
 const CHECK_MS = 30_000;
@@ -32,17 +29,6 @@ export async function requireOneTapeHost(archive: Archive): Promise<void> {
   if (other === undefined) return;
   const advice = `on all nodes, set keeper = "HOST" to the host with the tapes of ${tape.name}`;
   throw new FsError(EINVAL, `an agent runs on ${other.host} too: ${advice}`);
-}
-
-/** All that an open target depends on, but for the spool. */
-function fingerprintsOf({ targets }: Configured, config: Config): Map<string, unknown> {
-  return new Map(
-    config.targets.entries().map(([name, settings]) => {
-      const target = targets.get(name),
-        host = target instanceof ElsewhereTarget ? target.host : null;
-      return [name, { settings, host }];
-    }),
-  );
 }
 
 async function requireUsable(archive: Archive, target: Target): Promise<void> {
@@ -65,23 +51,17 @@ async function requireDrained(archive: Archive, names: readonly string[]): Promi
 }
 
 export class Reloader implements AsyncDisposable {
-  #config: Config;
-  #inForce: Configured;
-  #fingerprints: Map<string, unknown>;
-  readonly #opened = new AsyncDisposableStack();
+  readonly #open: OpenTargets;
 
   constructor(private readonly env: HostEnv, private readonly archive: Archive) {
-    const { config, policy, targets, spool } = env;
-    this.#config = config;
-    this.#inForce = { policy, targets, spool };
-    this.#fingerprints = fingerprintsOf(env, config);
+    this.#open = new OpenTargets(env, env.volume.fsid);
   }
 
-  readonly inForce = (): Configured => this.#inForce;
+  readonly inForce = (): Configured => this.#open.inForce;
 
   /** Puts `config` in force, unless it is unfit or `lastStep` throws. `isAsked`: by SIGHUP. */
   async take(config: Config, isAsked: boolean, lastStep: () => Promise<void>): Promise<void> {
-    const { monitor, signal, volume } = this.env, old = this.#config;
+    const { monitor, volume } = this.env, old = this.#open.config;
     // First, since an alert says why a target that comes back is refused.
     for (const name of config.targets.keys()) monitor.takeIn(name);
     if (config.mount !== old.mount) {
@@ -89,31 +69,17 @@ export class Reloader implements AsyncDisposable {
     }
     await requireOutside(config, (await volume.mount.stat()).device);
     const leftOut = [...old.targets.keys()].filter((name) => !config.targets.has(name));
-    if (!isAsked) await requireDrained({ ...this.archive, ...this.#inForce }, leftOut);
-    await using opening = new AsyncDisposableStack();
-    const fresh = opening.use(openTargets(config, monitor, signal, volume.fsid));
-    const fingerprints = fingerprintsOf(fresh, config);
-    const isSame = (name: string) =>
-      isDeepStrictEqual(fingerprints.get(name), this.#fingerprints.get(name));
-    const hasSameSpool = config.spool === old.spool && config.index === old.index;
-    // It makes the directory, or says why it cannot.
-    if (!hasSameSpool) fresh.spool.freeBytes();
-    const targets = new Map(
-      fresh.targets.entries().map((
-        [name, target],
-      ) => [name, hasSameSpool && isSame(name) ? this.#inForce.targets.get(name)! : target]),
-    );
-    const next = { policy: config.policy, targets, spool: fresh.spool };
-    const archive = { ...this.archive, ...next };
-    await requireOneTapeHost(archive);
-    for (const [name, target] of targets) if (!isSame(name)) await requireUsable(archive, target);
-    await lastStep();
+    if (!isAsked) await requireDrained({ ...this.archive, ...this.inForce() }, leftOut);
+    await this.#open.replace(config, async (next, changed) => {
+      const archive = { ...this.archive, ...next };
+      await requireOneTapeHost(archive);
+      for (const target of changed) await requireUsable(archive, target);
+      await lastStep();
+    });
     for (const name of leftOut) monitor.leaveOut(name);
-    this.#opened.use(opening.move());
-    [this.#config, this.#inForce, this.#fingerprints] = [config, next, fingerprints];
   }
 
   [Symbol.asyncDispose](): Promise<void> {
-    return this.#opened.disposeAsync();
+    return this.#open[Symbol.asyncDispose]();
   }
 }

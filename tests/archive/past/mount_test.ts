@@ -60,6 +60,13 @@ adminTest(
   # They have not waited for the target's timeout.
   is "$(sed -n /hangs/p past.log)" ""
   kill -CONT $(server); is $(cat past/latest/hangs) hangs; umount -l $pack
+
+  # The target moves, and the mount follows the file.
+  cp $TOML right; echo nonsense >>$TOML
+  eventually 'grep -q "earlier configuration stays in force" past.log'
+  mv nas moved; sed "s|/nas'|/moved'|" right >$TOML; eventually 'grep -q reloaded past.log'
+  echo later >$MNT/later; archive run --once >/dev/null; eventually '[ -e past/latest/later ]'
+  is $(cat past/latest/later) later
   kill -9 $past; eventually "ended $past"; start_past; is $(cat past/latest/new) new
   kill $past; wait $past; is "$(ls past)" ""; down
 `,
@@ -76,8 +83,8 @@ adminTest(
   archive run --once >/dev/null; archive release -r $MNT >/dev/null
   start_agent --stage-only; as_user cat $MNT/a/file >/dev/null; stop_agent
   # The limit's rule has another number here.
-  sed -i '/^\[\[rule/,$d' $TOML; cat rules >>$TOML; start_past; grep -q 'no-such-user.* unknown' past.log
-  sed -i '/^\[\[rule/,$d' $TOML; sed 1,2d rules >>$TOML
+  sed '/^\[\[rule/,$d' $TOML | cat - rules >past.toml; TOML=past.toml start_past
+  grep -q 'no-such-user.* unknown' past.log
   get() { as_user cat past/latest/$1/file >/dev/null; }
   get b; get c; refused 'quota exceeded' get d; get b
   start_agent --stage-only; refused 'quota exceeded' as_user cat $MNT/e/file; stop_agent
@@ -86,8 +93,9 @@ adminTest(
   kill -STOP $(server); cat past/latest/d/file >/dev/null
   grep -q 'warning: stage_per_day .* memory: .* does not answer' past.log
   refused 'quota exceeded' get e
-  kill -CONT $(server); eventually "! ls -l /proc/$past/fd | grep -q $MNT"
-  down; cat past/latest/{e,f}/file >/dev/null; refused 'quota exceeded' cat past/latest/a/file
+  # The past has the volume open for a moment whenever it writes its counts.
+  kill -CONT $(server); eventually "umount $MNT 2>/dev/null"; released
+  cat past/latest/{e,f}/file >/dev/null; refused 'quota exceeded' cat past/latest/a/file
   # What it has counted alone reaches the volume.
   up; stop_past; start_agent --stage-only; refused 'quota exceeded' cat $MNT/f/file; stop_agent
   start_past; kill -STOP $(server); get b; stop_past; kill -CONT $(server); down

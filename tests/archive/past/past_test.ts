@@ -7,8 +7,10 @@ import { TreeListing } from "../../../fs/fuse/tree_listing.ts";
 import type { NodeAttributes, TreeEntry } from "../../../fs/io/read_only_tree.ts";
 import type { ReadingEnv } from "../../../archive/base/env.ts";
 import { Database } from "../../../archive/base/database.ts";
+import { ElsewhereTarget } from "../../../archive/base/elsewhere.ts";
 import { ChunkCache, type Fetch } from "../../../archive/past/chunk_cache.ts";
 import { type PastOptions, PastTree } from "../../../archive/past/past_tree.ts";
+import { drain } from "../../../archive/reclaim/drain.ts";
 import { Allowances } from "../../../archive/stage/allowances.ts";
 import { isDirectory, isFile } from "../../../archive/state/inodes.ts";
 import { readAll } from "../agent/readers.ts";
@@ -22,7 +24,7 @@ import { TapeSite } from "../tape/site.ts";
 
 /** A mount on a host without the volume. */
 class Past implements Disposable {
-  private constructor(readonly tree: PastTree, readonly steps: string[]) {}
+  constructor(readonly tree: PastTree, readonly steps: string[]) {}
 
   static async of(
     site: Site,
@@ -464,4 +466,25 @@ Deno.test("a listing goes back and forth, pauses over empty batches, and is not 
   assert.throws(() => nameAt(350), /failed/);
   fails = false;
   assert.equal(nameAt(350), "350");
+});
+
+Deno.test("the past follows a drain onto a new target, and keeps its targets if the new ones fail", async () => {
+  const y = await Yard.begin(["a", "b"]);
+  y.use("a");
+  await y.pack("x", "y");
+  const envWith = (site: Site, name: string) => {
+    const { volume: _, ...env } = site.env();
+    return { ...env, targets: new Map([[name, env.targets.get(name)!]]) };
+  };
+  const before = envWith(y, "a"), options = { refreshMs: 0, allowances: allowancesOf(before) };
+  using past = new Past(await PastTree.open(before, options), []);
+  const open = await past.open("latest/x"), point = await past.latest();
+  const gone = { ...before, targets: new Map([["a", new ElsewhereTarget("a", "another host")]]) };
+  await assert.rejects(past.tree.reconfigure(gone), /another host/);
+  assert.equal(await past.latest(), point);
+  y.use("b");
+  assert.deepEqual((await drain(await y.open(), { target: "a" }))!.left, []);
+  await past.tree.reconfigure(envWith(y, "b"));
+  assert.equal(textOfBytes(await open.read(0, 1 << 20)), textOf("x"));
+  assert.equal(await past.text(`${point}/y`), textOf("y"));
 });
