@@ -13,15 +13,15 @@ import { serverOf, type Site } from "../../archive/serve/app.ts";
 import type { Served } from "../../archive/serve/call.ts";
 import { openArchive } from "../../archive/state/home.ts";
 import type { TokenUser } from "../../archive/state/tokens.ts";
-import { errnoOfCall } from "../../archive/targets/disk_file.ts";
-import { EINVAL, EIO, strerror } from "../../format/errno.ts";
+import { EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { realPath, runtimePath } from "../../fs/sys/paths.ts";
+import { realPath } from "../../fs/sys/paths.ts";
 import { isLoopback, parseAddress } from "../daemon/address.ts";
 import { daemonLog } from "../daemon/log.ts";
 import { onRequestToEnd } from "../daemon/signals.ts";
 import { UsageError } from "../terminal/command.ts";
 import { openEnv, readConfig } from "./env.ts";
+import { Listener } from "./listener.ts";
 
 const OPEN_MS = 5000, GROUPS_MS = 30_000, STOP_GRACE_MS = 5000;
 /** The exit status of getent(1) for a key that does not exist. */
@@ -115,14 +115,6 @@ class HostSite implements Site {
   }
 }
 
-function pemOf(option: string, path: string): string {
-  try {
-    return Deno.readTextFileSync(runtimePath(path));
-  } catch (e) {
-    throw new FsError(errnoOfCall(e), `${option}: ${path}: ${strerror(errnoOfCall(e))}`);
-  }
-}
-
 export async function serveHosts(configPath: string, { listen, cert, key }: ServeOptions) {
   const { hostname, port } = parseAddress(listen);
   if (hostname === "" || port > 0xffff) {
@@ -136,22 +128,16 @@ export async function serveHosts(configPath: string, { listen, cert, key }: Serv
       `--listen: tokens would travel in the clear: ${hostname} needs --cert and --key`,
     );
   }
-  const tls = cert !== undefined && { cert: pemOf("--cert", cert), key: pemOf("--key", key!) };
   const site = new HostSite(configPath), stop = Promise.withResolvers<void>();
   // Only now somebody is there to read why the volume cannot be used.
   (await site.open())[Symbol.dispose]();
-  let server: Deno.HttpServer<Deno.NetAddr>;
-  try {
-    server = Deno.serve({ hostname, port, ...tls, onListen() {} }, serverOf(site));
-  } catch (e) {
-    throw new FsError(EINVAL, `cannot listen at ${listen}: ${(e as Error).message}`);
-  }
+  const files = cert === undefined ? null : { cert, key: key! };
+  const listener = new Listener({ hostname, port }, files, serverOf(site));
   onRequestToEnd(() => Promise.resolve(stop.resolve()));
-  site.log(
-    `serving at ${tls ? "https" : "http"}://${listen.replace(/\d+$/, `${server.addr.port}`)}`,
-  );
-  await stop.promise;
-  await Promise.race([server.shutdown(), new Promise((end) => setTimeout(end, STOP_GRACE_MS))]);
+  const scheme = files === null ? "http" : "https";
+  site.log(`serving at ${scheme}://${listen.replace(/\d+$/, `${listener.port}`)}`);
+  await Promise.race([stop.promise, listener.followCertificate(new Monitor(site.log))]);
+  await Promise.race([listener.shutdown(), new Promise((end) => setTimeout(end, STOP_GRACE_MS))]);
   site.log("stopped");
   Deno.exit(0);
 }

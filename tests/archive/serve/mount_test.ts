@@ -18,8 +18,11 @@ adminTest(
   archive release -r --wait $MNT; echo new >$MNT/lab/new
   mkdir ca; key='-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2'
   openssl req -x509 $key -subj /CN=ca -keyout ca.key -out ca/ca.pem; openssl rehash ca
-  openssl req -x509 $key -subj /CN=localhost -CA ca/ca.pem -CAkey ca.key -keyout key.pem -out cert.pem \
-    -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:localhost,IP:127.0.0.1
+  certify() {
+    openssl req -x509 $key -subj /CN=localhost -CA ca/ca.pem -CAkey ca.key -keyout key.pem -out $1 \
+      -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:localhost,IP:127.0.0.1
+  }
+  certify cert.pem
   fails 64 'needs --cert' archive serve --listen 0.0.0.0:0
   start_server() {
     : >serve.log; scoutfs archive serve -c $TOML --listen 127.0.0.1:$1 --cert cert.pem --key key.pem 2>serve.log &
@@ -47,6 +50,12 @@ adminTest(
   fails 1 'error: /closed: Permission denied' remote status /
   has "$(remote stage -r lab)" '^staged 1 file .* 2 already online'
   is "$(online_blocks $MNT/closed/secret)" 0
+
+  # A renewal writes the key first.
+  is_served() { has "$(openssl s_client -connect $(cut -d/ -f3 <<<$url) </dev/null)" "$(sed -n 2p $1 | tr + .)"; }
+  certify renewed.pem; eventually 'grep -q "earlier certificate stays.*belong together" serve.log'
+  is_served cert.pem; cp renewed.pem cert.pem; eventually 'grep -q reloaded serve.log'
+  is_served renewed.pem
 
   # A number that has gone to another account.
   bobs=$(archive token bob); sed s/^bob:/eve:/ passwd >next; cat next >passwd
