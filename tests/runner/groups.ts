@@ -7,12 +7,13 @@ import { dirname } from "node:path";
 
 /** Folders below `tests/`, with theirs, that have many short files. */
 const SHARING = [
-  "archive/agent/",
-  "archive/reclaim/",
+  ...["agent", "catalog", "copy", "encoding", "import", "index", "nodes", "query", "reclaim"]
+    .concat("restore", "state", "tape").map((folder) => `archive/${folder}/`),
+  ...["background", "check", "engine", "fuse", "io", "ioctl", "live", "ops", "trees"]
+    .map((folder) => `fs/${folder}/`),
   "format/",
-  "fs/engine/",
-  "fs/fuse/",
-  "fs/ioctl/",
+  "house/",
+  "net/",
 ];
 
 /** So that a group takes no longer than a long file. */
