@@ -30,12 +30,6 @@ export interface PackToRead {
   readonly locations?: readonly CopyLocation[] | undefined;
 }
 
-/** The manifest that each batch of work has read last: its files mostly come pack by pack. */
-const lastManifests = new WeakMap<
-  Copies,
-  { id: string; entries: Promise<readonly ManifestEntry[]> }
->();
-
 export class PackReader {
   /** `preferred`: names of targets that are read first, whatever that costs. */
   constructor(
@@ -95,12 +89,8 @@ export class PackReader {
 
   /** Of its manifest, which no target needs a cartridge or a thaw for. Fails as `read` does. */
   async entriesOf(id: string): Promise<readonly ManifestEntry[]> {
-    const { copies } = this, pack = { id, record: await copies.records.get(id) };
-    if (lastManifests.get(copies)?.id !== id) {
-      const manifest = this.read(pack, ({ target, key }) => readManifest(target, key));
-      lastManifests.set(copies, { id, entries: manifest.then(({ entries }) => entries) });
-    }
-    return await lastManifests.get(copies)!.entries;
+    const pack = { id, record: await this.copies.records.get(id) };
+    return (await this.read(pack, ({ target, key }) => readManifest(target, key))).entries;
   }
 
   /** Puts a whole, checked copy into the file. */

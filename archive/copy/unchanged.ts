@@ -18,7 +18,7 @@ import { PackReader } from "../copies/pack_reader.ts";
 import { nameOf, type Subject } from "../copies/survey.ts";
 import { type Chunk, chunksOf, type MappedPiece, sliceOf, tableSum } from "../pack/chunks.ts";
 import { contentsOf, memberOf } from "../pack/editions.ts";
-import { type Piece, sha256Of } from "../pack/manifest.ts";
+import { type ManifestEntry, type Piece, sha256Of } from "../pack/manifest.ts";
 import { clipped, encodeMap, endOf } from "../pack/sparse_map.ts";
 import type { Cut } from "../pack/writer.ts";
 import { stampedPieces, type StampPiece } from "../state/stamp.ts";
@@ -75,6 +75,7 @@ interface Run {
 class Comparison {
   /** The ranges of the file that have a piece already, sorted. */
   #taken: Range[];
+  #manifest: { pack: string; entries: readonly ManifestEntry[] } | null = null;
   #buffer = new Uint8Array(0);
 
   constructor(
@@ -157,9 +158,14 @@ class Comparison {
   }
 
   async #tableOf(member: Piece) {
-    const entries = await new PackReader(this.copies).entriesOf(member.pack)
-      .catch((e) => this.#warn(member.pack, unreadable(e)));
-    const entry = entries?.find(({ piece }) => contentsOf(piece) === contentsOf(member));
+    const { pack } = member, warn = (e: unknown) => this.#warn(pack, unreadable(e));
+    if (this.#manifest?.pack !== pack) {
+      const entries = await new PackReader(this.copies).entriesOf(pack).catch(warn);
+      this.#manifest = { pack, entries: entries ?? [] };
+    }
+    const entry = this.#manifest.entries.find(({ piece }) =>
+      contentsOf(piece) === contentsOf(member)
+    );
     if (entry === undefined) return null;
     const { chunks: sums = [], ranges = [{ offset: 0, length: member.length }] } = entry;
     const mapSum = member.map && sha256Of(encodeMap(ranges, member.bytes));

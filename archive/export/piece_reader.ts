@@ -59,7 +59,9 @@ export class PieceReader implements AsyncDisposable {
     return this.#fetching(read, (fetcher) => fetcher.fetch(read.piece, use), forward);
   }
 
+  /** Of a piece without holes it reads nothing, and keeps the open request. */
   async rangesOf(read: Read): Promise<readonly Range[]> {
+    if (read.piece.map === undefined) return [{ offset: 0, length: read.piece.length }];
     await this.#endRequest();
     return await this.#fetching(read, (fetcher) => fetcher.rangesOf(read.piece));
   }

@@ -9,7 +9,7 @@ import type { InodeInfo, Range } from "../../fs/live/volume.ts";
 import { ColdError, isColdFailure, isTargetFailure, TargetError } from "../base/errors.ts";
 import { inFlight } from "../base/in_flight.ts";
 import { tapesOf } from "../base/media.ts";
-import { readRange } from "../base/target.ts";
+import { byReadCost, readRange, type Target } from "../base/target.ts";
 import { clipped } from "../pack/sparse_map.ts";
 import type { Archive } from "../state/home.ts";
 import { stampForStaging } from "../state/stamp.ts";
@@ -17,8 +17,8 @@ import type { Copies } from "../copies/copies.ts";
 import { blocksOf } from "./compare.ts";
 import { firstReadable, unreadable } from "../base/first_readable.ts";
 import { cheapestFirst, type CopyLocation } from "../copies/listing.ts";
-import { PackReader } from "../copies/pack_reader.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { packKey } from "../pack/manifest.ts";
 
 const PACKS_AT_ONCE = 8;
 
@@ -80,14 +80,17 @@ async function offlinePacks({ volume }: Archive, info: InodeInfo, range: Range):
 
 /** Throws why the pack cannot be read now, found by asking for one byte of it. */
 async function probe(copies: Copies, id: string): Promise<void> {
-  const record = await copies.records.get(id), good = copies.verifiedOn(record);
-  const locations = good.length === 0 ? undefined : copies.locationsOn(good, record);
-  await new PackReader(copies).read({ id, record, locations }, async ({ target, key }) => {
+  const record = await copies.records.get(id), targets = [...copies.archive.targets.values()];
+  // A copy that is not recorded may be good; a bad one is no reason to thaw, nor to do without.
+  const mayServe = ({ name }: Target) =>
+    record === null || copies.belongs(name, record) && copies.on(name, record)?.state !== "bad";
+  await firstReadable(targets.filter(mayServe).sort(byReadCost), async (target) => {
+    const key = copies.on(target.name, record)?.key ?? packKey(id);
     const tapes = tapesOf(target), barcode = tapes?.placeOf(key)?.barcode;
     // Reading would load the cartridge out of turn.
-    if (tapes === null) await readRange(target, key, { offset: 0, length: 1 });
-    else if (barcode === undefined || !await tapes.isAtHand(barcode)) {
-      throw new TargetError(target.name, "unavailable", `${key} is not at hand`);
-    }
+    const isAtHand = tapes === null
+      ? (await readRange(target, key, { offset: 0, length: 1 })).length > 0
+      : barcode !== undefined && await tapes.isAtHand(barcode);
+    if (!isAtHand) throw new TargetError(target.name, "unavailable", `${key} is not at hand`);
   });
 }

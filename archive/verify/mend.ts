@@ -183,12 +183,16 @@ export class Mending {
   }
 }
 
-/** Makes the copies that are known to be missing or bad. */
+/** Makes the copies that are known to be missing or bad. A record that is not understood fails it last. */
 export async function mendIncomplete(agent: Agent): Promise<void> {
   const failing = new Set<string>();
+  let failure: FsError | undefined;
   for await (const infos of inodesIn(agent, INCOMPLETE)) {
     const copies = await Copies.of(agent);
-    for (const record of infos.map(recordOf).filter((record) => record !== null)) {
+    for (const info of infos) {
+      const record = await Promise.try(recordOf, info).catch(survivable);
+      if (record instanceof FsError) failure ??= record;
+      if (record === null || record instanceof FsError) continue;
       const mending = new Mending(agent, copies, record, failing);
       await mending.check({ reads: false, dryRun: false });
       await mending.repair({ mayThaw: false });
@@ -197,4 +201,5 @@ export async function mendIncomplete(agent: Agent): Promise<void> {
       }
     }
   }
+  if (failure !== undefined) throw failure;
 }
