@@ -4,6 +4,7 @@
  * them. Exits with 1 unless all guards are missed.
  */
 
+import assert from "node:assert/strict";
 import { system, THIS_CHECKOUT } from "../../helpers/installation.ts";
 import { planted } from "../../site/campaign/planted_faults.ts";
 import { type Guard, GUARDS } from "./guard_list.ts";
@@ -23,14 +24,19 @@ async function failingLife(copy: string): Promise<string | null> {
   return null;
 }
 
-async function failingTest(copy: string, { why, file, test }: NonNullable<Guard["instead"]>) {
+/** The word that the test's line ends with. A file that does not load has no such line. */
+async function outcomeIn(checkout: string, { file, test }: NonNullable<Guard["instead"]>) {
   const options = ["-A", "--no-check", "-c", `${THIS_CHECKOUT}deno.json`, "--filter", test];
-  const args = ["test", ...options, `${copy}/tests/archive/${file}`], env = { NO_COLOR: "1" };
+  const args = ["test", ...options, `${checkout}/tests/archive/${file}`], env = { NO_COLOR: "1" };
   const { stdout } = await new Deno.Command(Deno.execPath(), { args, env }).output();
-  // A file that does not load has no such line.
-  const hasFailed = new TextDecoder().decode(stdout).split("\n")
-    .some((line) => line.includes(test) && line.includes("... FAILED"));
-  return hasFailed ? `${file}, and not the lives: ${why}` : null;
+  const line = new TextDecoder().decode(stdout).split("\n").find((line) => line.includes(test));
+  return /\.\.\. (\w+)/.exec(line ?? "")?.[1];
+}
+
+async function failingTest(copy: string, instead: NonNullable<Guard["instead"]>) {
+  assert.equal(await outcomeIn(THIS_CHECKOUT, instead), "ok", "it must pass with the guard");
+  const hasFailed = await outcomeIn(copy, instead) === "FAILED";
+  return hasFailed ? `${instead.file}, and not the lives: ${instead.why}` : null;
 }
 
 /** What fails, or null. */
