@@ -125,7 +125,7 @@ export class ChunkCache implements Disposable {
   readonly #memory = new Room(MEMORY_BYTES, memoryFile);
   readonly #spooled: Room;
 
-  constructor(spool: Spool) {
+  constructor(spool: Pick<Spool, "create">) {
     this.#spooled = new Room(SPOOL_BYTES, () => spool.create());
   }
 

@@ -77,7 +77,7 @@ export class PastTree implements ReadOnlyTree, Disposable {
     const { env } = views;
     this.#reader = new CopyReader(views, options, options.allowances);
     this.#refusals = new RefusalLog(env);
-    this.#cache = new ChunkCache(env.spool);
+    this.#cache = new ChunkCache({ create: () => views.env.spool.create() });
     this.#openedAt = env.clock.now();
   }
 

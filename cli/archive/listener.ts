@@ -5,7 +5,6 @@
  * are under way go on.
  */
 
-import { createPrivateKey, X509Certificate } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { survivable } from "../../archive/base/errors.ts";
 import { Monitor } from "../../archive/base/monitor.ts";
@@ -33,20 +32,26 @@ function pemOf(option: string, path: string): string {
   }
 }
 
-function readPair(files: KeyPair): KeyPair {
-  const cert = pemOf("--cert", files.cert), key = pemOf("--key", files.key);
-  let why = "they do not belong together";
+const readPair = (files: KeyPair): KeyPair => (
+  { cert: pemOf("--cert", files.cert), key: pemOf("--key", files.key) }
+);
+
+const areEqual = (a: KeyPair, b: KeyPair | null): boolean => a.cert === b?.cert && a.key === b.key;
+
+/** The runtime tells only by listening whether it takes a pair. */
+function requireUsable(files: KeyPair, pair: KeyPair): void {
   try {
-    if (new X509Certificate(cert).checkPrivateKey(createPrivateKey(key))) return { cert, key };
+    Deno.listenTls({ hostname: "127.0.0.1", port: 0, ...pair }).close();
   } catch (e) {
-    why = (e as Error).message;
+    throw new FsError(EINVAL, `cannot use ${files.cert} and ${files.key}: ${(e as Error).message}`);
   }
-  throw new FsError(EINVAL, `cannot use ${files.cert} and ${files.key}: ${why}`);
 }
 
 export class Listener {
   #pair: KeyPair | null;
   #server: Deno.HttpServer<Deno.NetAddr>;
+  /** The end of the servers with earlier certificates. */
+  #earlier: Promise<void> | undefined;
 
   /** `files`: null without TLS. */
   constructor(
@@ -73,23 +78,30 @@ export class Listener {
 
   /** Ends only by throwing, if it cannot listen again. */
   async followCertificate(monitor: Monitor): Promise<never> {
-    for (;; await sleep(LOOK_MS)) {
-      const pair = this.files && await Promise.try(readPair, this.files).catch(survivable);
-      if (pair instanceof FsError) {
-        monitor.raise(ALERT, `the earlier certificate stays in use: ${pair.message}`);
+    const { files } = this;
+    for (let before = this.#pair;; await sleep(LOOK_MS)) {
+      if (files === null) continue;
+      try {
+        const pair = readPair(files), hasSettled = areEqual(pair, before);
+        before = pair;
+        // A chain that is cut between two certificates looks whole.
+        if (!hasSettled) continue;
+        if (!areEqual(pair, this.#pair)) requireUsable(files, pair);
+      } catch (e) {
+        monitor.raise(ALERT, `the earlier certificate stays in use: ${survivable(e).message}`);
         continue;
       }
       monitor.clear(ALERT);
-      if (pair?.cert === this.#pair?.cert) continue;
-      this.#pair = pair;
+      if (areEqual(before!, this.#pair)) continue;
+      this.#pair = before;
       await this.#listenAgain();
-      monitor.log(`reloaded ${this.files!.cert}`);
+      monitor.log(`reloaded ${files.cert}`);
     }
   }
 
   async #listenAgain(): Promise<void> {
     const { port } = this;
-    void this.#server.shutdown();
+    this.#earlier = this.shutdown();
     for (let tries = 1;; tries++) {
       await sleep(BIND_PAUSE_MS);
       try {
@@ -101,7 +113,7 @@ export class Listener {
   }
 
   /** Resolves when the calls that are under way have ended. */
-  shutdown(): Promise<void> {
-    return this.#server.shutdown();
+  async shutdown(): Promise<void> {
+    await Promise.all([this.#earlier, this.#server.shutdown()]);
   }
 }

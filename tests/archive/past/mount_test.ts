@@ -62,8 +62,11 @@ adminTest(
   kill -CONT $(server); is $(cat past/latest/hangs) hangs; umount -l $pack
 
   # The target moves, and the mount follows the file.
-  cp $TOML right; echo nonsense >>$TOML
-  eventually 'grep -q "earlier configuration stays in force" past.log'
+  cp $TOML right
+  is_refused() { sed "$1" right >$TOML; eventually "grep -q 'stays in force.*$2' past.log"; }
+  is_refused 's|/spool|/past/spool|' 'would cover the spool'
+  is_refused "s|/nas'|/typo'|" 'target nas'
+  is_refused 's/target.nas/target.other/' 'target nas is left out'
   mv nas moved; sed "s|/nas'|/moved'|" right >$TOML; eventually 'grep -q reloaded past.log'
   echo later >$MNT/later; archive run --once >/dev/null; eventually '[ -e past/latest/later ]'
   is $(cat past/latest/later) later

@@ -22,12 +22,14 @@ adminTest(
     openssl req -x509 $key -subj /CN=localhost -CA ca/ca.pem -CAkey ca.key -keyout key.pem -out $1 \
       -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:localhost,IP:127.0.0.1
   }
-  certify cert.pem
+  certify cert.pem; cat key.pem cert.pem >both.pem
   fails 64 'needs --cert' archive serve --listen 0.0.0.0:0
   start_server() {
     : >serve.log; scoutfs archive serve -c $TOML --listen 127.0.0.1:$1 --cert cert.pem --key key.pem 2>serve.log &
     server=$!; eventually 'grep -q serving serve.log || ! kill -0 $server'; url=$(grep -o 'https:.*' serve.log)
   }
+  scoutfs archive serve -c $TOML --listen 127.0.0.1:0 --cert both.pem --key both.pem 2>both.log &
+  eventually 'grep -q serving both.log'; kill $!; wait $!
   start_server 0
   export BEARER_TOKEN=$(archive token alice) X509_CERT_DIR=$PWD/ca GFAL_PYTHONBIN=/usr/bin/python3
   remote() { SSL_CERT_FILE=ca/ca.pem scoutfs archive "$@" --server $url; }
@@ -53,8 +55,9 @@ adminTest(
 
   # A renewal writes the key first.
   is_served() { has "$(openssl s_client -connect $(cut -d/ -f3 <<<$url) </dev/null)" "$(sed -n 2p $1 | tr + .)"; }
-  certify renewed.pem; eventually 'grep -q "earlier certificate stays.*belong together" serve.log'
-  is_served cert.pem; cp renewed.pem cert.pem; eventually 'grep -q reloaded serve.log'
+  certify renewed.pem; eventually 'grep -q "earlier certificate stays.*KeyMismatch" serve.log'
+  is_served cert.pem; cat cert.pem >old.pem; head -c 100 ca/ca.pem | cat renewed.pem - >cert.pem
+  sleep 5; is_served old.pem; cat renewed.pem ca/ca.pem >cert.pem; eventually 'grep -q reloaded serve.log'
   is_served renewed.pem
 
   # A number that has gone to another account.
