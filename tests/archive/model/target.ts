@@ -55,6 +55,8 @@ export class ModelPlace {
 }
 
 const spoilt = (bytes: Uint8Array, at = bytes.length >> 1) => bytes.with(at, bytes[at] ^ 4);
+/** Another bit, or reading a spoilt object back wrongly would make it look whole. */
+const misread = (bytes: Uint8Array, at = bytes.length >> 1) => bytes.with(at, bytes[at] ^ 2);
 
 function modelDraft(target: Target, place: ModelPlace): Draft {
   const file = memoryFile();
@@ -119,7 +121,7 @@ export function modelTarget(name: string, place: ModelPlace, step: Step): Remova
       if (place.lacksKey && key.startsWith("packs/")) {
         throw new TargetError(name, "unavailable", "no key fits");
       }
-      if (place.fault === "misreads" && bytes.length > 0) bytes = spoilt(bytes);
+      if (place.fault === "misreads" && bytes.length > 0) bytes = misread(bytes);
       for (let at = 0; at < bytes.length; at += CHUNK) {
         // Not `slice`: that of a Buffer is no copy, and reading would spoil the object.
         const chunk = new Uint8Array(bytes.subarray(at, at + CHUNK));
