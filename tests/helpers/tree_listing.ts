@@ -21,8 +21,7 @@ export interface Entry {
 /** By path from the root, which is not listed itself. */
 export type Listing = Record<string, Entry>;
 
-const sha256Of = (bytes: Uint8Array): string =>
-  createHash("sha256").update(bytes).digest("hex");
+const sha256Of = (bytes: Uint8Array): string => createHash("sha256").update(bytes).digest("hex");
 
 async function pathsBelow(root: string, prefix: string, skip: readonly string[]) {
   const paths: string[] = [];
