@@ -6,7 +6,7 @@ import { WriteThrottle } from "../../../fs/engine/write_throttle.ts";
 import * as abi from "../../../fs/fuse/abi.ts";
 import { AliasRules } from "../../../fs/fuse/alias_rules.ts";
 import { NodeAliases } from "../../../fs/fuse/aliases.ts";
-import type { HandlerTable } from "../../../fs/fuse/handler.ts";
+import type { HandlerTable, ServeContext } from "../../../fs/fuse/handler.ts";
 import { bufferOf, type FuseRequest } from "../../../fs/fuse/request.ts";
 import { ArchiveBench } from "../../helpers/archive_bench.ts";
 import { settle } from "../../helpers/local_cluster.ts";
@@ -32,7 +32,8 @@ Deno.test("a chmod does not queue behind a write that has only just begun to wai
   }, fs.waiters);
   Object.assign(fs, { throttle });
   await throttle.look();
-  const table: HandlerTable = [], context = { fs, kernel: { prunes: false } } as any;
+  const table: HandlerTable = [];
+  const context = { fs, kernel: { prunes: false } } as unknown as ServeContext;
   table[abi.LOOKUP] = () => 128;
   new NodeAliases(context, new AliasRules(fs, new Threads()), AGENT_DIR).begin(table);
   const getsAlias = async (ino: number) => {
