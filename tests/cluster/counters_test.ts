@@ -19,6 +19,9 @@ hostsTest("reclaims, scans and deletions are counted", { count: 2 }, async ([a, 
   assert.ok(counter("log_merge_no_finalized") > 0);
   await b.crash();
   await until(() => counter("inode_deleted") > 0, "the orphan to be deleted");
-  assert.deepEqual(names.map(counter), [1, 1, 1]);
+  const [reclaims, attempts, deletions] = names.map(counter);
+  assert.deepEqual([reclaims, deletions], [1, 1]);
+  // Scans read what is committed, so each tries again until the deletion is.
+  assert.ok(attempts >= 1);
   await leaveClean([a]);
 });
