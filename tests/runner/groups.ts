@@ -8,12 +8,10 @@ import { dirname } from "node:path";
 /** Folders below `tests/`, with theirs, that have many short files. */
 const SHARING = [
   ...["agent", "catalog", "copy", "encoding", "import", "index", "nodes", "query", "reclaim"]
-    .concat("restore", "state", "tape").map((folder) => `archive/${folder}/`),
-  ...["background", "check", "engine", "fuse", "io", "ioctl", "live", "ops", "trees"]
+    .map((folder) => `archive/${folder}/`),
+  ...["background", "check", "engine", "fuse", "io", "ioctl", "live", "ops"]
     .map((folder) => `fs/${folder}/`),
   "format/",
-  "house/",
-  "net/",
 ];
 
 /** So that a group takes no longer than a long file. */
