@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import type { Status } from "../../cli/status/verdict.ts";
-import { wipeLeaf } from "../helpers/damage/wipe_leaf.ts";
+import { wipeLeaves } from "../helpers/damage/wipe_leaf.ts";
 import { HostAgent } from "../helpers/host_agents.ts";
 import { hostsTest, leaveClean, type TestHost } from "../helpers/hosts.ts";
 import { freePort } from "../helpers/ports.ts";
@@ -26,7 +26,7 @@ hostsTest("damage shows on every node until it is repaired, and loses no archive
   const ino = Number(await leader.sh("stat -c %i d/f200; fstrim ."));
   await leaveClean([leader]);
 
-  wipeLeaf(leader.meta, ino);
+  wipeLeaves(leader.meta, ino);
   await leader.mount(`quorum_slot_nr=0,noatime,metrics=${metrics}`);
   await client.mount("noatime");
   assert.match(await client.sh("cat d/f200 2>&1; true"), /Input\/output error/);
