@@ -195,7 +195,8 @@ export class FileBuilder {
     if (lost) building.tell("damage", path, `it cannot be read: no target has pack ${lost.pack}`);
     const bad = !lost && pieces?.find(({ pack }) => packs.isBad(pack));
     if (bad) {
-      building.tell("damage", path, `it may be unreadable: pack ${bad.pack} has no good copy`);
+      const what = `it may be unreadable: pack ${bad.pack} has no good copy`;
+      building.tell("damage", path, `${what}; \`scoutfs archive verify\` searches the other packs`);
     }
     if (wanted) building.tell("outdated", path, "has earlier contents: the last ones have no copy");
     if (isChanging(pieces ?? [])) {

@@ -178,6 +178,8 @@ export class Administrator {
 
   async #restoreByName(path: string, version: Version): Promise<void> {
     const { world } = this, damaged = await this.#restore(world.site.env(), { paths: [path] });
+    // As the restore advises: another file's pack may have the same contents.
+    if (damaged.includes(path)) await this.#verify(world.site.env());
     assert.ok(
       this.#isBack(path, version) ||
         damaged.includes(path) && await this.#restoreEarlier(path, version),
