@@ -82,6 +82,8 @@ export class Copies {
   async markBad(record: PackRecord | null, { target: { name }, key }: CopyLocation, e: FsError) {
     const { clock, monitor } = this.archive, copy = this.on(name, record);
     if (record === null || copy?.key !== key || copy.state !== "verified") return;
+    // It may have been drained or reclaimed since the caller read the record.
+    if (this.on(name, await new PackRecords(this.archive).get(record.id))?.key !== key) return;
     monitor.failures.badCopy++;
     const line = `error: target ${name}: bad copy ${key}: ${e.message}`;
     monitor.log(line, { pack: record.id, target: name });

@@ -177,6 +177,15 @@ export class PackInventory implements Disposable {
     return this.#packsOf(this.#rowsOf(stemOf(id)));
   }
 
+  /** Whether a drain has taken a copy of one of its editions since the inventory was taken. */
+  async wasDrained(id: string): Promise<boolean> {
+    for (const { id: edition, record } of this.editionsOf(id)) {
+      const fresh = record && await this.copies.records.reread(edition);
+      if (fresh && record.copies.keys().some((target) => !fresh.copies.has(target))) return true;
+    }
+    return false;
+  }
+
   /** The targets that it has a copy on, or is to get one. */
   namesOf({ record }: Pick<InventoryPack, "record">): string[] {
     return this.copies.namesOf(record);

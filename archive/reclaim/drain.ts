@@ -9,7 +9,8 @@ import { EINVAL, EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { requireMemory } from "../base/memory.ts";
 import { type InventoryPack, PackInventory } from "../copies/inventory.ts";
-import { verifyCopy } from "../copies/copy_checks.ts";
+import { verifyCopy, whileLabelled } from "../copies/copy_checks.ts";
+import { locationsOf } from "../copies/listing.ts";
 import { type Agent, agentOf } from "../copies/destinations.ts";
 import { orderThaw } from "../read/thaw.ts";
 import { POINTS } from "../catalog/documents.ts";
@@ -190,8 +191,8 @@ class Drain {
     const lastNr = (await POINTS.numbers(agent.targets.get(this.name)!)).at(-1);
     agent.monitor.expected = { files: this.packs.length, bytes: amountOf(this.packs).bytes };
     for (const pack of this.packs) {
-      if (removing.has(pack.id)) this.#waits(pack, "`scoutfs archive reclaim` is removing it");
-      else if (await this.#attempt(pack.id, () => this.#move(pack))) moved.push(pack);
+      if (removing.has(pack.id)) this.#leaveToReclaim(pack);
+      else if (await this.#attemptOn(pack, () => this.#move(pack))) moved.push(pack);
       agent.monitor.done.copied.files++;
       agent.monitor.done.copied.bytes += pack.facts?.size ?? 0;
     }
@@ -202,7 +203,7 @@ class Drain {
     await writeFreshPoint(agent);
     await this.#saveOnTapes();
     for (const pack of moved) {
-      if (await this.#attempt(pack.id, () => this.#remove(pack))) removed.push(pack);
+      if (await this.#attemptOn(pack, () => this.#remove(pack))) removed.push(pack);
     }
     await this.#attempt("catalog", () => this.#movePoints());
     await this.#lookAgain(lastNr);
@@ -234,12 +235,7 @@ class Drain {
         if (!(e instanceof DamageError)) throw e;
       });
     }
-    try {
-      if (this.#lacking(pack).length > 0) await this.#copy(pack).catch((e) => orderThaw(agent, e));
-    } catch (e) {
-      if (!(e instanceof DamageError) || pack.record !== null) throw e;
-      return this.#waits(pack, FOR_RECLAIM);
-    }
+    if (this.#lacking(pack).length > 0) await this.#copy(pack).catch((e) => orderThaw(agent, e));
     if (this.keeps) return true;
     const until = copies.on(name, pack.record) ? inventory.paidUntil(pack, name, 0) : 0;
     if (until > agent.clock.now()) {
@@ -323,6 +319,29 @@ class Drain {
   #waits({ id }: InventoryPack, reason: string): false {
     this.#left.push({ pack: id, reason, isWaiting: true });
     return false;
+  }
+
+  #leaveToReclaim(pack: InventoryPack): false {
+    return !this.keeps && this.#waits(pack, "`scoutfs archive reclaim` is removing it");
+  }
+
+  /** A drain can take weeks, and the keeper goes on reclaiming. That removes the record first. */
+  async #wasReclaimed({ id, record }: InventoryPack): Promise<boolean> {
+    const { agent, name } = this;
+    if (await this.inventory.copies.records.reread(id) !== null) return false;
+    if (record !== null) return true;
+    const target = agent.targets.get(name)!;
+    return (await whileLabelled(agent, target, () => locationsOf([target], id))).length === 0;
+  }
+
+  #attemptOn(pack: InventoryPack, work: () => Promise<boolean>): Promise<boolean> {
+    return this.#attempt(pack.id, () =>
+      work().catch(async (e: unknown) => {
+        survivable(e);
+        if (await this.#wasReclaimed(pack)) return this.#leaveToReclaim(pack);
+        if (e instanceof DamageError && pack.record === null) return this.#waits(pack, FOR_RECLAIM);
+        throw e;
+      }));
   }
 
   async #attempt(pack: string, work: () => Promise<boolean>): Promise<boolean> {

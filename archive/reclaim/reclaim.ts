@@ -338,22 +338,32 @@ class Pass {
 
   async #mergePoints({ keepings, told }: Plan): Promise<Leftovers[]> {
     const leftovers: Leftovers[] = [];
-    for (const { shelf, cut, base } of keepings) {
-      await this.#gate.requireTerm();
-      await requireOwned(this.agent, shelf.target.name);
+    for (const keeping of keepings) {
       try {
-        if (base !== null) await merge(this.agent, shelf, cut!, base);
+        leftovers.push(...await this.#mergeOn(keeping, told));
       } catch (e) {
-        if (!isTargetFailure(e, "unavailable")) throw e;
-        // The points that stay for now have expired, and keep no pack.
-        await this.#requireTargets();
-        this.#refusal = `old restore points are not merged: ${survivable(e).message}`;
-        continue;
+        // A drain on another host may have retired the points meanwhile.
+        const { base } = isLost(e) ? await readShelf(keeping.shelf.target, this.agent.id) : {};
+        if (!base?.head.merged!.retired || base.key === keeping.shelf.base?.key) throw e;
       }
-      this.#done.merge.push(...told.merge.filter(({ target }) => target === shelf.target.name));
-      leftovers.push(...await removeSuperseded(this.#gate, shelf.target.name, this.#onRefusal));
     }
     return leftovers;
+  }
+
+  async #mergeOn({ shelf, cut, base }: Keeping, told: Reclaiming): Promise<Leftovers[]> {
+    await this.#gate.requireTerm();
+    await requireOwned(this.agent, shelf.target.name);
+    try {
+      if (base !== null) await merge(this.agent, shelf, cut!, base);
+    } catch (e) {
+      if (!isTargetFailure(e, "unavailable")) throw e;
+      // The points that stay for now have expired, and keep no pack.
+      await this.#requireTargets();
+      this.#refusal = `old restore points are not merged: ${survivable(e).message}`;
+      return [];
+    }
+    this.#done.merge.push(...told.merge.filter(({ target }) => target === shelf.target.name));
+    return await removeSuperseded(this.#gate, shelf.target.name, this.#onRefusal);
   }
 
   /** By this pass's point. The wait only spares a writer that is still at work. */
@@ -410,10 +420,12 @@ class Pass {
     this.#done.repack.push({ ...deedOf(latest), frees });
   }
 
-  /** One pack that fails holds up no other. */
+  /** One pack that fails holds up no other. One that has moved meanwhile is left to the next pass. */
   async #attempt(id: string, work: () => Promise<unknown>): Promise<void> {
     this.agent.signal.throwIfAborted();
-    await work().catch((e) => this.#failures.push([id, survivable(e)]));
+    const failure = await work().then(() => null, survivable);
+    if (failure === null || await this.inventory.wasDrained(id).catch(survivable) === true) return;
+    this.#failures.push([id, failure]);
   }
 
   #adviceForRoom(): string {
