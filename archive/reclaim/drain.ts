@@ -17,7 +17,7 @@ import { POINTS } from "../catalog/documents.ts";
 import { markGap } from "../catalog/gaps.ts";
 import { copyPoints, missingPoints } from "../points/heads.ts";
 import { baseFor, merge } from "../catalog/merge.ts";
-import { readSegment } from "../catalog/objects.ts";
+import { isLost, readSegment } from "../catalog/objects.ts";
 import { readShelf, type Shelf, type Shelved } from "../catalog/shelf.ts";
 import { DamageError, isTargetFailure, survivable } from "../base/errors.ts";
 import { packOfKey } from "../pack/manifest.ts";
@@ -205,7 +205,9 @@ class Drain {
     for (const pack of moved) {
       if (await this.#attemptOn(pack, () => this.#remove(pack))) removed.push(pack);
     }
-    await this.#attempt("catalog", () => this.#movePoints());
+    // The keeper may merge and remove points under the first try.
+    const again = (e: unknown) => isLost(e) ? this.#movePoints() : Promise.reject(e);
+    await this.#attempt("catalog", () => this.#movePoints().catch(again));
     await this.#lookAgain(lastNr);
     return { ...amountOf(removed), left: this.#left };
   }

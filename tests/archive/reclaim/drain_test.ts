@@ -261,12 +261,15 @@ Deno.test("a destination that misreads for a while does not get every pack a sec
   assert.deepEqual(await y.textsAt(), textsOf(...names));
 });
 
-/** An object that goes between its store and its read-back is rightly a failure of that store. */
+/** Each step runs both commands whole. */
+const RACE_STRIDE = sampleOr(63, 1);
+
+/** A pack that goes between its store and its read-back is rightly a failure of that store. */
 function outsideStores(step: Step): Step {
   let unread: string | undefined;
   return (what) => {
     if (unread === undefined) {
-      unread = /^.: store ((packs|catalog\/moved)\S+)/.exec(what)?.[1];
+      unread = /^.: store (packs\S+)/.exec(what)?.[1];
       return step(what);
     }
     if (what.includes(`read ${unread}`)) unread = undefined;
@@ -281,7 +284,7 @@ Deno.test("a drain before any step of reclaiming raises no alert and costs no fi
   const removing = repacking.fork();
   await removing.until(({ remove }) => remove.length > 0);
   for (const start of [repacking, removing]) {
-    for (let nr = 1, hasRun = true; hasRun; nr += sampleOr(21, 1)) {
+    for (let nr = 1, hasRun = true; hasRun; nr += RACE_STRIDE) {
       const y = start.fork(), act = () => (hasRun = true, drained(y, { to: ["c"] }));
       hasRun = false;
       await y.reclaim({}, outsideStores(before(/./, act, nr)));
@@ -298,7 +301,7 @@ Deno.test("a pack that is reclaimed before any step of a drain is not called dam
   await initArchive(start.env());
   start.use("b", "c");
   for (const keep of [true, false]) {
-    for (let nr = 1, hasRun = true; hasRun; nr += STEP_STRIDE) {
+    for (let nr = 1, hasRun = true; hasRun; nr += RACE_STRIDE) {
       const y = start.fork(), act = () => (hasRun = true, y.reclaim());
       hasRun = false;
       const archive = await y.open({ step: outsideStores(before(/./, act, nr)) });
