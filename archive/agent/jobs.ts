@@ -34,7 +34,7 @@ export interface Job {
    * times what it took.
    */
   readonly retryMs?: number | Pause;
-  /** It keeps to `audit.share` of the time by itself, and needs no `FAILURE_REST`. */
+  /** It keeps to `audit.share` or `verify.rate` by itself, and needs no `FAILURE_REST`. */
   readonly restsItself?: boolean;
   /** While this is true the job is not begun, although it is due. */
   readonly yields?: () => boolean;

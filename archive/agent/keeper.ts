@@ -177,6 +177,7 @@ class Keeper {
       {
         ...upkeep("verifying", (agent) => verifyDue(agent, this.term)),
         pauseMs: ({ policy }) => Math.min(policy.verify.everyMs, UPKEEP_MS),
+        restsItself: true,
         yields,
       },
       {

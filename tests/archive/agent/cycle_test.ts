@@ -276,6 +276,23 @@ Deno.test("a command that has outlasted an outage keeps no alert, though an agen
   assert.deepEqual([results.at(-1), [...archive.monitor.alerts]], ["already", []]);
 });
 
+Deno.test("the time that verifying has rested for its rate does not delay its next try", async () => {
+  const rig = await Rig.make(["a", "b"]), { verify } = rig.policy;
+  rig.file("f");
+  await rig.once();
+  const { length } = rig.places.a.objects.get(rig.places.a.packs()[0])!;
+  rig.set({ verify: { ...verify, everyMs: 3_600_000, bytesPerSecond: length / 60 } });
+  rig.now += 3_600_001;
+  rig.places.b.fault = "away";
+  await rig.whileRunning(async ({ alerts }) => {
+    await rig.sleep(125_000);
+    assert.ok(alerts.has("verifying b"));
+    rig.places.b.fault = null;
+    await rig.sleep(120_000);
+    assert.deepEqual([...alerts], []);
+  });
+});
+
 Deno.test("the alert of an hourly job ends soon after the outage that it has met", async () => {
   const rig = await Rig.make(["a", "b"]), { verify } = rig.policy;
   rig.file("f");
