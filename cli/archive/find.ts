@@ -157,8 +157,9 @@ export async function find(report: Report, paths: readonly string[], options: Fi
   const show = (shown: string): Send => (reply) => {
     if ("asOf" in reply) {
       const source = isPresent ? "" : "the restore point of ";
+      const caveat = options.deleted ? "; what was deleted later is not listed" : "";
       if (report.options.json) report.result({ kind: "summary", asOf: reply.asOf });
-      else report.note(`as of ${source}${localTime(reply.asOf)}`);
+      else report.note(`as of ${source}${localTime(reply.asOf)}${caveat}`);
     }
     if (!("found" in reply)) return;
     const prefix = shown.endsWith("/") ? shown : `${shown}/`;
