@@ -56,6 +56,8 @@ export interface ArchiveStatus extends Health {
   readonly agents: AgentStatus[];
   /** An agent runs that cannot write its entry, so `agents` may be wrong. */
   readonly hasMuteAgent: boolean;
+  /** None of `agents` is on the host that has asked. */
+  readonly lacksOwnAgent: boolean;
   /** Bytes of the data device, and those of the metadata device without its reserve. */
   readonly space: { total: number; free: number };
   readonly metaSpace: { total: number; free: number };
@@ -202,6 +204,7 @@ export async function archiveStatus(archive: Archive, host?: string): Promise<Ar
   const lacking = incompletePacks + packs.endangered.files + packs.offline.withoutCopy;
   const hasAllCopies = lacking === 0 &&
     targets.every(({ problem, state }) => problem === null && state !== "went back");
+  const areIgnored = await areWaitersIgnored(archive, host), agents = await runningAgents(archive);
   return {
     archive: archive.id,
     time: archive.clock.now(),
@@ -210,8 +213,9 @@ export async function archiveStatus(archive: Archive, host?: string): Promise<Ar
       catalogEveryMs: policy.catalog.everyMs,
       releaseAbove: policy.release.above,
     },
-    areWaitersIgnored: await areWaitersIgnored(archive, host),
-    agents: await runningAgents(archive),
+    areWaitersIgnored: areIgnored,
+    agents,
+    lacksOwnAgent: !agents.some((agent) => agent.host === (host ?? agent.host)),
     hasMuteAgent: await hasMuteAgent(archive),
     space: await volume.dataSpace(),
     metaSpace: await volume.metaSpace(),

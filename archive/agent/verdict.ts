@@ -122,9 +122,9 @@ export const REASONS: readonly Reason[] = [
   {
     id: "no_agent",
     level: "warning",
-    text: ({ agents, hasMuteAgent, offline }) =>
-      agents.length === 0 && !hasMuteAgent && offline.isUsed &&
-      "no agent runs, so offline files cannot be read",
+    text: ({ agents, lacksOwnAgent, hasMuteAgent, offline }) =>
+      lacksOwnAgent && !hasMuteAgent && offline.isUsed &&
+      `no agent runs${agents.length > 0 ? " on this host" : ""}, so offline files cannot be read`,
   },
   {
     id: "agent_unknown",

@@ -58,6 +58,19 @@ Deno.test("offline files need an agent, and online files do not", async () => {
   });
 });
 
+Deno.test("a host without an agent is not ok, though another host has one", async () => {
+  const rig = await Rig.make();
+  rig.file("f");
+  await rig.release({ wait: true });
+  await using cluster = new Cluster(rig);
+  await cluster.start("one");
+  await rig.sleep(5000);
+  const on = async (host: string) => verdictOf(await archiveStatus(await rig.archive(), host));
+  assert.equal(wordsOf(await on("one")), "ok");
+  assert.equal(wordsOf(await on("two")), "warning no_agent");
+  assert.match((await on("two")).reasons[0].text, /on this host/);
+});
+
 for (const loss of ["a raw release", "its stamp", "its pack's record", "its copy"]) {
   Deno.test(`an offline file without a copy is critical: ${loss}`, async () => {
     const rig = await Rig.make(["a"], { rules: [rule("x", []), rule("", ["a"])] });
