@@ -82,13 +82,14 @@ export class Copies {
   async markBad(record: PackRecord | null, { target: { name }, key }: CopyLocation, e: FsError) {
     const { clock, monitor } = this.archive, copy = this.on(name, record);
     if (record === null || copy?.key !== key || copy.state !== "verified") return;
-    // It may have been drained or reclaimed since the caller read the record.
-    if (this.on(name, await new PackRecords(this.archive).get(record.id))?.key !== key) return;
+    const id = this.ids.get(name)!, bad = { ...copy, state: "bad", at: clock.now() } as const;
+    // One that was drained or reclaimed since the caller read the record is bad for the caller alone.
+    const fresh = await new PackRecords(this.archive).get(record.id);
+    if (this.on(name, fresh)?.key !== key) return void record.copies.set(id, bad);
     monitor.failures.badCopy++;
     const line = `error: target ${name}: bad copy ${key}: ${e.message}`;
     monitor.log(line, { pack: record.id, target: name });
-    const bad = { ...copy, state: "bad", at: clock.now() } as const;
-    await this.records.setCopy(record, this.ids.get(name)!, bad);
+    await this.records.setCopy(record, id, bad);
   }
 
   /**

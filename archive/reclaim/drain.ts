@@ -10,7 +10,7 @@ import { FsError } from "../../fs/io/errors.ts";
 import { requireMemory } from "../base/memory.ts";
 import { type InventoryPack, PackInventory } from "../copies/inventory.ts";
 import { verifyCopy, whileLabelled } from "../copies/copy_checks.ts";
-import { locationsOf } from "../copies/listing.ts";
+import { locationsOf, packsOn } from "../copies/listing.ts";
 import { type Agent, agentOf } from "../copies/destinations.ts";
 import { orderThaw } from "../read/thaw.ts";
 import { POINTS } from "../catalog/documents.ts";
@@ -31,7 +31,7 @@ import { writeFreshPoint } from "./fresh_point.ts";
 import { requireHeads, segmentsOf } from "../points/kept.ts";
 import { Gate } from "./gate.ts";
 import { removeSuperseded } from "./superseded.ts";
-import { dependentsOf, queueFilesOf } from "../copies/stamped_files.ts";
+import { dependentsOf, filesIn, queueFilesOf } from "../copies/stamped_files.ts";
 import { mayGoTo } from "../copy/added_targets.ts";
 
 export interface DrainRequest {
@@ -134,7 +134,7 @@ class Drain {
   constructor(
     private readonly agent: Agent,
     private readonly inventory: PackInventory,
-    private readonly packs: readonly InventoryPack[],
+    private readonly packs: InventoryPack[],
     private readonly name: string,
     private readonly to: readonly string[],
     private readonly keeps: boolean,
@@ -191,8 +191,8 @@ class Drain {
     const lastNr = (await POINTS.numbers(agent.targets.get(this.name)!)).at(-1);
     agent.monitor.expected = { files: this.packs.length, bytes: amountOf(this.packs).bytes };
     for (const pack of this.packs) {
-      if (removing.has(pack.id)) this.#leaveToReclaim(pack);
-      else if (await this.#attemptOn(pack, () => this.#move(pack))) moved.push(pack);
+      const move = () => removing.has(pack.id) ? this.#leaveToReclaim(pack) : this.#move(pack);
+      if (await this.#attemptOn(pack, move)) moved.push(pack);
       agent.monitor.done.copied.files++;
       agent.monitor.done.copied.bytes += pack.facts?.size ?? 0;
     }
@@ -232,9 +232,10 @@ class Drain {
     if (!this.keeps && !await this.#addWanted(pack)) return this.#waits(pack, FOR_THE_AGENT);
     for (const other of this.to.filter((other) => copies.isVerified(other, pack.record))) {
       if (this.#doubted.has(other)) throw this.#doubted.get(other);
-      await this.#gate.requireReadBack(inventory, pack.record, other).catch((e) => {
-        // It is marked as bad, and made anew.
+      await this.#gate.requireReadBack(inventory, pack.record, other).catch(async (e) => {
+        // It is marked as bad, or another drain has taken it off the record. It is made anew.
         if (!(e instanceof DamageError)) throw e;
+        pack.record = await copies.records.reread(pack.id) ?? pack.record;
       });
     }
     if (this.#lacking(pack).length > 0) await this.#copy(pack).catch((e) => orderThaw(agent, e));
@@ -323,17 +324,31 @@ class Drain {
     return false;
   }
 
-  #leaveToReclaim(pack: InventoryPack): false {
-    return !this.keeps && this.#waits(pack, "`scoutfs archive reclaim` is removing it");
+  /** With `keep`, a pack that goes needs no copy, but the edition that takes its place does. */
+  async #leaveToReclaim(pack: InventoryPack): Promise<false> {
+    const { agent, inventory } = this, reason = "`scoutfs archive reclaim` is removing it";
+    if (!this.keeps) return this.#waits(pack, reason);
+    for await (const _ of filesIn(agent.volume, pack.id)) return this.#waits(pack, reason);
+    for (const [id] of await this.#listEditions(pack)) {
+      if (this.packs.some((known) => known.id === id)) continue;
+      const record = await inventory.copies.records.reread(id);
+      const locations = await locationsOf(inventory.listed.map((n) => agent.targets.get(n)!), id);
+      this.packs.push({ ...inventory.get(id), record, facts: record, locations });
+    }
+    return false;
   }
 
-  /** A drain can take weeks, and the keeper goes on reclaiming. That removes the record first. */
-  async #wasReclaimed({ id, record }: InventoryPack): Promise<boolean> {
-    const { agent, name } = this;
-    if (await this.inventory.copies.records.reread(id) !== null) return false;
-    if (record !== null) return true;
-    const target = agent.targets.get(name)!;
-    return (await whileLabelled(agent, target, () => locationsOf([target], id))).length === 0;
+  #listEditions({ id }: InventoryPack) {
+    const target = this.agent.targets.get(this.name)!;
+    return whileLabelled(this.agent, target, () => Array.fromAsync(packsOn(target, id)));
+  }
+
+  /** A drain can take weeks, and the keeper goes on reclaiming. A record alone can also be lost. */
+  async #wasReclaimed(pack: InventoryPack): Promise<boolean> {
+    if (await this.inventory.copies.records.reread(pack.id) !== null) return false;
+    const removing = await new Condemned(this.agent).list("removing");
+    return removing.some(({ id }) => id === pack.id) ||
+      !(await this.#listEditions(pack)).some(([id]) => id === pack.id);
   }
 
   #attemptOn(pack: InventoryPack, work: () => Promise<boolean>): Promise<boolean> {

@@ -11,9 +11,7 @@ import { PackRecords } from "../../../archive/state/pack_records.ts";
 import { offlineBlocks } from "../model/disk.ts";
 import { rule } from "../model/site.ts";
 import type { Step } from "../model/volume.ts";
-import { sampleOr, STEP_STRIDE } from "../../helpers/long.ts";
-import { initArchive } from "../../../archive/state/ownership.ts";
-import { ModelPlace } from "../model/target.ts";
+import { STEP_STRIDE } from "../../helpers/long.ts";
 import { before, GRACE, KEEP, textsOf, Yard } from "./yard.ts";
 
 /** All is on `a`, and the configuration asks for `b`. `x` is deleted, `y` offline. */
@@ -259,57 +257,4 @@ Deno.test("a destination that misreads for a while does not get every pack a sec
   assert.deepEqual((await drained(y)).left, []);
   assert.equal(y.places.b.packs().length, 7, "only the first pack is there twice");
   assert.deepEqual(await y.textsAt(), textsOf(...names));
-});
-
-/** Each step runs both commands whole. */
-const RACE_STRIDE = sampleOr(63, 1);
-
-/** A pack that goes between its store and its read-back is rightly a failure of that store. */
-function outsideStores(step: Step): Step {
-  let unread: string | undefined;
-  return (what) => {
-    if (unread === undefined) {
-      unread = /^.: store (packs\S+)/.exec(what)?.[1];
-      return step(what);
-    }
-    if (what.includes(`read ${unread}`)) unread = undefined;
-  };
-}
-
-Deno.test("a drain before any step of reclaiming raises no alert and costs no file", async () => {
-  const [repacking, , hadZ] = await Yard.beforeRepacking(["a", "b"]);
-  repacking.places.c = new ModelPlace();
-  await initArchive(repacking.env());
-  repacking.use("b", "c");
-  const removing = repacking.fork();
-  await removing.until(({ remove }) => remove.length > 0);
-  for (const start of [repacking, removing]) {
-    for (let nr = 1, hasRun = true; hasRun; nr += RACE_STRIDE) {
-      const y = start.fork(), act = () => (hasRun = true, drained(y, { to: ["c"] }));
-      hasRun = false;
-      await y.reclaim({}, outsideStores(before(/./, act, nr)));
-      assert.equal(y.alerts, "", `step ${nr}`);
-      assert.deepEqual(await y.texts(), textsOf("y"));
-      assert.deepEqual(await y.textsAt(hadZ), textsOf("y", "z"));
-    }
-  }
-});
-
-Deno.test("a pack that is reclaimed before any step of a drain is not called damaged", async () => {
-  const [start, pack] = await Yard.beforeRemoval(["a", "b"]);
-  start.places.c = new ModelPlace();
-  await initArchive(start.env());
-  start.use("b", "c");
-  for (const keep of [true, false]) {
-    for (let nr = 1, hasRun = true; hasRun; nr += RACE_STRIDE) {
-      const y = start.fork(), act = () => (hasRun = true, y.reclaim());
-      hasRun = false;
-      const archive = await y.open({ step: outsideStores(before(/./, act, nr)) });
-      const { left } = (await drain(archive, { target: "a", to: ["c"], keep }))!;
-      const expected = left.filter((one) => !keep && one.isWaiting && one.pack === pack);
-      assert.deepEqual([left, archive.monitor.failures.badCopy], [expected, 0], `step ${nr}`);
-      assert.deepEqual([(await drained(y, { to: ["c"] })).left, y.places.a.packs()], [[], []]);
-      assert.deepEqual(await y.texts(), textsOf("y"));
-    }
-  }
 });

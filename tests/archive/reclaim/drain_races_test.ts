@@ -1,0 +1,123 @@
+/** A drain, while another host reclaims or drains too. */
+
+import assert from "node:assert/strict";
+import { drain, type DrainRequest } from "../../../archive/reclaim/drain.ts";
+import { Condemned } from "../../../archive/state/condemned.ts";
+import { initArchive } from "../../../archive/state/ownership.ts";
+import { PackRecords } from "../../../archive/state/pack_records.ts";
+import { sampleOr } from "../../helpers/long.ts";
+import { ModelPlace } from "../model/target.ts";
+import type { Step } from "../model/volume.ts";
+import { before, textsOf, Yard } from "./yard.ts";
+
+const drained = async (y: Yard, request: Partial<DrainRequest>, step?: Step) =>
+  (await drain(await y.open(step && { step }), { target: "a", ...request }))!;
+
+async function addTargetC(y: Yard): Promise<void> {
+  y.places.c = new ModelPlace();
+  await initArchive(y.env());
+}
+
+/** Each step runs both commands whole. */
+const RACE_STRIDE = sampleOr(63, 1);
+
+/** A pack that goes between its store and its read-back is rightly a failure of that store. */
+function outsideStores(step: Step): Step {
+  let unread: string | undefined;
+  return (what) => {
+    if (unread === undefined) {
+      unread = /^.: store (packs\S+)/.exec(what)?.[1];
+      return step(what);
+    }
+    if (what.includes(`read ${unread}`)) unread = undefined;
+  };
+}
+
+Deno.test("a drain before any step of reclaiming raises no alert and costs no file", async () => {
+  const [repacking, , hadZ] = await Yard.beforeRepacking(["a", "b"]);
+  await addTargetC(repacking);
+  repacking.use("b", "c");
+  const removing = repacking.fork();
+  await removing.until(({ remove }) => remove.length > 0);
+  for (const start of [repacking, removing]) {
+    for (let nr = 1, hasRun = true; hasRun; nr += RACE_STRIDE) {
+      const y = start.fork(), act = () => (hasRun = true, drained(y, { to: ["c"] }));
+      hasRun = false;
+      await y.reclaim({}, outsideStores(before(/./, act, nr)));
+      assert.equal(y.alerts, "", `step ${nr}`);
+      assert.deepEqual(await y.texts(), textsOf("y"));
+      assert.deepEqual(await y.textsAt(hadZ), textsOf("y", "z"));
+    }
+  }
+});
+
+Deno.test("a pack that is reclaimed before any step of a drain is not called damaged", async () => {
+  const [start, pack] = await Yard.beforeRemoval(["a", "b"]);
+  await addTargetC(start);
+  start.use("b", "c");
+  for (const keep of [true, false]) {
+    for (let nr = 1, hasRun = true; hasRun; nr += RACE_STRIDE) {
+      const y = start.fork(), act = () => (hasRun = true, y.reclaim());
+      hasRun = false;
+      const archive = await y.open({ step: outsideStores(before(/./, act, nr)) });
+      const { left } = (await drain(archive, { target: "a", to: ["c"], keep }))!;
+      const expected = left.filter((one) => !keep && one.isWaiting && one.pack === pack);
+      assert.deepEqual([left, archive.monitor.failures.badCopy], [expected, 0], `step ${nr}`);
+      assert.deepEqual([(await drained(y, { to: ["c"] })).left, y.places.a.packs()], [[], []]);
+      assert.deepEqual(await y.texts(), textsOf("y"));
+    }
+  }
+});
+
+Deno.test("points that expire on the destination while they are moved fail no drain", async () => {
+  const [y] = await Yard.beforeRemoval(["a", "b"]);
+  await addTargetC(y);
+  y.use("b", "c");
+  let hasRun = false;
+  const step = before(/^c: read catalog\/moved/, () => (hasRun = true, y.reclaim()));
+  assert.deepEqual([(await drained(y, { to: ["c"] }, step)).left, hasRun], [[], true]);
+});
+
+Deno.test("a drain that only copies takes the new edition of a pack that is repacked under it", async () => {
+  const [y, old] = await Yard.beforeRepacking();
+  await addTargetC(y);
+  const step = before(/^a: read packs/, () => y.days(3));
+  const { left } = await drained(y, { to: ["c"], keep: true }, step);
+  assert.deepEqual([left, y.has(old), y.has(y.packOf("y"), "c")], [[], false, true]);
+});
+
+Deno.test("a copy that another drain has just taken off the destination is made again", async () => {
+  for (const keep of [true, false]) {
+    const y = await Yard.begin(["a", "b"]), pack = await y.pack("y");
+    await y.release();
+    y.use("b");
+    const step = before(/^b: read packs/, async () => {
+      y.use("a");
+      await drained(y, { target: "b" });
+      y.use("b");
+    });
+    await drained(y, { to: ["b"], keep }, step);
+    const { copies } = (await new PackRecords(await y.open()).get(pack))!;
+    assert.deepEqual([y.has(pack, "b"), copies.size], [true, keep ? 2 : 1]);
+    assert.deepEqual(await y.texts(), textsOf("y"));
+  }
+});
+
+Deno.test("a needed pack that is not copied is told, whatever has become of its record", async () => {
+  const start = await Yard.begin(["a", "b"]);
+  start.use("a");
+  const pack = await start.pack("y"), request = { to: ["b"], keep: true };
+
+  const lost = start.fork();
+  const step = before(/^a: read packs/, async () => {
+    const records = new PackRecords(await lost.open());
+    await records.remove((await records.get(pack))!);
+    lost.places.b.fault = "away";
+  });
+  assert.match((await drained(lost, request, step)).left[0].reason, /target b: it is away/);
+
+  const marks = new Condemned(await start.open()), mark = { id: pack, since: start.now };
+  await marks.condemn(mark);
+  await marks.beginRemoving(mark);
+  assert.match((await drained(start, request)).left[0].reason, /is removing it/);
+});
