@@ -342,9 +342,9 @@ class Pass {
       try {
         leftovers.push(...await this.#mergeOn(keeping, told));
       } catch (e) {
-        // A drain on another host may have retired the points meanwhile.
+        // A pass or a drain on another host may have put a later base in place of these points.
         const { base } = isLost(e) ? await readShelf(keeping.shelf.target, this.agent.id) : {};
-        if (!base?.head.merged!.retired || base.key === keeping.shelf.base?.key) throw e;
+        if (!base || base.key === keeping.shelf.base?.key) throw e;
       }
     }
     return leftovers;

@@ -1,7 +1,8 @@
-/** A drain, while another host reclaims or drains too. */
+/** Two hosts drain or reclaim at the same time. */
 
 import assert from "node:assert/strict";
 import { drain, type DrainRequest } from "../../../archive/reclaim/drain.ts";
+import { reclaim } from "../../../archive/reclaim/reclaim.ts";
 import { Condemned } from "../../../archive/state/condemned.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
 import { PackRecords } from "../../../archive/state/pack_records.ts";
@@ -120,4 +121,14 @@ Deno.test("a needed pack that is not copied is told, whatever has become of its 
   await marks.condemn(mark);
   await marks.beginRemoving(mark);
   assert.match((await drained(start, request)).left[0].reason, /is removing it/);
+});
+
+Deno.test("a pass whose points another pass has merged meanwhile ends well", async () => {
+  const [y, , hadZ] = await Yard.beforeRepacking(["a", "b"]);
+  let isPlanned = false, hasRun = false;
+  const other = before(/^a: read catalog\/segments/, () => (hasRun = true, y.reclaim()));
+  const archive = await y.open({ step: (what) => isPlanned ? other(what) : undefined });
+  await reclaim(archive, {}, ({ merge }) => isPlanned = merge.length > 0);
+  assert.deepEqual([hasRun, [...archive.monitor.alerts]], [true, []]);
+  assert.deepEqual(await y.textsAt(hadZ), textsOf("y", "z"));
 });
