@@ -173,7 +173,7 @@ export class Inventory implements Disposable {
     const packed = await this.#packedVersions(era, record.ino, best);
     const versions = belongingTo(record, packed), own = versionOf(record);
     const later = versions.filter((v) => versionOf(v.record) > own && accepts(v));
-    const wanted = later.length === 0 ? record : updated(record, later[0].record);
+    let wanted = later.length === 0 ? record : updated(record, later[0].record);
     for (const version of [...later, ...versions.filter((v) => versionOf(v.record) <= own)]) {
       // A stamp above the record's version is from before that version went back.
       const stamped = best === null ? null : versionOf(best.record);
@@ -183,6 +183,10 @@ export class Inventory implements Disposable {
       const pieces = await this.#soundPieces(version, versions);
       if (pieces === null) continue;
       best = await this.#inLatestEditions({ record: version.record, pieces });
+      // A snapshot that was put back can give other contents this number. They keep their own time.
+      const isTwin = versionOf(version.record) === own && wanted === record &&
+        `${version.record.mtime}` !== `${record.mtime}`;
+      if (isTwin && accepts(version)) wanted = updated(record, version.record);
       break;
     }
     if (best === null) return { record: wanted, pieces: null };

@@ -377,3 +377,29 @@ Deno.test("after a whole restore, status finds no pack that lacks a copy", async
   assert.deepEqual(await s.restore(), []);
   assert.equal((await archiveStatus(await s.open())).incompletePacks, 0);
 });
+
+Deno.test("contents that got a version's number after a snapshot come back with their own time", async () => {
+  const s = await Scene.begin();
+  s.put("f", "one");
+  await s.run();
+  const snapshot = s.disk.snapshot();
+  s.now += 1000;
+  s.put("f", "two");
+  const { dataVersion } = s.edit("f");
+  const had = new Set(s.keys("catalog/"));
+  await s.point();
+  // The snapshot does not see that point, so it goes on copying.
+  const { objects } = s.places.a,
+    point = [...objects].filter(([key]) => key.startsWith("catalog/") && !had.has(key));
+  for (const [key] of point) objects.delete(key);
+  s.disk = snapshot;
+  s.now += 1000;
+  s.put("f", "six");
+  const { mtime } = s.edit("f");
+  assert.equal(s.edit("f").dataVersion, dataVersion);
+  await s.copy();
+  for (const [key, bytes] of point) objects.set(key, bytes);
+  s.lose();
+  assert.deepEqual(await s.restore(), []);
+  assert.deepEqual([s.edit("f").mtime, await s.texts()], [mtime, { f: "six" }]);
+});
