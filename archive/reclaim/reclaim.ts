@@ -19,7 +19,7 @@ import { timeText } from "../policy/times.ts";
 import { Chain } from "../points/chain.ts";
 import { lacking } from "../points/heads.ts";
 import { merge } from "../catalog/merge.ts";
-import { isLost } from "../catalog/objects.ts";
+import { isLost, readSegment } from "../catalog/objects.ts";
 import { readShelf, type Shelf } from "../catalog/shelf.ts";
 import {
   DamageError,
@@ -46,7 +46,7 @@ import { mendIncomplete } from "../verify/mend.ts";
 import { mendCatalog } from "../verify/mend_catalog.ts";
 import { isPassTooEarly, needsWholePass } from "./need_of_pass.ts";
 import { LiveSet } from "../verify/live_set.ts";
-import { type Keeping, keepingOf } from "../points/kept.ts";
+import { type Keeping, keepingOf, segmentsOf } from "../points/kept.ts";
 import { markMissing, NewestCopies } from "../verify/reconcile.ts";
 import { Gate, type OnRefusal } from "./gate.ts";
 import { repack } from "./repack.ts";
@@ -343,8 +343,11 @@ class Pass {
         leftovers.push(...await this.#mergeOn(keeping, told));
       } catch (e) {
         // A pass or a drain on another host may have put a later base in place of these points.
-        const { base } = isLost(e) ? await readShelf(keeping.shelf.target, this.agent.id) : {};
-        if (!base || base.key === keeping.shelf.base?.key) throw e;
+        const { target, base: former } = keeping.shelf;
+        const { base } = isLost(e) ? await readShelf(target, this.agent.id) : {};
+        if (!base || base.key === former?.key) throw e;
+        // It may be this pass's own, and damaged.
+        for (const segment of segmentsOf(base.head)) await readSegment(target, segment);
       }
     }
     return leftovers;
