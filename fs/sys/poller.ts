@@ -6,7 +6,7 @@
  * Invariant: a descriptor is removed before it is closed.
  */
 
-import { EINTR } from "../../format/errno.ts";
+import { EBADF, EFAULT, EINVAL } from "../../format/errno.ts";
 import { CLOCK_MONOTONIC, closeFd, errno, O_CLOEXEC, POLLIN, sysError } from "./libc.ts";
 
 const { symbols: calls } = Deno.dlopen("libc.so.6", {
@@ -24,6 +24,11 @@ const TFD_TIMER_ABSTIME = 1;
 const [EVENT_WORDS, DATA] = Deno.build.arch === "aarch64" ? [4, 2] : [3, 1];
 /** The kernel hands out the others first at the next call. */
 const MAX_EVENTS = 64;
+/**
+ * All errors of epoll_wait(2) but EINTR. Any other number means that the runtime has overwritten EINTR
+ * with the error of a call of its own, which must not end a mount.
+ */
+const WAIT_FAILURES = [EBADF, EFAULT, EINVAL];
 
 export class Poller {
   readonly #fd = calls.epoll_create1(O_CLOEXEC);
@@ -65,7 +70,7 @@ export class Poller {
   /** Tells `found` of each descriptor that is ready; it must not close any. */
   wait(sleeps: boolean, found: (fd: number, revents: number) => void): void {
     const count = calls.epoll_wait(this.#fd, this.#eventBytes, MAX_EVENTS, sleeps ? -1 : 0);
-    if (count < 0 && errno() !== EINTR) throw sysError("epoll_wait");
+    if (count < 0 && WAIT_FAILURES.includes(errno())) throw sysError("epoll_wait");
     for (let at = 0; at < count * EVENT_WORDS; at += EVENT_WORDS) {
       const fd = this.#events[at + DATA]!;
       if (fd === this.#timer) this.#alarm = Infinity;
