@@ -9,7 +9,7 @@
  */
 
 import type { FsError } from "../../fs/io/errors.ts";
-import { TargetError } from "../base/errors.ts";
+import { isTargetFailure, TargetError } from "../base/errors.ts";
 import { inFlight } from "../base/in_flight.ts";
 import { requireMemory } from "../base/memory.ts";
 import type { Target } from "../base/target.ts";
@@ -49,6 +49,8 @@ export interface Shelf {
   readonly unreadable: readonly Unreadable[];
   readonly superseded: readonly (Shelved | Unreadable)[];
   readonly lastNr: number;
+  /** The key of the last base that was listed, whether or not it can be read. */
+  readonly lastBaseKey: string | undefined;
   /** The numbers that have a mark. Until they are superseded, their heads are in none of the lists. */
   readonly voided: ReadonlySet<number>;
   readonly gaps: readonly Gap[];
@@ -129,18 +131,25 @@ function rebased(point: Shelved, base: Shelved | null, merged: ReadonlySet<strin
   return { ...point, head: { ...head, previous: { ...previous, id: base.head.id } } };
 }
 
+/**
+ * Whether a base was stored since the shelf was read. Any host may merge at any time, and then removes
+ * what the base supersedes. So ask this before an object of the shelf is taken for lost.
+ */
+export async function wasMerged({ target, lastBaseKey }: Pick<Shelf, "target" | "lastBaseKey">) {
+  const last = (await slotsIn(target, BASES)).at(-1);
+  return last !== undefined && last.key !== lastBaseKey;
+}
+
 /** Heads of another archive are left out. */
 export async function readShelf(target: Target, archive: string): Promise<Shelf> {
   const keys = await Array.fromAsync(target.list(POINTS.folder)), numbers = POINTS.numbersIn(keys);
   const marks = keys.filter((key) => key.endsWith(".void"));
   const voided = new Set(POINTS.numbersIn(marks.map((key) => key.replace(/\.void$/, ""))));
   const found = new Map<Slot, Shelved | Unreadable>();
-  const slots: Slot[] = [
-    ...numbers.map((nr) => ({ key: POINTS.key(nr), nr })),
-    ...await slotsIn(target, MOVED_POINTS),
-    // Last: whatever is missing from the other lists, its base is in this one.
-    ...await slotsIn(target, BASES),
-  ];
+  const moved = await slotsIn(target, MOVED_POINTS);
+  // Last: whatever is missing from the other lists, its base is in this one.
+  const bases = await slotsIn(target, BASES), lastBaseKey = bases.at(-1)?.key;
+  const slots: Slot[] = [...numbers.map((nr) => ({ key: POINTS.key(nr), nr })), ...moved, ...bases];
   requireMemory(`target ${target.name}`, slots.length, "restore points");
   await inFlight(8, slots, async (slot) => {
     try {
@@ -152,6 +161,8 @@ export async function readShelf(target: Target, archive: string): Promise<Shelf>
     }
   });
   const all = slots.flatMap((slot) => found.get(slot) ?? []);
+  const lacksAny = all.some((slot) => "error" in slot && isTargetFailure(slot.error, "missing"));
+  if (lacksAny && await wasMerged({ target, lastBaseKey })) return await readShelf(target, archive);
   const base = all.filter((slot) => "head" in slot)
     .findLast(({ key, head }) => key.startsWith(BASES) && head.merged) ?? null;
   const rest = all.filter((slot) => !supersedes(base, slot) && !voided.has(slot.nr ?? 0));
@@ -165,6 +176,7 @@ export async function readShelf(target: Target, archive: string): Promise<Shelf>
     unreadable: rest.filter((slot) => "error" in slot),
     superseded,
     lastNr: numbers.at(-1) ?? 0,
+    lastBaseKey,
     voided,
     gaps: gapsIn(keys),
   };

@@ -16,11 +16,21 @@ import {
   sparesPrefix,
   storeVerified,
 } from "../catalog/objects.ts";
-import { readShelf } from "../catalog/shelf.ts";
+import { readShelf, wasMerged } from "../catalog/shelf.ts";
+import { segmentsOf } from "./kept.ts";
 
 async function segmentsOn({ id }: Archive, target: Target): Promise<Segment[]> {
   const { live } = await readShelf(target, id);
-  return live.flatMap(({ head }) => [...head.records, ...head.inodes]);
+  return live.flatMap(({ head }) => segmentsOf(head));
+}
+
+async function lostSegments(archive: Archive, target: Target): Promise<Set<Segment>> {
+  const shelf = await readShelf(target, archive.id), lost = new Set<Segment>();
+  for (const segment of shelf.live.flatMap(({ head }) => segmentsOf(head))) {
+    archive.signal.throwIfAborted();
+    if (await readCompressed(target, segment).catch(nullIfLost) === null) lost.add(segment);
+  }
+  return lost.size > 0 && await wasMerged(shelf) ? await lostSegments(archive, target) : lost;
 }
 
 async function storeSpare(archive: Archive, target: Target, segment: Segment, bytes: Uint8Array) {
@@ -38,11 +48,7 @@ export async function mendSegments(
   name: string,
   dryRun = false,
 ): Promise<{ mended: number; left: number }> {
-  const target = archive.targets.get(name)!, bad = new Set<Segment>();
-  for (const segment of await segmentsOn(archive, target)) {
-    archive.signal.throwIfAborted();
-    if (await readCompressed(target, segment).catch(nullIfLost) === null) bad.add(segment);
-  }
+  const target = archive.targets.get(name)!, bad = await lostSegments(archive, target);
   const found = bad.size, away = (e: unknown) => void survivable(e);
   for (const other of dryRun ? [] : archive.targets.values()) {
     if (other === target || bad.size === 0) continue;

@@ -20,7 +20,7 @@ import { Chain } from "../points/chain.ts";
 import { lacking } from "../points/heads.ts";
 import { merge } from "../catalog/merge.ts";
 import { isLost, readSegment } from "../catalog/objects.ts";
-import { readShelf, type Shelf } from "../catalog/shelf.ts";
+import { readShelf, type Shelf, wasMerged } from "../catalog/shelf.ts";
 import {
   DamageError,
   isColdFailure,
@@ -253,7 +253,14 @@ class Pass {
       shelves.push(shelf);
     }
     const keepings = keepingOf(shelves, catalog, this.#now);
-    for (const keeping of keepings) await this.live.addPoints(keeping);
+    for (const keeping of keepings) {
+      try {
+        await this.live.addPoints(keeping);
+      } catch (e) {
+        if (!isLost(e) || !await wasMerged(keeping.shelf)) throw e;
+        return await this.#readCatalog();
+      }
+    }
     return keepings;
   }
 

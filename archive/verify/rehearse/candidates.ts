@@ -10,7 +10,7 @@ import { DamageError, isColdFailure } from "../../base/errors.ts";
 import type { PointHead } from "../../catalog/documents.ts";
 import { isLost } from "../../catalog/objects.ts";
 import { parseRecords, readRecords } from "../../catalog/reader.ts";
-import { readShelf } from "../../catalog/shelf.ts";
+import { readShelf, type Shelf, wasMerged } from "../../catalog/shelf.ts";
 import type { ManifestEntry, Piece } from "../../pack/manifest.ts";
 import { Chain } from "../../points/chain.ts";
 import { newestStamp, packsInUse, packTag, stampForStaging } from "../../state/stamp.ts";
@@ -49,9 +49,7 @@ const objectsFor = (files: number): number =>
   Math.max(LEAST_OBJECTS, Math.ceil(files / FILES_PER_OBJECT));
 
 /** The heads that a restore of the newest point reads, the newest first. None before the first point. */
-async function readChain({ archive, target }: Trial): Promise<PointHead[]> {
-  const tip = await Chain.tipOf(archive, target.name);
-  const { live, unreadable } = await readShelf(target, archive.id);
+function chainOf({ target, live, unreadable }: Shelf, tip: string | null): PointHead[] {
   const heads = new Map(live.map(({ head }) => [head.id, head])), chain: PointHead[] = [];
   const lacking = (id: string) =>
     unreadable.at(-1)?.error ??
@@ -65,13 +63,16 @@ async function readChain({ archive, target }: Trial): Promise<PointHead[]> {
   return chain;
 }
 
-/** Reclaiming may merge the points while they are read. */
-export const newestChain = (trial: Trial): Promise<PointHead[]> =>
-  readChain(trial).catch((e) => isLost(e) ? readChain(trial) : Promise.reject(e));
+export interface Drawn {
+  readonly point: PointHead | undefined;
+  readonly candidates: readonly Candidate[];
+}
 
 /** A segment's chance follows its length. Those that failed last time are read again. */
-export async function fromCatalog(trial: Trial, chain: readonly PointHead[], files: number) {
-  const { archive: { random, signal }, target } = trial;
+export async function fromCatalog(trial: Trial, files: number): Promise<Drawn> {
+  const { archive, archive: { random, signal }, target } = trial;
+  const tip = await Chain.tipOf(archive, target.name), shelf = await readShelf(target, archive.id);
+  const chain = chainOf(shelf, tip);
   const failed = new Set(trial.earlierFailures.map(({ segment }) => segment));
   const drawn = chain.flatMap((head) =>
     head.records.map(({ key, length }, nr) => {
@@ -80,18 +81,22 @@ export async function fromCatalog(trial: Trial, chain: readonly PointHead[], fil
     })
   ).sort((a, b) => a.rank - b.rank).slice(0, objectsFor(files));
   const reservoir = new Reservoir<Candidate>(CANDIDATES_PER_FILE * files, random);
+  const offerFilesOf = async (head: PointHead, nr: number) => {
+    const { lines, damage } = parseRecords(await readRecords([{ target, head }], nr));
+    if (damage !== null) throw damage;
+    for (const { record: { ino, xattrs } } of lines) {
+      const stamp = newestStamp(new Map(xattrs));
+      if (stamp?.size) reservoir.offer({ ino, size: stamp.size, pieces: stamp.pieces });
+    }
+  };
+  const unlessMerged = async (e: unknown) =>
+    isLost(e) && await wasMerged(shelf) ? "merged" : Promise.reject(e);
   for (const { head, nr, key } of drawn) {
     signal.throwIfAborted();
-    await trial.attempt({ segment: key }, async () => {
-      const { lines, damage } = parseRecords(await readRecords([{ target, head }], nr));
-      if (damage !== null) throw damage;
-      for (const { record: { ino, xattrs } } of lines) {
-        const stamp = newestStamp(new Map(xattrs));
-        if (stamp?.size) reservoir.offer({ ino, size: stamp.size, pieces: stamp.pieces });
-      }
-    });
+    const read = () => offerFilesOf(head, nr).catch(unlessMerged);
+    if (await trial.attempt({ segment: key }, read) === "merged") return fromCatalog(trial, files);
   }
-  return reservoir.kept;
+  return { point: chain.at(0), candidates: reservoir.kept };
 }
 
 /** The volume names the packs, since the target's own listing would not show a lost one. */

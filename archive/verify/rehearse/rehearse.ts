@@ -12,7 +12,7 @@ import { nameOf, survey } from "../../copies/survey.ts";
 import type { Archive } from "../../state/home.ts";
 import type { RehearsalFailure } from "../../state/home_values.ts";
 import { lastRehearsal, recordRehearsal, type RehearsalStatus } from "../../state/rehearsals.ts";
-import { fromCatalog, fromManifests, newestChain } from "./candidates.ts";
+import { fromCatalog, fromManifests } from "./candidates.ts";
 import { type Limits, type Read, Sample } from "./sample.ts";
 import { MOST_FAILURES, Trial } from "./trial.ts";
 
@@ -31,13 +31,13 @@ async function draw(trial: Trial, sample: Sample, files: number): Promise<number
   if (id !== archive.id) throw new DamageError("it has no label of this archive: is it mounted?");
   await sample.takeFailed();
   const retried = sample.files.size, hasCatalog = archive.policy.catalog.targets.includes(name);
-  const chain = hasCatalog ? await newestChain(trial) : [];
-  await sample.take(await fromCatalog(trial, chain, files));
+  const { point, candidates = [] } = hasCatalog ? await fromCatalog(trial, files) : {};
+  await sample.take(candidates);
   // An earlier volume's point has other inode numbers, and leads only to files that kept theirs.
-  const taken = sample.files.size, isOwn = chain.at(0)?.era === await archive.home.get("era");
-  if (taken > retried && isOwn || taken >= files) return chain.at(0)?.time ?? null;
+  const taken = sample.files.size, isOwn = point?.era === await archive.home.get("era");
+  if (taken > retried && isOwn || taken >= files) return point?.time ?? null;
   await sample.take(await fromManifests(trial, files));
-  return sample.files.size > taken ? null : chain.at(0)?.time ?? null;
+  return sample.files.size > taken ? null : point?.time ?? null;
 }
 
 /** Returns the reads that have passed. */
