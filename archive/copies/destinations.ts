@@ -261,7 +261,13 @@ async function storeVerified(
     await storeManifest(target, pack, key, await checkPack(chunksOf(pack), pack, hashers));
   }
   const draft = pack.drafts?.get(target.name);
-  await (draft === undefined ? target.store(key, pack) : draft.commit(key, pack.size));
+  if (draft !== undefined) await draft.commit(key, pack.size);
+  else {
+    // Another host may be making the same copy. It counts if it reads back, which a cold one cannot.
+    await target.store(key, pack).catch((e) => {
+      if (!isTargetFailure(e, "exists") || target.isCold) throw e;
+    });
+  }
   await written?.();
   if (target.media === undefined) {
     await checkCopy(target, key, pack, hashers).catch((e) => {

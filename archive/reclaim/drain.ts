@@ -329,26 +329,29 @@ class Drain {
     const { agent, inventory } = this, reason = "`scoutfs archive reclaim` is removing it";
     if (!this.keeps) return this.#waits(pack, reason);
     for await (const _ of filesIn(agent.volume, pack.id)) return this.#waits(pack, reason);
-    for (const [id] of await this.#listEditions(pack)) {
+    const source = agent.targets.get(this.name)!,
+      list = () => Array.fromAsync(packsOn(source, pack.id));
+    for (const [id] of await whileLabelled(agent, source, list)) {
       if (this.packs.some((known) => known.id === id)) continue;
       const record = await inventory.copies.records.reread(id);
-      const locations = await locationsOf(inventory.listed.map((n) => agent.targets.get(n)!), id);
+      const locations = await this.#locationsOf(id);
       this.packs.push({ ...inventory.get(id), record, facts: record, locations });
     }
     return false;
   }
 
-  #listEditions({ id }: InventoryPack) {
-    const target = this.agent.targets.get(this.name)!;
-    return whileLabelled(this.agent, target, () => Array.fromAsync(packsOn(target, id)));
+  #locationsOf(id: string) {
+    return locationsOf(this.inventory.listed.map((name) => this.agent.targets.get(name)!), id);
   }
 
   /** A drain can take weeks, and the keeper goes on reclaiming. A record alone can also be lost. */
   async #wasReclaimed(pack: InventoryPack): Promise<boolean> {
     if (await this.inventory.copies.records.reread(pack.id) !== null) return false;
     const removing = await new Condemned(this.agent).list("removing");
-    return removing.some(({ id }) => id === pack.id) ||
-      !(await this.#listEditions(pack)).some(([id]) => id === pack.id);
+    if (removing.some(({ id }) => id === pack.id)) return true;
+    // Reclaiming leaves no copy. One that is gone from only some targets was lost there.
+    const look = () => this.#locationsOf(pack.id), source = this.agent.targets.get(this.name)!;
+    return (await whileLabelled(this.agent, source, look)).length === 0;
   }
 
   #attemptOn(pack: InventoryPack, work: () => Promise<boolean>): Promise<boolean> {

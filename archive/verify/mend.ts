@@ -40,6 +40,12 @@ const LONGEST_PAUSE_MS = 3_600_000;
 
 export type Result = Pick<Finding, "result" | "reason">;
 
+interface CheckOptions {
+  /** Also the copies that are thought good. */
+  readonly reads: boolean;
+  readonly dryRun: boolean;
+}
+
 const GOOD: Result = { result: "good", reason: null };
 const FOUND_DAMAGED: Result = { result: "bad", reason: "it was found damaged" };
 const unchecked = (reason: string): Result => ({ result: "unchecked", reason });
@@ -51,12 +57,27 @@ export class Mending {
   constructor(
     private readonly agent: Agent,
     private readonly copies: Copies,
-    readonly record: PackRecord,
+    public record: PackRecord,
     private readonly failing = new Set<string>(),
   ) {}
 
-  /** `reads`: also the copies that are thought good. */
-  async check({ reads, dryRun }: { reads: boolean; dryRun: boolean }): Promise<void> {
+  /**
+   * Returns false if the pack was reclaimed meanwhile. Reclaiming and draining change the record before
+   * they remove a copy, so only a copy that still belongs to the record afterwards is bad.
+   */
+  async check(options: CheckOptions): Promise<boolean> {
+    const { copies, findings, record: { id, ino } } = this;
+    await this.#checkEach(options);
+    if (ino === 0 || this.#with("good").length === findings.length) return true;
+    const fresh = await copies.records.reread(id);
+    if (fresh === null) return false;
+    if (findings.every(({ target }) => copies.belongs(target, fresh))) return true;
+    this.record = fresh;
+    findings.length = 0;
+    return await this.check(options);
+  }
+
+  async #checkEach({ reads, dryRun }: CheckOptions): Promise<void> {
     const { agent, copies, record } = this;
     // A restore knows some packs from their manifests alone.
     const isUnknown = record.copies.size === 0;
@@ -163,12 +184,6 @@ export class Mending {
     }
   }
 
-  /** Call it after `check`. Reclaiming removes the record first, and may have done so meanwhile. */
-  async wasReclaimed(): Promise<boolean> {
-    const { id, ino } = this.record, isSound = this.#with("good").length === this.findings.length;
-    return !isSound && ino !== 0 && await this.copies.records.reread(id) === null;
-  }
-
   async files(): Promise<Subject[]> {
     return (await Array.fromAsync(dependentsOf(this.agent, this.record.id))).flat();
   }
@@ -194,7 +209,7 @@ export async function mendIncomplete(agent: Agent): Promise<void> {
       if (record instanceof FsError) failure ??= record;
       if (record === null || record instanceof FsError) continue;
       const mending = new Mending(agent, copies, record, failing);
-      await mending.check({ reads: false, dryRun: false });
+      if (!await mending.check({ reads: false, dryRun: false })) continue;
       await mending.repair({ mayThaw: false });
       for (const { target, reason } of mending.findings.filter((f) => f.result === "repaired")) {
         agent.monitor.log(`copied pack ${record.id} to ${target}: ${reason}`);

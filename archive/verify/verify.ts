@@ -134,8 +134,7 @@ export async function verify(
     findings.forEach((finding) => tell(finding));
   };
   for await (const mending of packsInTurn(agent, options)) {
-    await mending.check({ reads: true, dryRun });
-    if (await mending.wasReclaimed()) continue;
+    if (!await mending.check({ reads: true, dryRun })) continue;
     if (!dryRun) await mending.repair({ mayThaw: true });
     if (!dryRun && mending.hasNoWholeCopy) await copyQueued(agent, 0);
     // Of named files, the cost must not follow the size of the archive.

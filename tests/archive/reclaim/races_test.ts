@@ -6,10 +6,11 @@ import { reclaim } from "../../../archive/reclaim/reclaim.ts";
 import { Condemned } from "../../../archive/state/condemned.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
 import { PackRecords } from "../../../archive/state/pack_records.ts";
+import { verify } from "../../../archive/verify/verify.ts";
 import { sampleOr } from "../../helpers/long.ts";
 import { ModelPlace } from "../model/target.ts";
 import type { Step } from "../model/volume.ts";
-import { before, textsOf, Yard } from "./yard.ts";
+import { before, outsideStores, textsOf, Yard } from "./yard.ts";
 
 const drained = async (y: Yard, request: Partial<DrainRequest>, step?: Step) =>
   (await drain(await y.open(step && { step }), { target: "a", ...request }))!;
@@ -21,18 +22,6 @@ async function addTargetC(y: Yard): Promise<void> {
 
 /** Each step runs both commands whole. */
 const RACE_STRIDE = sampleOr(63, 1);
-
-/** A pack that goes between its store and its read-back is rightly a failure of that store. */
-function outsideStores(step: Step): Step {
-  let unread: string | undefined;
-  return (what) => {
-    if (unread === undefined) {
-      unread = /^.: store (packs\S+)/.exec(what)?.[1];
-      return step(what);
-    }
-    if (what.includes(`read ${unread}`)) unread = undefined;
-  };
-}
 
 Deno.test("a drain before any step of reclaiming raises no alert and costs no file", async () => {
   const [repacking, , hadZ] = await Yard.beforeRepacking(["a", "b"]);
@@ -121,6 +110,39 @@ Deno.test("a needed pack that is not copied is told, whatever has become of its 
   await marks.condemn(mark);
   await marks.beginRemoving(mark);
   assert.match((await drained(start, request)).left[0].reason, /is removing it/);
+});
+
+Deno.test("a pack that only restore points need is not taken for reclaimed while a copy is left", async () => {
+  const y = await Yard.begin(["a", "b"]), pack = await y.pack("x");
+  y.remove("x");
+  await y.run();
+  await addTargetC(y);
+  const step = before(/^a: read packs/, async () => {
+    const records = new PackRecords(await y.open());
+    await records.remove((await records.get(pack))!);
+    y.drop("packs/");
+    y.places.c.fault = "away";
+  });
+  const { left } = await drained(y, { to: ["c"], keep: true }, step);
+  assert.deepEqual(left.map(({ pack, isWaiting }) => [pack, isWaiting]), [[pack, false]]);
+});
+
+Deno.test("verify puts no copy back that a drain has taken under it", async () => {
+  const y = await Yard.begin(["a", "b"]), results = new Set<string>();
+  await y.pack("y");
+  y.use("b");
+  const archive = await y.open({ step: before(/^a: read packs/, () => drained(y, {})) });
+  await verify(archive, { dryRun: false }, ({ result }) => results.add(result));
+  assert.deepEqual([[...results], y.places.a.packs()], [["good"], []]);
+});
+
+Deno.test("two hosts that repair one copy at the same time both succeed", async () => {
+  const y = await Yard.begin(["a", "b"]), pack = await y.pack("y"), results: string[] = [];
+  y.drop("packs/", "b");
+  const archive = await y.open({ step: before(/^b: store packs/, () => y.verify()) });
+  await verify(archive, { dryRun: false }, (one) => one.pack === pack && results.push(one.result));
+  assert.deepEqual([results, [...archive.monitor.alerts]], [["good", "repaired"], []]);
+  assert.equal(y.places.b.packs().length, 1);
 });
 
 Deno.test("a pass whose points another pass has merged meanwhile ends well", async () => {

@@ -23,6 +23,18 @@ export const before = (pattern: RegExp, act: () => unknown, nth = 1): Step => as
   if (pattern.test(what) && --nth === 0) await act();
 };
 
+/** A pack that goes between its store and its read-back is rightly a failure of that store. */
+export function outsideStores(step: Step): Step {
+  let unread: string | undefined;
+  return (what) => {
+    if (unread === undefined) {
+      unread = /^.: store (packs\S+)/.exec(what)?.[1];
+      return step(what);
+    }
+    if (what.includes(`read ${unread}`)) unread = undefined;
+  };
+}
+
 export class Yard extends Scene {
   /** Of the last pass. */
   alerts = "";
