@@ -92,6 +92,7 @@ class Keeper {
   /** Whether the last pass of each kind has achieved anything. */
   #hasReleased = false;
   #hasCopied = false;
+  #hasRepaired = false;
   #writtenAtPass = 0;
   /** A point was tried since the index was last brought up to date. */
   #hasNewPoint = false;
@@ -147,8 +148,12 @@ class Keeper {
         run: (agent) => this.#index(agent),
         pauseMs: (agent) => this.#isIndexDue(agent) ? 0 : Infinity,
       },
-      // Packs that cannot be repaired now are no failure of the job, and are read again each time.
-      { name: "repairing", run: mend, pauseMs: (_, took) => CHORES_MS + FAILURE_REST * took },
+      {
+        name: "repairing",
+        run: async (agent) => this.#hasRepaired = await mend(agent),
+        // Packs that cannot be repaired now are no failure of the job, and are read again each time.
+        pauseMs: (_, took) => CHORES_MS + (this.#hasRepaired ? 0 : FAILURE_REST * took),
+      },
       { name: "repairing the catalog", run: watchPoints, pauseMs: CHORES_MS },
       // A repair needs the volume unmounted, so it is the first look that counts.
       { ...lookForDropped, pauseMs: UPKEEP_MS },

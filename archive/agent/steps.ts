@@ -48,7 +48,8 @@ export const step = (name: string, work: (agent: Agent) => Promise<unknown>) => 
   { name, run: (agent: Agent) => attempt(agent, name, () => work(agent)) }
 );
 
-export async function mend(agent: Agent): Promise<void> {
+/** Returns whether it has made any copy. */
+export async function mend(agent: Agent): Promise<boolean> {
   const ids = new Map<string, string>();
   await Promise.all(
     agent.targets.keys().map(async (name) => {
@@ -57,7 +58,7 @@ export async function mend(agent: Agent): Promise<void> {
     }),
   );
   await attempt(agent, "comparing the records with the targets", () => reconcileIfDue(agent, ids));
-  await attempt(agent, "repairing", () => mendIncomplete(agent));
+  return await attempt(agent, "repairing", () => mendIncomplete(agent)) ?? false;
 }
 
 /** The targets are extended side by side, so that one that hangs lets no other's locks lapse. */

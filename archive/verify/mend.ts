@@ -198,10 +198,13 @@ export class Mending {
   }
 }
 
-/** Makes the copies that are known to be missing or bad. A record that is not understood fails it last. */
-export async function mendIncomplete(agent: Agent): Promise<void> {
+/**
+ * Makes the copies that are known to be missing or bad, and returns whether it has made any. A record that
+ * is not understood fails it last.
+ */
+export async function mendIncomplete(agent: Agent): Promise<boolean> {
   const failing = new Set<string>();
-  let failure: FsError | undefined;
+  let failure: FsError | undefined, hasRepaired = false;
   for await (const infos of inodesIn(agent, INCOMPLETE)) {
     const copies = await Copies.of(agent);
     for (const info of infos) {
@@ -213,8 +216,10 @@ export async function mendIncomplete(agent: Agent): Promise<void> {
       await mending.repair({ mayThaw: false });
       for (const { target, reason } of mending.findings.filter((f) => f.result === "repaired")) {
         agent.monitor.log(`copied pack ${record.id} to ${target}: ${reason}`);
+        hasRepaired = true;
       }
     }
   }
   if (failure !== undefined) throw failure;
+  return hasRepaired;
 }

@@ -85,9 +85,9 @@ export class Rig extends Site {
     assert.equal(await ended, KILLED);
   }
 
-  async whileRunning(work: (monitor: Monitor) => Promise<void>): Promise<void> {
+  async whileRunning(work: (monitor: Monitor) => Promise<void>, step?: Step): Promise<void> {
     this.leastSleepMs = 250;
-    const env = this.env(), ended = runAgent(await openArchive(env)).catch((e) => e);
+    const env = this.env({ step }), ended = runAgent(await openArchive(env)).catch((e) => e);
     await work(env.monitor).finally(env.kill);
     assert.equal(await ended, KILLED);
   }

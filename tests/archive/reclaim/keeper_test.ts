@@ -1,9 +1,12 @@
 /** The running agent reclaims and verifies by itself, and alerts where it must not remove. */
 
 import assert from "node:assert/strict";
+import { agentOf } from "../../../archive/copies/destinations.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { trustClock } from "../../../archive/state/clock.ts";
+import { reconcileAll } from "../../../archive/verify/reconcile.ts";
 import { Rig } from "../agent/rig.ts";
+import { before } from "./yard.ts";
 
 Deno.test("the keeper alerts after a jump of the clock and on a damaged catalog, and goes on", async () => {
   const rig = await Rig.make(), { catalog, reclaim, verify } = rig.policy, { a } = rig.places;
@@ -73,4 +76,25 @@ Deno.test("after a jump of a year either way the keeper alerts, and still copies
     assert.ok(objects.has("catalog/points/0000000002"));
     for (const [key, bytes] of had) assert.equal(objects.get(key), bytes);
   }
+});
+
+Deno.test("a long repair that has made copies does not put off the next one", async () => {
+  const rig = await Rig.make(["a", "b"]), { b } = rig.places;
+  for (const name of ["f", "g"]) {
+    rig.file(name);
+    await rig.once();
+  }
+  const lose = async (key: string) => {
+    b.objects.delete(key);
+    await reconcileAll(agentOf(await rig.archive()));
+  };
+  const [first, second] = b.packs(), slow = before(/^b: store packs/, () => rig.sleep(200_000));
+  await lose(second);
+  await rig.whileRunning(async () => {
+    await rig.sleep(100_000);
+    // The running repair has passed it.
+    await lose(first);
+    await rig.sleep(130_000);
+    assert.equal(b.packs().length, 2);
+  }, slow);
 });
