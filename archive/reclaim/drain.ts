@@ -329,19 +329,18 @@ class Drain {
     const { agent, inventory } = this, reason = "`scoutfs archive reclaim` is removing it";
     if (!this.keeps) return this.#waits(pack, reason);
     for await (const _ of filesIn(agent.volume, pack.id)) return this.#waits(pack, reason);
-    const source = agent.targets.get(this.name)!,
-      list = () => Array.fromAsync(packsOn(source, pack.id));
-    for (const [id] of await whileLabelled(agent, source, list)) {
+    for (const [id] of await this.#listEditions(pack, this.name)) {
       if (this.packs.some((known) => known.id === id)) continue;
       const record = await inventory.copies.records.reread(id);
-      const locations = await this.#locationsOf(id);
+      const locations = await locationsOf(inventory.listed.map((n) => agent.targets.get(n)!), id);
       this.packs.push({ ...inventory.get(id), record, facts: record, locations });
     }
     return false;
   }
 
-  #locationsOf(id: string) {
-    return locationsOf(this.inventory.listed.map((name) => this.agent.targets.get(name)!), id);
+  #listEditions({ id }: InventoryPack, name: string) {
+    const target = this.agent.targets.get(name)!;
+    return whileLabelled(this.agent, target, () => Array.fromAsync(packsOn(target, id)));
   }
 
   /** A drain can take weeks, and the keeper goes on reclaiming. A record alone can also be lost. */
@@ -349,9 +348,12 @@ class Drain {
     if (await this.inventory.copies.records.reread(pack.id) !== null) return false;
     const removing = await new Condemned(this.agent).list("removing");
     if (removing.some(({ id }) => id === pack.id)) return true;
-    // Reclaiming leaves no copy. One that is gone from only some targets was lost there.
-    const look = () => this.#locationsOf(pack.id), source = this.agent.targets.get(this.name)!;
-    return (await whileLabelled(this.agent, source, look)).length === 0;
+    // Reclaiming leaves none of the copies that the drain began with. It may miss those made since.
+    const had = this.inventory.get(pack.id).locations.map(({ target }) => target.name);
+    for (const name of new Set([this.name, ...had])) {
+      if ((await this.#listEditions(pack, name)).some(([id]) => id === pack.id)) return false;
+    }
+    return true;
   }
 
   #attemptOn(pack: InventoryPack, work: () => Promise<boolean>): Promise<boolean> {

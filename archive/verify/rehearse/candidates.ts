@@ -72,7 +72,8 @@ export interface Drawn {
 export async function fromCatalog(trial: Trial, files: number): Promise<Drawn> {
   const { archive, archive: { random, signal }, target } = trial;
   const tip = await Chain.tipOf(archive, target.name), shelf = await readShelf(target, archive.id);
-  const chain = chainOf(shelf, tip);
+  // A point that is no longer the newest may have been merged.
+  const chain = chainOf(shelf, tip === await Chain.tipOf(archive, target.name) ? tip : null);
   const failed = new Set(trial.earlierFailures.map(({ segment }) => segment));
   const drawn = chain.flatMap((head) =>
     head.records.map(({ key, length }, nr) => {

@@ -1,16 +1,19 @@
 /** Two hosts drain or reclaim at the same time. */
 
 import assert from "node:assert/strict";
+import { BASES } from "../../../archive/catalog/shelf.ts";
 import { drain, type DrainRequest } from "../../../archive/reclaim/drain.ts";
 import { reclaim } from "../../../archive/reclaim/reclaim.ts";
 import { Condemned } from "../../../archive/state/condemned.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
 import { PackRecords } from "../../../archive/state/pack_records.ts";
+import type { Finding } from "../../../archive/verify/mend.ts";
+import { rehearse } from "../../../archive/verify/rehearse/rehearse.ts";
 import { verify } from "../../../archive/verify/verify.ts";
 import { sampleOr } from "../../helpers/long.ts";
 import { ModelPlace } from "../model/target.ts";
 import type { Step } from "../model/volume.ts";
-import { before, outsideStores, textsOf, Yard } from "./yard.ts";
+import { before, KEEP, outsideStores, textsOf, Yard } from "./yard.ts";
 
 const drained = async (y: Yard, request: Partial<DrainRequest>, step?: Step) =>
   (await drain(await y.open(step && { step }), { target: "a", ...request }))!;
@@ -113,18 +116,58 @@ Deno.test("a needed pack that is not copied is told, whatever has become of its 
 });
 
 Deno.test("a pack that only restore points need is not taken for reclaimed while a copy is left", async () => {
-  const y = await Yard.begin(["a", "b"]), pack = await y.pack("x");
-  y.remove("x");
-  await y.run();
+  for (const name of ["b", "c"]) {
+    const y = await Yard.begin(["a", "b"]), pack = await y.pack("x");
+    y.remove("x");
+    await y.run();
+    await addTargetC(y);
+    const step = before(/^a: read packs/, async () => {
+      const records = new PackRecords(await y.open());
+      await records.remove((await records.get(pack))!);
+      y.drop("packs/");
+      y.places[name].fault = "unmounted";
+    });
+    const { left } = await drained(y, { to: ["c"], keep: true }, step);
+    assert.deepEqual(left.map(({ pack, isWaiting }) => [pack, isWaiting]), [[pack, false]], name);
+  }
+});
+
+Deno.test("a pack that is reclaimed between a drain's read and its store is no failure", async () => {
+  const [y, pack] = await Yard.beforeRemoval(["a", "b"]);
   await addTargetC(y);
-  const step = before(/^a: read packs/, async () => {
-    const records = new PackRecords(await y.open());
-    await records.remove((await records.get(pack))!);
-    y.drop("packs/");
-    y.places.c.fault = "away";
+  y.use("b");
+  const step = before(new RegExp(`^c: store packs/../${pack}`), () => y.reclaim());
+  const { left } = await drained(y, { to: ["c"] }, step);
+  assert.deepEqual(left.map(({ pack, isWaiting }) => [pack, isWaiting]), [[pack, true]]);
+});
+
+Deno.test("a rehearsal passes although heads or segments are merged away under it", async () => {
+  const start = await Yard.begin(["a"]);
+  await start.pack("y");
+  await start.pack("z");
+  for (const at of [/list catalog\/points/, /read catalog\/points/, /read catalog\/segments/]) {
+    const y = start.fork();
+    const step = before(at, async () => {
+      await y.pack("w");
+      await y.days(KEEP + 1);
+    });
+    const request = { files: 2, bytes: Infinity, loads: 1, thaw: false };
+    const { files, failures } = await rehearse(await y.open({ step }), "a", request);
+    assert.deepEqual([files, failures, y.keys(BASES).length], [2, [], 1], `${at}`);
+  }
+});
+
+Deno.test("wrong bytes that another host has just stored do not count as a repair", async () => {
+  const y = await Yard.begin(["a", "b"]), pack = await y.pack("y"), results: string[] = [];
+  const key = y.keyOf(pack), { a, b } = y.places;
+  y.drop("packs/", "b");
+  const step = before(/^b: store packs/, () => {
+    b.objects.set(key, a.objects.get(key)!);
+    b.spoil(key);
   });
-  const { left } = await drained(y, { to: ["c"], keep: true }, step);
-  assert.deepEqual(left.map(({ pack, isWaiting }) => [pack, isWaiting]), [[pack, false]]);
+  const tell = (one: Finding) => one.pack === pack && results.push(one.result);
+  await verify(await y.open({ step }), { dryRun: false }, tell);
+  assert.deepEqual(results, ["good", "bad"]);
 });
 
 Deno.test("verify puts no copy back that a drain has taken under it", async () => {
