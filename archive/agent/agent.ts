@@ -31,6 +31,7 @@ import {
   extendLocks,
   follow,
   lookForDropped,
+  lookForWeakPacks,
   mend,
   point,
   recordGrowth,
@@ -57,6 +58,7 @@ export async function runOnce(archive: Archive): Promise<{ hasUnsettled: boolean
   await lookForDropped.run(agent);
   await catchUp(agent);
   while (await attempt(agent, "applying changed rules", () => applyChangedRules(agent)));
+  await lookForWeakPacks.run(agent);
   await mend(agent);
   let extended = agent.monitor.extendedPacks;
   /** Returns whether packs have got further targets since the last call. */

@@ -25,6 +25,7 @@ import {
   countQuotas,
   extendLocks,
   lookForDropped,
+  lookForWeakPacks,
   mend,
   point,
   recordGrowth,
@@ -39,6 +40,8 @@ import { followGateway } from "./gateway.ts";
 
 /** Between two looks at what is due for verifying and reclaiming. */
 const UPKEEP_MS = 3_600_000;
+/** Between two looks for packs that lack a copy, and that nobody has queued. */
+const WEAK_PACKS_MS = 60_000;
 const MAX_COPY_PAUSE_MS = 300_000;
 /** Within a short `lock_for`, so many looks at whether its locks are due. */
 const LOOKS_PER_LOCK = 20;
@@ -154,6 +157,8 @@ class Keeper {
         // Packs that cannot be repaired now are no failure of the job, and are read again each time.
         pauseMs: (_, took) => CHORES_MS + (this.#hasRepaired ? 0 : FAILURE_REST * took),
       },
+      // While a target is away, it looks at each pack that lacks a copy there.
+      { ...lookForWeakPacks, pauseMs: (_, took) => WEAK_PACKS_MS + 9 * took },
       { name: "repairing the catalog", run: watchPoints, pauseMs: CHORES_MS },
       // A repair needs the volume unmounted, so it is the first look that counts.
       { ...lookForDropped, pauseMs: UPKEEP_MS },

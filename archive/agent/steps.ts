@@ -6,7 +6,7 @@ import { freePreallocated } from "../query/preallocation.ts";
 import { enforceQuotas } from "../query/quota/enforce.ts";
 import { followChanges, recordStorage } from "../verify/following.ts";
 import { extendLocksIfDue, relockUnmarked } from "../reclaim/locks.ts";
-import { mendIncomplete } from "../verify/mend.ts";
+import { mendIncomplete, queueWeakPacks } from "../verify/mend.ts";
 import { watchCatalog } from "../verify/mend_catalog.ts";
 import { reconcileIfDue } from "../verify/reconcile.ts";
 import type { Archive } from "../state/home.ts";
@@ -47,6 +47,8 @@ export async function attempt<T>(
 export const step = (name: string, work: (agent: Agent) => Promise<unknown>) => (
   { name, run: (agent: Agent) => attempt(agent, name, () => work(agent)) }
 );
+
+export const lookForWeakPacks = step("looking for missing copies", queueWeakPacks);
 
 /** Returns whether it has made any copy. */
 export async function mend(agent: Agent): Promise<boolean> {

@@ -16,7 +16,7 @@ import { NotUnderstoodError } from "../base/errors.ts";
 import { parseJson } from "../base/json.ts";
 import type { PackHead } from "../pack/manifest.ts";
 import { ensureRecordFile, type Home, PREFIX, PRIVATE_DIRECTORY } from "./home.ts";
-import { changeAll, changeOne, ensure } from "./inodes.ts";
+import { changeAll, changeOne, describePresent, ensure } from "./inodes.ts";
 import { INCOMPLETE, NEW_PACKS } from "./queues.ts";
 import { hasFingerprint, RecordFolders } from "./record_folders.ts";
 import { packTag } from "./stamp.ts";
@@ -126,12 +126,17 @@ export class PackRecords {
   }
 
   async #read(id: string): Promise<PackRecord | null> {
+    const ino = await this.#inodeOf(id);
+    return ino === null ? null : await this.#at(ino);
+  }
+
+  async #inodeOf(id: string): Promise<number | null> {
     let ino: number | null = this.#home.ino;
     for (const name of namesOf(id)) {
       ino = await this.#volume.lookup({ parent: ino, name });
       if (ino === null) return null;
     }
-    return await this.#at(ino);
+    return ino;
   }
 
   async #at(ino: number): Promise<PackRecord | null> {
@@ -215,6 +220,14 @@ export class PackRecords {
 
   setComplete(record: PackRecord, isComplete = true): Promise<void> {
     return this.#change(record, isComplete ? { remove: [QUEUED[0]] } : { set: [QUEUED] });
+  }
+
+  /** It changes no record that is incomplete already: each change would go into the catalog. */
+  async ensureIncomplete(id: string): Promise<void> {
+    const ino = await this.#inodeOf(id);
+    const infos = ino === null ? [] : await describePresent(this.#volume, [ino]);
+    const complete = infos.filter((info) => !INCOMPLETE.has(info));
+    await changeAll(this.#volume, complete.map(({ ino }) => ({ ino, set: [QUEUED] })));
   }
 
   /** The pack has no copy on that target any more, and is to get none. */

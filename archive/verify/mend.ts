@@ -19,7 +19,8 @@ import { requireOwned } from "../state/ownership.ts";
 import { type Copy, type PackRecord, recordOf } from "../state/pack_records.ts";
 import { INCOMPLETE } from "../state/queues.ts";
 import { stampForStaging } from "../state/stamp.ts";
-import { stateOn } from "../copies/safety.ts";
+import { goodCopies, isWeak, stateOn } from "../copies/safety.ts";
+import { Tallier, Tallies } from "../copies/media.ts";
 import type { Target } from "../base/target.ts";
 import { inodesIn } from "../state/changes.ts";
 
@@ -222,4 +223,20 @@ export async function mendIncomplete(agent: Agent): Promise<boolean> {
   }
   if (failure !== undefined) throw failure;
   return hasRepaired;
+}
+
+/**
+ * Queues the packs that the judge finds short of a copy, if they have one to make it from. The queue alone
+ * can miss some: a pack that is repaired or stored while its target is being replaced ends as complete.
+ */
+export async function queueWeakPacks(agent: Agent): Promise<void> {
+  const tallier = await Tallier.of(agent), { copies } = tallier;
+  const isReparable = (record: PackRecord) =>
+    isWeak(copies, record) && goodCopies(copies, record) > 0;
+  for (const kind of await new Tallies(tallier, isReparable).kinds()) {
+    for await (const id of kind.packs()) {
+      agent.signal.throwIfAborted();
+      await copies.records.ensureIncomplete(id);
+    }
+  }
 }

@@ -1,11 +1,14 @@
 /** The running agent reclaims and verifies by itself, and alerts where it must not remove. */
 
 import assert from "node:assert/strict";
+import { packStatus } from "../../../archive/agent/pack_status.ts";
 import { agentOf } from "../../../archive/copies/destinations.ts";
 import { DAY_MS } from "../../../archive/policy/units.ts";
 import { trustClock } from "../../../archive/state/clock.ts";
+import { initArchive } from "../../../archive/state/ownership.ts";
 import { reconcileAll } from "../../../archive/verify/reconcile.ts";
 import { Rig } from "../agent/rig.ts";
+import { ModelPlace } from "../model/target.ts";
 import { before } from "./yard.ts";
 
 Deno.test("the keeper alerts after a jump of the clock and on a damaged catalog, and goes on", async () => {
@@ -97,4 +100,31 @@ Deno.test("a long repair that has made copies does not put off the next one", as
     await rig.sleep(130_000);
     assert.equal(b.packs().length, 2);
   }, slow);
+});
+
+Deno.test("a pack that was repaired on a target that is being replaced gets its copy all the same", async () => {
+  const lacking = async (rig: Rig) => (await packStatus(await rig.archive())).endangered.files;
+  const agents = [
+    (rig: Rig) => rig.once(),
+    (rig: Rig) => rig.whileRunning(() => rig.sleep(90_000)),
+  ];
+  for (const runAgent of agents) {
+    const rig = await Rig.make(["a", "b"]), { b: old } = rig.places, next = new ModelPlace();
+    rig.file("f");
+    await rig.once();
+    // The agent still has the earlier configuration, and the old place still answers.
+    const repair = before(/./, async () => {
+      rig.places.b = old;
+      await rig.once();
+      rig.places.b = next;
+    });
+    const step = async (what: string) => {
+      if (await lacking(rig) > 0) await repair(what);
+    };
+    rig.places.b = next;
+    await initArchive(rig.env({ step }), "b");
+    assert.equal(old.packs().length, 2);
+    await runAgent(rig);
+    assert.deepEqual([next.packs().length, await lacking(rig)], [1, 0]);
+  }
 });
