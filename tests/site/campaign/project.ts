@@ -107,9 +107,11 @@ export class Project {
   #inVolume(dice: Dice, args: string): Promise<string[]> {
     return this.world.hosts.use(dice, async (host) => {
       this.world.history.note(`${host.name}: ${this.kind} ${args}`);
+      // systemd would kill the last threads of a program that is already ending, and say so as if it had
+      // given up waiting. One that does hang is still told as timed out.
       return linesOf(
         await host.sh(`systemd-run -qPG --wait --uid ${this.#uid} -p After=remote-fs.target \\
-          /site/campaign/programs.sh ${this.kind} ${args}`),
+          -p SendSIGKILL=no /site/campaign/programs.sh ${this.kind} ${args}`),
       );
     });
   }
