@@ -88,7 +88,8 @@ export class Gate {
         else await inventory.reader.requireCopy(record, name);
       }
     }
-    const pack = inventory.get(mark.id), path = !isBegun && await leadBackTo(inventory, live, pack);
+    // Also if it was begun: the copies that stay may have rotted since.
+    const pack = inventory.get(mark.id), path = await leadBackTo(inventory, live, pack);
     if (path) throw new DamageError(`it is kept, since it has the last good copy of ${path}`);
     for await (const _ of filesIn(archive.volume, mark.id)) return false;
     await this.requireTerm();
@@ -97,6 +98,7 @@ export class Gate {
     if (pack.record !== null) await records.remove(pack.record);
     await archive.volume.sync();
     for (const { target: { name }, key } of [...pack.locations, ...pack.manifests]) {
+      if (!await marks.isRemoving(mark)) return false;
       await this.#remove(name, [key]).catch((e) => {
         this.#refusing.add(name);
         throw e;

@@ -3,7 +3,8 @@
  * `.archive/removing` before the first object goes.
  *
  * Invariant: removal renames the file and a pardon unlinks it, so only one of them succeeds, on
- * whichever nodes they run and however long either stood still.
+ * whichever nodes they run and however long either stood still. A removal that has begun is stopped only
+ * for the last good copy of needed bytes.
  */
 
 import { ENOENT } from "../../format/errno.ts";
@@ -71,6 +72,18 @@ export class Condemned {
     if (!await succeeds(volume.rename(from, to))) return false;
     await volume.sync();
     return true;
+  }
+
+  /** Asked before each object goes. */
+  async isRemoving(sentence: Sentence): Promise<boolean> {
+    return await this.archive.volume.lookup(await this.#link("removing", sentence)) !== null;
+  }
+
+  /** As `pardon`, but also where it is too late for that. Some copies may be gone, and one more may go. */
+  async stopRemoving(id: string): Promise<void> {
+    for (const folder of ["condemned", "removing"] as const) {
+      for (const one of await this.list(folder)) if (one.id === id) await this.drop(folder, one);
+    }
   }
 
   /** Returns those for which it is too late. */

@@ -104,15 +104,12 @@ export async function leadBackTo(inventory: PackInventory, live: LiveSet, pack: 
   }
   if (doubtful.size === 0) return null;
   const entries = [...doubtful].map(({ entry }) => entry);
-  const tooLate = await new Condemned(agent).pardon(new Set([pack.id]));
-  if (tooLate.length === 0) {
-    await inventory.ensureRecord(pack);
-    const ids = [...stemsOf(doubtful)].flatMap((stem) =>
-      inventory.editionsOf(stem).map(({ id }) => id)
-    );
-    await restamp(inventory, ids, pack, new Set(entries.map(({ piece }) => contentsOf(piece))));
-    await queueFilesOf(agent, pack.id);
-  }
+  await new Condemned(agent).stopRemoving(pack.id);
+  await inventory.ensureRecord(pack);
+  const editions = [...stemsOf(doubtful)].flatMap((stem) => inventory.editionsOf(stem));
+  const contents = new Set(entries.map(({ piece }) => contentsOf(piece)));
+  await restamp(inventory, editions.map(({ id }) => id), pack, contents);
+  await queueFilesOf(agent, pack.id);
   return entries[0].path;
 }
 

@@ -5,11 +5,12 @@ import { Buffer } from "node:buffer";
 import { RefusedObjectError } from "../../../archive/base/errors.ts";
 import { sha256Of } from "../../../archive/pack/manifest.ts";
 import { drain } from "../../../archive/reclaim/drain.ts";
+import { Condemned } from "../../../archive/state/condemned.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
 import { Rig } from "../agent/rig.ts";
 import { BLOCK } from "../model/disk.ts";
 import { rule } from "../model/site.ts";
-import { GRACE, KEEP, textOf, textsOf, Yard } from "./yard.ts";
+import { before, GRACE, KEEP, textOf, textsOf, Yard } from "./yard.ts";
 
 /** The offline file `done/x` has moved from a pack on `a` into one on `b`. */
 async function moved(): Promise<[Yard, first: string, second: string]> {
@@ -37,6 +38,36 @@ Deno.test("reclaim keeps a surplus pack for a file whose own has rotted unseen",
   await yard.run();
   await yard.days(2 * (KEEP + GRACE) + 2);
   assert.deepEqual([yard.has(first), yard.has(second, "b"), yard.alerts], [false, false, ""]);
+  assert.deepEqual(await yard.texts(), { "done/x": textOf("x") });
+});
+
+Deno.test("a removal that was interrupted is not finished once the other pack has rotted", async () => {
+  const [yard, first, second] = await moved();
+  await yard.until(({ remove }) => remove.some(({ pack }) => pack === first));
+  await yard.reclaim({}, before(/^a: remove packs/, () => yard.places.a.fault = "away"));
+  yard.places.a.fault = null;
+  assert.equal((await new Condemned(await yard.open()).list("removing"))[0].id, first);
+  rot(yard, second, "b");
+  await yard.reclaim();
+  assert.match(yard.alerts, /last good copy of x/);
+  await yard.run();
+  await yard.days(2 * (KEEP + GRACE) + 2);
+  assert.deepEqual([yard.has(first), yard.has(second, "b"), yard.alerts], [false, false, ""]);
+  assert.deepEqual(await yard.texts(), { "done/x": textOf("x") });
+});
+
+Deno.test("a removal stops when another host has found the last good copy in its pack", async () => {
+  const [yard, first, second] = await moved();
+  await yard.until(({ remove }) => remove.some(({ pack }) => pack === first));
+  const rescue = before(/^sync/, async () => {
+    rot(yard, second, "b");
+    await yard.reclaim();
+  });
+  const marks = new Condemned(await yard.open());
+  await yard.reclaim({}, async (what) => {
+    if ((await marks.list("removing")).length > 0) await rescue(what);
+  });
+  assert.ok(yard.has(first));
   assert.deepEqual(await yard.texts(), { "done/x": textOf("x") });
 });
 

@@ -15,8 +15,8 @@ const RELEASE = "archive/space/release.ts", GUARDS_TEST = "reclaim/guards_test.t
 export const GUARDS: Record<string, Guard> = {
   "duplicates-are-read": {
     file: GATE,
-    right: "!isBegun && await leadBackTo",
-    wrong: "false && await leadBackTo",
+    right: "path = await leadBackTo",
+    wrong: "path = false && await leadBackTo",
   },
   "drained-copy-is-read": { file: GATE, right: "isRead ? undefined : read", wrong: "undefined" },
   "copies-are-verified": {
