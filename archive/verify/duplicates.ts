@@ -99,7 +99,10 @@ export async function leadBackTo(inventory: PackInventory, live: LiveSet, pack: 
     if (stems.length > 0 && !stems.includes(stemOf(pack.id))) doubtful.add({ entry, stems });
   }
   for (const stem of stemsOf(doubtful)) await dropProven(inventory, stem, doubtful);
-  for (const one of doubtful) {
+  // A copy on tape or in a cold class that has no record may be good. Copying its files will read it.
+  const isUntried = ({ target }: CopyLocation) =>
+    !isAtHand(target) && inventory.copies.on(target.name, pack.record) === undefined;
+  for (const one of pack.locations.some(isUntried) ? [] : doubtful) {
     if (!await holds(inventory, pack, one.entry.piece)) doubtful.delete(one);
   }
   if (doubtful.size === 0) return null;

@@ -7,6 +7,7 @@ import { sha256Of } from "../../../archive/pack/manifest.ts";
 import { drain } from "../../../archive/reclaim/drain.ts";
 import { Condemned } from "../../../archive/state/condemned.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
+import { PackRecords } from "../../../archive/state/pack_records.ts";
 import { Rig } from "../agent/rig.ts";
 import { BLOCK } from "../model/disk.ts";
 import { rule } from "../model/site.ts";
@@ -68,6 +69,19 @@ Deno.test("a removal stops when another host has found the last good copy in its
     if ((await marks.list("removing")).length > 0) await rescue(what);
   });
   assert.ok(yard.has(first));
+  assert.deepEqual(await yard.texts(), { "done/x": textOf("x") });
+});
+
+Deno.test("a surplus pack on tape that has no record stays for such a file too", async () => {
+  const [yard, first, second] = await moved();
+  await yard.until(({ remove }) => remove.some(({ pack }) => pack === first));
+  const records = new PackRecords(await yard.open());
+  await records.remove((await records.get(first))!);
+  yard.places.a.isTape = true;
+  rot(yard, second, "b");
+  await yard.reclaim();
+  assert.match(yard.alerts, /last good copy of x/);
+  await yard.run();
   assert.deepEqual(await yard.texts(), { "done/x": textOf("x") });
 });
 
