@@ -20,10 +20,13 @@ export async function tipsOf(archive: Archive): Promise<Set<string>> {
   return new Set(tips.filter((tip) => tip !== null));
 }
 
-/** Freezes the index, and returns whether its newest point is `id`. It catches up if that is quick. */
-export async function freezeAt(archive: Archive, kept: KeptIndex, id: string): Promise<boolean> {
+/**
+ * Freezes the index, and returns whether its newest point is `id`. It catches up if that is quick.
+ * `mayBeBehind`: the targets may have a later point, so they are asked even if the index has this one.
+ */
+export async function freezeAt(archive: Archive, kept: KeptIndex, id: string, mayBeBehind = false) {
   const isThere = () => kept.freeze() && kept.index.state.last?.id === id;
-  if (isThere()) return true;
+  if (isThere() && !mayBeBehind) return true;
   if (!kept.index.state.isComplete) return false;
   await kept.tryUpdate(await findSources(archive), MOST_STEPS_BEFORE_POINT);
   return isThere();

@@ -186,7 +186,10 @@ class PointWriter {
     const { archive, kept } = this;
     const [tip, ...others] = new Set(this.#chains.values().map((chain) => chain.tip?.id));
     if (kept === null || tip === undefined || others.length > 0) return;
-    const isCurrent = await freezeAt(archive, kept, tip).catch((e) => {
+    // An interrupted attempt may have left a point behind the tip, with files that are deleted by now.
+    const serial = await archive.home.get("catalog.serial");
+    const mayBeBehind = this.#chains.values().some((chain) => chain.tip?.serial !== serial);
+    const isCurrent = await freezeAt(archive, kept, tip, mayBeBehind).catch((e) => {
       // Indexing tells of it, after the point.
       if (survivable(e) instanceof IndexError) throw e;
     });

@@ -4,7 +4,9 @@ import assert from "node:assert/strict";
 import { EIO } from "../../../format/errno.ts";
 import { errnoError } from "../../../fs/io/errors.ts";
 import { Chain } from "../../../archive/points/chain.ts";
+import { writePoint } from "../../../archive/points/point.ts";
 import { Condemned } from "../../../archive/state/condemned.ts";
+import { openArchive } from "../../../archive/state/home.ts";
 import { newestStamp } from "../../../archive/state/stamp.ts";
 import { auditCatalog } from "../../../archive/points/audit.ts";
 import { reclaim } from "../../../archive/reclaim/reclaim.ts";
@@ -369,4 +371,20 @@ Deno.test("moving a chain's cursor does not take back another node's point", asy
   await chain.skipTo(s.disk.seq);
   const newest = headIn(s.places.a.objects.get(s.keys("catalog/points/").at(-1)!)!)!;
   assert.equal(await Chain.tipOf(archive, "a"), newest.id);
+});
+
+Deno.test("a file that only an interrupted point has recorded is not in the next after its deletion", async () => {
+  const scene = await Scene.begin();
+  scene.put("kept", "kept");
+  await scene.run();
+  scene.put("brief", "brief");
+  const env = scene.env({
+    step: () => void (scene.keys("catalog/points/").length > 1 && env.kill()),
+  });
+  await assert.rejects(writePoint(await openArchive(env)), /killed/);
+  scene.remove("brief");
+  await scene.point();
+  scene.lose();
+  assert.deepEqual(await scene.restore(), []);
+  assert.deepEqual(await scene.texts(), { kept: "kept" });
 });
