@@ -80,10 +80,13 @@ export class Administrator {
   }
 
   /** Puts the new target `c` in the place of another, whose name it returns. */
-  async addTarget(watch: (place: ModelPlace) => void): Promise<string> {
+  async addTarget(watch: (place: ModelPlace) => void, look: () => Promise<unknown>) {
     const { world, world: { site } } = this, old = world.pick(world.names);
     const renamed = (names: readonly string[]) => names.map((name) => name === old ? "c" : name);
     this.#makeRoom();
+    // A target that has gone back may have a former owner's label, and `init` then asks for `adopt`.
+    const { targets } = await adopt(site.env(), { dryRun: true });
+    if (targets.some(({ outcome }) => outcome === "adopted")) await this.#regainTargets(look);
     watch(site.places.c = new ModelPlace());
     world.names = renamed(world.names);
     world.setRules(renamed(world.targetsOf("solo/")));

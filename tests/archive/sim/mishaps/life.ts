@@ -94,7 +94,10 @@ export class MishapLife {
   /** The first drain only copies, or is interrupted among users, and the second runs to its end. */
   async #exchangeTarget(): Promise<void> {
     const { world: { site } } = this, administrator = this.#administrator;
-    const target = await administrator.addTarget((place) => this.#index.watch(place));
+    const target = await administrator.addTarget(
+      (place) => this.#index.watch(place),
+      () => this.#look(),
+    );
     const keep = site.random.oneIn(2);
     const draining = opening((archive) => drain(archive, { target, to: ["c"], keep }));
     await this.#process(draining, keep ? Infinity : site.random.below(400), { hasMishaps: false });
