@@ -11,6 +11,7 @@ import { DAY_MS } from "../../../archive/policy/units.ts";
 import { reclaim } from "../../../archive/reclaim/reclaim.ts";
 import { adopt } from "../../../archive/restore/adopt.ts";
 import { requireOwned } from "../../../archive/state/ownership.ts";
+import { PackRecords } from "../../../archive/state/pack_records.ts";
 import { DeposedError, takeTerm } from "../../../archive/state/term.ts";
 import { before, GRACE, KEEP, textOf, textsOf, Yard } from "./yard.ts";
 
@@ -88,6 +89,8 @@ Deno.test("a restore pardons, before any step of the pass or after it", async ()
     passEnded.resolve();
     hasRun = await restored !== undefined;
     if (!hasRun) break;
+    const record = await new PackRecords(await y.open()).get(pack);
+    if (problems!.length === 0) assert.equal(record?.copies.size, 1, `the record, step ${nr}`);
     const texts = await y.texts();
     assert.deepEqual(
       texts,
