@@ -17,6 +17,7 @@ import {
   mountFor,
   watch,
 } from "./connection.ts";
+import { undoneAtSignal } from "./interruption.ts";
 import { type FileOptions, Outcomes } from "./outcomes.ts";
 import { type ListOption, withListed } from "./path_list.ts";
 import { patient } from "./patient_requests.ts";
@@ -25,7 +26,6 @@ import type { Report } from "./report.ts";
 import { requestJson, requestLines, requestTable } from "./request_lines.ts";
 
 const HINT_AFTER_MS = 5000, AGENT_POLL_MS = 500;
-const SIGNALS = { SIGHUP: 1, SIGINT: 2, SIGTERM: 15 } as const;
 
 interface ServerOption {
   readonly server?: string;
@@ -129,8 +129,9 @@ export async function stage(report: Report, paths: readonly string[], options: S
       report.result(requestJson(status), status.id);
       continue;
     }
-    const asked = [...askedOf(report, connection, given)],
-      submit = () => requests.submit(asked, terms);
+    const asked = [...askedOf(report, connection, given)];
+    let submitted: Promise<RequestStatus> | null = null;
+    const submit = () => submitted = requests.submit(asked, terms);
     const needsNoAgent = async () =>
       terms.keepMs === 0 && options.server === undefined &&
       await (await import("./user.ts")).tellIfOnline(
@@ -139,8 +140,12 @@ export async function stage(report: Report, paths: readonly string[], options: S
         options,
         outcomes,
       );
-    const status = await whenAgentRuns(report, submit, needsNoAgent);
-    if (status !== null) await stageNow(report, connection, status, outcomes);
+    await undoneAtSignal(async () => {
+      const status = await whenAgentRuns(report, submit, needsNoAgent);
+      if (status !== null) await stageNow(report, connection, status, outcomes);
+    }, async () => {
+      if (submitted !== null) await requests.forget((await submitted).id);
+    });
   }
   if (!options.detach) outcomes.sumUp();
 }
@@ -171,18 +176,6 @@ async function stageNow(
   { id, keepMs }: RequestStatus,
   outcomes: Outcomes,
 ): Promise<void> {
-  using listeners = new DisposableStack();
-  for (const [name, nr] of Object.entries(SIGNALS) as [Deno.Signal, number][]) {
-    const end = () => {
-      void Promise.race([requests.forget(id), pause(HINT_AFTER_MS)]).finally(() =>
-        Deno.exit(128 + nr)
-      );
-    };
-    // Under nohup(1) it must go on.
-    if (name === "SIGHUP" && !Deno.stderr.isTerminal()) continue;
-    Deno.addSignalListener(name, end);
-    listeners.defer(() => Deno.removeSignalListener(name, end));
-  }
   await follow(report, requests, id);
   for await (const { path, ino, bytes, state, reason, wasOnline } of patiently.files(id)) {
     if (state === "cancelled" && wasOnline) continue;
