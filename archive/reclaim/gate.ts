@@ -12,7 +12,7 @@
 
 import { EINVAL } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import { DamageError, isTargetFailure, type TargetError } from "../base/errors.ts";
+import { DamageError, isColdFailure, isTargetFailure, type TargetError } from "../base/errors.ts";
 import { isAtHand, type RemovableTarget } from "../base/target.ts";
 import { isSegmentKey } from "../catalog/documents.ts";
 import { recheckCopy } from "../copies/copy_checks.ts";
@@ -31,6 +31,8 @@ import type { LiveSet } from "../verify/live_set.ts";
 const KEYS_PER_OWNER_CHECK = 16;
 /** After so many in a row, it is the target that lets nothing go. */
 const MOST_REFUSALS = 4;
+const KEPT_COLD = "it is kept, since it may have the last good copy of a file: " +
+  "run `scoutfs archive verify`, which thaws it";
 
 /** Gets the failure to remove an object, which then stops no other work. */
 export type OnRefusal = (e: TargetError) => void;
@@ -89,7 +91,10 @@ export class Gate {
       }
     }
     // Also if it was begun: the copies that stay may have rotted since.
-    const pack = inventory.get(mark.id), path = await leadBackTo(inventory, live, pack);
+    const pack = inventory.get(mark.id);
+    const path = await leadBackTo(inventory, live, pack).catch((e) => {
+      throw isColdFailure(e) ? new DamageError(KEPT_COLD) : e;
+    });
     if (path) throw new DamageError(`it is kept, since it has the last good copy of ${path}`);
     for await (const _ of filesIn(archive.volume, mark.id)) return false;
     await this.requireTerm();

@@ -2,12 +2,15 @@
  * A pack can hold bytes that are needed in another one: a file was copied again under another rule, or by
  * two processes at once. Where the other has lost them, its files are led back to this pack, and copied
  * anew from there. The gate asks that of a pack before it goes, and `verify` of all if files are lost.
+ *
+ * Invariant: a file is led only to bytes that were just read, or to a cold copy that is recorded as
+ * verified. Its own pack may go afterwards, and may be better than its record says.
  */
 
 import { isColdFailure, RefusedObjectError } from "../base/errors.ts";
 import { unreadable } from "../base/first_readable.ts";
 import { inFlight } from "../base/in_flight.ts";
-import { isAtHand } from "../base/target.ts";
+import { isAtHand, type Target } from "../base/target.ts";
 import { isLost, nullIfLost } from "../catalog/objects.ts";
 import type { Agent } from "../copies/destinations.ts";
 import { type InventoryPack, PackInventory } from "../copies/inventory.ts";
@@ -16,6 +19,7 @@ import { contentsOf, stemOf } from "../pack/editions.ts";
 import type { ManifestEntry, Piece } from "../pack/manifest.ts";
 import { Condemned } from "../state/condemned.ts";
 import { readPieceBack } from "../read/piece.ts";
+import { orderThaw } from "../read/thaw.ts";
 import { LiveSet } from "./live_set.ts";
 import { takeListable } from "./reconcile.ts";
 import type { CopyLocation } from "../copies/listing.ts";
@@ -47,29 +51,34 @@ async function entriesOf(
 }
 
 /**
- * A copy that would take a cartridge or a thaw is judged by its record and its size. Throws while it
- * cannot be told, as for an object that its target refuses.
+ * A copy that would take a cartridge or a thaw is judged by its record and its size. But if a file has no
+ * other good one (`isLastResort`), all copies are tried: one that is marked bad, or has no record, may
+ * have this piece right. Throws while it cannot be told, as for an object that its target refuses.
  */
 async function holds(
   inventory: PackInventory,
   pack: InventoryPack,
   piece: Piece,
+  isLastResort = false,
 ): Promise<boolean> {
   const { agent, copies } = inventory, { id, record } = pack;
-  const locations = pack.locations.filter(({ target }) => isAtHand(target));
-  let others = inventory.namesOf(pack).filter((name) => !isAtHand(agent.targets.get(name)!));
+  const isTried = (target: Target) => isLastResort || isAtHand(target);
+  const locations = pack.locations.filter(({ target }) => isTried(target));
+  let others = inventory.namesOf(pack).filter((name) => !isTried(agent.targets.get(name)!));
+  let cold: unknown = null;
   try {
     const check = (copy: CopyLocation) => readPieceBack({ ...copy, piece }, agent.hashers);
     await inventory.reader.read({ id, record, locations }, check);
     return true;
   } catch (e) {
     // A bucket's lifecycle rule can make any pack cold.
-    if (isColdFailure(e)) others = inventory.namesOf(pack);
+    if (isColdFailure(e)) [cold, others] = [e, inventory.namesOf(pack)];
     else if (!isLost(e) || e instanceof RefusedObjectError) throw e;
   }
   for (const name of others.filter((name) => copies.isVerified(name, record))) {
     if (await inventory.reader.requireCopy(record, name).catch(nullIfLost) !== null) return true;
   }
+  if (isLastResort && cold !== null) throw cold;
   return false;
 }
 
@@ -99,11 +108,8 @@ export async function leadBackTo(inventory: PackInventory, live: LiveSet, pack: 
     if (stems.length > 0 && !stems.includes(stemOf(pack.id))) doubtful.add({ entry, stems });
   }
   for (const stem of stemsOf(doubtful)) await dropProven(inventory, stem, doubtful);
-  // A copy on tape or in a cold class that has no record may be good. Copying its files will read it.
-  const isUntried = ({ target }: CopyLocation) =>
-    !isAtHand(target) && inventory.copies.on(target.name, pack.record) === undefined;
-  for (const one of pack.locations.some(isUntried) ? [] : doubtful) {
-    if (!await holds(inventory, pack, one.entry.piece)) doubtful.delete(one);
+  for (const one of doubtful) {
+    if (!await holds(inventory, pack, one.entry.piece, true)) doubtful.delete(one);
   }
   if (doubtful.size === 0) return null;
   const entries = [...doubtful].map(({ entry }) => entry);
@@ -122,6 +128,12 @@ export async function rescueFilesOf(agent: Agent, ids: readonly string[]): Promi
   for (const id of ids) await live.addFilesIn(id);
   await takeListable(inventory);
   for await (const editions of inventory.editions()) {
-    for (const pack of editions) await leadBackTo(inventory, live, pack).catch(unreadable);
+    for (const pack of editions) {
+      const outcome = await leadBackTo(inventory, live, pack).catch((e) => orderThaw(agent, e))
+        .catch(unreadable);
+      if (!isColdFailure(outcome)) continue;
+      const what = `pack ${pack.id} may have the last good copy of a file, and is being thawed`;
+      agent.monitor.log(`warning: ${what}: verify again when it has arrived`);
+    }
   }
 }

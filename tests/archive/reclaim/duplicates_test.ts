@@ -2,31 +2,47 @@
 
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
+import { stageFiles } from "../../../archive/agent/commands.ts";
 import { RefusedObjectError } from "../../../archive/base/errors.ts";
 import { sha256Of } from "../../../archive/pack/manifest.ts";
 import { drain } from "../../../archive/reclaim/drain.ts";
 import { Condemned } from "../../../archive/state/condemned.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
 import { PackRecords } from "../../../archive/state/pack_records.ts";
+import { verify } from "../../../archive/verify/verify.ts";
 import { Rig } from "../agent/rig.ts";
 import { BLOCK } from "../model/disk.ts";
 import { rule } from "../model/site.ts";
 import { before, GRACE, KEEP, textOf, textsOf, Yard } from "./yard.ts";
 
 /** The offline file `done/x` has moved from a pack on `a` into one on `b`. */
-async function moved(): Promise<[Yard, first: string, second: string]> {
+async function moved(...others: string[]): Promise<[Yard, first: string, second: string]> {
   const yard = await Yard.begin(["a", "b"]);
   yard.set({ rules: [rule("done/", ["b"]), rule("", ["a"])] });
-  const first = await yard.pack("x");
+  const first = await yard.pack("x", ...others);
   await yard.release();
-  yard.move("x", "done/x");
+  for (const name of ["x", ...others]) yard.move(name, `done/${name}`);
   await yard.run();
   return [yard, first, yard.packOf("done/x")];
 }
 
-function rot(yard: Yard, pack: string, name: string): void {
+function rot(yard: Yard, pack: string, name: string, file = "x"): void {
   const key = yard.keyOf(pack, name), place = yard.places[name];
-  place.spoil(key, Buffer.from(place.objects.get(key)!).indexOf(textOf("x")) + 10);
+  place.spoil(key, Buffer.from(place.objects.get(key)!).indexOf(textOf(file)) + 10);
+}
+
+async function dropRecord(yard: Yard, pack: string): Promise<void> {
+  const records = new PackRecords(await yard.open());
+  await records.remove((await records.get(pack))!);
+}
+
+/** The reasons of all that is not good or repaired. */
+async function verified(yard: Yard): Promise<string> {
+  const reasons: unknown[] = [];
+  await verify(await yard.open(), { dryRun: false }, ({ result, reason }) => {
+    if (result === "bad") reasons.push(reason);
+  });
+  return reasons.join("\n");
 }
 
 Deno.test("reclaim keeps a surplus pack for a file whose own has rotted unseen", async () => {
@@ -75,13 +91,85 @@ Deno.test("a removal stops when another host has found the last good copy in its
 Deno.test("a surplus pack on tape that has no record stays for such a file too", async () => {
   const [yard, first, second] = await moved();
   await yard.until(({ remove }) => remove.some(({ pack }) => pack === first));
-  const records = new PackRecords(await yard.open());
-  await records.remove((await records.get(first))!);
+  await dropRecord(yard, first);
   yard.places.a.isTape = true;
   rot(yard, second, "b");
   await yard.reclaim();
   assert.match(yard.alerts, /last good copy of x/);
   await yard.run();
+  assert.deepEqual(await yard.texts(), { "done/x": textOf("x") });
+});
+
+/** A reader finds that `done/w` has rotted, so the copy is marked bad although `done/x` is good in it. */
+async function markBad(yard: Yard, pack: string, name: string): Promise<void> {
+  rot(yard, pack, name, "w");
+  const { ino } = yard.disk.tree().get("done/w")!;
+  await stageFiles(await yard.open(), [ino], { wait: false, dryRun: false }, () => {});
+}
+
+for (const hasRecord of [true, false]) {
+  const surplus = `a rotted surplus pack on tape ${hasRecord ? "with" : "without"} a record`;
+
+  Deno.test(`a file is not led from good bytes to ${surplus}`, async () => {
+    const [yard, first, second] = await moved("w");
+    await yard.until(({ remove }) => remove.some(({ pack }) => pack === first));
+    if (!hasRecord) await dropRecord(yard, first);
+    yard.places.a.isTape = yard.places.b.isTape = true;
+    rot(yard, first, "a");
+    await markBad(yard, second, "b");
+    await yard.reclaim();
+    assert.equal(yard.packOf("done/x"), second);
+    await yard.days(2 * (KEEP + GRACE) + 2);
+    await yard.run();
+    assert.equal((await yard.texts())["done/x"], textOf("x"));
+  });
+
+  Deno.test(`verify tells of a lost file although it is in ${surplus}`, async () => {
+    const [yard, first, second] = await moved();
+    await yard.until(({ remove }) => remove.some(({ pack }) => pack === first));
+    if (!hasRecord) await dropRecord(yard, first);
+    yard.places.a.isTape = true;
+    rot(yard, first, "a");
+    rot(yard, second, "b");
+    assert.match(await verified(yard), /files without another copy: 1, such as done\/x/);
+  });
+}
+
+Deno.test("a surplus copy on tape that is marked bad stays for a file that is good only there", async () => {
+  const [yard, first, second] = await moved("w");
+  await yard.until(({ remove }) => remove.some(({ pack }) => pack === first));
+  yard.places.a.isTape = true;
+  rot(yard, second, "b", "w");
+  await markBad(yard, first, "a");
+  rot(yard, second, "b");
+  const { copies } = (await new PackRecords(await yard.open()).get(first))!;
+  assert.deepEqual([...copies.values()].map(({ state }) => state), ["bad"]);
+  await yard.reclaim();
+  assert.match(yard.alerts, /last good copy of x/);
+  assert.deepEqual([yard.packOf("done/x"), yard.has(first)], [first, true]);
+});
+
+Deno.test("a cold surplus pack without a record stays, and only verify thaws it", async () => {
+  const yard = await Yard.begin(["a", "b"]), { a } = yard.places;
+  a.isCold = true;
+  yard.set({ rules: [rule("done/", ["b"]), rule("", ["a"])] });
+  const first = await yard.pack("x");
+  yard.move("x", "done/x");
+  await yard.run();
+  await yard.release();
+  const second = yard.packOf("done/x");
+  await yard.until(({ remove }) => remove.some(({ pack }) => pack === first));
+  const key = yard.keyOf(first, "a");
+  await dropRecord(yard, first);
+  rot(yard, second, "b");
+  await yard.reclaim();
+  assert.match(yard.alerts, /may have the last good copy.*verify/);
+  assert.deepEqual([yard.packOf("done/x"), yard.has(first), a.thawed.size], [second, true, 0]);
+  assert.match(await verified(yard), /files without another copy/);
+  assert.match(yard.log.join("\n"), /is being thawed: verify again/);
+  assert.deepEqual([...a.thawed], [[key, false]]);
+  a.thawed.set(key, true);
+  assert.equal(await verified(yard), "");
   assert.deepEqual(await yard.texts(), { "done/x": textOf("x") });
 });
 
