@@ -105,7 +105,7 @@ export class KeptIndex extends Kept<CatalogIndex> {
     }
   }
 
-  /** Null if another process is at it. It does nothing if there is more to do than `mostSteps`. */
+  /** Null if another process is at it, or if there is more to do than `mostSteps`: then it does nothing. */
   async tryUpdate(sources: Sources, mostSteps?: number): Promise<Findings | null> {
     const { index } = this;
     index.db.endSnapshot();

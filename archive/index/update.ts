@@ -86,20 +86,20 @@ export async function replayInto(
 
 /**
  * Throws an `IndexError` if the index is stale, and the failure of a point that cannot be read whole.
- * Does nothing if that would take more than `mostSteps` segments and points.
+ * Does nothing, and returns null, if that would take more than `mostSteps` segments and points.
  */
 export async function updateIndex(
   env: ReadingEnv,
   index: CatalogIndex,
   sources: Sources,
   mostSteps = Infinity,
-): Promise<Findings> {
+): Promise<Findings | null> {
   const heads = await readHeads(sources, index.state.marks), { whole } = heads;
   const { failures = [], lostEnd = null } = whole ?? {};
   const obstacle = failures.find(isObstacle);
   if (obstacle !== undefined) throw obstacle;
   if (whole !== null || heads.points.length > 0 || !index.state.isComplete) {
-    await new Update(env, index, sources, heads).run(mostSteps);
+    if (!await new Update(env, index, sources, heads).run(mostSteps)) return null;
   }
   return { failures, lostEnd, hasObstacle: false };
 }
@@ -122,10 +122,10 @@ class Update {
     this.#unseen = new Set(env.targets.keys()).difference(new Set(seen));
   }
 
-  async run(mostSteps: number): Promise<void> {
+  async run(mostSteps: number): Promise<boolean> {
     const { index, sources, heads: { marks, whole } } = this, points = this.#points;
     const pending = this.#pending();
-    if (stepsFor(pending) > mostSteps) return;
+    if (stepsFor(pending) > mostSteps) return false;
     using progress = new Progress(this.env, pending);
     const { onStep } = progress;
     this.#renewHolders();
@@ -145,6 +145,7 @@ class Update {
     await readManifests(index, sources, points, onStep);
     // The points of a target that is away may have been merged elsewhere: all is read when it is back.
     index.change(() => ({ marks, gaps: whole?.gaps ?? index.state.gaps, isComplete: true }));
+    return true;
   }
 
   /** Whether a target has the point, as far as is known. */

@@ -28,8 +28,8 @@ export async function freezeAt(archive: Archive, kept: KeptIndex, id: string, ma
   const isThere = () => kept.freeze() && kept.index.state.last?.id === id;
   if (isThere() && !mayBeBehind) return true;
   if (!kept.index.state.isComplete) return false;
-  await kept.tryUpdate(await findSources(archive), MOST_STEPS_BEFORE_POINT);
-  return isThere();
+  const findings = await kept.tryUpdate(await findSources(archive), MOST_STEPS_BEFORE_POINT);
+  return (findings !== null || !mayBeBehind) && isThere();
 }
 
 /**

@@ -4,6 +4,8 @@ import assert from "node:assert/strict";
 import { EIO } from "../../../format/errno.ts";
 import { errnoError } from "../../../fs/io/errors.ts";
 import { Chain } from "../../../archive/points/chain.ts";
+import { KeptIndex } from "../../../archive/index/open.ts";
+import { freezeAt } from "../../../archive/points/indexing.ts";
 import { writePoint } from "../../../archive/points/point.ts";
 import { Condemned } from "../../../archive/state/condemned.ts";
 import { openArchive } from "../../../archive/state/home.ts";
@@ -387,4 +389,20 @@ Deno.test("a file that only an interrupted point has recorded is not in the next
   scene.lose();
   assert.deepEqual(await scene.restore(), []);
   assert.deepEqual(await scene.texts(), { kept: "kept" });
+});
+
+Deno.test("an index that is too far behind to catch up is not taken for current", async () => {
+  const scene = await Scene.begin();
+  scene.put("kept", "kept");
+  await scene.run();
+  const archive = await openArchive(scene.env()), tip = (await Chain.tipOf(archive, "a"))!;
+  using kept = new KeptIndex(archive, archive.id);
+  assert.equal(await freezeAt(archive, kept, tip, true), true);
+  // Stands for one point of many segments. These writers leave the index alone.
+  for (let i = 0; i < 260; i++) {
+    scene.put("brief", `version ${i}`);
+    await writePoint(await openArchive(scene.env()));
+  }
+  assert.equal(kept.freeze() && kept.index.state.last?.id, tip);
+  assert.equal(await freezeAt(archive, kept, tip, true), false);
 });
