@@ -4,11 +4,11 @@
  */
 
 import { libc } from "../../fs/sys/libc.ts";
+import { ignoresHangup } from "../terminal/nohup.ts";
 import { CANCELLED, REPAIRED, ROUNDS, UNDOING, type Watch } from "./interrupt_state.ts";
 
 const STDOUT = 1;
 const STDERR = 2;
-const SIGHUP = 1;
 const POLLOUT = 4;
 const PATIENCE_MS = 1000;
 
@@ -31,8 +31,7 @@ scope.onmessage = ({ data: { shared, json } }) => {
     else say(STDERR, `${Deno.stderr.isTerminal() ? "\r\x1b[K" : ""}fsck: ${message}`);
     libc._exit(CANCELLED | (rounds !== 0 ? REPAIRED : 0));
   };
-  // Before any listener is added: the runtime watches some signals itself from then on.
-  const nohup = isIgnored(SIGHUP);
+  const nohup = ignoresHangup();
   for (const signal of ["SIGINT", "SIGTERM"] as const) {
     Deno.addSignalListener(signal, () => end(signal));
   }
@@ -42,12 +41,6 @@ scope.onmessage = ({ data: { shared, json } }) => {
   Deno.addSignalListener("SIGXFSZ", () => {});
   scope.postMessage("ready");
 };
-
-/** Whether whoever started the process had it ignore a signal. */
-function isIgnored(signal: number): boolean {
-  const mask = /^SigIgn:\s*([0-9a-f]+)$/m.exec(Deno.readTextFileSync("/proc/self/status"))?.[1];
-  return (BigInt(`0x${mask ?? "0"}`) >> BigInt(signal - 1) & 1n) === 1n;
-}
 
 /**
  * A line, if it is taken within a second: the process ends whether anybody reads that or not. By

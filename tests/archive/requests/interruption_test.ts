@@ -4,9 +4,11 @@ import assert from "node:assert/strict";
 
 const MODULE = new URL("../../../cli/archive/interruption.ts", import.meta.url).href;
 
-async function run(work: string, undo: string) {
-  const { code, stdout, stderr } = await new Deno.Command(Deno.execPath(), {
+async function run(work: string, undo: string, hangup: "default" | "ignore" = "default") {
+  const { code, stdout, stderr } = await new Deno.Command("env", {
     args: [
+      `--${hangup}-signal=HUP`,
+      Deno.execPath(),
       "eval",
       `import { undoneAtSignal } from "${MODULE}";
       const request = Promise.withResolvers();
@@ -20,7 +22,7 @@ async function run(work: string, undo: string) {
 
 Deno.test("a signal decides the exit status, also if the work fails of what is taken back", async () => {
   const undo = `request.reject(new Error("no request")); await sleep(50); console.log("undone");`;
-  for (const [signal, code] of [["SIGINT", 130], ["SIGTERM", 143]]) {
+  for (const [signal, code] of [["SIGHUP", 129], ["SIGINT", 130], ["SIGTERM", 143]]) {
     const work =
       `Deno.kill(Deno.pid, "${signal}"); await Promise.race([request.promise, sleep(60_000)]);`;
     assert.deepEqual(await run(work, undo), [code, "undone\n"]);
@@ -30,4 +32,9 @@ Deno.test("a signal decides the exit status, also if the work fails of what is t
 
 Deno.test("without a signal nothing is taken back", async () => {
   assert.deepEqual(await run("", `console.log("undone");`), [0, "went on\n"]);
+});
+
+Deno.test("under nohup the work goes on after a hangup", async () => {
+  const work = `Deno.kill(Deno.pid, "SIGHUP"); await sleep(300);`;
+  assert.deepEqual(await run(work, `console.log("undone");`, "ignore"), [0, "went on\n"]);
 });
