@@ -25,8 +25,8 @@ const [EVENT_WORDS, DATA] = Deno.build.arch === "aarch64" ? [4, 2] : [3, 1];
 /** The kernel hands out the others first at the next call. */
 const MAX_EVENTS = 64;
 /**
- * All errors of epoll_wait(2) but EINTR. Any other number means that the runtime has overwritten EINTR
- * with the error of a call of its own, which must not end a mount.
+ * All errors of epoll_wait(2) but EINTR. errno is read by a second call, so the runtime may have changed
+ * it in between. A number that epoll_wait does not give must not end a mount.
  */
 const WAIT_FAILURES = [EBADF, EFAULT, EINVAL];
 
