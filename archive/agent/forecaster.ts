@@ -13,7 +13,7 @@ import type { Agent } from "../copies/destinations.ts";
 import { copyCursor } from "../copy/cursor.ts";
 import type { Member } from "../nodes/member.ts";
 import type { Pressure } from "../space/pressure.ts";
-import { hasFreeable, stagingReserve } from "../space/release.ts";
+import { freeableBytes, stagingReserve } from "../space/release.ts";
 import { MAX_PAUSE_MS } from "../stage/waits.ts";
 import { awaitCommits } from "../state/barrier.ts";
 import { FOREVER, RELEASABLE, TO_COPY } from "../state/queues.ts";
@@ -167,11 +167,12 @@ export class Forecaster {
       TO_COPY.walk(volume, FOREVER),
       RELEASABLE.walk(volume, now),
     ];
-    const lack = Math.max(0, reserve - free);
+    let lack = Math.max(0, reserve - free);
+    lack -= await freeableBytes(agent, walks, { enough: lack, seq });
     // While somebody reads, a little that was just staged is always there, and never comes to writers.
     const staged = [RELEASABLE.walk(volume, FOREVER, { seq: now + 1, ino: 0 })];
-    const isFound = await hasFreeable(agent, walks, { bytes: lack, seq }) ||
-      await hasFreeable(agent, staged, { bytes: lack + reserve / 2, seq });
+    const enough = lack + reserve / 2;
+    const isFound = lack < 0 || await freeableBytes(agent, staged, { enough, seq }) > enough;
     if (!isFound) await freeReserved(agent, { isUrgent: true });
     await volume.sync();
     const hasCome = (await volume.dataSpace()).free > Math.max(free, reserve) ||

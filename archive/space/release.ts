@@ -291,14 +291,15 @@ export async function releasableBytes(agent: Agent, enough: number): Promise<num
 }
 
 /**
- * Whether more than `bytes` of these files can be released, now or once they are copied and their
- * targets answer. One that has changed after `seq` does not count: it is still being written.
+ * What these files free, now or once they are copied and their targets answer, counted until it is more
+ * than `enough`. One that has changed after `seq` does not count: it is still being written.
  */
-export async function hasFreeable(
+export async function freeableBytes(
   agent: Agent,
   walks: readonly AsyncIterable<Position[]>[],
-  { bytes, seq }: { bytes: number; seq: number },
-): Promise<boolean> {
+  { enough, seq }: { enough: number; seq: number },
+): Promise<number> {
+  let bytes = 0;
   const written = await filesBeingWritten(agent);
   const mayGo = (file: Subject) =>
     isForReleasing(file) && file.info.dataSeq <= seq && !written.has(file.info.ino) &&
@@ -310,12 +311,12 @@ export async function hasFreeable(
         const pinsOf = await pinsOfFiles(agent, files);
         for (const file of files) {
           const pins = pinsOf(file), mayBeUnpinned = pins instanceof FsError || pins.length === 0;
-          if (mayBeUnpinned && (bytes -= spaceOf(file)) < 0) return true;
+          if (mayBeUnpinned && (bytes += spaceOf(file)) > enough) return bytes;
         }
       }
     }
   }
-  return false;
+  return bytes;
 }
 
 /** The bytes that writers leave free: a third of what lies above the watermark. */

@@ -338,3 +338,26 @@ crowdTest("another job's alert does not slow copying", {}, async (crowd, rig) =>
   await crowd.pour(undefined, 2 * DEVICE).done;
   assert.ok(rig.now - began < 1.15 * 1000 * 2 * DEVICE / RATE, `${rig.now - began} ms`);
 });
+
+crowdTest("a writer waits for room that only finished and just staged files make together", {
+  writeWaitMs: 30_000,
+  rules: [rule("kept/", ["a"], false), rule("", ["a"])],
+}, async (crowd, rig) => {
+  const { ino } = rig.disk.tree().get("staged")!;
+  rig.disk.reading.add({ ino, offset: 0, uid: 7 });
+  await crowd.until(() => onlineBlocks(rig.disk.get(ino)) === 12);
+  rig.places.a.fault = "away";
+  // Two blocks stay free, of a reserve of nearly thirteen.
+  rig.disk.put("kept/large", rig.bytes(DEVICE - 24 * BLOCK));
+  rig.disk.put("finished", rig.bytes(10 * BLOCK));
+  rig.disk.commit();
+  await rig.sleep(2000);
+  const saved = crowd.save().catch((e) => e);
+  await rig.sleep(15_000);
+  rig.places.a.fault = null;
+  assert.ok(await saved >= 15_000, `${await saved}`);
+}, async (rig) => {
+  rig.disk.put("staged", rig.bytes(12 * BLOCK));
+  await rig.copy();
+  await rig.release();
+});
