@@ -223,6 +223,19 @@ export class InodeTables {
     }
   }
 
+  /** The directories whose record has ended at the point, and that have names at the newest. */
+  *filledEndedAt({ eraNr, nr }: Place): Generator<number> {
+    const sql =
+      `SELECT DISTINCT ino FROM records WHERE until > 0 AND until = ? AND era = ? AND ino > ?
+      AND EXISTS (SELECT 1 FROM sizes WHERE sizes.era = records.era AND dir = ino)
+      ORDER BY ino LIMIT ${PAGE_ROWS}`;
+    for (let after = -1;;) {
+      const rows = this.db.lists(sql, nr, eraNr, after);
+      if (rows.length === 0) return;
+      for (const [ino] of rows) yield after = ino as number;
+    }
+  }
+
   /** The records that have ended at `nr` or later, and have lost names other than by a rename. */
   *deletedFrom(nr: number): Generator<Deletion> {
     const where = `until > 0 AND (until, era, ino, since, line) > (?, ?, ?, ?, ?)

@@ -108,6 +108,7 @@ export class Baseline {
       while (emptied.length > 0) await take(this.#inodesIn(emptied.pop()!), emptied);
     };
     await takeTrees(suspects);
+    await takeTrees(this.#orphans());
     // Confirming records inodes that were moved, which can add directories.
     for (let dirs; (dirs = this.#unexplained()).length > 0;) {
       for (const dir of dirs) {
@@ -122,6 +123,14 @@ export class Baseline {
   /** Whether the newest point has the inode. */
   knows(ino: number): boolean {
     return this.#alive.has(ino);
+  }
+
+  /** A census takes time, and can count the files of a tree but not its directory, which has gone since. */
+  *#orphans(): Generator<number> {
+    if (!this.#newest.census) return;
+    for (const dir of this.index.inodes.filledEndedAt(this.#newest)) {
+      if (!this.#alive.has(dir)) yield* this.#inodesIn(dir);
+    }
   }
 
   #unexplained(): number[] {

@@ -9,6 +9,7 @@ import { freezeAt } from "../../../archive/points/indexing.ts";
 import { writePoint } from "../../../archive/points/point.ts";
 import { Condemned } from "../../../archive/state/condemned.ts";
 import { openArchive } from "../../../archive/state/home.ts";
+import { FOREVER } from "../../../archive/state/queues.ts";
 import { newestStamp } from "../../../archive/state/stamp.ts";
 import { auditCatalog } from "../../../archive/points/audit.ts";
 import { reclaim } from "../../../archive/reclaim/reclaim.ts";
@@ -405,4 +406,18 @@ Deno.test("an index that is too far behind to catch up is not taken for current"
   }
   assert.equal(kept.freeze() && kept.index.state.last?.id, tip);
   assert.equal(await freezeAt(archive, kept, tip, true), false);
+});
+
+Deno.test("the files of a tree that is deleted during a census are gone at the next point", async () => {
+  const s = await sample(), archive = await s.open(), { walk } = archive.volume;
+  const sub = s.disk.lookup(s.disk.at("d/sub"));
+  // The census has come by all else when the tree goes.
+  archive.volume.walk = async function* (...args) {
+    for await (const batch of walk(...args)) yield batch.filter(({ ino }) => ino !== sub);
+    if (args[2] === FOREVER && args[0] === "meta_seq") CHANGES["a tree"](s);
+  };
+  await s.point({ census: true }, archive);
+  assert.ok((await restoredPaths(s)).includes("lost+found"));
+  await s.run();
+  assert.deepEqual([await restoredPaths(s), censuses(s)], [[...s.disk.tree().keys()], 2]);
 });
