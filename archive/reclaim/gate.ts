@@ -19,6 +19,7 @@ import { recheckCopy } from "../copies/copy_checks.ts";
 import type { InventoryPack, PackInventory } from "../copies/inventory.ts";
 import { filesIn } from "../copies/stamped_files.ts";
 import { packOfKey } from "../pack/manifest.ts";
+import { orderThaw } from "../read/thaw.ts";
 import { Condemned, type Sentence } from "../state/condemned.ts";
 import type { Archive } from "../state/home.ts";
 import { LastStored } from "../state/last_stored.ts";
@@ -32,7 +33,7 @@ const KEYS_PER_OWNER_CHECK = 16;
 /** After so many in a row, it is the target that lets nothing go. */
 const MOST_REFUSALS = 4;
 const KEPT_COLD = "it is kept, since it may have the last good copy of a file: " +
-  "run `scoutfs archive verify`, which thaws it";
+  "`scoutfs archive reclaim` orders a thaw, and can tell when it is run again after that";
 
 /** Gets the failure to remove an object, which then stops no other work. */
 export type OnRefusal = (e: TargetError) => void;
@@ -92,9 +93,9 @@ export class Gate {
     }
     // Also if it was begun: the copies that stay may have rotted since.
     const pack = inventory.get(mark.id);
-    const path = await leadBackTo(inventory, live, pack).catch((e) => {
-      throw isColdFailure(e) ? new DamageError(KEPT_COLD) : e;
-    });
+    const path = await leadBackTo(inventory, live, pack)
+      .catch((e) => this.term === undefined ? orderThaw(archive, e) : Promise.reject(e))
+      .catch((e) => Promise.reject(isColdFailure(e) ? new DamageError(KEPT_COLD) : e));
     if (path) throw new DamageError(`it is kept, since it has the last good copy of ${path}`);
     for await (const _ of filesIn(archive.volume, mark.id)) return false;
     await this.requireTerm();

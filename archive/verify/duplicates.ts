@@ -3,11 +3,11 @@
  * two processes at once. Where the other has lost them, its files are led back to this pack, and copied
  * anew from there. The gate asks that of a pack before it goes, and `verify` of all if files are lost.
  *
- * Invariant: a file is led only to bytes that were just read, or to a cold copy that is recorded as
- * verified. Its own pack may go afterwards, and may be better than its record says.
+ * Invariant: a file is led only to bytes that were just read, since its own pack may go afterwards. Only if
+ * all copies of its own were read in vain does a cold one that is recorded as verified suffice.
  */
 
-import { isColdFailure, RefusedObjectError } from "../base/errors.ts";
+import { isColdFailure, RefusedObjectError, TargetError } from "../base/errors.ts";
 import { unreadable } from "../base/first_readable.ts";
 import { inFlight } from "../base/in_flight.ts";
 import { isAtHand, type Target } from "../base/target.ts";
@@ -60,7 +60,7 @@ async function holds(
   pack: InventoryPack,
   piece: Piece,
   isLastResort = false,
-): Promise<boolean> {
+): Promise<"read" | "believed" | null> {
   const { agent, copies } = inventory, { id, record } = pack;
   const isTried = (target: Target) => isLastResort || isAtHand(target);
   const locations = pack.locations.filter(({ target }) => isTried(target));
@@ -69,21 +69,28 @@ async function holds(
   try {
     const check = (copy: CopyLocation) => readPieceBack({ ...copy, piece }, agent.hashers);
     await inventory.reader.read({ id, record, locations }, check);
-    return true;
+    return "read";
   } catch (e) {
     // A bucket's lifecycle rule can make any pack cold.
     if (isColdFailure(e)) [cold, others] = [e, inventory.namesOf(pack)];
     else if (!isLost(e) || e instanceof RefusedObjectError) throw e;
   }
   for (const name of others.filter((name) => copies.isVerified(name, record))) {
-    if (await inventory.reader.requireCopy(record, name).catch(nullIfLost) !== null) return true;
+    if (await inventory.reader.requireCopy(record, name).catch(nullIfLost) !== null) {
+      return "believed";
+    }
   }
   if (isLastResort && cold !== null) throw cold;
-  return false;
+  return null;
 }
 
 /** Takes those out of `doubtful` that some edition of the pack holds. */
-async function dropProven(inventory: PackInventory, stem: string, doubtful: Set<Duplicate>) {
+async function dropProven(
+  inventory: PackInventory,
+  stem: string,
+  doubtful: Set<Duplicate>,
+  isLastResort = false,
+) {
   for (const edition of inventory.editionsOf(stem)) {
     const own = [...doubtful].filter(({ stems }) => stems.includes(stem));
     if (own.length === 0) return;
@@ -92,25 +99,39 @@ async function dropProven(inventory: PackInventory, stem: string, doubtful: Set<
     await inFlight(READS_AT_ONCE, own, async (duplicate) => {
       inventory.agent.signal.throwIfAborted();
       const piece = pieces.get(contentsOf(duplicate.entry.piece));
-      if (piece && await holds(inventory, edition, piece)) doubtful.delete(duplicate);
+      if (piece && await holds(inventory, edition, piece, isLastResort)) doubtful.delete(duplicate);
     });
   }
 }
 
 const stemsOf = (all: Set<Duplicate>) => new Set(all.values().flatMap(({ stems }) => stems));
 
-/** Returns the path of a file whose last good copy the pack has, or null. Throws if it cannot tell. */
-export async function leadBackTo(inventory: PackInventory, live: LiveSet, pack: InventoryPack) {
+/**
+ * Returns the path of a file whose last good copy the pack has, or null. Throws if it cannot tell.
+ * `rescued` gains the contents that it has led back; those that are in it already are left alone.
+ */
+export async function leadBackTo(
+  inventory: PackInventory,
+  live: LiveSet,
+  pack: InventoryPack,
+  rescued = new Set<string>(),
+) {
   const { agent } = inventory, doubtful = new Set<Duplicate>();
   for (const entry of await entriesOf(inventory, pack)) {
-    const stems = entry.piece.length === 0 ? [] : live.stemsWith(entry.piece, MOST_TRIED);
+    if (entry.piece.length === 0 || rescued.has(contentsOf(entry.piece))) continue;
+    const stems = live.stemsWith(entry.piece, MOST_TRIED);
     // What its own later edition needs was read back with that.
     if (stems.length > 0 && !stems.includes(stemOf(pack.id))) doubtful.add({ entry, stems });
   }
   for (const stem of stemsOf(doubtful)) await dropProven(inventory, stem, doubtful);
+  const unread = new Set<Duplicate>();
   for (const one of doubtful) {
-    if (!await holds(inventory, pack, one.entry.piece, true)) doubtful.delete(one);
+    const holding = await holds(inventory, pack, one.entry.piece, true);
+    if (holding !== "read") doubtful.delete(one);
+    if (holding === "believed") unread.add(one);
   }
+  for (const stem of stemsOf(unread)) await dropProven(inventory, stem, unread, true);
+  for (const one of unread) doubtful.add(one);
   if (doubtful.size === 0) return null;
   const entries = [...doubtful].map(({ entry }) => entry);
   await new Condemned(agent).stopRemoving(pack.id);
@@ -119,6 +140,7 @@ export async function leadBackTo(inventory: PackInventory, live: LiveSet, pack: 
   const contents = new Set(entries.map(({ piece }) => contentsOf(piece)));
   await restamp(inventory, editions.map(({ id }) => id), pack, contents);
   await queueFilesOf(agent, pack.id);
+  for (const one of contents) rescued.add(one);
   return entries[0].path;
 }
 
@@ -127,13 +149,19 @@ export async function rescueFilesOf(agent: Agent, ids: readonly string[]): Promi
   using live = new LiveSet(agent), inventory = new PackInventory(agent);
   for (const id of ids) await live.addFilesIn(id);
   await takeListable(inventory);
+  const rescued = new Set<string>(), cold: InventoryPack[] = [];
   for await (const editions of inventory.editions()) {
     for (const pack of editions) {
-      const outcome = await leadBackTo(inventory, live, pack).catch((e) => orderThaw(agent, e))
-        .catch(unreadable);
-      if (!isColdFailure(outcome)) continue;
-      const what = `pack ${pack.id} may have the last good copy of a file, and is being thawed`;
-      agent.monitor.log(`warning: ${what}: verify again when it has arrived`);
+      const outcome = await leadBackTo(inventory, live, pack, rescued).catch(unreadable);
+      if (isColdFailure(outcome)) cold.push(pack);
     }
+  }
+  // Last, since a thaw is billed, and another pack may have had the contents.
+  for (const pack of cold) {
+    const outcome = await leadBackTo(inventory, live, pack, rescued)
+      .catch((e) => orderThaw(agent, e)).catch(unreadable);
+    if (!(outcome instanceof TargetError)) continue;
+    const what = `pack ${pack.id} may have the last good copy of a file`;
+    agent.monitor.log(`warning: ${what}, so verify again when it can be read: ${outcome.message}`);
   }
 }

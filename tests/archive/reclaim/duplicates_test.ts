@@ -149,28 +149,64 @@ Deno.test("a surplus copy on tape that is marked bad stays for a file that is go
   assert.deepEqual([yard.packOf("done/x"), yard.has(first)], [first, true]);
 });
 
-Deno.test("a cold surplus pack without a record stays, and only verify thaws it", async () => {
+/** As `moved`, but `a` is cold. */
+async function movedFromCold(...others: string[]) {
   const yard = await Yard.begin(["a", "b"]), { a } = yard.places;
   a.isCold = true;
   yard.set({ rules: [rule("done/", ["b"]), rule("", ["a"])] });
-  const first = await yard.pack("x");
-  yard.move("x", "done/x");
+  const first = await yard.pack("x", ...others);
+  for (const name of ["x", ...others]) yard.move(name, `done/${name}`);
   await yard.run();
   await yard.release();
-  const second = yard.packOf("done/x");
   await yard.until(({ remove }) => remove.some(({ pack }) => pack === first));
-  const key = yard.keyOf(first, "a");
+  return { yard, a, first, key: yard.keyOf(first, "a"), second: yard.packOf("done/x") };
+}
+
+Deno.test("a cold surplus pack without a record stays until reclaim has thawed and read it", async () => {
+  const { yard, a, first, key, second } = await movedFromCold();
   await dropRecord(yard, first);
   rot(yard, second, "b");
-  await yard.reclaim();
-  assert.match(yard.alerts, /may have the last good copy.*verify/);
+  await yard.reclaim({ term: { require: () => Promise.resolve() } });
+  assert.match(yard.alerts, /may have the last good copy.*archive reclaim/);
   assert.deepEqual([yard.packOf("done/x"), yard.has(first), a.thawed.size], [second, true, 0]);
+  await yard.reclaim();
+  assert.deepEqual([yard.packOf("done/x"), [...a.thawed]], [second, [[key, false]]]);
+  a.thawed.set(key, true);
+  await yard.reclaim();
+  await yard.run();
+  assert.deepEqual(await yard.texts(), { "done/x": textOf("x") });
+});
+
+Deno.test("verify thaws such a pack for a lost file", async () => {
+  const { yard, a, first, key, second } = await movedFromCold();
+  await dropRecord(yard, first);
+  rot(yard, second, "b");
   assert.match(await verified(yard), /files without another copy/);
-  assert.match(yard.log.join("\n"), /is being thawed: verify again/);
+  assert.match(yard.log.join("\n"), /verify again .* is being thawed/);
   assert.deepEqual([...a.thawed], [[key, false]]);
   a.thawed.set(key, true);
   assert.equal(await verified(yard), "");
   assert.deepEqual(await yard.texts(), { "done/x": textOf("x") });
+});
+
+Deno.test("verify thaws nothing for a file that another pack has", async () => {
+  const { yard, a, first, second } = await movedFromCold();
+  await dropRecord(yard, first);
+  yard.put("done/twin", textOf("x"));
+  await yard.run();
+  rot(yard, second, "b");
+  assert.deepEqual([await verified(yard), a.thawed.size], ["", 0]);
+});
+
+Deno.test("a file is not led from good bytes to a cold pack that cannot be read now", async () => {
+  const { yard, first, second } = await movedFromCold("w");
+  yard.places.b.isTape = true;
+  rot(yard, first, "a");
+  await markBad(yard, second, "b");
+  await yard.reclaim();
+  assert.equal(yard.packOf("done/x"), second);
+  await yard.days(2 * (KEEP + GRACE) + 2);
+  assert.ok(yard.has(second, "b"));
 });
 
 Deno.test("verify saves such a file from the surplus pack at once", async () => {
