@@ -1,10 +1,12 @@
 /** The program: `scoutfs COMMAND …`. */
 
 import { exactArguments } from "./cli/terminal/arguments.ts";
+import { obeyNohup } from "./cli/terminal/nohup.ts";
 import { ensurePermissions, exitIfNotPermitted } from "./cli/terminal/permissions.ts";
 
 // Loading the rest already takes permissions.
 ensurePermissions();
+obeyNohup();
 const { main } = await import("./cli/main.ts").catch((e: unknown) => {
   exitIfNotPermitted(e);
   throw e;

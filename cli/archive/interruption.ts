@@ -6,13 +6,11 @@
  */
 
 import { pause } from "../../fs/sys/pause.ts";
-import { ignoresHangup } from "../terminal/nohup.ts";
+import { isUnderNohup } from "../terminal/nohup.ts";
 
 const SIGNALS = [["SIGHUP", 1], ["SIGINT", 2], ["SIGTERM", 15]] as const;
 /** Who has pressed Ctrl-C does not wait longer for a peer that does not answer. */
 const UNDO_MS = 5000;
-
-let isUnderNohup: boolean | undefined;
 
 /** Runs `work`. At a signal it runs `undo` instead, and ends the process as the signal would have. */
 export async function undoneAtSignal(
@@ -21,9 +19,9 @@ export async function undoneAtSignal(
 ): Promise<void> {
   using listeners = new DisposableStack();
   const signal = Promise.withResolvers<number>();
-  isUnderNohup ??= ignoresHangup();
   for (const [name, nr] of SIGNALS) {
-    const listener = name === "SIGHUP" && isUnderNohup ? () => {} : () => signal.resolve(nr);
+    if (name === "SIGHUP" && isUnderNohup()) continue;
+    const listener = () => signal.resolve(nr);
     Deno.addSignalListener(name, listener);
     listeners.defer(() => Deno.removeSignalListener(name, listener));
   }

@@ -6,6 +6,7 @@
  * again.
  */
 
+import { isUnderNohup } from "../terminal/nohup.ts";
 import { ROUNDS, UNDOING, type Watch } from "./interrupt_state.ts";
 
 export class Interrupt {
@@ -26,7 +27,7 @@ export class Interrupt {
         e.preventDefault();
         reject(new Error(`signals cannot be watched: ${e.message}`));
       };
-      worker.postMessage({ shared: watch.#shared, json } satisfies Watch);
+      worker.postMessage({ shared: watch.#shared, json, nohup: isUnderNohup() } satisfies Watch);
     });
     return watch;
   }

@@ -13,4 +13,6 @@ export interface Watch {
   readonly shared: Int32Array<SharedArrayBuffer>;
   /** Output is records of JSON. */
   readonly json: boolean;
+  /** The work goes on without its terminal. */
+  readonly nohup: boolean;
 }

@@ -4,7 +4,6 @@
  */
 
 import { libc } from "../../fs/sys/libc.ts";
-import { ignoresHangup } from "../terminal/nohup.ts";
 import { CANCELLED, REPAIRED, ROUNDS, UNDOING, type Watch } from "./interrupt_state.ts";
 
 const STDOUT = 1;
@@ -18,7 +17,7 @@ const scope = self as unknown as {
   postMessage(message: unknown): void;
 };
 
-scope.onmessage = ({ data: { shared, json } }) => {
+scope.onmessage = ({ data: { shared, json, nohup } }) => {
   const end = (signal: string) => {
     const rounds = Atomics.load(shared, ROUNDS);
     const message = `interrupted by ${signal}: ` +
@@ -31,12 +30,10 @@ scope.onmessage = ({ data: { shared, json } }) => {
     else say(STDERR, `${Deno.stderr.isTerminal() ? "\r\x1b[K" : ""}fsck: ${message}`);
     libc._exit(CANCELLED | (rounds !== 0 ? REPAIRED : 0));
   };
-  const nohup = ignoresHangup();
   for (const signal of ["SIGINT", "SIGTERM"] as const) {
     Deno.addSignalListener(signal, () => end(signal));
   }
-  // Under nohup(1) the work goes on without its terminal.
-  Deno.addSignalListener("SIGHUP", nohup ? () => {} : () => end("SIGHUP"));
+  if (!nohup) Deno.addSignalListener("SIGHUP", () => end("SIGHUP"));
   // A write beyond the largest size that a file may have is an error of that write.
   Deno.addSignalListener("SIGXFSZ", () => {});
   scope.postMessage("ready");

@@ -1,9 +1,27 @@
-/** Tells a command that runs under nohup(1) from one that is to end with its terminal. */
+/**
+ * Keeps a command alive under nohup(1). Half a second after its start the runtime takes SIGHUP over, and
+ * would end the process at it, whatever it has inherited.
+ */
 
 const SIGHUP_BIT = 1n;
 
-/** Ask before any signal gets a listener: the runtime watches some signals itself from then on. */
-export function ignoresHangup(): boolean {
-  const mask = /^SigIgn:\s*([0-9a-f]+)$/m.exec(Deno.readTextFileSync("/proc/self/status"))?.[1];
-  return (BigInt(`0x${mask ?? "0"}`) & SIGHUP_BIT) !== 0n;
+let isIgnored = false;
+
+/** Empty for a command that runs with few permissions, or without /proc. */
+function ownStatus(): string {
+  try {
+    return Deno.readTextFileSync("/proc/self/status");
+  } catch (e) {
+    if (e instanceof Deno.errors.NotCapable || e instanceof Deno.errors.NotFound) return "";
+    throw e;
+  }
 }
+
+/** Call it first: later nothing shows that the signal was ignored. */
+export function obeyNohup(): void {
+  const mask = /^SigIgn:\s*([0-9a-f]+)$/m.exec(ownStatus())?.[1];
+  isIgnored = (BigInt(`0x${mask ?? "0"}`) & SIGHUP_BIT) !== 0n;
+  if (isIgnored) Deno.addSignalListener("SIGHUP", () => {});
+}
+
+export const isUnderNohup = (): boolean => isIgnored;

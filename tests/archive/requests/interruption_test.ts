@@ -4,10 +4,10 @@ import assert from "node:assert/strict";
 
 const MODULE = new URL("../../../cli/archive/interruption.ts", import.meta.url).href;
 
-async function run(work: string, undo: string, hangup: "default" | "ignore" = "default") {
+async function run(work: string, undo: string) {
   const { code, stdout, stderr } = await new Deno.Command("env", {
     args: [
-      `--${hangup}-signal=HUP`,
+      "--default-signal=HUP",
       Deno.execPath(),
       "eval",
       `import { undoneAtSignal } from "${MODULE}";
@@ -32,9 +32,4 @@ Deno.test("a signal decides the exit status, also if the work fails of what is t
 
 Deno.test("without a signal nothing is taken back", async () => {
   assert.deepEqual(await run("", `console.log("undone");`), [0, "went on\n"]);
-});
-
-Deno.test("under nohup the work goes on after a hangup", async () => {
-  const work = `Deno.kill(Deno.pid, "SIGHUP"); await sleep(300);`;
-  assert.deepEqual(await run(work, `console.log("undone");`, "ignore"), [0, "went on\n"]);
 });

@@ -43,8 +43,10 @@ adminTest(
 
   archive release $MNT/d/b; mv nas away
   DENO_DIR=$PWD/home setpriv --reuid=1234 --regid=1234 --clear-groups \
-    program/packaging/launcher.sh archive stage $MNT/d/b & asker=$!
+    nohup program/packaging/launcher.sh archive stage $MNT/d/b & asker=$!
   eventually 'archive requests | grep -q staging'
+  # By then the runtime has taken the signal over.
+  sleep 1; kill -HUP $asker; is "$(archive requests | grep -c staging)" 1
   kill $asker; wait $asker || is $? 143
   is "$(archive requests | grep -c staging)" 0
 

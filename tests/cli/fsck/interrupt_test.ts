@@ -6,6 +6,7 @@
 import assert from "node:assert/strict";
 
 const MODULE = new URL("../../../cli/fsck/interrupt.ts", import.meta.url).href;
+const NOHUP = new URL("../../../cli/terminal/nohup.ts", import.meta.url).href;
 /** A process that no signal ends is ended so, and fails the test. */
 const GIVEN_UP_MS = 300_000;
 
@@ -21,6 +22,8 @@ async function watched(
     await Deno.writeTextFile(
       `${dir}/busy.ts`,
       `import { Interrupt } from ${JSON.stringify(MODULE)};
+      import { obeyNohup } from ${JSON.stringify(NOHUP)};
+      obeyNohup();
       const interrupt = await Interrupt.watch(${json});
       Deno.writeTextFileSync(${JSON.stringify(ready)}, "");
       ${body}
