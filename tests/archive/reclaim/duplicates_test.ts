@@ -9,6 +9,7 @@ import { drain } from "../../../archive/reclaim/drain.ts";
 import { Condemned } from "../../../archive/state/condemned.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
 import { PackRecords } from "../../../archive/state/pack_records.ts";
+import { takeTerm } from "../../../archive/state/term.ts";
 import { verify } from "../../../archive/verify/verify.ts";
 import { Rig } from "../agent/rig.ts";
 import { BLOCK } from "../model/disk.ts";
@@ -166,7 +167,7 @@ Deno.test("a cold surplus pack without a record stays until reclaim has thawed a
   const { yard, a, first, key, second } = await movedFromCold();
   await dropRecord(yard, first);
   rot(yard, second, "b");
-  await yard.reclaim({ term: { require: () => Promise.resolve() } });
+  await yard.reclaim({ term: await takeTerm(await yard.open()) });
   assert.match(yard.alerts, /may have the last good copy.*archive reclaim/);
   assert.deepEqual([yard.packOf("done/x"), yard.has(first), a.thawed.size], [second, true, 0]);
   await yard.reclaim();
