@@ -34,6 +34,8 @@ const NEWS_MS = 2500;
 const TARGET_PAUSE_MS = 30_000;
 /** Readers go first: for so long what was staged for one is not to be had. */
 const READERS_GRACE_MS = 3500;
+/** A user sees that a file is back which she had removed. With it on the device, the life may never end. */
+const NOTICED_MS = 60_000;
 
 export const newCrowdedTally = () => ({
   waits: 0,
@@ -149,9 +151,17 @@ export class CrowdedLife extends Rig {
       assert.ok([0, ENOSPC, ENOLINK, ENOENT].includes(errno), `${path}: error ${errno}`);
       if (errno === ENOSPC) this.#explain(path);
       // As a user would, or the device would stay full.
-      if (isHuge && this.disk.nodes.has(ino)) this.disk.remove(this.disk.at(path));
+      if (isHuge) this.#remove(ino, path);
       if (errno !== 0) await this.sleep(2000);
     }
+  }
+
+  /** A crash can bring these back. */
+  readonly #removed = new Map<number, { path: string; at: number }>();
+
+  #remove(ino: number, path: string): void {
+    if (this.disk.nodes.has(ino)) this.disk.remove(this.disk.at(path));
+    this.#removed.set(ino, { path, at: this.now });
   }
 
   async #fill(
@@ -204,6 +214,9 @@ export class CrowdedLife extends Rig {
           this.now - since < LONGEST_WAIT_MS,
           `the wait of ${who} since ${since} does not end`,
         );
+      }
+      for (const [ino, { path, at }] of this.#removed) {
+        if (this.now - at > NOTICED_MS) this.#remove(ino, path);
       }
       if (this.#heldBytes() >= DEVICE - RESERVE) this.#unfreeableAt = this.now;
     }
