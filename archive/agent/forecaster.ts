@@ -153,7 +153,7 @@ export class Forecaster {
 
   /** Where writers are held back and nothing is being freed, looks whether they could get any room. */
   async search(agent: Agent): Promise<void> {
-    const { volume, clock, policy } = agent;
+    const { volume, clock, policy, monitor } = agent;
     const { hasWriters, freedBytes } = this.pressure;
     if (!hasWriters || this.#isRefusalDue || this.#hasFreed) return;
     if (!await awaitCommits(agent)) return;
@@ -177,6 +177,8 @@ export class Forecaster {
     await volume.sync();
     const hasCome = (await volume.dataSpace()).free > Math.max(free, reserve) ||
       this.pressure.freedBytes > freedBytes;
-    this.#isRefusalDue = this.#hasFoundNothing = !isFound && !hasCome;
+    // Reports linger. A refusal that nobody needs would count against those who fill the device next.
+    const isIdle = total - free <= policy.release.above * total && monitor.writers.waitedMs === 0;
+    this.#isRefusalDue = this.#hasFoundNothing = !isFound && !hasCome && !isIdle;
   }
 }

@@ -361,3 +361,17 @@ crowdTest("a writer waits for room that only finished and just staged files make
   await rig.copy();
   await rig.release();
 });
+
+crowdTest("the keeper refuses no writer once a removal has emptied the device", {
+  rules: [rule("scratch/", []), rule("", ["a"])],
+}, async (crowd, rig) => {
+  const archive = await rig.archive();
+  await assert.rejects(crowd.save(undefined, 2 * DEVICE, "scratch"), { errno: ENOSPC });
+  rig.disk.remove(rig.disk.at("scratch/0"));
+  rig.disk.commit();
+  // The mount's report lingers for two seconds, and one refusal may be on its way.
+  await rig.sleep(600);
+  const { refusals } = (await readSpaceState(archive)).forecast!;
+  await rig.sleep(5000);
+  assert.equal((await readSpaceState(archive)).forecast!.refusals, refusals);
+});
