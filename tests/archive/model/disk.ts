@@ -44,7 +44,12 @@ export interface Reader {
   errno?: number;
 }
 
-export const onlineBlocks = (node: Node) => node.blocks.values().reduce((n, b) => b ? n + 1 : n, 0);
+export function onlineBlocks(node: Node): number {
+  let count = 0;
+  for (const block of node.blocks.values()) if (block) count++;
+  return count;
+}
+
 export const offlineBlocks = (node: Node) => node.blocks.size - onlineBlocks(node);
 export const allocatedBytes = (node: Node) =>
   onlineBlocks(node) * BLOCK + (node.unwritten ?? 0) + (node.behindEnd ?? 0);
@@ -253,10 +258,11 @@ export class ModelDisk {
 
   /** Every path but the archive's own, sorted. */
   tree(dir = 1, prefix = "", found = new Map<string, Node>()): Map<string, Node> {
-    for (const [name, ino] of [...this.get(dir).entries].sort()) {
+    for (const [name, ino] of [...this.get(dir).entries].sort(([a], [b]) => a < b ? -1 : 1)) {
       if (prefix + name === ".archive") continue;
-      found.set(prefix + name, this.get(ino));
-      this.tree(ino, `${prefix}${name}/`, found);
+      const node = this.get(ino);
+      found.set(prefix + name, node);
+      if (node.entries.size > 0) this.tree(ino, `${prefix}${name}/`, found);
     }
     return found;
   }

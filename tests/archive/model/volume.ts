@@ -258,14 +258,13 @@ export function modelVolume(
       }),
     walkXattrIndex(major, first, last) {
       const prefix = `scoutfs.hide.indx.archive.${major}.`;
-      return walk(
-        first,
-        last,
-        (node) =>
-          [...node.xattrs.keys()].flatMap((n) =>
-            n.startsWith(prefix) ? [+n.slice(prefix.length)] : []
-          ),
-      );
+      return walk(first, last, ({ xattrs }) => {
+        const minors: number[] = [];
+        for (const name of xattrs.keys()) {
+          if (name.startsWith(prefix)) minors.push(+name.slice(prefix.length));
+        }
+        return minors;
+      });
     },
     async *indexed(major, first, last) {
       const prefix = `scoutfs.hide.indx.archive.${major}.`;
