@@ -276,8 +276,8 @@ export class CrowdedLife extends Rig {
         if (isLong) {
           this.#noAgent = { from: this.now + LEASE_MS - NEWS_MS, until: this.now + ms + NEWS_MS };
         } else tally.shortOutages++;
-        for (const node of nodes) await this.#killAgent(node);
-        await this.sleep(ms);
+        // A killed agent of the model ends only after its sleep, which must not lengthen the outage.
+        await Promise.all([this.sleep(ms), ...nodes.map((node) => this.#killAgent(node))]);
         for (const node of nodes) await this.#startAgent(node);
       },
       async () => {
