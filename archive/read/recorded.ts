@@ -9,7 +9,7 @@ import { KeptIndex } from "../index/open.ts";
 import type { Piece } from "../pack/manifest.ts";
 import { findSources } from "../state/sources.ts";
 import { packTag } from "../state/stamp.ts";
-import { Fetcher, type KnownCopies, type Via } from "./fetch.ts";
+import { Fetcher, type KnownCopies, type Through, type Via } from "./fetch.ts";
 
 /** A reader waits for so many segments and points to be indexed. */
 const MOST_STEPS = 500;
@@ -55,5 +55,13 @@ export function fetcherOf(
     },
     piecesOf: (ino) => piecesInPoints(copies, ino),
   };
-  return new Fetcher(archive, known, info.ino, via);
+  const through: Through = async (found, read) =>
+    await read({ ...found, source: await copies.sharedReads.sourceOf(found.piece, found) });
+  return new Fetcher(archive, known, info.ino, via, through);
+}
+
+/** Lets files that are about to be staged share requests. */
+export function expectReadsOf({ sharedReads }: Copies, files: readonly Subject[]): void {
+  const offline = files.filter(({ info }) => info.offlineBlocks > 0);
+  sharedReads.expect(offline.flatMap(({ stamp }) => stamp?.pieces ?? []));
 }

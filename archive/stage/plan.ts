@@ -14,6 +14,7 @@ import { FairSlots } from "../base/fair_slots.ts";
 import { Copies } from "../copies/copies.ts";
 import { type Agent, renewedAgent } from "../copies/destinations.ts";
 import { type Subject, survey } from "../copies/survey.ts";
+import { expectReadsOf } from "../read/recorded.ts";
 import { tapePlaces } from "../read/tape_order.ts";
 import { FilesByPlace } from "./by_place.ts";
 
@@ -163,6 +164,8 @@ export class Plan {
     const agent = renewedAgent(this.first), { files, unreadable } = await survey(agent, batch);
     const found = new Map<number, Subject | FsError>(files.map((file) => [file.info.ino, file]));
     for (const { ino, error } of unreadable) found.set(ino, error);
-    return { agent, found, copies: await Copies.of(agent) };
+    const copies = await Copies.of(agent);
+    expectReadsOf(copies, files);
+    return { agent, found, copies };
   }
 }

@@ -21,6 +21,7 @@ import type { Allowances, Settle } from "./allowances.ts";
 import { Copies } from "../copies/copies.ts";
 import { type Agent, renewedAgent } from "../copies/destinations.ts";
 import type { Via } from "../read/fetch.ts";
+import { expectReadsOf } from "../read/recorded.ts";
 import { Neighbours } from "./neighbours.ts";
 import { Prepaid } from "./prepaid.ts";
 import { Progress } from "./progress.ts";
@@ -357,6 +358,7 @@ export class WaiterService {
         copies = await this.#recentCopies(agent);
       const wanted = files.filter((next) => isWorthFetching(next) && !this.#lacksRule(agent, next))
         .filter(({ info }) => seemsReadable(waiter, file.info, info));
+      expectReadsOf(copies, wanted);
       await Promise.all(wanted.map((next) => {
         this.#queuedAhead.add(next.info.ino);
         const stage = (via: Via) => this.#stageAhead(agent, user, next, copies, atHandOnly(via));
