@@ -121,12 +121,14 @@ export class Gathering {
   }
 
   #failureOf(info: InodeInfo, isListed = false): string | null {
-    const { viewer, options: { recursive } } = this, denied = pathError(EACCES).message;
-    if (isFile(info)) return mayRead(viewer, rightsOf(info)) ? null : denied;
-    if (isDirectory(info) && recursive) return mayList(viewer, rightsOf(info)) ? null : denied;
+    const { viewer, options: { recursive } } = this;
+    if (isFile(info)) return mayRead(viewer, rightsOf(info)) ? null : DENIED;
+    if (isDirectory(info) && recursive) return mayList(viewer, rightsOf(info)) ? null : DENIED;
     if (isListed) return null;
     return isDirectory(info) ? pathError(EISDIR).message : "it is not a regular file";
   }
 }
+
+const DENIED = pathError(EACCES).message;
 
 const isGone = (e: unknown): boolean => e instanceof FsError && e.errno === ENOENT;
