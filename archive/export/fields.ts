@@ -17,12 +17,28 @@ const SET_ID = 0o6000;
 /** For chown(2). */
 const SAME = 2 ** 32 - 1;
 
+export type Fields = Pick<
+  InodeRecord,
+  "mode" | "uid" | "gid" | "atime" | "mtime" | "xattrs" | "target"
+>;
+
+/** No more of a regular file's record than another thread needs. */
+export function fieldsOf(record: InodeRecord): Fields {
+  const { mode, uid, gid, atime, mtime } = record;
+  return { mode, uid, gid, atime, mtime, xattrs: portableXattrs(record) };
+}
+
 /** Whether its ACL gives all but the owner the same rights, so that its group does not matter. */
-const treatsAllAlike = (record: InodeRecord): boolean =>
+const treatsAllAlike = (record: Fields): boolean =>
   [record.mode, modeWithoutAcl(record)].every((mode) => (mode & 0o77) === (record.mode & 7) * 0o11);
 
 /** What is refused goes to `outcomes`. Only a failure of the filesystem itself is thrown. */
-export function setFields(inode: Inode, record: InodeRecord, path: string, outcomes: Outcomes) {
+export function setFields(
+  inode: Inode,
+  record: Fields,
+  path: string,
+  outcomes: Pick<Outcomes, "common">,
+) {
   const attempt = (what: string, set: () => void, tells = true): boolean => {
     try {
       set();

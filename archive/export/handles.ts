@@ -93,7 +93,7 @@ export interface Inode {
 }
 
 export class FileHandle implements Inode, Disposable {
-  constructor(protected fd: number) {}
+  constructor(public fd: number) {}
 
   write(data: Uint8Array, offset: number): void {
     for (let at = 0; at < data.length;) {

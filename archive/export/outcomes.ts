@@ -11,7 +11,9 @@ import { isArchiveXattr, isChanging } from "../state/stamp.ts";
 const paths = (count: number): string => count === 1 ? "1 path" : `${count} paths`;
 
 /** Attributes of the namespace `scoutfs.` mean nothing elsewhere. */
-export const portableXattrs = ({ xattrs }: InodeRecord): (readonly [string, string])[] => [
+export const portableXattrs = (
+  { xattrs }: Pick<InodeRecord, "xattrs">,
+): (readonly [string, string])[] => [
   ...new Map(xattrs.filter(([name]) => !name.startsWith("scoutfs."))),
 ];
 

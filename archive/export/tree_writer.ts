@@ -14,17 +14,19 @@ import { S_IFMT } from "../../format/linux.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import type { Stat } from "../../fs/live/stat.ts";
 import { SpoolError, survivable } from "../base/errors.ts";
+import { filledFrom } from "../base/target.ts";
 import { type InodeRecord, timeOf } from "../catalog/record.ts";
 import { placerOf } from "../read/piece.ts";
 import { isWithin, join, nameOf, parentOf } from "../restore/paths.ts";
 import type { PlannedDirectory, PlannedFile } from "../restore/plan.ts";
 import { isDirectory, isFile } from "../state/inodes.ts";
 import { type Destination, dropAcls, STAGING, UNFINISHED_MODE } from "./destination.ts";
-import { setFields } from "./fields.ts";
+import { fieldsOf, setFields } from "./fields.ts";
 import type { FileHandle, Inode } from "./handles.ts";
 import { filesOf, type Job, knownChecksum } from "./job.ts";
 import type { Read } from "./schedule.ts";
 import { SinkError } from "./streams.ts";
+import { SMALL_BYTES, WriteThreads } from "./write_threads.ts";
 
 /** In the staging directory, of what is made in one go. The schedule numbers its files from 1. */
 const WITHOUT_DATA = "0";
@@ -41,6 +43,9 @@ const isSame = (stat: Stat, record: InodeRecord): boolean =>
 
 const isUnfinished = ({ mode, uid }: Stat, { uid: stagingUid }: Stat): boolean =>
   (mode & 0o1777) === UNFINISHED_MODE && uid === stagingUid;
+
+const isSmall = ({ whole, piece }: Read): boolean =>
+  whole?.paths.length === 1 && piece.map === undefined && piece.length <= SMALL_BYTES;
 
 export class TreeWriter {
   /** Its owner is whom the filesystem takes this process for. */
@@ -65,7 +70,11 @@ export class TreeWriter {
     }
     this.#hasMadeAll = job.outcomes.counts.exported === belowRoot;
     for (const file of filesOf(job)) await this.#attempt(file.paths, () => this.#begin(file));
-    for (const read of schedule.reads("pack")) await this.#addPiece(read);
+    await using threads = new WriteThreads(to, job.outcomes);
+    for (const read of schedule.reads("pack")) {
+      await (isSmall(read) ? this.#addSmallFile(read, threads) : this.#addPiece(read));
+    }
+    await threads.finish();
     this.#orEnd(() => to.removeStaging());
     for (const dir of plan.directories("children first")) {
       if (dir.isUnfinished) await this.#attempt([dir.path], () => this.#finishDirectory(dir));
@@ -103,7 +112,7 @@ export class TreeWriter {
     if (path === "") return this.#useExisting(dir, to.found, to.root);
     const parent = this.#parentOf(path);
     if (parent.makeDirectory(name, UNFINISHED_MODE)) {
-      dropAcls(to.directoryAt(path));
+      dropAcls(to.directories.at(path));
       outcomes.exportedDirectory();
       return plan.setDirectory(dir, null, true);
     }
@@ -126,7 +135,7 @@ export class TreeWriter {
   }
 
   #finishDirectory({ path, item }: PlannedDirectory): void {
-    const { outcomes } = this.job, dir = this.to.directoryAt(path);
+    const { outcomes } = this.job, dir = this.to.directories.at(path);
     if (item === null) {
       if (path !== "") outcomes.common("note", path, "its owner is not known: it stays private");
       return dir.setMode(OWNER_ALL);
@@ -144,7 +153,7 @@ export class TreeWriter {
     for (let dir = path; this.#refused.size > 0 && (dir = parentOf(dir)) !== "";) {
       if (this.#refused.has(dir)) throw new FsError(EEXIST, `something else has the name ${dir}`);
     }
-    return this.to.directoryAt(parentOf(path));
+    return this.to.directories.at(parentOf(path));
   }
 
   /** Whether what answers to the path has another name: some filesystems ignore case or Unicode's forms. */
@@ -220,6 +229,25 @@ export class TreeWriter {
     setFields(staging.entry(WITHOUT_DATA), record, file.paths[0], this.job.outcomes);
     const paths = this.#giveNames(WITHOUT_DATA, file.paths);
     if (paths.length > 0) this.job.outcomes.exported({ ...file, paths });
+  }
+
+  async #addSmallFile(read: Read, threads: WriteThreads): Promise<void> {
+    const { env, reader, outcomes, sums } = this.job, { length: size, sha256 } = read.piece;
+    const file = read.whole!, { paths, item: { record } } = file, name = `${read.file}`;
+    const onEnd = async (failure: FsError | null) => {
+      if (failure !== null) {
+        this.#fail(paths, failure);
+        return this.to.staging.remove(name);
+      }
+      outcomes.exported(file);
+      await sums?.add(paths, sha256);
+    };
+    const buffer = await threads.bufferFor(size);
+    await this.#attempt(paths, async () => {
+      await reader.read(read, ({ data }) => filledFrom(data, buffer));
+      env.monitor.done.restored.bytes += size;
+      threads.add({ name, path: paths[0], size, fields: fieldsOf(record) }, onEnd);
+    });
   }
 
   async #addPiece(read: Read): Promise<void> {

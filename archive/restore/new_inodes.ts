@@ -37,7 +37,7 @@ export const fieldsOf = (record: InodeRecord): OwnFields => ({
 });
 
 /** A mode that admits nobody whom the record's ACL keeps out, for an inode that lacks the ACL. */
-export function modeWithoutAcl({ mode, xattrs }: InodeRecord): number {
+export function modeWithoutAcl({ mode, xattrs }: Pick<InodeRecord, "mode" | "xattrs">): number {
   const text = xattrs.findLast(([name]) => name === ACCESS_ACL)?.[1];
   if (text === undefined) return mode;
   try {

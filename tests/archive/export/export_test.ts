@@ -264,7 +264,53 @@ test("nothing is replaced, and no link leads outside", async (place) => {
 
   using destination = new Destination(`${place.dir}/out`, 0o700);
   for (const path of ["..", "mine/../..", "/tmp", "mine//", "a\0"]) {
-    assert.throws(() => destination.directoryAt(path), /not the name of a file/);
+    assert.throws(() => destination.directories.at(path), /not the name of a file/);
   }
   await assert.rejects(place.export(s.env(), "directory"), /another export is writing there/);
+});
+
+/** More than the main thread writes itself. */
+async function manySmallFiles() {
+  const s = await Scene.begin(["a"]);
+  s.policy = { ...s.policy, packBytes: 128 * BLOCK };
+  for (let i = 0; i < 900; i++) {
+    const node = s.disk.get(s.disk.put(`d${i % 7}/\udcff${i}`, s.bytes(1 + i)));
+    Object.assign(node, { uid: i, mode: node.mode & ~0o777 | 0o750 });
+    node.xattrs.set("user.x", `\udc80${i}`).set("system.posix_acl_access", ACL);
+  }
+  await s.run();
+  return s;
+}
+
+test("threads write small files with all their fields, also after an interruption", async (place) => {
+  const s = await manySmallFiles(), wanted = listingOf(s.disk);
+  let left = s.keys("packs/").length;
+  const env = s.env({
+    step: (what) => void (/read packs/.test(what) && --left === 0 && env.kill()),
+  });
+  await assert.rejects(place.export(env, "directory"), KILLED);
+  const files = Object.entries(place.listing()).filter(([, fields]) => fields[5] !== true);
+  assert.ok(files.length > 128 && files.length < 900, `${files.length} files`);
+  for (const [path, fields] of files) assert.deepEqual(fields, wanted[path]);
+  assert.deepEqual(await exported(place, s.env(), "directory"), []);
+  assert.deepEqual(place.listing(), wanted);
+  assert.equal(place.sh("wc -l <sums"), "900\n");
+});
+
+test("a file that a thread cannot write fails alone, and a full disk ends the export", async (place) => {
+  const s = await manySmallFiles();
+  let reads = 0;
+  const step = (what: string) =>
+    void (/read packs/.test(what) && ++reads === 1 && place.sh("rmdir out/d3; touch out/d3"));
+  const problems = await place.export(s.env({ step }), "directory");
+  const lost = [...s.disk.tree().keys()].filter((path) => path.startsWith("d3"));
+  assert.deepEqual(problems, lost.map((path) => `failed ${path}`).sort());
+  assert.equal(place.sh("cd out; sha256sum -c ../sums | wc -l"), `${900 - lost.length + 1}\n`);
+  place.sh("mount -t tmpfs -o size=256k none out");
+  try {
+    await assert.rejects(place.export(s.env(), "directory"), /out: No space left on device/);
+    assert.equal(place.sh("find out -type f -empty -o -name '.scoutfs*'"), "");
+  } finally {
+    place.sh("umount out");
+  }
 });
