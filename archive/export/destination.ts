@@ -22,38 +22,12 @@ export function dropAcls(dir: DirectoryHandle): void {
   dir.removeXattr(ACCESS_ACL);
 }
 
-export class Directories implements Disposable {
-  #last: { path: string; handle: DirectoryHandle } | null = null;
-
-  constructor(private readonly root: DirectoryHandle) {}
-
-  /** The directory at a path below the root. The handle is good until the next call. */
-  at(path: string): DirectoryHandle {
-    const last = this.#last;
-    if (path === "") return this.root;
-    if (last?.path === path) return last.handle;
-    const start = last && isWithin(path, last.path) ? last : { path: "", handle: this.root };
-    let { handle } = start;
-    for (const name of namesOf(path).slice(namesOf(start.path).length)) {
-      using _passed = handle === start.handle ? null : handle;
-      handle = handle.directory(name);
-    }
-    last?.handle[Symbol.dispose]();
-    this.#last = { path, handle };
-    return handle;
-  }
-
-  [Symbol.dispose](): void {
-    this.#last?.handle[Symbol.dispose]();
-  }
-}
-
 export class Destination implements Disposable {
   readonly root: DirectoryHandle;
   /** Of the root, before the staging directory changed its times. */
   readonly found: Stat;
   readonly staging: DirectoryHandle;
-  readonly directories: Directories;
+  #last: { path: string; handle: DirectoryHandle } | null = null;
 
   /** `mode` is for the directory if it has to be made. */
   constructor(readonly path: string, mode: number) {
@@ -70,12 +44,27 @@ export class Destination implements Disposable {
     } catch (e) {
       throw this.named(survivable(e));
     }
-    this.directories = new Directories(this.root);
     opening.move();
   }
 
   named({ errno, message }: FsError): FsError {
     return new FsError(errno, `${this.path}: ${message}`);
+  }
+
+  /** The directory at a path below the root. The handle is good until the next call. */
+  directoryAt(path: string): DirectoryHandle {
+    const last = this.#last;
+    if (path === "") return this.root;
+    if (last?.path === path) return last.handle;
+    const start = last && isWithin(path, last.path) ? last : { path: "", handle: this.root };
+    let { handle } = start;
+    for (const name of namesOf(path).slice(namesOf(start.path).length)) {
+      using _passed = handle === start.handle ? null : handle;
+      handle = handle.directory(name);
+    }
+    last?.handle[Symbol.dispose]();
+    this.#last = { path, handle };
+    return handle;
   }
 
   /** With the files that an interrupted export has left in it, whose names are numbers. */
@@ -93,6 +82,6 @@ export class Destination implements Disposable {
       // The export has reported why the filesystem fails, and the next one tries again.
       survivable(e);
     }
-    for (const handle of [this.directories, this.staging, this.root]) handle[Symbol.dispose]();
+    for (const handle of [this.#last?.handle, this.staging, this.root]) handle?.[Symbol.dispose]();
   }
 }

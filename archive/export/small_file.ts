@@ -1,8 +1,10 @@
-/** Writes a batch of small files whose data has had its checksums. Any thread can do that. */
+/**
+ * Writes a batch of small files, whose data has had its checksums, into the staging directory. Any thread
+ * can do that. Only one may give them their names: where a rename cannot refuse a name that is taken, two
+ * would replace each other's files.
+ */
 
 import { survivable } from "../base/errors.ts";
-import { nameOf, parentOf } from "../restore/paths.ts";
-import type { Directories } from "./destination.ts";
 import { type Fields, setFields } from "./fields.ts";
 import type { DirectoryHandle } from "./handles.ts";
 import type { Outcomes } from "./outcomes.ts";
@@ -10,6 +12,7 @@ import type { Outcomes } from "./outcomes.ts";
 export interface SmallFile {
   /** In the staging directory. */
   readonly name: string;
+  /** For messages. */
   readonly path: string;
   readonly size: number;
   readonly fields: Fields;
@@ -23,7 +26,7 @@ export interface Written {
 
 /** `data` has that of all files, in their order. */
 export function writeSmallFiles(
-  { staging, directories }: { staging: DirectoryHandle; directories: Directories },
+  staging: DirectoryHandle,
   files: readonly SmallFile[],
   data: Uint8Array,
 ): Written {
@@ -37,7 +40,6 @@ export function writeSmallFiles(
       handle.write(own, 0);
       setFields(handle, fields, path, { common });
       handle.close();
-      staging.move(name, directories.at(parentOf(path)), nameOf(path));
     } catch (e) {
       const { errno, message } = survivable(e);
       written.failures.set(index, { errno, message });

@@ -45,7 +45,7 @@ const isUnfinished = ({ mode, uid }: Stat, { uid: stagingUid }: Stat): boolean =
   (mode & 0o1777) === UNFINISHED_MODE && uid === stagingUid;
 
 const isSmall = ({ whole, piece }: Read): boolean =>
-  whole?.paths.length === 1 && piece.map === undefined && piece.length <= SMALL_BYTES;
+  whole !== null && piece.map === undefined && piece.length <= SMALL_BYTES;
 
 export class TreeWriter {
   /** Its owner is whom the filesystem takes this process for. */
@@ -70,7 +70,7 @@ export class TreeWriter {
     }
     this.#hasMadeAll = job.outcomes.counts.exported === belowRoot;
     for (const file of filesOf(job)) await this.#attempt(file.paths, () => this.#begin(file));
-    await using threads = new WriteThreads(to, job.outcomes);
+    await using threads = new WriteThreads(to.staging, job.outcomes);
     for (const read of schedule.reads("pack")) {
       await (isSmall(read) ? this.#addSmallFile(read, threads) : this.#addPiece(read));
     }
@@ -112,7 +112,7 @@ export class TreeWriter {
     if (path === "") return this.#useExisting(dir, to.found, to.root);
     const parent = this.#parentOf(path);
     if (parent.makeDirectory(name, UNFINISHED_MODE)) {
-      dropAcls(to.directories.at(path));
+      dropAcls(to.directoryAt(path));
       outcomes.exportedDirectory();
       return plan.setDirectory(dir, null, true);
     }
@@ -135,7 +135,7 @@ export class TreeWriter {
   }
 
   #finishDirectory({ path, item }: PlannedDirectory): void {
-    const { outcomes } = this.job, dir = this.to.directories.at(path);
+    const { outcomes } = this.job, dir = this.to.directoryAt(path);
     if (item === null) {
       if (path !== "") outcomes.common("note", path, "its owner is not known: it stays private");
       return dir.setMode(OWNER_ALL);
@@ -153,7 +153,7 @@ export class TreeWriter {
     for (let dir = path; this.#refused.size > 0 && (dir = parentOf(dir)) !== "";) {
       if (this.#refused.has(dir)) throw new FsError(EEXIST, `something else has the name ${dir}`);
     }
-    return this.to.directories.at(parentOf(path));
+    return this.to.directoryAt(parentOf(path));
   }
 
   /** Whether what answers to the path has another name: some filesystems ignore case or Unicode's forms. */
@@ -232,15 +232,12 @@ export class TreeWriter {
   }
 
   async #addSmallFile(read: Read, threads: WriteThreads): Promise<void> {
-    const { env, reader, outcomes, sums } = this.job, { length: size, sha256 } = read.piece;
+    const { env, reader } = this.job, { length: size, sha256 } = read.piece;
     const file = read.whole!, { paths, item: { record } } = file, name = `${read.file}`;
     const onEnd = async (failure: FsError | null) => {
-      if (failure !== null) {
-        this.#fail(paths, failure);
-        return this.to.staging.remove(name);
-      }
-      outcomes.exported(file);
-      await sums?.add(paths, sha256);
+      if (failure === null) return await this.#publish(file, name, sha256);
+      this.#fail(paths, failure);
+      this.to.staging.remove(name);
     };
     const buffer = await threads.bufferFor(size);
     await this.#attempt(paths, async () => {
@@ -285,7 +282,11 @@ export class TreeWriter {
     const checksum = sums && (knownChecksum(file) ?? await this.#checksumOf(handle));
     setFields(handle, record, file.paths[0], outcomes);
     handle.close();
-    const paths = this.#giveNames(name, file.paths);
+    await this.#publish(file, name, checksum);
+  }
+
+  async #publish(file: PlannedFile, name: string, checksum: string | null): Promise<void> {
+    const { outcomes, sums } = this.job, paths = this.#giveNames(name, file.paths);
     if (paths.length > 0) outcomes.exported({ ...file, paths });
     await sums?.add(paths, checksum!);
   }

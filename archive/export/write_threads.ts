@@ -1,14 +1,14 @@
 /**
- * Has other threads write an export's small files, in batches. Each file takes seven system calls, and on
+ * Has other threads write an export's small files, in batches. Each file takes six system calls, and on
  * a network's filesystem each of those waits for the server.
  *
- * Invariant: once this is disposed of, no thread uses the destination's descriptors.
+ * Invariant: once this is disposed of, no thread uses the staging directory.
  */
 
 import { once } from "node:events";
 import { Worker } from "node:worker_threads";
 import { FsError } from "../../fs/io/errors.ts";
-import type { Destination } from "./destination.ts";
+import type { DirectoryHandle } from "./handles.ts";
 import type { Outcomes } from "./outcomes.ts";
 import { type SmallFile, writeSmallFiles, type Written } from "./small_file.ts";
 
@@ -36,7 +36,7 @@ export class WriteThreads implements AsyncDisposable {
   readonly #underWay: Batch[] = [];
   readonly #idle: Worker[] = [];
 
-  constructor(private readonly to: Destination, private readonly outcomes: Outcomes) {}
+  constructor(private readonly staging: DirectoryHandle, private readonly outcomes: Outcomes) {}
 
   /** Where the data of the next file goes. It throws what the listeners of earlier files throw. */
   async bufferFor(size: number): Promise<Uint8Array> {
@@ -55,19 +55,17 @@ export class WriteThreads implements AsyncDisposable {
   /** This thread writes the last batch, so that a small export starts no other. */
   async finish(): Promise<void> {
     const last = this.#batch;
-    last.result = writeSmallFiles(this.to, last.files, last.data);
+    last.result = writeSmallFiles(this.staging, last.files, last.data);
     this.#underWay.push(last);
     while (this.#underWay.length > 0) await this.#reportOldest();
   }
 
   async #handOver(): Promise<void> {
-    const batch = this.#batch, { root, staging } = this.to;
+    const batch = this.#batch;
     const isDue = this.#underWay.length === MOST_THREADS || this.#underWay[0]?.result;
     this.#batch = new Batch(isDue ? await this.#reportOldest() : undefined);
     const thread = this.#idle.pop() ??
-      new Worker(new URL("./write_worker.ts", import.meta.url), {
-        workerData: [root.fd, staging.fd],
-      });
+      new Worker(new URL("./write_worker.ts", import.meta.url), { workerData: this.staging.fd });
     // The runtime looks at each element of a message's arrays, and at each byte of a view.
     thread.postMessage({ files: JSON.stringify(batch.files), data: batch.data.buffer });
     batch.ended = once(thread, "message").then(([written]) => {

@@ -1,16 +1,12 @@
 /** A thread of write_threads.ts. It answers each batch with what became of it. */
 
-import { parentPort, workerData } from "node:worker_threads";
-import { Directories } from "./destination.ts";
+import { parentPort, workerData as stagingFd } from "node:worker_threads";
 import { DirectoryHandle } from "./handles.ts";
 import { writeSmallFiles } from "./small_file.ts";
 
-// The main thread closes these.
-const [root, staging] = (workerData as number[]).map((fd) => new DirectoryHandle(fd));
+/** The main thread closes it. */
+const staging = new DirectoryHandle(stagingFd);
 
-function write({ files, data }: { files: string; data: SharedArrayBuffer }) {
-  using directories = new Directories(root);
-  return writeSmallFiles({ staging, directories }, JSON.parse(files), new Uint8Array(data));
-}
-
-parentPort!.on("message", (batch) => parentPort!.postMessage(write(batch)));
+parentPort!.on("message", ({ files, data }: { files: string; data: SharedArrayBuffer }) => {
+  parentPort!.postMessage(writeSmallFiles(staging, JSON.parse(files), new Uint8Array(data)));
+});

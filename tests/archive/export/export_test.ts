@@ -264,7 +264,7 @@ test("nothing is replaced, and no link leads outside", async (place) => {
 
   using destination = new Destination(`${place.dir}/out`, 0o700);
   for (const path of ["..", "mine/../..", "/tmp", "mine//", "a\0"]) {
-    assert.throws(() => destination.directories.at(path), /not the name of a file/);
+    assert.throws(() => destination.directoryAt(path), /not the name of a file/);
   }
   await assert.rejects(place.export(s.env(), "directory"), /another export is writing there/);
 });
@@ -272,7 +272,7 @@ test("nothing is replaced, and no link leads outside", async (place) => {
 /** More than the main thread writes itself. */
 async function manySmallFiles() {
   const s = await Scene.begin(["a"]);
-  s.policy = { ...s.policy, packBytes: 128 * BLOCK };
+  s.policy = { ...s.policy, packBytes: 16 * BLOCK };
   for (let i = 0; i < 900; i++) {
     const node = s.disk.get(s.disk.put(`d${i % 7}/\udcff${i}`, s.bytes(1 + i)));
     Object.assign(node, { uid: i, mode: node.mode & ~0o777 | 0o750 });
