@@ -15,8 +15,8 @@ import type { CopyLocation } from "./listing.ts";
 const PIECE_BYTES = 256 << 10, RUN_BYTES = 1 << 20;
 /** Room for a member's headers. Bytes that nobody wants are billed too. */
 const GAP_BYTES = 8 << 10;
-/** Pieces may be read in any order, or never. While so much waits for them, others are read alone. */
-const HELD_BYTES = 8 << 20;
+/** A piece may never be read, so only so many runs stay in memory. */
+const MOST_HELD = 12;
 
 /** Pieces that follow each other. */
 interface Run {
@@ -34,9 +34,10 @@ const isSmall = ({ length, map, table }: Piece): boolean =>
 export class SharedReads {
   /** By `idOf`, of the pieces that have yet to be read. */
   readonly #runs = new Map<string, Run>();
-  #heldBytes = 0;
+  /** Those that were requested, oldest first. */
+  readonly #held = new Set<Run>();
 
-  /** These are about to be read. */
+  /** These are about to be read, best in the order of their places. */
   expect(pieces: readonly Piece[]): void {
     for (const ofPack of Map.groupBy(pieces.filter(isSmall), ({ pack }) => pack).values()) {
       let run: Run | undefined;
@@ -58,7 +59,7 @@ export class SharedReads {
     const id = idOf(piece), run = isSmall(piece) && isAtHand(copy.target) && this.#runs.get(id);
     const bytes = run && await this.#bytesOf(run, copy);
     if (!run || !bytes || !this.#runs.delete(id)) return copy.target;
-    if (--run.unread === 0) this.#heldBytes -= run.length;
+    if (--run.unread === 0) this.#drop(run);
     return {
       async *read() {
         yield bytes.subarray(piece.at - run.offset).subarray(0, piece.length);
@@ -69,18 +70,22 @@ export class SharedReads {
   #bytesOf(run: Run, copy: CopyLocation): Promise<Uint8Array | null> | undefined {
     const name = `${copy.target.name} ${copy.key}`;
     if (!run.requests.has(name) && run.unread > 1) {
-      // A run that was passed over stays so: some of its pieces are read by now.
-      const hasRoom = this.#heldBytes + run.length <= HELD_BYTES;
-      run.requests.set(name, hasRoom ? this.#request(run, copy) : Promise.resolve(null));
+      run.requests.set(name, request(run, copy));
+      const [oldest] = this.#held.add(run);
+      if (this.#held.size > MOST_HELD) this.#drop(oldest);
     }
     return run.requests.get(name);
   }
 
-  async #request({ offset, length }: Run, { target, key }: CopyLocation) {
-    this.#heldBytes += length;
-    const bytes = await readRange(target, key, { offset, length }).catch(unreadable);
-    if (bytes instanceof Uint8Array && bytes.length === length) return bytes;
-    this.#heldBytes -= length;
-    return null;
+  /** What is left of it is read alone. */
+  #drop(run: Run): void {
+    run.unread = 0;
+    run.requests.clear();
+    this.#held.delete(run);
   }
+}
+
+async function request({ offset, length }: Run, { target, key }: CopyLocation) {
+  const bytes = await readRange(target, key, { offset, length }).catch(unreadable);
+  return bytes instanceof Uint8Array && bytes.length === length ? bytes : null;
 }

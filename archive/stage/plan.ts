@@ -9,7 +9,7 @@
  */
 
 import { ENOENT } from "../../format/errno.ts";
-import { errnoError, type FsError } from "../../fs/io/errors.ts";
+import { errnoError, FsError } from "../../fs/io/errors.ts";
 import { FairSlots } from "../base/fair_slots.ts";
 import { Copies } from "../copies/copies.ts";
 import { type Agent, renewedAgent } from "../copies/destinations.ts";
@@ -83,6 +83,23 @@ class Group extends FilesByPlace<Section> {
   wake = () => {};
 }
 
+/** The files of a batch, as they are now. */
+interface Looked {
+  readonly agent: Agent;
+  readonly copies: Copies;
+  readonly found: ReadonlyMap<number, Subject | FsError>;
+}
+
+/** So that neighbours in a pack can share a request. Packs keep their order, which may be a tape's. */
+function inPackOrder<T extends { ino: number }>(batch: readonly T[], { found }: Looked): T[] {
+  const pieceOf = ({ ino }: T) => {
+    const file = found.get(ino);
+    return file instanceof FsError ? undefined : file?.stamp?.pieces[0];
+  };
+  return [...Map.groupBy(batch, (one) => pieceOf(one)?.pack).values()]
+    .flatMap((ofPack) => ofPack.sort((a, b) => (pieceOf(a)?.at ?? 0) - (pieceOf(b)?.at ?? 0)));
+}
+
 export class Plan {
   /** Of tape, by user and cartridge. */
   readonly #groups = new Map<string, Group>();
@@ -145,11 +162,15 @@ export class Plan {
       }
       const batch = group.take(BATCH).filter(({ owner }) => !owner.isStopped);
       if (batch.length === 0) continue;
-      const looked = this.#look(batch);
+      const turns = batch.map((one) => ({ ...one, turn: Promise.withResolvers<Looked>() }));
+      this.#look(batch).then(
+        (looked) => inPackOrder(turns, looked).forEach(({ turn }) => turn.resolve(looked)),
+        (e: unknown) => turns.forEach(({ turn }) => turn.reject(e)),
+      );
       underWay += batch.length;
-      for (const { ino, nr, owner: section } of batch) {
+      for (const { ino, nr, owner: section, turn } of turns) {
         void section.run(async () => {
-          const { agent, copies, found } = await looked;
+          const { agent, copies, found } = await turn.promise;
           await section.order.stage(nr, found.get(ino) ?? errnoError(ENOENT), agent, copies);
         }).then(() => {
           underWay--;
@@ -160,7 +181,7 @@ export class Plan {
     onEnd();
   }
 
-  async #look(batch: readonly { ino: number }[]) {
+  async #look(batch: readonly { ino: number }[]): Promise<Looked> {
     const agent = renewedAgent(this.first), { files, unreadable } = await survey(agent, batch);
     const found = new Map<number, Subject | FsError>(files.map((file) => [file.info.ino, file]));
     for (const { ino, error } of unreadable) found.set(ino, error);

@@ -7,8 +7,8 @@ import { SharedReads } from "../../../archive/copies/shared_reads.ts";
 import { Rig } from "../agent/rig.ts";
 import { ModelPlace, modelTarget } from "../model/target.ts";
 
-async function released(targets = ["a"]) {
-  const rig = await Rig.make(targets, { packBytes: 4 << 20 }), reads: string[] = [];
+async function released(targets = ["a"], packBytes = 4 << 20) {
+  const rig = await Rig.make(targets, { packBytes }), reads: string[] = [];
   const files = Array.from({ length: 100 }, (_, i) => rig.file(`f${i}`, 3000));
   await rig.copy();
   await rig.release();
@@ -52,7 +52,7 @@ Deno.test("a shared request that fails costs no file", async () => {
   for (const file of files) file.reads();
 });
 
-Deno.test("pieces that nobody reads hold 8 MiB at most, and those that are read free it", async () => {
+Deno.test("pieces that nobody reads hold twelve runs at most, and hinder no later ones", async () => {
   const place = new ModelPlace(), target = modelTarget("a", place, () => {}), length = 256 << 10;
   const pair = (nr: number) =>
     [0, length].map((at) => ({ pack: `${nr}`, offset: 0, bytes: length, at, length, sha256: "" }));
@@ -64,8 +64,15 @@ Deno.test("pieces that nobody reads hold 8 MiB at most, and those that are read 
     assert.equal((await readRange(source, "k", { offset: piece.at, length })).length, length);
     return source !== target;
   };
-  for (let nr = 0; nr < 17; nr++) assert.equal(await isShared(nr, 0), nr < 16);
-  assert.ok(!await isShared(0, 0), "a second read must ask the target");
-  assert.ok(await isShared(0, 1));
-  assert.ok(await isShared(17, 0));
+  for (let nr = 0; nr < 18; nr++) assert.ok(await isShared(nr, 0));
+  assert.ok(!await isShared(17, 0), "a second read must ask the target");
+  for (let nr = 0; nr < 18; nr++) assert.equal(await isShared(nr, 1), nr >= 6);
+});
+
+Deno.test("a shuffled list takes one request for each of its packs", async () => {
+  const { rig, files, reads } = await released(["a"], 16 << 10);
+  await rig.stage({}, files.map((_, i) => files[i * 37 % 100].ino));
+  assert.ok(rig.places.a.packs().length > 16);
+  assert.equal(reads.length, rig.places.a.packs().length);
+  for (const file of files) file.reads();
 });
