@@ -5,7 +5,7 @@ import type { AskedPath, Requests, RequestStatus } from "../../archive/requests/
 import { isOver } from "../../archive/requests/api.ts";
 import { ECONNREFUSED, ECONNRESET, EINVAL, EXDEV } from "../../format/errno.ts";
 import { errnoOf, FsError } from "../../fs/io/errors.ts";
-import { type MountEntry, mountTable } from "../../fs/sys/mount_table.ts";
+import { mountAt, type MountEntry, mountTable } from "../../fs/sys/mount_table.ts";
 import { realPath } from "../../fs/sys/paths.ts";
 import { isVolume, physical, volumeOf } from "./ask.ts";
 import type { Context } from "./report.ts";
@@ -33,11 +33,13 @@ export function mountFor(path?: string): MountEntry {
 }
 
 /** A long list has few directories, and only those are looked at here. */
-function askedIn({ device, target }: MountEntry): Connection["asked"] {
+function askedIn({ target }: MountEntry): Connection["asked"] {
   const dirs = new Map<string, string | null>();
   const fromRoot = (path: string) => {
     const real = physical(path), mount = volumeOf(real);
-    return mount?.device === device ? `${mount.root}/${real.slice(mount.target.length)}` : null;
+    // The volume may have been mounted anew, with another device number.
+    const isOwn = mount && (mount.target === target || mount.device === mountAt(target)?.device);
+    return isOwn ? `${mount.root}/${real.slice(mount.target.length)}` : null;
   };
   const below = (dir: string, name: string) => {
     if (dirs.size >= DIRECTORIES_KEPT) dirs.clear();
@@ -57,7 +59,7 @@ function askedIn({ device, target }: MountEntry): Connection["asked"] {
 export async function connect(context: Context, path?: string): Promise<Connection> {
   if (Deno.uid() !== 0) {
     const mount = mountFor(path), { AgentRequests } = await import("./request_socket.ts");
-    const requests = new AgentRequests(mount);
+    const requests = new AgentRequests(mount.target);
     return { requests, asked: askedIn(mount), async [Symbol.asyncDispose]() {} };
   }
   const [{ envOf }, { openArchive }, { VolumeRequests }, { ROOT }] = await Promise.all([

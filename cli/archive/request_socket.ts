@@ -12,9 +12,10 @@ import type {
   RequestStatus,
   SubmitOptions,
 } from "../../archive/requests/api.ts";
-import { EBUSY, ECONNREFUSED, ECONNRESET } from "../../format/errno.ts";
+import { EBUSY, ECONNREFUSED, ECONNRESET, ENOTCONN } from "../../format/errno.ts";
+import { isDead } from "../../fs/fuse/mount.ts";
 import { FsError } from "../../fs/io/errors.ts";
-import type { MountEntry } from "../../fs/sys/mount_table.ts";
+import { mountAt, type MountEntry } from "../../fs/sys/mount_table.ts";
 import { pause } from "../../fs/sys/pause.ts";
 import { runtimeDir } from "../mount/paths.ts";
 import { connection, linesOf, sendLine } from "./question_socket.ts";
@@ -33,6 +34,8 @@ export type Answer =
 /** A line of paths ends after so many characters. */
 const LINE_CHARS = 100_000;
 const BUSY_MS = 200;
+/** A mount that is dead for longer may stay so: a container does not see the one that replaces it. */
+const DEAD_MS = 600_000;
 
 export const requestSocketOf = ({ device }: MountEntry): string =>
   `${runtimeDir()}/questions/${device}.requests`;
@@ -53,8 +56,14 @@ async function sendPaths(socket: Socket, paths: Paths): Promise<void> {
 }
 
 /** ECONNREFUSED: no agent runs, and nothing was done. ECONNRESET: it has ended during the call. */
+/** It knows the volume by its mount point, since a new mount can have another device number. */
 export class AgentRequests implements Requests {
-  constructor(private readonly mount: MountEntry) {}
+  #deadSince: number | null = null;
+
+  constructor(
+    private readonly mountPoint: string,
+    private readonly now = () => performance.now(),
+  ) {}
 
   async submit(paths: Iterable<AskedPath> | AsyncIterable<AskedPath>, options: SubmitOptions = {}) {
     // The agent gives a caller only so much time for sending them.
@@ -97,11 +106,20 @@ export class AgentRequests implements Requests {
     }
   }
 
+  async #connect(): Promise<Socket> {
+    const { mountPoint } = this, mount = mountAt(mountPoint);
+    const socket = mount && await connection(requestSocketOf(mount));
+    this.#deadSince = mount && !socket && await isDead(mount)
+      ? this.#deadSince ?? this.now()
+      : null;
+    if (socket) return socket;
+    throw this.#deadSince !== null && this.now() - this.#deadSince > DEAD_MS
+      ? new FsError(ENOTCONN, `the mount at ${mountPoint} has died, and was not replaced`)
+      : new FsError(ECONNREFUSED, `no archive agent on this host serves ${mountPoint}`);
+  }
+
   async *#once<T>(call: Call, paths: Paths): AsyncIterable<T> {
-    const socket = await connection(requestSocketOf(this.mount));
-    if (socket === null) {
-      throw new FsError(ECONNREFUSED, `no archive agent on this host serves ${this.mount.target}`);
-    }
+    const socket = await this.#connect();
     try {
       await sendLine(socket, JSON.stringify(call));
       for await (const line of linesOf(socket)) {

@@ -84,3 +84,40 @@ END
   fails 1 'is not' is_online $MNT/new
   stop_agent; down; scoutfs fsck -n $META $DATA`,
 );
+
+adminTest(
+  "a user's wait and a program's client follow a new mount, and give up on one that stays dead",
+  String.raw`. '${WORDS}'
+  install_for_users; configure nas; archive init
+  cp original $MNT/a; archive release --wait $MNT/a; mv nas away; start_agent
+  id=$(user stage --detach $MNT/a); sync -f $MNT
+  user wait $id >waited 2>&1 & waiter=$!
+  cat >program/client.ts <<'END'
+import { openArchive } from "./dist/mod.ts";
+const [top, id] = Deno.args, archive = await openArchive(top);
+console.log("opened");
+await archive.wait(id);
+console.log("online:", (await archive.wait((await archive.stage([top + "/a"])).id)).online.files);
+END
+  chmod a+r program/client.ts
+  DENO_DIR=$PWD/home as_user program/bin/deno run -A --no-config --no-lock --node-modules-dir=manual \
+    program/client.ts $MNT $id >client & client=$!
+  eventually 'grep -q waiting waited && grep -q opened client'
+  stop_agent
+
+  # Whoever holds the dead mount keeps its device number taken.
+  exec 7<$MNT; old=$(stat -c %d $MNT); kill -9 $(server); eventually "! stat -f $MNT"
+  $DENO eval "
+    import assert from 'node:assert/strict';
+    import { AgentRequests } from '$CHECKOUT/cli/archive/request_socket.ts';
+    let now = 0;
+    const requests = new AgentRequests('$MNT', () => now);
+    await assert.rejects(requests.list(), /no archive agent/);
+    now += 600_001;
+    await assert.rejects(requests.list(), /has died, and was not replaced/);"
+  up; [ $(stat -c %d $MNT) != $old ]; exec 7<&-
+  rm -rf nas; mv away nas; start_agent
+  eventually "grep -q 'request $id: done' waited"; wait $waiter
+  wait $client; has "$(<client)" 'online:.*1'
+  cmp original $MNT/a; stop_agent; down`,
+);
