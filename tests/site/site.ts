@@ -22,6 +22,8 @@ const HANG_SECONDS = 300;
 /** What systemd says when it has given up waiting for something. */
 export const GIVEN_UP = /timed out|with signal SIGKILL|ordering cycle/i;
 
+export class Hang extends Error {}
+
 export interface SiteOptions {
   /** How each host mounts the volume at boot. Three or more hosts make three members. */
   readonly hosts: readonly Way[];
@@ -99,7 +101,14 @@ export class Host {
   /** Runs a script as its root, and returns what it prints. Throws if it fails. */
   async sh(script: string, seconds = HANG_SECONDS): Promise<string> {
     const limit = ["timeout", "-sKILL", `${seconds}`];
-    return await bash(ENTER, ...this.entering(), ...limit, "bash", "-ec", script);
+    // A service that the script has started outlives it, and keeps its output open.
+    const { promise: hang, reject } = Promise.withResolvers<never>();
+    const timer = setTimeout(
+      () => reject(new Hang(`no end in ${seconds} s: ${script}`)),
+      1000 * seconds,
+    );
+    const ran = bash(ENTER, ...this.entering(), ...limit, "bash", "-ec", script);
+    return await Promise.race([ran, hang]).finally(() => clearTimeout(timer));
   }
 
   succeeds(script: string): Promise<boolean> {

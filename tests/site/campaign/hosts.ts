@@ -1,11 +1,12 @@
 /**
  * Which hosts take work, and whose failures a fault explains.
  *
- * Invariant: a failure is excused only if the mount of that very host went down during the work.
+ * Invariant: a failure is excused only if the mount of that very host went down during the work. A hang
+ * never is.
  */
 
 import { pause } from "../../../fs/sys/pause.ts";
-import { type Host, until } from "../site.ts";
+import { Hang, type Host, until } from "../site.ts";
 import type { Dice } from "./dice.ts";
 
 /** Work has failed on a host that went down under it. */
@@ -27,7 +28,8 @@ export class Hosts {
     try {
       return await work(run.host);
     } catch (cause) {
-      throw new (run.isStruck ? Interrupted : Error)(`on ${run.host.name}`, { cause });
+      const isExcused = run.isStruck && !(cause instanceof Hang);
+      throw new (isExcused ? Interrupted : Error)(`on ${run.host.name}`, { cause });
     } finally {
       this.#running.delete(run);
     }
