@@ -54,6 +54,8 @@ const GATEWAY_MS = 2000;
 const GATEWAY_ALERT = "the gateway's flags";
 /** While the device only fills, a pass waits for so much of it to be written. */
 const PASS_SHARE = 1 / 8;
+/** Of `write_wait`, the most that a rest may take from the pass for which writers wait. */
+const REST_SHARE = 1 / 10;
 
 function lockPauseOf({ targets }: Agent): number {
   const lockMs = Math.min(...targets.values().map(({ locks }) => locks?.lockMs ?? Infinity));
@@ -254,7 +256,9 @@ class Keeper {
     // Right behind a writer, a pass would take each of its locks away for a few files.
     if (!isUrgent) return isHigh && written - this.#writtenAtPass >= PASS_SHARE ? 0 : usual;
     if (this.#hasCopied) return 0;
-    if (hasWriters) return Math.min(tookMs, CHORES_MS, usual);
+    if (hasWriters) {
+      return Math.min(tookMs, CHORES_MS, usual, REST_SHARE * policy.writeWaitMs || usual);
+    }
     // A device can stay full for weeks while nobody writes.
     const quietMs = Math.min(Math.abs(clock.now() - busyAt) / 4, CHORES_MS);
     return Math.min(Math.max(Math.min(FAILURE_REST * tookMs, CHORES_MS), quietMs), usual);

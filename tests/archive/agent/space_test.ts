@@ -375,3 +375,16 @@ crowdTest("the keeper refuses no writer once a removal has emptied the device", 
   await rig.sleep(5000);
   assert.equal((await readSpaceState(archive)).forecast!.refusals, refusals);
 });
+
+crowdTest(
+  "the rest after a long pass that has failed leaves write_wait for the next one",
+  { writeWaitMs: 20_000, packBytes: DEVICE, copyRate: RATE / 6 },
+  async (crowd, rig) => {
+    // A pack takes 12 s to read, and only its store tells whether the target is back.
+    rig.places.a.fault = "full";
+    const writer = crowd.pour(undefined, DEVICE);
+    await crowd.until(() => crowd.monitor.alerts.has("target a"));
+    rig.places.a.fault = null;
+    await writer.done;
+  },
+);
