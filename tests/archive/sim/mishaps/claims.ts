@@ -25,6 +25,8 @@ export class Claims {
   #owed: Owed[] = [];
   /** Files that users have deleted. A snapshot that has them is owed nothing until it has taken over. */
   readonly #deleted = new Set<symbol>();
+  /** Versions that were replaced by a new inode, which then left their name before it had a copy. */
+  readonly #leftBehind = new Set<Version>();
 
   constructor(private readonly world: World) {}
 
@@ -37,6 +39,12 @@ export class Claims {
   deleted(version: Version): void {
     if (!this.world.holdings().has(version)) this.#safe.delete(version);
     this.#waive(version);
+  }
+
+  moved(version: Version): void {
+    let isReplaced = false, old: Version | null = version;
+    for (; old !== null && !old.wasCopied; old = old.previous) isReplaced ||= old.isNewInode;
+    for (; old !== null && isReplaced; old = old.previous) this.#leftBehind.add(old);
   }
 
   #waive({ file }: Version): void {
@@ -111,7 +119,9 @@ export class Claims {
         .filter(({ file }) => file === version.file);
       if (others.some(({ time }) => time > version.time)) continue;
       const isDeleted = unnoticedAt !== null && world.hasPointSince(unnoticedAt);
-      assert.ok(isDeleted, `restore --all has not brought back ${path}`);
+      if (!isDeleted && this.#leftBehind.has(version)) {
+        world.count("excused: saved and moved", path);
+      } else assert.ok(isDeleted, `restore --all has not brought back ${path}`);
       if (others.length === 0) byName.push(owed);
     }
     return byName;

@@ -50,6 +50,7 @@ export class Writers {
       const to = this.#newPath();
       disk.rename(disk.at(path), disk.at(to));
       world.moved.add(node.ino);
+      this.claims.moved(world.versions.of(node));
       world.note(`moved ${path} to ${to}`);
     } else if (random.below(4) === 0) this.#save(path, node);
     else if (offlineBlocks(node) > 0) disk.waiting.add(node.ino);
