@@ -17,7 +17,13 @@ import { freeableBytes, stagingReserve } from "../space/release.ts";
 import { MAX_PAUSE_MS } from "../stage/waits.ts";
 import { awaitCommits } from "../state/barrier.ts";
 import { FOREVER, RELEASABLE, TO_COPY } from "../state/queues.ts";
-import { readSpaceState, removeReports, type SpaceState, writeForecast } from "../state/space.ts";
+import {
+  filesBeingWritten,
+  readSpaceState,
+  removeReports,
+  type SpaceState,
+  writeForecast,
+} from "../state/space.ts";
 import { freeReserved } from "./steps.ts";
 
 export const BEAT_MS = 500;
@@ -156,6 +162,7 @@ export class Forecaster {
     const { volume, clock, policy, monitor } = agent;
     const { hasWriters, freedBytes } = this.pressure;
     if (!hasWriters || this.#isRefusalDue || this.#hasFreed) return;
+    const written = await filesBeingWritten(agent);
     if (!await awaitCommits(agent)) return;
     const seq = await volume.committedSeq();
     if (!await areReportsRenewed(agent)) return;
@@ -169,6 +176,11 @@ export class Forecaster {
     ];
     let lack = Math.max(0, reserve - free);
     lack -= await freeableBytes(agent, walks, { enough: lack, seq });
+    // Files that were finished during this search. Only their own mount knows that the answer is stale.
+    const finished = [...written.difference(await filesBeingWritten(agent))].map((ino) => ({
+      ino,
+    }));
+    lack -= await freeableBytes(agent, [[finished]], { enough: lack, seq: Infinity });
     // While somebody reads, a little that was just staged is always there, and never comes to writers.
     const staged = [RELEASABLE.walk(volume, FOREVER, { seq: now + 1, ino: 0 })];
     const enough = lack + reserve / 2;

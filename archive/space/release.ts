@@ -296,7 +296,7 @@ export async function releasableBytes(agent: Agent, enough: number): Promise<num
  */
 export async function freeableBytes(
   agent: Agent,
-  walks: readonly AsyncIterable<Position[]>[],
+  walks: readonly (AsyncIterable<Position[]> | { ino: number }[][])[],
   { enough, seq }: { enough: number; seq: number },
 ): Promise<number> {
   let bytes = 0;

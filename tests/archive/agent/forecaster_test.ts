@@ -1,0 +1,33 @@
+/** The keeper's search for files to free, beside a mount that goes on writing. */
+
+import assert from "node:assert/strict";
+import { WRITERS_PREFIX } from "../../../format/archive_space.ts";
+import { Forecaster } from "../../../archive/agent/forecaster.ts";
+import { agentOf } from "../../../archive/copies/destinations.ts";
+import type { Member } from "../../../archive/nodes/member.ts";
+import { Pressure } from "../../../archive/space/pressure.ts";
+import { readSpaceState } from "../../../archive/state/space.ts";
+import { Rig } from "./rig.ts";
+
+for (const isFinished of [true, false]) {
+  Deno.test(`a file that is ${isFinished ? "finished" : "still written"} during the search`, async () => {
+    const rig = await Rig.make(), { disk } = rig, agent = agentOf(await rig.archive());
+    const { ino } = rig.file("f", 1 << 20);
+    disk.capacity = (1 << 20) + 8192;
+    const report = (files: number[]) => {
+      const text = JSON.stringify({ host: "h", at: rig.now, waiting: 1, waitedMs: 1, files });
+      disk.edit(agent.home.stateIno).xattrs.set(`${WRITERS_PREFIX}1`, text);
+    };
+    const forecaster = new Forecaster({ peers: new Map() } as unknown as Member, new Pressure());
+    report([ino]);
+    await forecaster.beat(agent);
+    const search = forecaster.search(agent);
+    await rig.sleep(600);
+    disk.write(ino, 0, rig.bytes(1));
+    disk.commit();
+    report(isFinished ? [] : [ino]);
+    await search;
+    await forecaster.beat(agent);
+    assert.equal((await readSpaceState(agent)).forecast!.refusals, isFinished ? 0 : 1);
+  });
+}
