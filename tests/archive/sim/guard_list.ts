@@ -24,7 +24,17 @@ export const GUARDS: Record<string, Guard> = {
     right: "if (reason !== null) return reason;",
     wrong: "if (reason) return null;",
   },
-  "copies-are-there": { file: PROOFS, right: "await this.#check(name, record!))", wrong: "null)" },
+  "copies-are-there": {
+    file: PROOFS,
+    right: "await this.#check(name, record!))",
+    wrong: "null)",
+    instead: {
+      why:
+        "their packs vanish only when a whole target goes back or is lost, and seldom just before a release",
+      file: "agent/invariants_test.ts",
+      test: "no release when a copy has vanished",
+    },
+  },
   "shared-chunks-are-read": { file: PROOFS, right: "this.dryRun ? null :", wrong: "true ? null :" },
   "pins-hold": { file: RELEASE, right: "info.onlineBlocks > 0 ? pinsOver(info) : []", wrong: "[]" },
   "later-edition-is-read": {

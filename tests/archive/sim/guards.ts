@@ -11,12 +11,18 @@ import { type Guard, GUARDS } from "./guard_list.ts";
 import { MishapLife } from "./mishaps/life.ts";
 
 const MOST_LIVES = Number(Deno.env.get("SCOUTFS_LIVES") ?? 300);
+/** Without a guard a life takes another course, and may fail in a way that says nothing of the guard. */
+const HARM = /has lost its last copy|was released|was reclaimed|the drain has cost/;
 
 async function failingLife(copy: string): Promise<string | null> {
   const { MishapLife: Unguarded } = await import(`${copy}/tests/archive/sim/mishaps/life.ts`);
   for (let seed = 1; seed <= MOST_LIVES; seed++) {
     const failure = await new Unguarded(seed, new Map()).run().catch((e: Error) => e);
     if (!failure) continue;
+    if (!HARM.test(failure.message)) {
+      console.log(`life ${seed} fails for another reason: ${failure.message}`);
+      continue;
+    }
     // It must pass with the guard.
     await new MishapLife(seed, new Map()).run();
     return `life ${seed}: ${failure.message.split("\n")[0]}`;
