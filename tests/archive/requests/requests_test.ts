@@ -24,10 +24,15 @@ import { DAY, HOUR, traces, userOf } from "./asking.ts";
 
 const SIZE = 10 * BLOCK;
 
-async function released(paths: string[], more = {}, size = SIZE) {
+/** `apart`: deleted files lie between them in their pack, so that each takes a read of its own. */
+async function released(paths: string[], more = {}, size = SIZE, { apart = false } = {}) {
   const rig = await Rig.make(["a"], { rules: [{ ...rule("", ["a"]), ...more }] });
-  const files = paths.map((path) => rig.file(path, size));
+  const files = paths.map((path) => {
+    if (apart) rig.file(`${path}.gap`, 3 * BLOCK);
+    return rig.file(path, size);
+  });
   await rig.release({ wait: true });
+  if (apart) { for (const path of paths) rig.disk.remove(rig.disk.at(`${path}.gap`)); }
   const online = () => paths.filter((_, i) => !files[i].isOffline());
   return { rig, files, online, user: await userOf(rig) };
 }
@@ -298,7 +303,7 @@ Deno.test("what has not come in a week fails, and says why", async () => {
 });
 
 Deno.test("a cancelled request fetches no more, and single paths can be cancelled", async () => {
-  const { rig, online, user } = await released(names("d", 60));
+  const { rig, online, user } = await released(names("d", 60), {}, SIZE, { apart: true });
   await using cluster = new Cluster(rig);
   const node = await cluster.start("x"), id = await user.ask(["d"]);
   node.step = (what) => /^a: read packs/.test(what) ? rig.sleep(10_000) : undefined;
@@ -401,7 +406,7 @@ Deno.test("stage_per_day holds for links into a pinned directory and for the gat
 Deno.test("progress costs the same calls for any number of files, and has an estimate", async () => {
   const costs = [];
   for (const count of [10, 1500]) {
-    const { rig, user } = await released(names("d", count), {}, 10);
+    const { rig, user } = await released(names("d", count), {}, 10, { apart: true });
     await using cluster = new Cluster(rig);
     const node = await cluster.start("x"), id = await user.ask(["d"]);
     node.step = (what) => /^a: read packs/.test(what) ? rig.sleep(100) : undefined;
