@@ -56,11 +56,12 @@ const u64 = fc.oneof(
 const u8 = fc.oneof(fc.constantFrom(0, 1, 254, 255), fc.nat(255));
 const anyKey = fc.tuple(u8, u64, u8, u64, u64, u8).map((f) => Key.of(...f));
 
-/** The key as the 272-bit number that disk-format §7.3 describes. */
+/** The key as the 216-bit number that disk-format §7.3 describes. */
 const asNumber = (k: Key) =>
   ((((BigInt(k.zone) << 64n | k.firstBig) << 8n | BigInt(k.type)) << 64n | k.secondBig) << 64n |
       k.thirdBig) << 8n | BigInt(k.fourth);
-const WRAP = 1n << 272n;
+const WRAP = 1n << 216n;
+const FIRST = Key.of(0, 0n, 0, 0n, 0n, 0), LAST = Key.of(255, MAX, 255, MAX, MAX, 255);
 
 Deno.test("order, increment and decrement are those of one big number", () => {
   fc.assert(
@@ -76,7 +77,7 @@ Deno.test("order, increment and decrement are those of one big number", () => {
       assert.equal(asNumber(a.dec()), (na + WRAP - 1n) % WRAP);
       assert.equal(minKey(a, b).compare(maxKey(a, b)) <= 0, true);
     }),
-    { numRuns: 1000 },
+    { numRuns: 1000, examples: [[FIRST, LAST], [LAST, FIRST]] },
   );
 });
 
