@@ -101,13 +101,13 @@ export class Host {
   /** Runs a script as its root, and returns what it prints. Throws if it fails. */
   async sh(script: string, seconds = HANG_SECONDS): Promise<string> {
     const limit = ["timeout", "-sKILL", `${seconds}`];
+    const ran = bash(ENTER, ...this.entering(), ...limit, "bash", "-ec", script);
     // A service that the script has started outlives it, and keeps its output open.
     const { promise: hang, reject } = Promise.withResolvers<never>();
     const timer = setTimeout(
       () => reject(new Hang(`no end in ${seconds} s: ${script}`)),
       1000 * seconds,
     );
-    const ran = bash(ENTER, ...this.entering(), ...limit, "bash", "-ec", script);
     return await Promise.race([ran, hang]).finally(() => clearTimeout(timer));
   }
 
