@@ -55,8 +55,10 @@ async function sendPaths(socket: Socket, paths: Paths): Promise<void> {
   await sendLine(socket, "[]");
 }
 
-/** ECONNREFUSED: no agent runs, and nothing was done. ECONNRESET: it has ended during the call. */
-/** It knows the volume by its mount point, since a new mount can have another device number. */
+/**
+ * ECONNREFUSED: no agent runs, and nothing was done. ECONNRESET: it has ended during the call.
+ * This knows the volume by its mount point, since a new mount can have another device number.
+ */
 export class AgentRequests implements Requests {
   #deadSince: number | null = null;
 
