@@ -176,10 +176,11 @@ class PointApplier {
     items: readonly T[],
     apply: (item: { value: T; nr: number }, inodes: InodeChanges, packs: PackChanges) => void,
   ): void {
-    const { index } = this;
+    const { index, before } = this;
+    const lastPointAt = before?.eraNr === this.#place.eraNr ? before.time : undefined;
     index.change(() => {
       const inodes = new InodeChanges(index.inodes, this.#place);
-      const packs = new PackChanges(index.packs, this.#place);
+      const packs = new PackChanges(index.packs, this.#place, lastPointAt);
       items.forEach((value, nr) => apply({ value, nr }, inodes, packs));
       inodes.save();
       packs.save();

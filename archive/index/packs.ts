@@ -8,9 +8,10 @@
 
 import { NotUnderstoodError } from "../base/errors.ts";
 import { isCount, isId, isListOf, isText } from "../base/json.ts";
-import type { InodeRecord } from "../catalog/record.ts";
+import { type InodeRecord, timeOf } from "../catalog/record.ts";
 import { isSoundEdition, spaceOf, stemOf } from "../pack/editions.ts";
 import { packOfKey, type Piece } from "../pack/manifest.ts";
+import { millisecondsOf } from "../state/inodes.ts";
 import { type Copy, type PackFacts, type PackRecord, recordOf } from "../state/pack_records.ts";
 import type { StampPiece } from "../state/stamp.ts";
 import type { Database } from "../base/database.ts";
@@ -247,13 +248,19 @@ export class PackChanges {
   readonly #ends = new Map<string, Map<number, number>>();
   readonly #dropped = new Map<string, number>();
 
-  constructor(private readonly tables: PackTables, private readonly place: Place) {}
+  /** `lastPointAt`: the time of the volume's point before this one. */
+  constructor(
+    private readonly tables: PackTables,
+    private readonly place: Place,
+    private readonly lastPointAt = -Infinity,
+  ) {}
 
   /** An inode's record was replaced. Null: it had none, or it was deleted. */
   replace(replaced: Recorded | null, after: InodeRecord | null): void {
     const before = replaced?.record ?? null, had = piecesOf(before), has = piecesOf(after);
     for (const piece of membersOnlyIn(has, had)) this.#pack(piece.pack).bytes += spaceOf(piece);
-    for (const { piece } of without(ofVersion(has, after), ofVersion(had, before))) {
+    const own = after === null || this.#isRestored(before, after) ? [] : ofVersion(has, after);
+    for (const { piece } of without(own, ofVersion(had, before))) {
       if (!this.#ends.has(piece.pack)) this.#ends.set(piece.pack, new Map());
       this.#ends.get(piece.pack)!.set(piece.at, piece.at + piece.length);
     }
@@ -273,6 +280,14 @@ export class PackChanges {
     const pack = this.#pack(record.id);
     pack.isGone ||= pack.recordedAs?.eraNr === this.place.eraNr &&
       pack.recordedAs.ino === record.ino;
+  }
+
+  /**
+   * A restore gives a new inode an old time of creation. Its stamp may be the first to name pieces, which
+   * then are still loose: the inode that they were copied from has no record with them.
+   */
+  #isRestored(before: InodeRecord | null, { crtime }: InodeRecord): boolean {
+    return millisecondsOf(timeOf(crtime)) < this.lastPointAt && `${before?.crtime}` !== `${crtime}`;
   }
 
   save(): void {

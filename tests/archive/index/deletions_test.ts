@@ -300,6 +300,20 @@ for (const to of [undefined, "old"]) {
   });
 }
 
+Deno.test("a file that is undeleted before a point has its stamp keeps its copy at the last point", async () => {
+  const s = await sample();
+  s.put("new", "text");
+  await s.point();
+  await s.copy();
+  s.remove("new");
+  await s.restore({ paths: ["new"] });
+  await s.run();
+  for (const _ of ["kept", "built anew"]) {
+    assert.deepEqual((await versionsOf(s.env(), "new")).map((one) => one.restorable), [true]);
+    s.indexes.clear();
+  }
+});
+
 Deno.test("versions between points follow the rename of their directory", async () => {
   const s = await sample();
   for (const text of ["1", "22", "333"]) {
