@@ -63,7 +63,7 @@ export async function rehearse(rehearsal: Rehearsal): Promise<void> {
   printLine(`after ${seconds()}: ${proof}`);
   await untilRecovered(victim, status, rehearsal.waitSeconds);
   printLine(`after ${seconds()}: the cluster has recovered without it`);
-  printLine(`ok: fencing works; mount the volume on ${victim.ip} again`);
+  printLine(`ok: fencing works; mount the volume on ${victim.ip} again, unless it does so itself`);
 }
 
 async function addressOf(host: string): Promise<string> {
