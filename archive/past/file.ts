@@ -192,7 +192,7 @@ export class PastFile implements TreeFile {
       const record = view.read(point.id, () => this.record);
       const { pieces, wanted } = await view.inventory.itemOf(point.era, record, () => false);
       if (pieces === null || wanted !== undefined) {
-        throw new FsError(ENODATA, "the archive has no copy of what it held at that time");
+        throw new FsError(ENODATA, "no restore point records a copy of what it held at that time");
       }
       if (isChanging(pieces)) log("warning", "its copy was made while it was being changed");
       return pieces;

@@ -280,7 +280,7 @@ Deno.test("contents that were copied after their point are found; those never co
   await scene.run();
   assert.equal(await past.text(`${point}/late`), "late");
   await assert.rejects(past.open(`${point}/lost`), { errno: ENODATA });
-  assert.match(scene.log.at(-1)!, /Z\/lost: the archive has no copy/);
+  assert.match(scene.log.at(-1)!, /Z\/lost: no restore point records a copy/);
 });
 
 Deno.test("cold packs are thawed only if that is allowed", async () => {
