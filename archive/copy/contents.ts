@@ -57,6 +57,7 @@ export async function importedContents(
     },
     // The source has those contents, whatever happens to the inode.
     version: () => Promise.resolve(info.dataVersion),
+    offlineRanges: () => Promise.resolve([]),
   };
   return {
     dataRanges: () => source.dataRanges(),

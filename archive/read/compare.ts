@@ -48,7 +48,7 @@ export class OnlinePieces {
   #dataRanges: Range[] | undefined;
 
   constructor(
-    private readonly open: Readable & Pick<VolumeFile, "dataRanges" | "offlineRanges">,
+    private readonly open: Readable & Pick<VolumeFile, "dataRanges">,
     private readonly info: Pick<InodeInfo, "dataVersion" | "offlineBlocks">,
     private readonly readMap: MapReader,
     private readonly hashers: Hashers,

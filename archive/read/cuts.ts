@@ -1,6 +1,6 @@
 /** Cutting a file into the pieces that packs hold, and reading them. */
 
-import { ESTALE } from "../../format/errno.ts";
+import { ENODATA, ESTALE } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { alignedBuffer } from "../../fs/live/buffers.ts";
 import type { Range, VolumeFile } from "../../fs/live/volume.ts";
@@ -48,7 +48,7 @@ function* chunksOf(cut: Cut): Iterable<Range> {
   }
 }
 
-export type Readable = Pick<VolumeFile, "read" | "version">;
+export type Readable = Pick<VolumeFile, "read" | "version" | "offlineRanges">;
 
 const CHUNKS_PER_CHECK = 16;
 
@@ -58,13 +58,20 @@ const changed = (): FsError => new FsError(ESTALE, "it changed while it was read
 export class CutReader {
   readonly #sparePairs: Uint8Array[][] = [];
 
-  /** The cut's data. Ends with ESTALE unless all of it was of that version; null takes any. */
+  /**
+   * The cut's data. Ends with ESTALE unless all of it was of that version; null takes any. Ends with
+   * ENODATA at offline data.
+   */
   async *read(file: Readable, dataVersion: bigint | null, cut: Cut) {
     const most = Math.min(CHUNK_BYTES, lengthOf(cut.ranges));
     const spare = this.#sparePairs.pop();
     const pair = spare && spare[0].length >= most ? spare : [0, 1].map(() => alignedBuffer(most));
     const read = async ({ offset, length }: Range) => {
       const chunk = pair.reverse()[0].subarray(0, length);
+      // Another process can release the file at any time. A read would then wait, and have it recalled.
+      if ((await file.offlineRanges({ offset, length })).length > 0) {
+        throw new FsError(ENODATA, "it was released while it was read");
+      }
       if (await file.read(chunk, offset) !== length) throw changed();
       return chunk;
     };

@@ -166,7 +166,7 @@ export interface DataWaiter {
 }
 
 export interface VolumeFile extends AsyncDisposable {
-  /** Fills `into`, up to the end of the file; returns the bytes read. */
+  /** Fills `into`, up to the end of the file; returns the bytes read. It waits for offline data. */
   read(into: Uint8Array, offset: number): Promise<number>;
   /** The data_version now, which counts every change that `read` has shown. */
   version(): Promise<bigint>;

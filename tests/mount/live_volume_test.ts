@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { isDeepStrictEqual } from "node:util";
+import { CutReader, wholeCut } from "../../archive/read/cuts.ts";
 import * as A from "../../format/acl.ts";
 import * as E from "../../format/errno.ts";
 import * as L from "../../format/linux.ts";
@@ -266,6 +267,20 @@ print(flush=True); sys.stdin.read()`;
     const reads = Array.from({ length: 5 }, () => file.read(new Uint8Array(20), 0));
     await file.stage(await file.version(), 0, random(9));
     assert.deepEqual(await Promise.all(reads), [9, 9, 9, 9, 9]);
+  },
+
+  async "the archive's reader does not recall a file that is released under it"(m) {
+    const size = 9 << 20, { ino, dataVersion } = await written(m, "overtaken", random(size));
+    await using file = await m.open(ino);
+    await file.release(dataVersion, { offset: size - 4096, length: 4096 });
+    const reading = Array.fromAsync(new CutReader().read(file, dataVersion, wholeCut(size)));
+    let outcome: unknown;
+    reading.then(() => outcome = "read", (e) => outcome = e.errno);
+    while (outcome === undefined) {
+      if ((await m.waiters()).some((waiter) => waiter.ino === ino)) await m.failWaiters(ino, E.EIO);
+      await pause(10);
+    }
+    assert.equal(outcome, E.ENODATA);
   },
 
   async "a restored file is punched, and staged from a scratch file"(m, v) {
