@@ -101,12 +101,13 @@ export const importProject: Step = (world, dice) =>
 export const releaseByHand: Step = async (world, dice) => {
   for (const kind of ["calls", "logrotate", "git"] as const) {
     await world.withProject(dice, { kind }, async (project) => {
-      await world.administer(dice, `scoutfs archive release --wait --force -r ${project.path}`);
+      const command = `scoutfs archive release --wait --force -r ${project.path}`;
+      const said = await world.administer(dice, command);
       const online = await world.administer(
         dice,
         `find ${project.path} -type f | head -3 | xargs -rd '\\n' -n1 scoutfs stat -s online_blocks`,
       );
-      assert.doesNotMatch(online, /[1-9]/, `${project.path} was not released`);
+      assert.doesNotMatch(online, /[1-9]/, `${project.path} was not released: ${said}`);
       if (dice.oneIn(3)) {
         await world.administer(dice, `scoutfs archive stage --wait -r ${project.path}`);
       }
