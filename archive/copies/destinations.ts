@@ -17,6 +17,7 @@ import {
   survivable,
   TargetError,
 } from "../base/errors.ts";
+import { unreadable } from "../base/first_readable.ts";
 import type { Hashers } from "../base/hasher.ts";
 import { checkPack } from "../pack/check.ts";
 import {
@@ -36,6 +37,7 @@ import { tapesOf } from "../base/media.ts";
 import {
   type CheckObject,
   chunksOf,
+  isAtHand,
   sourceOf,
   type StoreBatch,
   type Target,
@@ -142,8 +144,33 @@ export class Destinations {
 
   /** `written` is awaited before the read-back. From its call on, the pack's bytes are not needed. */
   store(name: string, pack: SealedPack, written?: () => Promise<unknown>): Promise<Stored> {
+    return this.#store(name, pack, async (target) => {
+      const key = packKey(pack.id, await freeGeneration(target, pack));
+      return await storeVerified(target, key, pack, this.archive.hashers, written);
+    });
+  }
+
+  /**
+   * As `store`, of a copy that is missing, or bad at `badKey`. Other processes repair too, so one that has
+   * appeared there is taken if it reads back.
+   */
+  repair(name: string, pack: SealedPack, badKey: string | undefined): Promise<Stored> {
+    const { hashers } = this.archive;
+    return this.#store(name, pack, async (target) => {
+      const generation = await freeGeneration(target, pack);
+      const last = generation > 0 ? packKey(pack.id, generation - 1) : null;
+      if (last !== null && last !== badKey && isAtHand(target)) {
+        const failure = await checkCopy(target, last, pack, hashers).catch(unreadable);
+        if (failure === undefined) return last;
+      }
+      return await storeVerified(target, packKey(pack.id, generation), pack, hashers);
+    });
+  }
+
+  /** `store` returns the key of a copy that it has verified. */
+  #store(name: string, pack: SealedPack, store: (to: Target) => Promise<string>): Promise<Stored> {
     return this.#write(name, pack, async (target, id) => {
-      const key = await storeVerified(target, pack, this.archive.hashers, written);
+      const key = await store(target);
       await new LastStored(this.archive, target, id).advance(key);
       this.#recovered(name);
       return this.#verified(id, key);
@@ -153,7 +180,7 @@ export class Destinations {
   /** Adds the pack to a batch of the target. Afterwards its bytes are no longer needed. */
   append(name: string, batch: StoreBatch, pack: SealedPack): Promise<Unverified | FsError> {
     return this.#write(name, pack, async (target, id) => {
-      const key = await freeKey(target, pack);
+      const key = packKey(pack.id, await freeGeneration(target, pack));
       await batch.add(key, pack, checkOf(pack, this.archive.hashers));
       // Now, because the target may list the pack long before it is read back.
       await storeManifest(target, pack, key, await manifestOf(pack));
@@ -230,11 +257,11 @@ export class Destinations {
 }
 
 /** Keys that are taken belong to bad copies, or to tries that were interrupted. */
-async function freeKey(target: Target, pack: SealedPack): Promise<string> {
+async function freeGeneration(target: Target, pack: SealedPack): Promise<number> {
   const taken = await Array.fromAsync(target.list(packPrefix(pack.id)));
   let generation = 0;
   while (taken.includes(packKey(pack.id, generation))) generation++;
-  return packKey(pack.id, generation);
+  return generation;
 }
 
 /** It holds on to neither the pack's writer nor its buffers. */
@@ -252,11 +279,11 @@ const manifestOf = (pack: SealedPack): Promise<Uint8Array> =>
 /** Returns the key. */
 async function storeVerified(
   target: Target,
+  key: string,
   pack: SealedPack,
   hashers: Hashers,
   written?: () => Promise<unknown>,
 ): Promise<string> {
-  const key = await freeKey(target, pack);
   if (target.isCold) {
     await storeManifest(target, pack, key, await checkPack(chunksOf(pack), pack, hashers));
   }

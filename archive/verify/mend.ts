@@ -17,12 +17,12 @@ import { orderThaw } from "../read/thaw.ts";
 import { packPrefix } from "../pack/manifest.ts";
 import { requireOwned } from "../state/ownership.ts";
 import { type Copy, type PackRecord, recordOf } from "../state/pack_records.ts";
-import { INCOMPLETE } from "../state/queues.ts";
+import { FOREVER, INCOMPLETE } from "../state/queues.ts";
 import { stampForStaging } from "../state/stamp.ts";
 import { goodCopies, isWeak, stateOn } from "../copies/safety.ts";
 import { Tallier, Tallies } from "../copies/media.ts";
 import type { Target } from "../base/target.ts";
-import { inodesIn } from "../state/changes.ts";
+import { describeReadable } from "../state/inodes.ts";
 
 /** Of one pack, or of the catalog (`pack` is "catalog"), on one target. */
 export interface Finding {
@@ -178,7 +178,8 @@ export class Mending {
     if (failure !== null) return;
     const pack = { ...record, read: (into: Uint8Array, at: number) => file.read(into, at) };
     for (const finding of this.#with("bad")) {
-      const stored = await agent.destinations.store(finding.target, pack);
+      const badKey = copies.on(finding.target, record)?.key;
+      const stored = await agent.destinations.repair(finding.target, pack, badKey);
       if (stored instanceof FsError) continue;
       await copies.records.setCopy(record, stored.id, stored.copy);
       finding.result = "repaired";
@@ -206,9 +207,13 @@ export class Mending {
 export async function mendIncomplete(agent: Agent): Promise<boolean> {
   const failing = new Set<string>();
   let failure: FsError | undefined, hasRepaired = false;
-  for await (const infos of inodesIn(agent, INCOMPLETE)) {
+  for await (const entries of INCOMPLETE.walk(agent.volume, FOREVER)) {
     const copies = await Copies.of(agent);
-    for (const info of infos) {
+    for (const { ino } of entries) {
+      agent.signal.throwIfAborted();
+      // As it is at its turn: a batch can take hours, and other processes work on this queue too.
+      const [info] = await describeReadable(agent.volume, [ino]);
+      if (info === undefined || !INCOMPLETE.has(info)) continue;
       const record = await Promise.try(recordOf, info).catch(survivable);
       if (record instanceof FsError) failure ??= record;
       if (record === null || record instanceof FsError) continue;
