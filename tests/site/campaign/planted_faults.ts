@@ -25,6 +25,13 @@ export const PLANTED_FAULTS: Record<string, PlantedFault> = {
     symptom: /No space left on device|NT_STATUS_DISK_FULL|disk is full/,
     steps: ["loseBothTargets"],
   },
+  "reader-never-tried-again": {
+    file: "archive/stage/waits.ts",
+    right: "now + (isDone ? afterServing : pause)",
+    wrong: "now + (isDone ? afterServing : NaN)",
+    symptom: /no end in \d+ s: .*/,
+    steps: ["loseBothTargets"],
+  },
   "reclaim-ignores-points": {
     file: "archive/verify/live_set.ts",
     right: 'this.#add(knownPieces(record.ino, xattrs, " in the catalog"));',
