@@ -155,15 +155,19 @@ export class Destinations {
    * appeared there is taken if it reads back.
    */
   repair(name: string, pack: SealedPack, badKey: string | undefined): Promise<Stored> {
-    const { hashers } = this.archive;
+    const { clock, hashers } = this.archive;
     return this.#store(name, pack, async (target) => {
-      const generation = await freeGeneration(target, pack);
+      const generation = await freeGeneration(target, pack), { locks } = target;
       const last = generation > 0 ? packKey(pack.id, generation - 1) : null;
-      if (last !== null && last !== badKey && isAtHand(target)) {
-        const failure = await checkCopy(target, last, pack, hashers).catch(unreadable);
-        if (failure === undefined) return last;
+      const isMade = last !== null && last !== badKey && isAtHand(target) &&
+        await checkCopy(target, last, pack, hashers).catch(unreadable) === undefined;
+      if (!isMade) return await storeVerified(target, packKey(pack.id, generation), pack, hashers);
+      // A drain may have left it, whose locks lapse.
+      for await (const object of locks?.objects(last) ?? []) {
+        await object.extend(clock.now() + locks!.lockMs);
       }
-      return await storeVerified(target, packKey(pack.id, generation), pack, hashers);
+      // Its writer may have died before it was durable. A store that finds its key taken makes it so.
+      return await storeVerified(target, last, pack, hashers);
     });
   }
 

@@ -52,3 +52,20 @@ for (const [loss, lose] of Object.entries(LOSSES)) {
     }
   });
 }
+
+Deno.test("a copy that a dead repair has left is stored again under its key, and locked anew", async () => {
+  const y = await Yard.begin(["a", "b"]);
+  y.use("a", "b");
+  await LOSSES["a replaced target"](y, [await y.pack("f")]);
+  const [key] = y.places.a.packs(), steps: string[] = [], extended: unknown[] = [];
+  y.places.b.objects.set(key, y.places.a.objects.get(key)!);
+  const agent = agentOf(await y.open({ step: (what) => void steps.push(what) }));
+  async function* objects(key: string) {
+    yield { extend: (until: number) => extended.push([key, until]) };
+  }
+  Object.assign(agent.targets.get("b")!, { locks: { lockMs: 1000, objects } });
+  await mendIncomplete(agent);
+  assert.deepEqual(y.places.b.packs(), [key]);
+  assert.ok(steps.includes(`b: store ${key}`));
+  assert.deepEqual(extended, [[key, y.now + 1000]]);
+});
