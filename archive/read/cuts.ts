@@ -60,7 +60,7 @@ export class CutReader {
 
   /**
    * The cut's data. Ends with ESTALE unless all of it was of that version; null takes any. Ends with
-   * ENODATA at offline data.
+   * ENODATA at offline data, unless that is released between the check and the read.
    */
   async *read(file: Readable, dataVersion: bigint | null, cut: Cut) {
     const most = Math.min(CHUNK_BYTES, lengthOf(cut.ranges));
