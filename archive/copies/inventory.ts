@@ -210,15 +210,17 @@ export class PackInventory implements Disposable {
     return pack.facts = pack.record;
   }
 
-  /** Stores a copy and records it. Returns its key, or why there is none. */
+  /** Stores a copy, or takes one that is there, and records it. Returns its key, or why there is none. */
   async store(pack: InventoryPack, sealed: SealedPack & PackFacts, name: string) {
-    const { agent, copies: { records } } = this,
-      stored = await agent.destinations.store(name, sealed);
+    const { agent, copies, copies: { records } } = this, target = agent.targets.get(name)!;
+    const stored = await agent.destinations.repair(name, sealed, copies.on(name, pack.record)?.key);
     if (stored instanceof FsError) return stored;
     pack.facts = pack.record ??= await records.add(sealed);
     await records.setCopy(pack.record, stored.id, stored.copy);
-    pack.locations.push({ target: agent.targets.get(name)!, key: stored.copy.key });
-    return stored.copy.key;
+    const { key } = stored.copy;
+    const isListed = pack.locations.some((copy) => copy.target === target && copy.key === key);
+    if (!isListed) pack.locations.push({ target, key });
+    return key;
   }
 
   async manifestOf(pack: InventoryPack): Promise<Manifest> {

@@ -7,7 +7,9 @@
 
 import { EINVAL, EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
+import { inFlight } from "../base/in_flight.ts";
 import { requireMemory } from "../base/memory.ts";
+import { isAtHand } from "../base/target.ts";
 import { type InventoryPack, PackInventory } from "../copies/inventory.ts";
 import { verifyCopy, whileLabelled } from "../copies/copy_checks.ts";
 import { locationsOf, packsOn } from "../copies/listing.ts";
@@ -70,6 +72,8 @@ export interface Drained {
   readonly bytes: number;
   readonly left: readonly Left[];
 }
+
+const PACKS_AT_ONCE = 4;
 
 const NO_WHOLE_COPY = "run `scoutfs archive verify`, which repairs it or puts its readable files " +
   "into new packs. Delete the files that have no other copy. `reclaim` removes the pack after " +
@@ -190,26 +194,46 @@ class Drain {
     const removing = new Set((await new Condemned(agent).list("removing")).map(({ id }) => id));
     const lastNr = (await POINTS.numbers(agent.targets.get(this.name)!)).at(-1);
     agent.monitor.expected = { files: this.packs.length, bytes: amountOf(this.packs).bytes };
-    for (const pack of this.packs) {
+    await this.#forEach(this.packs, async (pack) => {
       const move = () => removing.has(pack.id) ? this.#leaveToReclaim(pack) : this.#move(pack);
       if (await this.#attemptOn(pack, move)) moved.push(pack);
       agent.monitor.done.copied.files++;
       agent.monitor.done.copied.bytes += pack.facts?.size ?? 0;
-    }
+    });
     if (this.keeps) {
       await agent.volume.sync();
       return { ...amountOf(moved), left: this.#left };
     }
     await writeFreshPoint(agent);
     await this.#saveOnTapes();
-    for (const pack of moved) {
+    await this.#forEach(moved, async (pack) => {
       if (await this.#attemptOn(pack, () => this.#remove(pack))) removed.push(pack);
-    }
+    });
     // The keeper may merge and remove points under the first try.
     const again = (e: unknown) => isLost(e) ? this.#movePoints() : Promise.reject(e);
     await this.#attempt("catalog", () => this.#movePoints().catch(again));
     await this.#lookAgain(lastNr);
     return { ...amountOf(removed), left: this.#left };
+  }
+
+  /**
+   * Also for the packs that `work` adds. The first goes alone, so that a target which fails every
+   * request is found out by one.
+   */
+  async #forEach(packs: InventoryPack[], work: (pack: InventoryPack) => Promise<void>) {
+    for (let from = 0, to = 1; from < packs.length; from = to, to = packs.length) {
+      const turn = packs.slice(from, to);
+      await inFlight(this.#atOnce(turn), turn, work);
+    }
+  }
+
+  /** A pack spends most of its time waiting for disks and servers. Cartridges need them in order. */
+  #atOnce(packs: readonly InventoryPack[]): number {
+    const { targets, spool } = this.agent;
+    if ([this.name, ...this.to].some((name) => targets.get(name)!.media !== undefined)) return 1;
+    const largest = packs.reduce((most, { facts }) => Math.max(most, facts?.size ?? 1), 1);
+    // The other half of the spool is for the agent.
+    return Math.max(1, Math.min(PACKS_AT_ONCE, Math.floor(spool.freeBytes() / 2 / largest)));
   }
 
   /** An agent with the old configuration goes on storing there, and releases those files. */
@@ -253,10 +277,11 @@ class Drain {
   async #copy(pack: InventoryPack): Promise<void> {
     const { inventory, inventory: { copies }, agent } = this;
     const facts = pack.facts ?? await inventory.learnFacts(pack);
-    // Copies that an interrupted drain stored, and whose records a crash took back.
+    // Copies that an interrupted drain stored, and whose records a crash took back. `store` takes those
+    // that are at hand.
     for (const { target, target: { name }, key } of pack.locations) {
       const isRecorded = copies.on(name, pack.record)?.key === key;
-      if (isRecorded || !this.#lacking(pack).includes(name)) continue;
+      if (isRecorded || isAtHand(target) || !this.#lacking(pack).includes(name)) continue;
       const record = await inventory.ensureRecord(pack);
       await verifyCopy(copies, record, { target, key }).catch(survivable);
     }

@@ -258,3 +258,49 @@ Deno.test("a destination that misreads for a while does not get every pack a sec
   assert.equal(y.places.b.packs().length, 7, "only the first pack is there twice");
   assert.deepEqual(await y.textsAt(), textsOf(...names));
 });
+
+Deno.test("four packs move at once, or as many as half of the spool holds", async () => {
+  for (const [room, expected] of [[100, 4], [5, 2], [1, 1]]) {
+    const y = await Yard.begin(["a", "b"]), names = [..."stuvwxyz"];
+    y.use("a");
+    for (const name of names) await y.pack(name);
+    await y.release();
+    y.use("b");
+    y.spoolBytes = room * y.places.a.objects.get(y.places.a.packs()[0])!.length;
+    let storing = 0, most = 0;
+    const allHaveBegun = Promise.withResolvers<void>();
+    const slowStores: Step = async (what) => {
+      if (!what.startsWith("b: store packs")) return;
+      const isFirst = most === 0;
+      most = Math.max(most, ++storing);
+      if (most === expected) allHaveBegun.resolve();
+      if (!isFirst) await allHaveBegun.promise;
+      // Gives one too many the time to begin.
+      await new Promise((resolve) => setTimeout(resolve, 20));
+      storing--;
+    };
+    const { left, packs } = await drained(y, {}, slowStores);
+    assert.deepEqual([most, left, packs, y.places.a.packs()], [expected, [], names.length, []]);
+    assert.deepEqual(await y.texts(), textsOf(...names));
+  }
+});
+
+Deno.test("a copy that a dead drain has left is made durable and locked before the old one goes", async () => {
+  const y = await Yard.begin(["a", "b"]);
+  y.use("a");
+  await y.pack("x");
+  y.use("b");
+  const [key] = y.places.a.packs(), steps: string[] = [];
+  y.places.b.objects.set(key, y.places.a.objects.get(key)!);
+  const archive = await y.open({ step: (what) => void steps.push(what) });
+  async function* objects(key: string) {
+    yield { extend: () => steps.push(`b: lock ${key}`) };
+  }
+  Object.assign(archive.targets.get("b")!, { locks: { lockMs: 1000, objects } });
+  assert.deepEqual((await drain(archive, { target: "a" }))!.left, []);
+  assert.deepEqual(y.places.b.packs(), [key]);
+  assert.deepEqual(
+    steps.filter((what) => /^.: (lock|store|remove) packs/.test(what)),
+    [`b: lock ${key}`, `b: store ${key}`, `a: remove ${key}`],
+  );
+});
