@@ -202,12 +202,18 @@ export class Mending {
 
 /**
  * Makes the copies that are known to be missing or bad, and returns whether it has made any. A record that
- * is not understood fails it last.
+ * is not understood fails it last. `records`: batches of the only ones to look at.
  */
-export async function mendIncomplete(agent: Agent): Promise<boolean> {
+export async function mendIncomplete(
+  agent: Agent,
+  records: AsyncIterable<readonly { readonly ino: number }[]> = INCOMPLETE.walk(
+    agent.volume,
+    FOREVER,
+  ),
+): Promise<boolean> {
   const failing = new Set<string>();
   let failure: FsError | undefined, hasRepaired = false;
-  for await (const entries of INCOMPLETE.walk(agent.volume, FOREVER)) {
+  for await (const entries of records) {
     const copies = await Copies.of(agent);
     for (const { ino } of entries) {
       agent.signal.throwIfAborted();

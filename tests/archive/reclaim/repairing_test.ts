@@ -1,6 +1,7 @@
 /** The keeper's jobs and the commands all repair packs, also at the same time. */
 
 import assert from "node:assert/strict";
+import { copyFiles, releaseFiles } from "../../../archive/agent/commands.ts";
 import { Copies } from "../../../archive/copies/copies.ts";
 import { agentOf } from "../../../archive/copies/destinations.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
@@ -69,3 +70,18 @@ Deno.test("a copy that a dead repair has left is stored again under its key, and
   assert.ok(steps.includes(`b: store ${key}`));
   assert.deepEqual(extended, [[key, y.now + 1000]]);
 });
+
+for (const [name, command] of Object.entries({ copy: copyFiles, release: releaseFiles })) {
+  Deno.test(`${name} repairs the packs of its files, and leaves the others to the agent`, async () => {
+    const y = await Yard.begin(["a", "b"]);
+    y.use("a", "b");
+    const packs = [await y.pack("f"), await y.pack("g"), await y.pack("h")];
+    await LOSSES["a replaced target"](y, packs);
+    const told: string[] = [], roots = [y.disk.tree().get("g")!.ino];
+    await command(await y.open(), roots, { wait: true, dryRun: false }, (o) => told.push(o.result));
+    assert.deepEqual(told, [name === "copy" ? "already" : "done"]);
+    assert.deepEqual(packs.map((pack) => y.has(pack, "b")), [false, true, false]);
+    await repair(y);
+    assert.deepEqual(packs.map((pack) => y.has(pack, "b")), [true, true, true]);
+  });
+}
