@@ -109,7 +109,7 @@ async function* packsToMend(agent: Agent, roots: readonly number[]) {
     const { records } = await Copies.of(agent);
     const pieces = files.flatMap(({ info }) => stampedPieces(info.xattrs));
     const ids = new Set(pieces.map(({ piece }) => piece.pack));
-    // One that is not understood fails its own files afterwards.
+    // The copier reports one that is not understood.
     const found = await Promise.all([...ids].map((id) => records.get(id).catch(survivable)));
     yield found.filter((record): record is PackRecord => record !== null && "copies" in record);
   }

@@ -93,6 +93,8 @@ export interface Target extends Disposable {
   /** For `init`: makes the place if need be, and proves that it keeps the promises above. */
   prepare(): Promise<void>;
   store(key: string, source: Source): Promise<void>;
+  /** Makes an object durable whose writer may have died. Only where one can be seen before it is. */
+  sync?(key: string): Promise<void>;
   /** Null if it has less room than that, or cannot have one now. `store` may still work, or tells why not. */
   beginDraft?(roomBytes: number): Promise<Draft | null>;
   /** Only of a target that is slow if each pack is stored and read back by itself. */

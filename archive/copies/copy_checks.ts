@@ -114,6 +114,18 @@ export async function markLostOnTapes(archive: Archive, target: Target): Promise
   });
 }
 
+/**
+ * Call it before recording a copy that was found and not stored. Its writer may have died before it was
+ * durable, or a drain may have left it, whose locks lapse.
+ */
+export async function secureFound({ clock }: Archive, { target, key }: CopyLocation) {
+  const { locks } = target;
+  await target.sync?.(key);
+  for await (const object of locks?.objects(key) ?? []) {
+    await object.extend(clock.now() + locks!.lockMs);
+  }
+}
+
 /** Only where the target answers. One that is away, or a cartridge, has an alert of its own. */
 async function noteFailure(copies: Copies, record: PackRecord, { target, key }: CopyLocation) {
   const { archive, records } = copies, targetId = await requireOwned(archive, target.name);
@@ -148,8 +160,10 @@ export async function verifyCopy(
   const fresh = await records.reread(record.id), known = copies.on(name, fresh);
   if (fresh === null || known?.key !== copies.on(name, record)?.key) return found;
   const id = copies.ids.get(name)!;
-  const note = (state: Copy["state"]) =>
-    records.setCopy(record, id, { key, state, at: archive.clock.now() });
+  const note = async (state: Copy["state"]) => {
+    if (known?.key !== key) await secureFound(archive, location);
+    await records.setCopy(record, id, { key, state, at: archive.clock.now() });
+  };
   if (known !== undefined) record.copies.set(id, known);
   if (found === "contents") await note("verified");
   else if (known === undefined) {

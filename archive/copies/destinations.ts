@@ -44,7 +44,7 @@ import {
 } from "../base/target.ts";
 import { SpaceClaims } from "../base/space_claims.ts";
 import { together } from "../base/together.ts";
-import { checkCopy, markLostOnTapes, readBack } from "./copy_checks.ts";
+import { checkCopy, markLostOnTapes, readBack, secureFound } from "./copy_checks.ts";
 
 const FIRST_PAUSE_MS = 2000;
 /** A target that lies or lets nothing be read keeps a useless pack of each try; one that refuses, none. */
@@ -137,48 +137,50 @@ export class Destinations {
 
   /** As `reach`, but not during the pause after a store that failed. */
   async writable(name: string): Promise<string | FsError> {
-    const trouble = this.#troubles.get(name);
-    const pauses = trouble && Math.abs(this.archive.clock.now() - trouble.at) < trouble.pauseMs;
-    return pauses ? trouble.error : await this.reach(name);
+    return this.#pauseOf(name)?.error ?? await this.reach(name);
+  }
+
+  #pauseOf(name: string): Trouble | undefined {
+    const trouble = this.#troubles.get(name), now = this.archive.clock.now();
+    return trouble && Math.abs(now - trouble.at) < trouble.pauseMs ? trouble : undefined;
   }
 
   /** `written` is awaited before the read-back. From its call on, the pack's bytes are not needed. */
   store(name: string, pack: SealedPack, written?: () => Promise<unknown>): Promise<Stored> {
-    return this.#store(name, pack, async (target) => {
+    return this.#write(name, pack, async (target, id) => {
       const key = packKey(pack.id, await freeGeneration(target, pack));
-      return await storeVerified(target, key, pack, this.archive.hashers, written);
+      return await this.#storeAt(target, id, key, pack, written);
     });
   }
 
   /**
    * As `store`, of a copy that is missing, or bad at `badKey`. Other processes repair too, so one that has
-   * appeared there is taken if it reads back.
+   * appeared there is taken if it reads back. That one may be old, so it does not count as stored last.
    */
   repair(name: string, pack: SealedPack, badKey: string | undefined): Promise<Stored> {
-    const { clock, hashers } = this.archive;
-    return this.#store(name, pack, async (target) => {
-      const generation = await freeGeneration(target, pack), { locks } = target;
+    return this.#write(name, pack, async (target, id) => {
+      const generation = await freeGeneration(target, pack);
       const last = generation > 0 ? packKey(pack.id, generation - 1) : null;
       const isMade = last !== null && last !== badKey && isAtHand(target) &&
-        await checkCopy(target, last, pack, hashers).catch(unreadable) === undefined;
-      if (!isMade) return await storeVerified(target, packKey(pack.id, generation), pack, hashers);
-      // A drain may have left it, whose locks lapse.
-      for await (const object of locks?.objects(last) ?? []) {
-        await object.extend(clock.now() + locks!.lockMs);
-      }
-      // Its writer may have died before it was durable. A store that finds its key taken makes it so.
-      return await storeVerified(target, last, pack, hashers);
+        await checkCopy(target, last, pack, this.archive.hashers).catch(unreadable) === undefined;
+      if (!isMade) return await this.#storeAt(target, id, packKey(pack.id, generation), pack);
+      await secureFound(this.archive, { target, key: last });
+      this.#recovered(name);
+      return this.#verified(id, last);
     });
   }
 
-  /** `store` returns the key of a copy that it has verified. */
-  #store(name: string, pack: SealedPack, store: (to: Target) => Promise<string>): Promise<Stored> {
-    return this.#write(name, pack, async (target, id) => {
-      const key = await store(target);
-      await new LastStored(this.archive, target, id).advance(key);
-      this.#recovered(name);
-      return this.#verified(id, key);
-    });
+  async #storeAt(
+    to: Target,
+    id: string,
+    key: string,
+    pack: SealedPack,
+    written?: () => Promise<unknown>,
+  ) {
+    await storeVerified(to, key, pack, this.archive.hashers, written);
+    await new LastStored(this.archive, to, id).advance(key);
+    this.#recovered(to.name);
+    return this.#verified(id, key);
   }
 
   /** Adds the pack to a batch of the target. Afterwards its bytes are no longer needed. */
@@ -250,8 +252,9 @@ export class Destinations {
     const line = `pack ${pack} does not read back as it was written: ${cause.message}`;
     const error = lies ? new TargetError(name, "unavailable", line) : cause;
     const doubled = 2 * (this.#troubles.get(name)?.pauseMs ?? FIRST_PAUSE_MS / 2);
+    // A store that fails during a pause began before it, and has met the same fault.
     const pauseMs = Math.min(
-      doubled,
+      this.#pauseOf(name)?.pauseMs ?? doubled,
       MAX_PAUSE_MS[lies || cause instanceof ReadBackError ? "lying" : "refusing"],
     );
     this.#troubles.set(name, { error, at: clock.now(), pauseMs });
@@ -280,14 +283,13 @@ const manifestOf = (pack: SealedPack): Promise<Uint8Array> =>
     return bytes;
   });
 
-/** Returns the key. */
 async function storeVerified(
   target: Target,
   key: string,
   pack: SealedPack,
   hashers: Hashers,
   written?: () => Promise<unknown>,
-): Promise<string> {
+): Promise<void> {
   if (target.isCold) {
     await storeManifest(target, pack, key, await checkPack(chunksOf(pack), pack, hashers));
   }
@@ -309,7 +311,6 @@ async function storeVerified(
     const manifest = await readBack(target, key, pack, hashers);
     await storeManifest(target, pack, key, manifest);
   }
-  return key;
 }
 
 async function storeManifest(target: Target, pack: SealedPack, key: string, manifest: Uint8Array) {

@@ -9,7 +9,6 @@ import { EINVAL, EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { inFlight } from "../base/in_flight.ts";
 import { requireMemory } from "../base/memory.ts";
-import { isAtHand } from "../base/target.ts";
 import { type InventoryPack, PackInventory } from "../copies/inventory.ts";
 import { verifyCopy, whileLabelled } from "../copies/copy_checks.ts";
 import { locationsOf, packsOn } from "../copies/listing.ts";
@@ -227,11 +226,15 @@ class Drain {
     }
   }
 
-  /** A pack spends most of its time waiting for disks and servers. Cartridges need them in order. */
+  /**
+   * A pack spends most of its time waiting for disks and servers. Tapes need them in order, and
+   * any tape may become a source or a destination.
+   */
   #atOnce(packs: readonly InventoryPack[]): number {
-    const { targets, spool } = this.agent;
-    if ([this.name, ...this.to].some((name) => targets.get(name)!.media !== undefined)) return 1;
-    const largest = packs.reduce((most, { facts }) => Math.max(most, facts?.size ?? 1), 1);
+    const { targets, spool, policy } = this.agent;
+    if (targets.values().some(({ media }) => media !== undefined)) return 1;
+    const sizes = packs.values().map(({ facts }) => facts?.size ?? policy.packBytes);
+    const largest = sizes.reduce((a, b) => Math.max(a, b));
     // The other half of the spool is for the agent.
     return Math.max(1, Math.min(PACKS_AT_ONCE, Math.floor(spool.freeBytes() / 2 / largest)));
   }
@@ -277,11 +280,10 @@ class Drain {
   async #copy(pack: InventoryPack): Promise<void> {
     const { inventory, inventory: { copies }, agent } = this;
     const facts = pack.facts ?? await inventory.learnFacts(pack);
-    // Copies that an interrupted drain stored, and whose records a crash took back. `store` takes those
-    // that are at hand.
+    // Copies that an interrupted drain stored, and whose records a crash took back.
     for (const { target, target: { name }, key } of pack.locations) {
       const isRecorded = copies.on(name, pack.record)?.key === key;
-      if (isRecorded || isAtHand(target) || !this.#lacking(pack).includes(name)) continue;
+      if (isRecorded || !this.#lacking(pack).includes(name)) continue;
       const record = await inventory.ensureRecord(pack);
       await verifyCopy(copies, record, { target, key }).catch(survivable);
     }
@@ -355,9 +357,10 @@ class Drain {
     if (!this.keeps) return this.#waits(pack, reason);
     for await (const _ of filesIn(agent.volume, pack.id)) return this.#waits(pack, reason);
     for (const [id] of await this.#listEditions(pack, this.name)) {
-      if (this.packs.some((known) => known.id === id)) continue;
       const record = await inventory.copies.records.reread(id);
       const locations = await locationsOf(inventory.listed.map((n) => agent.targets.get(n)!), id);
+      // Only now, since another edition may have found the same one meanwhile.
+      if (this.packs.some((known) => known.id === id)) continue;
       this.packs.push({ ...inventory.get(id), record, facts: record, locations });
     }
     return false;

@@ -235,12 +235,20 @@ export class DirectoryTarget implements RemovableTarget {
   }
 
   async #publish(temporary: string, key: string): Promise<void> {
-    const path = this.#pathOf(key), directories = await this.#makeDirectories(key);
+    const path = this.#pathOf(key);
+    await this.#makeDirectories(key);
     const rename = () => giveName(temporary, path).catch(except(EEXIST));
     const named = await this.#call("write", path, rename);
     // Also where it exists: whoever stored it may have died before this.
-    for (const directory of directories) await this.#call("sync", directory, syncDirectory);
+    await this.sync(key);
     if (named === null) throw new TargetError(this.name, "exists", `${path} exists already`);
+  }
+
+  /** A file is synced before it gets its name, so only the directories are left. */
+  async sync(key: string): Promise<void> {
+    for (const directory of this.#directoriesTo(key).reverse()) {
+      await this.#call("sync", directory, syncDirectory);
+    }
   }
 
   async #fill(file: DiskFile, path: string, source: Source): Promise<void> {
@@ -261,15 +269,17 @@ export class DirectoryTarget implements RemovableTarget {
     await this.#call("write", path, () => file.sync().then(() => file.close()), source.size);
   }
 
-  /** Returns the directories that lead to `key`, the root last. */
-  async #makeDirectories(key: string): Promise<string[]> {
-    const paths = [this.root];
-    for (const name of key.split("/").slice(0, -1)) {
-      const make = () => Deno.mkdir(`${paths[0]}/${name}`, { mode: 0o700 }).catch(except(EEXIST));
-      await this.#call("write to", paths[0], make);
-      paths.unshift(`${paths[0]}/${name}`);
+  /** The root first. */
+  #directoriesTo(key: string): string[] {
+    return key.split("/").map((_, i, names) => [this.root, ...names.slice(0, i)].join("/"));
+  }
+
+  async #makeDirectories(key: string): Promise<void> {
+    const paths = this.#directoriesTo(key);
+    for (let i = 1; i < paths.length; i++) {
+      const make = () => Deno.mkdir(paths[i], { mode: 0o700 }).catch(except(EEXIST));
+      await this.#call("write to", paths[i - 1], make);
     }
-    return paths;
   }
 
   /** Removes what crashes and outages have left half written. */

@@ -115,6 +115,10 @@ export class EncodedTarget implements RemovableTarget {
     return keys;
   }
 
+  async sync(key: string): Promise<void> {
+    await this.inner.sync?.(key);
+  }
+
   /** The keys are tried first, so that a target is not made for nothing. */
   async prepare(): Promise<void> {
     using resources = new DisposableStack();

@@ -284,23 +284,3 @@ Deno.test("four packs move at once, or as many as half of the spool holds", asyn
     assert.deepEqual(await y.texts(), textsOf(...names));
   }
 });
-
-Deno.test("a copy that a dead drain has left is made durable and locked before the old one goes", async () => {
-  const y = await Yard.begin(["a", "b"]);
-  y.use("a");
-  await y.pack("x");
-  y.use("b");
-  const [key] = y.places.a.packs(), steps: string[] = [];
-  y.places.b.objects.set(key, y.places.a.objects.get(key)!);
-  const archive = await y.open({ step: (what) => void steps.push(what) });
-  async function* objects(key: string) {
-    yield { extend: () => steps.push(`b: lock ${key}`) };
-  }
-  Object.assign(archive.targets.get("b")!, { locks: { lockMs: 1000, objects } });
-  assert.deepEqual((await drain(archive, { target: "a" }))!.left, []);
-  assert.deepEqual(y.places.b.packs(), [key]);
-  assert.deepEqual(
-    steps.filter((what) => /^.: (lock|store|remove) packs/.test(what)),
-    [`b: lock ${key}`, `b: store ${key}`, `a: remove ${key}`],
-  );
-});

@@ -4,6 +4,10 @@ import assert from "node:assert/strict";
 import { copyFiles, releaseFiles } from "../../../archive/agent/commands.ts";
 import { Copies } from "../../../archive/copies/copies.ts";
 import { agentOf } from "../../../archive/copies/destinations.ts";
+import { drain } from "../../../archive/reclaim/drain.ts";
+import type { Archive } from "../../../archive/state/home.ts";
+import { LastStored, NO_PACK } from "../../../archive/state/last_stored.ts";
+import { verify } from "../../../archive/verify/verify.ts";
 import { initArchive } from "../../../archive/state/ownership.ts";
 import { mendIncomplete, queueWeakPacks } from "../../../archive/verify/mend.ts";
 import type { Step } from "../model/volume.ts";
@@ -54,21 +58,56 @@ for (const [loss, lose] of Object.entries(LOSSES)) {
   });
 }
 
-Deno.test("a copy that a dead repair has left is stored again under its key, and locked anew", async () => {
+/** Each comes upon the copy on `b`, of which the record knows nothing. */
+const FINDERS: Record<string, (archive: Archive) => Promise<unknown>> = {
+  repair: (archive) => mendIncomplete(agentOf(archive)),
+  verify: (archive) => verify(archive, { dryRun: false }, () => {}),
+  drain: (archive) => drain(archive, { target: "a", to: ["b"], keep: true }),
+};
+
+for (const [name, find] of Object.entries(FINDERS)) {
+  Deno.test(`${name} syncs and locks a copy that a dead process has left, and stores none`, async () => {
+    const y = await Yard.begin(["a", "b"]);
+    y.use("a", "b");
+    const pack = await y.pack("f");
+    await LOSSES["a replaced target"](y, [pack]);
+    const [key] = y.places.a.packs(), steps: string[] = [];
+    y.places.b.objects.set(key, y.places.a.objects.get(key)!);
+    const archive = await y.open({ step: (what) => void steps.push(what) });
+    const target = archive.targets.get("b")!, id = (await Copies.of(archive)).ids.get("b")!;
+    async function* objects(key: string) {
+      yield { extend: (until: number) => steps.push(`b: lock ${key} for ${until - y.now}`) };
+    }
+    const sync = (key: string) => steps.push(`b: sync ${key}`);
+    Object.assign(target, { sync, locks: { lockMs: 1000, objects } });
+    const last = new LastStored(archive, target, id);
+    await last.set(NO_PACK);
+    await find(archive);
+    assert.deepEqual(
+      steps.filter((what) => /^b: (lock|store|sync) packs/.test(what)),
+      [`b: sync ${key}`, `b: lock ${key} for 1000`],
+    );
+    const copies = await Copies.of(archive);
+    assert.deepEqual(copies.verifiedOn(await copies.records.get(pack)), ["a", "b"]);
+    // The copy may be older than a backup of the target, whose return would then go unseen.
+    if (name !== "verify") assert.equal(await last.get(), NO_PACK);
+  });
+}
+
+Deno.test("stores that one outage fails at once make the target pause once", async () => {
   const y = await Yard.begin(["a", "b"]);
   y.use("a", "b");
-  await LOSSES["a replaced target"](y, [await y.pack("f")]);
-  const [key] = y.places.a.packs(), steps: string[] = [], extended: unknown[] = [];
-  y.places.b.objects.set(key, y.places.a.objects.get(key)!);
-  const agent = agentOf(await y.open({ step: (what) => void steps.push(what) }));
-  async function* objects(key: string) {
-    yield { extend: (until: number) => extended.push([key, until]) };
-  }
-  Object.assign(agent.targets.get("b")!, { locks: { lockMs: 1000, objects } });
-  await mendIncomplete(agent);
-  assert.deepEqual(y.places.b.packs(), [key]);
-  assert.ok(steps.includes(`b: store ${key}`));
-  assert.deepEqual(extended, [[key, y.now + 1000]]);
+  const id = await y.pack("f"), bytes = y.places.a.objects.get(y.keyOf(id))!;
+  const step: Step = (what) => void (y.places.b.fault = /^b: \w+ packs/.test(what) ? "away" : null);
+  const agent = agentOf(await y.open({ step })), { destinations } = agent;
+  const record = (await (await Copies.of(agent)).records.get(id))!;
+  const pack = { ...record, read: (into: Uint8Array) => Promise.resolve(into.set(bytes)) };
+  const results = await Promise.all([1, 2, 3, 4].map(() => destinations.store("b", pack)));
+  assert.ok(results.every((result) => result instanceof Error));
+  y.now += 1999;
+  assert.ok(await destinations.writable("b") instanceof Error);
+  y.now += 1;
+  assert.equal(typeof await destinations.writable("b"), "string");
 });
 
 for (const [name, command] of Object.entries({ copy: copyFiles, release: releaseFiles })) {
@@ -85,3 +124,17 @@ for (const [name, command] of Object.entries({ copy: copyFiles, release: release
     assert.deepEqual(packs.map((pack) => y.has(pack, "b")), [true, true, true]);
   });
 }
+
+Deno.test("a store that timed out but arrived is taken, and the target's alert ends", async () => {
+  const y = await Yard.begin(["a", "b"]);
+  y.use("a", "b");
+  await LOSSES["a replaced target"](y, [await y.pack("f")]);
+  const agent = agentOf(await y.open());
+  y.places.b.fault = "timeout";
+  await mendIncomplete(agent);
+  assert.ok(agent.monitor.alerts.has("target b"));
+  y.places.b.fault = null;
+  y.now += 2000;
+  assert.ok(await mendIncomplete(agent));
+  assert.deepEqual([y.places.b.packs().length, agent.monitor.alerts.has("target b")], [1, false]);
+});
