@@ -4,12 +4,9 @@
  */
 
 import { SM_SIZE } from "../../format/constants.ts";
-import { mendIncomplete } from "../verify/mend.ts";
-import { survivable } from "../base/errors.ts";
+import { mendPacksOf } from "../verify/mend.ts";
 import type { Archive } from "../state/home.ts";
-import type { PackRecord } from "../state/pack_records.ts";
 import { FOREVER, INCOMPLETE, START } from "../state/queues.ts";
-import { stampedPieces } from "../state/stamp.ts";
 import { Copier } from "../copy/copier.ts";
 import { Copies } from "../copies/copies.ts";
 import { catchUp } from "../copy/copy_pass.ts";
@@ -102,31 +99,21 @@ const command =
     });
   };
 
-/** The records of the files' packs, if any pack lacks a copy. All such packs can be weeks of work. */
-async function* packsToMend(agent: Agent, roots: readonly number[]) {
-  if ((await INCOMPLETE.head(agent.volume, FOREVER, START)).length === 0) return;
-  for await (const files of filesOf(agent, roots)) {
-    const { records } = await Copies.of(agent);
-    const pieces = files.flatMap(({ info }) => stampedPieces(info.xattrs));
-    const ids = new Set(pieces.map(({ piece }) => piece.pack));
-    // The copier reports one that is not understood.
-    const found = await Promise.all([...ids].map((id) => records.get(id).catch(survivable)));
-    yield found.filter((record): record is PackRecord => record !== null && "copies" in record);
-  }
+async function mendPacksBelow(agent: Agent, roots: readonly number[]): Promise<void> {
+  const incomplete = await INCOMPLETE.head(agent.volume, FOREVER, START);
+  if (incomplete.length > 0) await mendPacksOf(agent, filesOf(agent, roots));
 }
 
 async function copyNow(agent: Agent, roots: readonly number[], tell: Tell): Promise<void> {
   await catchUp(agent);
-  await mendIncomplete(agent, packsToMend(agent, roots));
+  await mendPacksBelow(agent, roots);
   const committedSeq = await agent.volume.committedSeq(), extended = agent.monitor.extendedPacks;
   await using copier = new Copier(agent, tell);
   for await (const files of filesOf(agent, roots, tell)) {
     await copier.add(files, await Copies.of(agent), committedSeq);
   }
   await copier.packs.finish();
-  if (agent.monitor.extendedPacks > extended) {
-    await mendIncomplete(agent, packsToMend(agent, roots));
-  }
+  if (agent.monitor.extendedPacks > extended) await mendPacksBelow(agent, roots);
 }
 
 /** The files that have a stamp but not yet all of their copies. */

@@ -27,6 +27,7 @@ import {
   lookForDropped,
   lookForWeakPacks,
   mend,
+  mendForSpace,
   point,
   recordGrowth,
   step,
@@ -61,6 +62,10 @@ function lockPauseOf({ targets }: Agent): number {
   const lockMs = Math.min(...targets.values().map(({ locks }) => locks?.lockMs ?? Infinity));
   return Math.min(lockMs / LOOKS_PER_LOCK, UPKEEP_MS);
 }
+
+/** Packs that cannot be repaired now are no failure of the job, and are read again each time. */
+const repairPause = (hasRepaired: boolean, tookMs: number): number =>
+  CHORES_MS + (hasRepaired ? 0 : FAILURE_REST * tookMs);
 
 /** A step that goes on after some failures, whose alerts begin with its name. It has failed all the same. */
 function upkeep(name: string, work: (agent: Agent) => Promise<unknown>) {
@@ -98,6 +103,7 @@ class Keeper {
   #hasReleased = false;
   #hasCopied = false;
   #hasRepaired = false;
+  #hasRepairedForSpace = false;
   #writtenAtPass = 0;
   /** A point was tried since the index was last brought up to date. */
   #hasNewPoint = false;
@@ -133,6 +139,13 @@ class Keeper {
         run: (agent) => this.#copy(agent),
         pauseMs: (agent, took) => this.#copyPause(agent, took),
       },
+      {
+        ...step("repairing for space", async (agent) => {
+          this.#hasRepairedForSpace = await mendForSpace(agent, () => pressure.isUrgent);
+        }),
+        pauseMs: (_, took) =>
+          pressure.isUrgent ? repairPause(this.#hasRepairedForSpace, took) : Infinity,
+      },
       { ...step("watching the space", (agent) => pressure.look(agent)), pauseMs: SPACE_MS },
       {
         ...step("looking for files to release", (agent) => forecaster.search(agent)),
@@ -156,8 +169,7 @@ class Keeper {
       {
         name: "repairing",
         run: async (agent) => this.#hasRepaired = await mend(agent),
-        // Packs that cannot be repaired now are no failure of the job, and are read again each time.
-        pauseMs: (_, took) => CHORES_MS + (this.#hasRepaired ? 0 : FAILURE_REST * took),
+        pauseMs: (_, took) => repairPause(this.#hasRepaired, took),
       },
       // While a target is away, it looks at each pack that lacks a copy there.
       { ...lookForWeakPacks, pauseMs: (_, took) => WEAK_PACKS_MS + 9 * took },

@@ -6,7 +6,7 @@ import { freePreallocated } from "../query/preallocation.ts";
 import { enforceQuotas } from "../query/quota/enforce.ts";
 import { followChanges, recordStorage } from "../verify/following.ts";
 import { extendLocksIfDue, relockUnmarked } from "../reclaim/locks.ts";
-import { mendIncomplete, queueWeakPacks } from "../verify/mend.ts";
+import { mendIncomplete, mendPacksOf, queueWeakPacks } from "../verify/mend.ts";
 import { watchCatalog } from "../verify/mend_catalog.ts";
 import { reconcileIfDue } from "../verify/reconcile.ts";
 import type { Archive } from "../state/home.ts";
@@ -16,6 +16,8 @@ import { hasPins } from "../state/pins.ts";
 import { requeueChanged } from "../copy/requeue.ts";
 import { noteDropped } from "../restore/dropped.ts";
 import { watchDamagedFiles } from "../copies/health.ts";
+import { survey } from "../copies/survey.ts";
+import { FOREVER, RELEASABLE } from "../state/queues.ts";
 
 /** Between two looks at the targets, the incomplete packs and the requests to stage. */
 export const CHORES_MS = 10_000;
@@ -61,6 +63,21 @@ export async function mend(agent: Agent): Promise<boolean> {
   );
   await attempt(agent, "comparing the records with the targets", () => reconcileIfDue(agent, ids));
   return await attempt(agent, "repairing", () => mendIncomplete(agent)) ?? false;
+}
+
+/**
+ * An online file that has lost a copy cannot be released. Its pack is among the newest, and so comes
+ * last in `mend`. Returns whether it has made any copy.
+ */
+export function mendForSpace(agent: Agent, isNeeded: () => boolean): Promise<boolean> {
+  async function* nextToRelease() {
+    if (!isNeeded()) return;
+    for await (const entries of RELEASABLE.walk(agent.volume, FOREVER)) {
+      yield (await survey(agent, entries)).files;
+      if (!isNeeded()) return;
+    }
+  }
+  return mendPacksOf(agent, nextToRelease());
 }
 
 /** The targets are extended side by side, so that one that hangs lets no other's locks lapse. */

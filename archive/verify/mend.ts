@@ -18,7 +18,7 @@ import { packPrefix } from "../pack/manifest.ts";
 import { requireOwned } from "../state/ownership.ts";
 import { type Copy, type PackRecord, recordOf } from "../state/pack_records.ts";
 import { FOREVER, INCOMPLETE } from "../state/queues.ts";
-import { stampForStaging } from "../state/stamp.ts";
+import { stampedPieces, stampForStaging } from "../state/stamp.ts";
 import { goodCopies, isWeak, stateOn } from "../copies/safety.ts";
 import { Tallier, Tallies } from "../copies/media.ts";
 import type { Target } from "../base/target.ts";
@@ -236,15 +236,35 @@ export async function mendIncomplete(
   return hasRepaired;
 }
 
+const isReparable = (copies: Copies, record: PackRecord): boolean =>
+  isWeak(copies, record) && goodCopies(copies, record) > 0;
+
+/** As `mendIncomplete`, for those who wait for these files: the whole queue can be weeks of work. */
+export function mendPacksOf(agent: Agent, batches: AsyncIterable<readonly Subject[]>) {
+  async function* records() {
+    for await (const files of batches) {
+      const copies = await Copies.of(agent), found: PackRecord[] = [];
+      const pieces = files.flatMap(({ info }) => stampedPieces(info.xattrs));
+      for (const id of new Set(pieces.map(({ piece }) => piece.pack))) {
+        // Whatever else reads a record that is not understood reports it.
+        const record = await copies.records.get(id).catch(survivable);
+        if (record === null || record instanceof FsError) continue;
+        if (isReparable(copies, record)) await copies.records.ensureIncomplete(id);
+        found.push(record);
+      }
+      yield found;
+    }
+  }
+  return mendIncomplete(agent, records());
+}
+
 /**
  * Queues the packs that the judge finds short of a copy, if they have one to make it from. The queue alone
  * can miss some: a pack that is repaired or stored while its target is being replaced ends as complete.
  */
 export async function queueWeakPacks(agent: Agent): Promise<void> {
   const tallier = await Tallier.of(agent), { copies } = tallier;
-  const isReparable = (record: PackRecord) =>
-    isWeak(copies, record) && goodCopies(copies, record) > 0;
-  for (const kind of await new Tallies(tallier, isReparable).kinds()) {
+  for (const kind of await new Tallies(tallier, (record) => isReparable(copies, record)).kinds()) {
     for await (const id of kind.packs()) {
       agent.signal.throwIfAborted();
       await copies.records.ensureIncomplete(id);

@@ -15,6 +15,7 @@ import { agentOf } from "../../../archive/copies/destinations.ts";
 import { Stager } from "../../../archive/stage/stager.ts";
 import { readSpaceState } from "../../../archive/state/space.ts";
 import { openArchive } from "../../../archive/state/home.ts";
+import { initArchive } from "../../../archive/state/ownership.ts";
 
 const DEVICE = 1 << 20, RESERVE = DEVICE / 20, FILE = 4 * BLOCK, RATE = 64 << 10;
 
@@ -388,3 +389,24 @@ crowdTest(
     await writer.done;
   },
 );
+
+Deno.test("after a target was replaced, writers do not wait for the packs of offline files", async () => {
+  const OFFLINE = 32, rig = await Rig.make(["a", "b"], { rules: [rule("", ["a", "b"])] });
+  for (let i = 0; i < OFFLINE; i++) await rig.release({ wait: true }, [rig.file(`old/${i}`).ino]);
+  const old = rig.places.a.packs();
+  for (let i = 0; i < 4; i++) await rig.copy({}, [rig.file(`new/${i}`, 0.24 * DEVICE | 0).ino]);
+  rig.places.b.objects.clear();
+  await initArchive(rig.env(), "b");
+  rig.disk.capacity = DEVICE;
+  const slowStores = async (what: string) => {
+    if (what.startsWith("b: store packs")) await rig.sleep(5000);
+  };
+  await rig.whileRunning(async (monitor) => {
+    await rig.sleep(1000);
+    const crowd = new Crowd(rig, monitor);
+    await crowd.save(undefined, DEVICE / 4).finally(() => crowd.node.crash());
+    const repaired = () => old.filter((key) => rig.places.b.objects.has(key)).length;
+    assert.ok(repaired() < OFFLINE / 4, `the writer has waited for ${repaired()} old packs`);
+    await crowd.until(() => repaired() === OFFLINE, 600_000);
+  }, slowStores);
+});
