@@ -6,7 +6,6 @@
 import { SM_SIZE } from "../../format/constants.ts";
 import { mendPacksOf } from "../verify/mend.ts";
 import type { Archive } from "../state/home.ts";
-import { FOREVER, INCOMPLETE, START } from "../state/queues.ts";
 import { Copier } from "../copy/copier.ts";
 import { Copies } from "../copies/copies.ts";
 import { catchUp } from "../copy/copy_pass.ts";
@@ -99,21 +98,16 @@ const command =
     });
   };
 
-async function mendPacksBelow(agent: Agent, roots: readonly number[]): Promise<void> {
-  const incomplete = await INCOMPLETE.head(agent.volume, FOREVER, START);
-  if (incomplete.length > 0) await mendPacksOf(agent, filesOf(agent, roots));
-}
-
 async function copyNow(agent: Agent, roots: readonly number[], tell: Tell): Promise<void> {
   await catchUp(agent);
-  await mendPacksBelow(agent, roots);
+  await mendPacksOf(agent, filesOf(agent, roots));
   const committedSeq = await agent.volume.committedSeq(), extended = agent.monitor.extendedPacks;
   await using copier = new Copier(agent, tell);
   for await (const files of filesOf(agent, roots, tell)) {
     await copier.add(files, await Copies.of(agent), committedSeq);
   }
   await copier.packs.finish();
-  if (agent.monitor.extendedPacks > extended) await mendPacksBelow(agent, roots);
+  if (agent.monitor.extendedPacks > extended) await mendPacksOf(agent, filesOf(agent, roots));
 }
 
 /** The files that have a stamp but not yet all of their copies. */

@@ -145,6 +145,7 @@ class Keeper {
         }),
         pauseMs: (_, took) =>
           pressure.isUrgent ? repairPause(this.#hasRepairedForSpace, took) : Infinity,
+        retryMs: (_, took) => repairPause(false, took),
       },
       { ...step("watching the space", (agent) => pressure.look(agent)), pauseMs: SPACE_MS },
       {

@@ -69,15 +69,14 @@ export async function mend(agent: Agent): Promise<boolean> {
  * An online file that has lost a copy cannot be released. Its pack is among the newest, and so comes
  * last in `mend`. Returns whether it has made any copy.
  */
-export function mendForSpace(agent: Agent, isNeeded: () => boolean): Promise<boolean> {
+export async function mendForSpace(agent: Agent, isNeeded: () => boolean): Promise<boolean> {
   async function* nextToRelease() {
-    if (!isNeeded()) return;
     for await (const entries of RELEASABLE.walk(agent.volume, FOREVER)) {
       yield (await survey(agent, entries)).files;
       if (!isNeeded()) return;
     }
   }
-  return mendPacksOf(agent, nextToRelease());
+  return isNeeded() && await mendPacksOf(agent, nextToRelease());
 }
 
 /** The targets are extended side by side, so that one that hangs lets no other's locks lapse. */

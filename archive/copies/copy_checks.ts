@@ -161,7 +161,7 @@ export async function verifyCopy(
   if (fresh === null || known?.key !== copies.on(name, record)?.key) return found;
   const id = copies.ids.get(name)!;
   const note = async (state: Copy["state"]) => {
-    if (known?.key !== key) await secureFound(archive, location);
+    if (state === "verified" && known?.key !== key) await secureFound(archive, location);
     await records.setCopy(record, id, { key, state, at: archive.clock.now() });
   };
   if (known !== undefined) record.copies.set(id, known);

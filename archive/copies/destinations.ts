@@ -54,6 +54,8 @@ const MAX_PAUSE_MS = { refusing: 20_000, lying: 3_600_000 };
 export interface Agent extends Archive {
   readonly destinations: Destinations;
   readonly staging: SpaceClaims;
+  /** The inodes of the records whose packs are being repaired. */
+  readonly repairing: Set<number>;
   /** `Volume.change` for work that runs file by file. */
   readonly change: (change: InodeChange) => Promise<FsError | null>;
 }
@@ -62,6 +64,7 @@ export const agentOf = (archive: Archive): Agent => ({
   ...archive,
   destinations: new Destinations(archive),
   staging: new SpaceClaims(),
+  repairing: new Set(),
   change: together((changes) => archive.volume.change(changes)),
 });
 

@@ -17,7 +17,7 @@ import { orderThaw } from "../read/thaw.ts";
 import { packPrefix } from "../pack/manifest.ts";
 import { requireOwned } from "../state/ownership.ts";
 import { type Copy, type PackRecord, recordOf } from "../state/pack_records.ts";
-import { FOREVER, INCOMPLETE } from "../state/queues.ts";
+import { FOREVER, INCOMPLETE, START } from "../state/queues.ts";
 import { stampedPieces, stampForStaging } from "../state/stamp.ts";
 import { goodCopies, isWeak, stateOn } from "../copies/safety.ts";
 import { Tallier, Tallies } from "../copies/media.ts";
@@ -217,6 +217,10 @@ export async function mendIncomplete(
     const copies = await Copies.of(agent);
     for (const { ino } of entries) {
       agent.signal.throwIfAborted();
+      // Two jobs that met at a pack would both fetch it, and store it twice on a tape.
+      if (agent.repairing.has(ino)) continue;
+      agent.repairing.add(ino);
+      using _turn = { [Symbol.dispose]: () => agent.repairing.delete(ino) };
       // As it is at its turn: a batch can take hours, and other processes work on this queue too.
       const [info] = await describeReadable(agent.volume, [ino]);
       if (info === undefined || !INCOMPLETE.has(info)) continue;
@@ -239,23 +243,37 @@ export async function mendIncomplete(
 const isReparable = (copies: Copies, record: PackRecord): boolean =>
   isWeak(copies, record) && goodCopies(copies, record) > 0;
 
-/** As `mendIncomplete`, for those who wait for these files: the whole queue can be weeks of work. */
-export function mendPacksOf(agent: Agent, batches: AsyncIterable<readonly Subject[]>) {
+async function reparableKinds(agent: Agent) {
+  const tallier = await Tallier.of(agent), { copies } = tallier;
+  const kinds = await new Tallies(tallier, (record) => isReparable(copies, record)).kinds();
+  return { kinds, records: copies.records };
+}
+
+/**
+ * As `mendIncomplete`, for those who wait for these files: the whole queue can be weeks of work. It takes
+ * no batch while no pack lacks a copy.
+ */
+export async function mendPacksOf(agent: Agent, batches: AsyncIterable<readonly Subject[]>) {
+  const isQueued = (await INCOMPLETE.head(agent.volume, FOREVER, START)).length > 0;
+  if (!isQueued && (await reparableKinds(agent)).kinds.length === 0) return false;
+  /** Those that lack a copy get one try, however many batches have their files. */
+  const tried = new Set<string>();
   async function* records() {
     for await (const files of batches) {
       const copies = await Copies.of(agent), found: PackRecord[] = [];
       const pieces = files.flatMap(({ info }) => stampedPieces(info.xattrs));
-      for (const id of new Set(pieces.map(({ piece }) => piece.pack))) {
+      for (const id of new Set(pieces.map(({ piece }) => piece.pack)).difference(tried)) {
         // Whatever else reads a record that is not understood reports it.
         const record = await copies.records.get(id).catch(survivable);
         if (record === null || record instanceof FsError) continue;
+        if (isWeak(copies, record)) tried.add(id);
         if (isReparable(copies, record)) await copies.records.ensureIncomplete(id);
         found.push(record);
       }
       yield found;
     }
   }
-  return mendIncomplete(agent, records());
+  return await mendIncomplete(agent, records());
 }
 
 /**
@@ -263,11 +281,11 @@ export function mendPacksOf(agent: Agent, batches: AsyncIterable<readonly Subjec
  * can miss some: a pack that is repaired or stored while its target is being replaced ends as complete.
  */
 export async function queueWeakPacks(agent: Agent): Promise<void> {
-  const tallier = await Tallier.of(agent), { copies } = tallier;
-  for (const kind of await new Tallies(tallier, (record) => isReparable(copies, record)).kinds()) {
+  const { kinds, records } = await reparableKinds(agent);
+  for (const kind of kinds) {
     for await (const id of kind.packs()) {
       agent.signal.throwIfAborted();
-      await copies.records.ensureIncomplete(id);
+      await records.ensureIncomplete(id);
     }
   }
 }

@@ -138,3 +138,15 @@ Deno.test("a store that timed out but arrived is taken, and the target's alert e
   assert.ok(await mendIncomplete(agent));
   assert.deepEqual([y.places.b.packs().length, agent.monitor.alerts.has("target b")], [1, false]);
 });
+
+Deno.test("two jobs of one agent fetch and store each pack once, also for a cold target", async () => {
+  const y = await Yard.begin(["a", "b"]);
+  y.places.b.isCold = true;
+  y.use("a", "b");
+  await LOSSES["a replaced target"](y, [await y.pack("f"), await y.pack("g"), await y.pack("h")]);
+  const steps: string[] = [], agent = agentOf(await y.open({ step: (s) => void steps.push(s) }));
+  await Promise.all([mendIncomplete(agent), mendIncomplete(agent)]);
+  const count = (what: string) => steps.filter((step) => step.startsWith(what)).length;
+  assert.deepEqual([count("a: read packs"), count("b: store packs")], [3, 3]);
+  assert.deepEqual([...agent.monitor.alerts], []);
+});
