@@ -17,3 +17,22 @@ export async function inFlight<T>(
   await Promise.all(Array.from({ length: most }, () => drain().catch((e) => failures.push(e))));
   if (failures.length > 0) throw failures[0];
 }
+
+/** The results come in the order of the items. With `most` of 1, no work runs while the caller has one. */
+export async function* resultsInFlight<T, R>(
+  most: number,
+  items: AsyncIterable<T>,
+  work: (item: T) => Promise<R>,
+): AsyncIterable<R> {
+  const underWay: Promise<R>[] = [];
+  try {
+    for await (const item of items) {
+      const result = work(item);
+      result.catch(() => {}); // Thrown at its turn.
+      if (underWay.push(result) === most) yield await underWay.shift()!;
+    }
+    while (underWay.length > 0) yield await underWay.shift()!;
+  } finally {
+    await Promise.allSettled(underWay);
+  }
+}

@@ -123,6 +123,13 @@ export type Readable = Pick<Target, "read">;
 /** Whether its packs can be read without a cartridge or a thaw. */
 export const isAtHand = ({ readCost }: Target): boolean => readCost === "request";
 
+/**
+ * For a command that goes through all packs, each of which mostly waits for disks and servers. Cartridges
+ * need them in order, and any of them may become a source or a destination.
+ */
+export const packsAtOnce = (targets: ReadonlyMap<string, Target>): number =>
+  targets.values().some(({ readCost }) => readCost === "cartridge") ? 1 : 4;
+
 /** For sorting: the target to read first comes first. */
 export const byReadCost = (a: Target, b: Target): number =>
   READ_COSTS.indexOf(a.readCost) - READ_COSTS.indexOf(b.readCost);

@@ -9,6 +9,7 @@ import { EINVAL, EIO } from "../../format/errno.ts";
 import { FsError } from "../../fs/io/errors.ts";
 import { inFlight } from "../base/in_flight.ts";
 import { requireMemory } from "../base/memory.ts";
+import { packsAtOnce } from "../base/target.ts";
 import { type InventoryPack, PackInventory } from "../copies/inventory.ts";
 import { verifyCopy, whileLabelled } from "../copies/copy_checks.ts";
 import { locationsOf, packsOn } from "../copies/listing.ts";
@@ -71,8 +72,6 @@ export interface Drained {
   readonly bytes: number;
   readonly left: readonly Left[];
 }
-
-const PACKS_AT_ONCE = 4;
 
 const NO_WHOLE_COPY = "run `scoutfs archive verify`, which repairs it or puts its readable files " +
   "into new packs. Delete the files that have no other copy. `reclaim` removes the pack after " +
@@ -226,17 +225,12 @@ class Drain {
     }
   }
 
-  /**
-   * A pack spends most of its time waiting for disks and servers. Tapes need them in order, and
-   * any tape may become a source or a destination.
-   */
   #atOnce(packs: readonly InventoryPack[]): number {
     const { targets, spool, policy } = this.agent;
-    if (targets.values().some(({ media }) => media !== undefined)) return 1;
     const sizes = packs.values().map(({ facts }) => facts?.size ?? policy.packBytes);
     const largest = sizes.reduce((a, b) => Math.max(a, b));
     // The other half of the spool is for the agent.
-    return Math.max(1, Math.min(PACKS_AT_ONCE, Math.floor(spool.freeBytes() / 2 / largest)));
+    return Math.max(1, Math.min(packsAtOnce(targets), Math.floor(spool.freeBytes() / 2 / largest)));
   }
 
   /** An agent with the old configuration goes on storing there, and releases those files. */

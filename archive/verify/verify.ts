@@ -6,6 +6,8 @@
 import { FsError } from "../../fs/io/errors.ts";
 import { newestPointTime } from "../points/point.ts";
 import { survivable } from "../base/errors.ts";
+import { resultsInFlight } from "../base/in_flight.ts";
+import { packsAtOnce } from "../base/target.ts";
 import { newestStamp, packTag } from "../state/stamp.ts";
 import { lacksStamp } from "../state/origin.ts";
 import { restoreLostStamps } from "./lost_stamps.ts";
@@ -133,8 +135,11 @@ export async function verify(
     if (findings.length === 0) await tellStranded(agent, id, why, options);
     findings.forEach((finding) => tell(finding));
   };
-  for await (const mending of packsInTurn(agent, options)) {
-    if (!await mending.check({ reads: true, dryRun })) continue;
+  // Only the reading overlaps. Two repairs could put one file into two new packs.
+  const check = async (pack: Mending) => await pack.check({ reads: true, dryRun }) ? pack : null;
+  const packs = packsInTurn(agent, options);
+  for await (const mending of resultsInFlight(packsAtOnce(agent.targets), packs, check)) {
+    if (mending === null) continue;
     if (!dryRun) await mending.repair({ mayThaw: true });
     if (!dryRun && mending.hasNoWholeCopy) await copyQueued(agent, 0);
     // Of named files, the cost must not follow the size of the archive.

@@ -8,11 +8,12 @@ import { DAY_MS } from "../../../archive/policy/units.ts";
 import { drain, type DrainRequest } from "../../../archive/reclaim/drain.ts";
 import { openArchive } from "../../../archive/state/home.ts";
 import { PackRecords } from "../../../archive/state/pack_records.ts";
+import { verify } from "../../../archive/verify/verify.ts";
 import { offlineBlocks } from "../model/disk.ts";
 import { rule } from "../model/site.ts";
 import type { Step } from "../model/volume.ts";
 import { STEP_STRIDE } from "../../helpers/long.ts";
-import { before, GRACE, KEEP, textsOf, Yard } from "./yard.ts";
+import { before, GRACE, KEEP, overlapping, textsOf, Yard } from "./yard.ts";
 
 /** All is on `a`, and the configuration asks for `b`. `x` is deleted, `y` offline. */
 async function begin(): Promise<[Yard, hadX: number]> {
@@ -259,28 +260,31 @@ Deno.test("a destination that misreads for a while does not get every pack a sec
   assert.deepEqual(await y.textsAt(), textsOf(...names));
 });
 
-Deno.test("four packs move at once, or as many as half of the spool holds", async () => {
-  for (const [room, expected] of [[100, 4], [5, 2], [1, 1]]) {
-    const y = await Yard.begin(["a", "b"]), names = [..."stuvwxyz"];
+Deno.test("four packs move at once, or what half of the spool holds, or one beside a tape", async () => {
+  for (const [room, expected, isTape] of [[100, 4], [5, 2], [1, 1], [100, 1, true]] as const) {
+    const y = await Yard.begin(["a", "b", "c"]), names = [..."stuvwxyz"];
     y.use("a");
     for (const name of names) await y.pack(name);
     await y.release();
     y.use("b");
+    y.places.c.isTape = isTape ?? false;
     y.spoolBytes = room * y.places.a.objects.get(y.places.a.packs()[0])!.length;
-    let storing = 0, most = 0;
-    const allHaveBegun = Promise.withResolvers<void>();
-    const slowStores: Step = async (what) => {
-      if (!what.startsWith("b: store packs")) return;
-      const isFirst = most === 0;
-      most = Math.max(most, ++storing);
-      if (most === expected) allHaveBegun.resolve();
-      if (!isFirst) await allHaveBegun.promise;
-      // Gives one too many the time to begin.
-      await new Promise((resolve) => setTimeout(resolve, 20));
-      storing--;
-    };
-    const { left, packs } = await drained(y, {}, slowStores);
-    assert.deepEqual([most, left, packs, y.places.a.packs()], [expected, [], names.length, []]);
+    const stores = overlapping(/^b: store packs/, expected);
+    const { left, packs } = await drained(y, {}, stores.step);
+    assert.deepEqual([stores.most, left, packs, y.places.a.packs()], [expected, [], 8, []]);
     assert.deepEqual(await y.texts(), textsOf(...names));
+  }
+});
+
+Deno.test("verify reads four packs at once, or one from tape, and tells of them in order", async () => {
+  for (const [expected, isTape] of [[4, false], [1, true]] as const) {
+    const y = await Yard.begin(), packs: string[] = [], told: string[] = [];
+    for (const name of "stuvwxyz") packs.push(await y.pack(name));
+    y.places.a.isTape = isTape;
+    const reads = overlapping(/^a: read packs/, expected),
+      archive = await y.open({ step: reads.step });
+    await verify(archive, { dryRun: false }, ({ pack, result }) => told.push(`${pack} ${result}`));
+    assert.equal(reads.most, expected);
+    assert.deepEqual(told, [...packs.sort(), "catalog"].map((pack) => `${pack} good`));
   }
 });

@@ -23,6 +23,24 @@ export const before = (pattern: RegExp, act: () => unknown, nth = 1): Step => as
   if (pattern.test(what) && --nth === 0) await act();
 };
 
+/** Counts the most steps that match and are under way at once. All but the first wait for `expected`. */
+export function overlapping(pattern: RegExp, expected: number) {
+  const allHaveBegun = Promise.withResolvers<void>();
+  let underWay = 0;
+  const step: Step = async (what) => {
+    if (!pattern.test(what)) return;
+    const isFirst = counter.most === 0;
+    counter.most = Math.max(counter.most, ++underWay);
+    if (counter.most >= expected) allHaveBegun.resolve();
+    if (!isFirst) await allHaveBegun.promise;
+    // Gives one too many the time to begin.
+    await new Promise((resolve) => setTimeout(resolve, 20));
+    underWay--;
+  };
+  const counter = { most: 0, step };
+  return counter;
+}
+
 /** A pack that goes between its store and its read-back is rightly a failure of that store. */
 export function outsideStores(step: Step): Step {
   let unread: string | undefined;
