@@ -18,20 +18,31 @@ export async function inFlight<T>(
   if (failures.length > 0) throw failures[0];
 }
 
-/** The results come in the order of the items. With `most` of 1, no work runs while the caller has one. */
+/**
+ * The results come in the order of the items, and a failure of `items` after them. With `most` of 1, no
+ * work runs while the caller has a result.
+ */
 export async function* resultsInFlight<T, R>(
   most: number,
   items: AsyncIterable<T>,
   work: (item: T) => Promise<R>,
 ): AsyncIterable<R> {
-  const underWay: Promise<R>[] = [];
+  const underWay: Promise<R>[] = [], failures: unknown[] = [];
+  async function* untilFailure() {
+    try {
+      yield* items;
+    } catch (e) {
+      failures.push(e);
+    }
+  }
   try {
-    for await (const item of items) {
+    for await (const item of untilFailure()) {
       const result = work(item);
       result.catch(() => {}); // Thrown at its turn.
       if (underWay.push(result) === most) yield await underWay.shift()!;
     }
     while (underWay.length > 0) yield await underWay.shift()!;
+    if (failures.length > 0) throw failures[0];
   } finally {
     await Promise.allSettled(underWay);
   }
