@@ -5,6 +5,7 @@
  */
 
 import { FsError } from "../../fs/io/errors.ts";
+import type { SpoolFile } from "../base/env.ts";
 import { isTargetFailure, survivable } from "../base/errors.ts";
 import { unreadable } from "../base/first_readable.ts";
 import { Copies } from "../copies/copies.ts";
@@ -59,27 +60,37 @@ export class Mending {
     private readonly agent: Agent,
     private readonly copies: Copies,
     public record: PackRecord,
+    private readonly options: CheckOptions,
     private readonly failing = new Set<string>(),
   ) {}
 
-  /**
-   * Returns false if the pack was reclaimed meanwhile. Reclaiming and draining change the record before
-   * they remove a copy, so only a copy that still belongs to the record afterwards is bad.
-   */
-  async check(options: CheckOptions): Promise<boolean> {
-    const { copies, findings, record: { id, ino } } = this;
-    await this.#checkEach(options);
-    if (ino === 0 || this.#with("good").length === findings.length) return true;
-    const fresh = await copies.records.reread(id);
-    if (fresh === null) return false;
-    if (findings.every(({ target }) => copies.belongs(target, fresh))) return true;
-    this.record = fresh;
-    findings.length = 0;
-    return await this.check(options);
+  /** Returns false if the pack was reclaimed meanwhile. */
+  async check(): Promise<boolean> {
+    await this.#checkEach();
+    return await this.#followRecord();
   }
 
-  async #checkEach({ reads, dryRun }: CheckOptions): Promise<void> {
-    const { agent, copies, record } = this;
+  /**
+   * Checks again if another process has drained or repaired a copy, and returns as `check` does.
+   * Reclaiming and draining change the record before they remove a copy, so only a copy that still
+   * belongs to the record afterwards is bad.
+   */
+  async #followRecord(): Promise<boolean> {
+    const { copies, findings, record } = this;
+    if (record.ino === 0 || this.#with("good").length === findings.length) return true;
+    const fresh = await copies.records.reread(record.id);
+    if (fresh === null) return false;
+    const isOutdated = ({ target }: Finding) =>
+      !copies.belongs(target, fresh) || copies.isVerified(target, fresh) &&
+        copies.on(target, fresh)!.key !== copies.on(target, record)?.key;
+    if (!findings.some(isOutdated)) return true;
+    this.record = fresh;
+    findings.length = 0;
+    return await this.check();
+  }
+
+  async #checkEach(): Promise<void> {
+    const { agent, copies, record, options: { reads, dryRun } } = this;
     // A restore knows some packs from their manifests alone.
     const isUnknown = record.copies.size === 0;
     for (const name of copies.namesOf(record)) {
@@ -143,24 +154,33 @@ export class Mending {
     return this.#with("bad").length === this.findings.length;
   }
 
-  async repair({ mayThaw }: { mayThaw: boolean }): Promise<void> {
-    const { agent, copies, record } = this;
+  /** Call it after `check`. It returns the same. */
+  async repair({ mayThaw }: { mayThaw: boolean }): Promise<boolean> {
+    const { agent, copies } = this;
     const lacking = this.#with("bad").map(({ target }) => target);
     const ids = await Promise.all(lacking.map((name) => agent.destinations.writable(name)));
-    if (ids.some((id) => !(id instanceof FsError))) await this.#copyAnew(mayThaw);
+    if (ids.some((id) => !(id instanceof FsError))) {
+      using file = agent.spool.create();
+      const isFetched = await this.#fetch(file, mayThaw);
+      // From tape, that can take hours.
+      if (!await this.#followRecord()) return false;
+      if (isFetched) await this.#storeLacking(file);
+    }
+    const { record } = this;
     if (this.hasNoWholeCopy) {
       await copies.records.setHadHistory(record, await this.hasHistory());
       await queueFilesOf(agent, record.id);
     }
     const isWhole = copies.namesOf(record).every((n) => stateOn(copies, n, record) === "verified");
     await copies.records.setComplete(record, isWhole || this.hasNoWholeCopy);
+    return true;
   }
 
-  async #copyAnew(mayThaw: boolean): Promise<void> {
+  /** Returns whether the file has the whole pack. */
+  async #fetch(file: SpoolFile, mayThaw: boolean): Promise<boolean> {
     const { agent, copies, record } = this;
     const good = this.#with("good").filter(({ target }) => copies.isVerified(target, record));
     const locations = copies.locationsOn(good.map(({ target }) => target), record);
-    using file = agent.spool.create();
     const failure = await new PackReader(copies).spool(
       { id: record.id, record, locations },
       record,
@@ -175,7 +195,11 @@ export class Mending {
       if (!copies.isVerified(finding.target, record)) Object.assign(finding, FOUND_DAMAGED);
       else if (reason !== undefined) Object.assign(finding, unchecked(reason));
     }
-    if (failure !== null) return;
+    return failure === null;
+  }
+
+  async #storeLacking(file: SpoolFile): Promise<void> {
+    const { agent, copies, record } = this;
     const pack = { ...record, read: (into: Uint8Array, at: number) => file.read(into, at) };
     for (const finding of this.#with("bad")) {
       const badKey = copies.on(finding.target, record)?.key;
@@ -227,9 +251,8 @@ export async function mendIncomplete(
       const record = await Promise.try(recordOf, info).catch(survivable);
       if (record instanceof FsError) failure ??= record;
       if (record === null || record instanceof FsError) continue;
-      const mending = new Mending(agent, copies, record, failing);
-      if (!await mending.check({ reads: false, dryRun: false })) continue;
-      await mending.repair({ mayThaw: false });
+      const mending = new Mending(agent, copies, record, { reads: false, dryRun: false }, failing);
+      if (!await mending.check() || !await mending.repair({ mayThaw: false })) continue;
       for (const { target, reason } of mending.findings.filter((f) => f.result === "repaired")) {
         agent.monitor.log(`copied pack ${record.id} to ${target}: ${reason}`);
         hasRepaired = true;

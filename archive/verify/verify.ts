@@ -117,7 +117,7 @@ async function* packsInTurn(agent: Agent, options: VerifyOptions): AsyncIterable
     const record = await copies.records.get(pack.id) ??
       (pack.isMentioned && !pack.record &&
         await madeUpRecord(inventory, pack, failures?.get(pack.id), options));
-    if (record) yield new Mending(agent, copies, record);
+    if (record) yield new Mending(agent, copies, record, { reads: true, dryRun: options.dryRun });
   }
 }
 
@@ -136,11 +136,11 @@ export async function verify(
     findings.forEach((finding) => tell(finding));
   };
   // Only the reading overlaps. Two repairs could put one file into two new packs.
-  const check = async (pack: Mending) => await pack.check({ reads: true, dryRun }) ? pack : null;
+  const check = async (pack: Mending) => await pack.check() ? pack : null;
   const packs = packsInTurn(agent, options);
   for await (const mending of resultsInFlight(packsAtOnce(agent.targets), packs, check)) {
     if (mending === null) continue;
-    if (!dryRun) await mending.repair({ mayThaw: true });
+    if (!dryRun && !await mending.repair({ mayThaw: true })) continue;
     if (!dryRun && mending.hasNoWholeCopy) await copyQueued(agent, 0);
     // Of named files, the cost must not follow the size of the archive.
     const maySearch = !dryRun && !roots && mending.hasNoWholeCopy;

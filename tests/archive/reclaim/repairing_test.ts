@@ -150,3 +150,38 @@ Deno.test("two jobs of one agent fetch and store each pack once, also for a cold
   assert.deepEqual([count("a: read packs"), count("b: store packs")], [3, 3]);
   assert.deepEqual([...agent.monitor.alerts], []);
 });
+
+const REPAIRERS = { repair: FINDERS.repair, verify: FINDERS.verify };
+
+/** Each settles the copy that `b` lacks, and returns how many packs that target is to have. */
+const RIVALS: Record<string, (y: Yard) => Promise<number>> = {
+  async "another repair"(y) {
+    await repair(y);
+    return 1;
+  },
+  async "a drain"(y) {
+    y.use("a");
+    assert.deepEqual((await drain(await y.open(), { target: "b" }))!.left, []);
+    return 0;
+  },
+};
+
+for (const [name, work] of Object.entries(REPAIRERS)) {
+  for (const [rival, settle] of Object.entries(RIVALS)) {
+    Deno.test(`${name} stores no cold copy that ${rival} has made needless while it read`, async () => {
+      for (const nth of name === "verify" ? [1, 2] : [1]) {
+        const y = await Yard.begin(["a", "b"]);
+        y.places.b.isCold = true;
+        y.use("a", "b");
+        const pack = await y.pack("f");
+        await LOSSES["a replaced target"](y, [pack]);
+        let expected = NaN;
+        const step = before(/^a: read packs/, async () => expected = await settle(y), nth);
+        await work(await y.open({ step }));
+        assert.equal(y.places.b.packs().length, expected, `at read ${nth}`);
+        const copies = await Copies.of(await y.open());
+        assert.equal(copies.verifiedOn(await copies.records.get(pack)).length, 1 + expected);
+      }
+    });
+  }
+}
