@@ -141,10 +141,10 @@ class Keeper {
       },
       {
         ...step("repairing for space", async (agent) => {
-          this.#hasRepairedForSpace = await mendForSpace(agent, () => pressure.isUrgent);
+          this.#hasRepairedForSpace = await mendForSpace(agent, () => this.#isRoomNeeded(agent));
         }),
-        pauseMs: (_, took) =>
-          pressure.isUrgent ? repairPause(this.#hasRepairedForSpace, took) : Infinity,
+        pauseMs: (agent, took) =>
+          this.#isRoomNeeded(agent) ? repairPause(this.#hasRepairedForSpace, took) : Infinity,
         retryMs: (_, took) => repairPause(false, took),
       },
       { ...step("watching the space", (agent) => pressure.look(agent)), pauseMs: SPACE_MS },
@@ -221,6 +221,12 @@ class Keeper {
         yields,
       },
     ];
+  }
+
+  /** A large file can lack room while the device is far below its watermark. */
+  #isRoomNeeded({ staging, clock }: Agent): boolean {
+    return this.#pressure.isUrgent || staging.lacksRoomAt(clock.now()) ||
+      this.member.peers.values().some(({ lacksRoom }) => lacksRoom);
   }
 
   async #release(agent: Agent): Promise<boolean | null> {

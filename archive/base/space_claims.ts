@@ -33,6 +33,13 @@ export class SpaceClaims {
     return Math.abs(now - this.lack.at) < LACK_MS ? this.lack.bytes : 0;
   }
 
+  /** When a file last got no room, whatever was in its way. */
+  refusedAt = -Infinity;
+
+  lacksRoomAt(now: number): boolean {
+    return Math.abs(now - this.refusedAt) < LACK_MS;
+  }
+
   get pendingBytes(): number {
     return this.all.values().reduce((sum, { bytes }) => sum + bytes, 0);
   }

@@ -183,22 +183,23 @@ export class Member implements AsyncDisposable {
     if (isDue || !isCurrent) await this.#write(term, locks);
   }
 
-  get #troubles(): Required<Pick<Entry, "alerts" | "waitingSince" | "lacksBytes">> {
+  get #troubles(): Required<Pick<Entry, "alerts" | "waitingSince" | "lacksBytes" | "lacksRoom">> {
     const { clock, monitor: { alerts, since: { oldestWaiter } } } = this.archive;
     const isLong = oldestWaiter !== null && clock.now() - oldestWaiter >= TOLD_WAIT_MS;
     return {
       alerts: [...alerts.values().take(MAX_ALERTS)].map((line) => line.slice(0, MAX_ALERT_CHARS)),
       waitingSince: isLong ? oldestWaiter : null,
       lacksBytes: this.first.staging.lackAt(clock.now()),
+      lacksRoom: this.first.staging.lacksRoomAt(clock.now()),
     };
   }
 
   /** The words of a standing alert may change with each try; only a new count is told at once. */
   #tellsTroubles(own: Entry): boolean {
-    const { alerts, waitingSince, lacksBytes } = this.#troubles;
+    const { alerts, waitingSince, lacksBytes, lacksRoom } = this.#troubles;
     const areAlertsTold = own.alerts?.length === alerts.length &&
       (this.#sinceBeatMs < STEP_MS || own.alerts.every((line, i) => line === alerts[i]));
-    return areAlertsTold && own.lacksBytes === lacksBytes &&
+    return areAlertsTold && own.lacksBytes === lacksBytes && own.lacksRoom === lacksRoom &&
       Math.abs((own.waitingSince ?? 0) - (waitingSince ?? 0)) < STEP_MS;
   }
 

@@ -130,6 +130,7 @@ export async function roomFor(
     if (refusal === null) return claim(agent, ino, bytes);
     if (refusal.isForEver) throw refusal;
     if (others.length > 0) return others;
+    staging.refusedAt = agent.clock.now();
     const state = await readSpaceState(agent);
     refusal.isPassing = freshReports(agent, state).length > 0 && state.forecast?.isComing === true;
     // Also if the caller makes do with a smaller part, or it would never get a larger one.

@@ -233,6 +233,8 @@ export interface Entry {
   readonly waitingSince?: number | null;
   /** The most that one of its readers needs of the data device, and cannot get. */
   readonly lacksBytes?: number;
+  /** It has lately found no room to stage a file, also where no writer is in the way. */
+  readonly lacksRoom?: boolean;
   /** As the keeper it stages what is requested. Agents of older versions do not. */
   readonly knowsRequests?: true;
 }

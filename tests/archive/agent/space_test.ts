@@ -9,6 +9,7 @@ import type { Policy } from "../../../archive/policy/policy.ts";
 import { BLOCK, onlineBlocks } from "../model/disk.ts";
 import { rule } from "../model/site.ts";
 import { WritingNode } from "../model/writing_node.ts";
+import { Cluster } from "../nodes/cluster.ts";
 import { Rig } from "./rig.ts";
 import { currentStamp } from "../../../archive/state/stamp.ts";
 import { agentOf } from "../../../archive/copies/destinations.ts";
@@ -390,23 +391,50 @@ crowdTest(
   },
 );
 
-Deno.test("after a target was replaced, writers do not wait for the packs of offline files", async () => {
-  const OFFLINE = 32, rig = await Rig.make(["a", "b"], { rules: [rule("", ["a", "b"])] });
-  for (let i = 0; i < OFFLINE; i++) await rig.release({ wait: true }, [rig.file(`old/${i}`).ino]);
+const OFFLINE = 32;
+
+/** Replaces the target `b` while `share` of the device is online. Each pack then takes it 5 s. */
+async function afterReplacing(share: number) {
+  const rig = await Rig.make(["a", "b"], { rules: [rule("", ["a", "b"])] });
+  const files = Array.from(
+    { length: OFFLINE },
+    (_, i) => rig.file(`old/${i}`, i ? 5000 : DEVICE / 2),
+  );
+  for (const { ino } of files) await rig.release({ wait: true }, [ino]);
   const old = rig.places.a.packs();
-  for (let i = 0; i < 4; i++) await rig.copy({}, [rig.file(`new/${i}`, 0.24 * DEVICE | 0).ino]);
+  for (let i = 0; i < 4; i++) {
+    await rig.copy({}, [rig.file(`new/${i}`, share / 4 * DEVICE | 0).ino]);
+  }
   rig.places.b.objects.clear();
   await initArchive(rig.env(), "b");
   rig.disk.capacity = DEVICE;
   const slowStores = async (what: string) => {
     if (what.startsWith("b: store packs")) await rig.sleep(5000);
   };
+  const repaired = () => old.filter((key) => rig.places.b.objects.has(key)).length;
+  return { rig, large: files[0], slowStores, repaired };
+}
+
+Deno.test("after a target was replaced, writers do not wait for the packs of offline files", async () => {
+  const { rig, slowStores, repaired } = await afterReplacing(0.96);
   await rig.whileRunning(async (monitor) => {
     await rig.sleep(1000);
     const crowd = new Crowd(rig, monitor);
     await crowd.save(undefined, DEVICE / 4).finally(() => crowd.node.crash());
-    const repaired = () => old.filter((key) => rig.places.b.objects.has(key)).length;
     assert.ok(repaired() < OFFLINE / 4, `the writer has waited for ${repaired()} old packs`);
     await crowd.until(() => repaired() === OFFLINE, 600_000);
   }, slowStores);
 });
+
+for (const where of ["the keeper's", "another"]) {
+  Deno.test(`nor does a reader on ${where} node, who needs room below the watermark`, async () => {
+    const { rig, large, slowStores, repaired } = await afterReplacing(0.6);
+    await using cluster = new Cluster(rig);
+    const keeper = await cluster.start("x", { step: slowStores });
+    const node = where === "another" ? await cluster.start("y", { stageOnly: true }) : keeper;
+    node.mount.waiting.add(large.ino);
+    await cluster.until(() => !large.isOffline(), 600_000);
+    large.reads();
+    assert.ok(repaired() < OFFLINE / 4, `the reader has waited for ${repaired()} old packs`);
+  });
+}

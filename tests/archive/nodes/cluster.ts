@@ -14,6 +14,8 @@ export interface NodeOptions {
   readonly stageOnly?: boolean;
   /** Its locks hold on it alone. */
   readonly localLocks?: boolean;
+  /** From its start on. */
+  readonly step?: Step;
   readonly adapt?: (env: ArchiveEnv) => ArchiveEnv;
 }
 
@@ -22,12 +24,13 @@ export class ModelNode {
   readonly env: ReturnType<Rig["env"]>;
   isKeeper = false;
   clockOffsetMs = 0;
-  step: Step = () => {};
+  step: Step;
   #frozen: PromiseWithResolvers<void> | null = null;
   readonly #ended: Promise<unknown>;
 
   constructor(rig: Rig, readonly host: string, options: NodeOptions) {
     const { stageOnly = false, localLocks, adapt = (env) => env } = options;
+    this.step = options.step ?? (() => {});
     this.mount = {
       waiting: new Set(),
       reading: new Set(),
