@@ -53,7 +53,7 @@ const FOUND_DAMAGED: Result = { result: "bad", reason: "it was found damaged" };
 const unchecked = (reason: string): Result => ({ result: "unchecked", reason });
 
 export class Mending {
-  readonly findings: Finding[] = [];
+  findings: Finding[] = [];
 
   /** `failing`: the targets where a copy could not be read again just now. */
   constructor(
@@ -71,7 +71,7 @@ export class Mending {
   }
 
   /**
-   * Checks again if another process has drained or repaired a copy, and returns as `check` does.
+   * Checks the copies that a drain or another repair has made since, and returns as `check` does.
    * Reclaiming and draining change the record before they remove a copy, so only a copy that still
    * belongs to the record afterwards is bad.
    */
@@ -80,20 +80,27 @@ export class Mending {
     if (record.ino === 0 || this.#with("good").length === findings.length) return true;
     const fresh = await copies.records.reread(record.id);
     if (fresh === null) return false;
-    const isOutdated = ({ target }: Finding) =>
-      !copies.belongs(target, fresh) || copies.isVerified(target, fresh) &&
-        copies.on(target, fresh)!.key !== copies.on(target, record)?.key;
-    if (!findings.some(isOutdated)) return true;
+    const keyIn = (known: PackRecord, name: string) =>
+      copies.isVerified(name, known) && copies.on(name, known)!.key;
+    const isDrained = ({ target }: Finding) => !copies.belongs(target, fresh);
+    const isRepaired = ({ target }: Finding) =>
+      copies.isVerified(target, fresh) && keyIn(fresh, target) !== keyIn(record, target);
+    const current = findings.filter((finding) => !isDrained(finding) && !isRepaired(finding));
+    if (current.length === findings.length) return true;
     this.record = fresh;
-    findings.length = 0;
-    return await this.check();
+    this.findings = current;
+    await this.#checkEach();
+    // Not after a repair: a copy that could not be recorded as bad would look repaired for ever.
+    return !findings.some(isDrained) || await this.#followRecord();
   }
 
+  /** Of the targets that have no finding. */
   async #checkEach(): Promise<void> {
     const { agent, copies, record, options: { reads, dryRun } } = this;
     // A restore knows some packs from their manifests alone.
     const isUnknown = record.copies.size === 0;
     for (const name of copies.namesOf(record)) {
+      if (this.findings.some(({ target }) => target === name)) continue;
       agent.signal.throwIfAborted();
       const target = agent.targets.get(name)!, copy = copies.on(name, record);
       const isUnread = copies.isUnread(name, record), looks = reads || isUnknown || isUnread;

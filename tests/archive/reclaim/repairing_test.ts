@@ -185,3 +185,17 @@ for (const [name, work] of Object.entries(REPAIRERS)) {
     });
   }
 }
+
+for (const [name, work] of Object.entries(REPAIRERS)) {
+  Deno.test(`${name} takes a rival's copy that has the key of the vanished one`, async () => {
+    const y = await Yard.begin(["a", "b"]), reads = name === "verify" ? 2 : 1;
+    y.use("a", "b");
+    await LOSSES["bad copies"](y, [await y.pack("f")]);
+    const [key] = y.places.b.packs(), steps: string[] = [];
+    y.places.b.objects.delete(key);
+    const rival = before(/^a: read packs/, () => repair(y), reads);
+    await work(await y.open({ step: (what) => (steps.push(what), rival(what)) }));
+    assert.deepEqual(y.places.b.packs(), [key]);
+    assert.equal(steps.filter((what) => what.startsWith("a: read packs")).length, reads);
+  });
+}
