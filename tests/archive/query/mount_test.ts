@@ -61,6 +61,8 @@ adminTest(
     archive du $MNT/t >/dev/null
     [ ! -e point.$((round - 1)) ] || same_as_copy $((round - 1))
     wait $changer
+    # The changes can leave no old file, and a search that finds nothing fails.
+    head -c 3000 original >$MNT/t/old$round; touch -d 2001-01-01 $MNT/t/old$round
     who=env ours=archive
     same_as_find ''
     same_as_find '-type f -size +2000c ! -newermt 2020-01-01' \
