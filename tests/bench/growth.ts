@@ -141,9 +141,11 @@ async function real(site: Site, files: number, wants: { restic: boolean; all: bo
   site.sh("rm -r spool/*.index");
   site.row("building the index", ours("versions mnt/moved/0/1/0 2>&1"));
   site.row("reclaim --audit", ours("reclaim --audit"));
+  site.row("verify", ours("verify"));
   if (wants.restic) withRestic(site);
   await site.newVolume();
   site.row("restore --all", ours("restore --all 2>&1"));
+  site.row("first pass after that", once);
 }
 
 async function generated(site: Site, shape: Shape): Promise<void> {
