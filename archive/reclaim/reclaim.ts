@@ -18,6 +18,7 @@ import { nameOf } from "../copies/survey.ts";
 import { timeText } from "../policy/times.ts";
 import { Chain } from "../points/chain.ts";
 import { lacking } from "../points/heads.ts";
+import { batchesOf } from "../catalog/inode_set.ts";
 import { merge } from "../catalog/merge.ts";
 import { isLost, readSegment } from "../catalog/objects.ts";
 import { readShelf, type Shelf, wasMerged } from "../catalog/shelf.ts";
@@ -79,6 +80,7 @@ export interface Reclaiming {
   readonly wait: (Deed & { readonly until: number })[];
 }
 
+const REPAIR_BATCH = 1024;
 const SUBJECT = "reclaiming packs", NO_ROOM = "room for reclaiming";
 const OLD_POINTS = "removing old restore points";
 /** Only a whole pass can end these. */
@@ -155,6 +157,8 @@ class Pass {
   #unwritten: Unwritten | null = null;
   /** Copies that are needed, and that their target has lost. */
   #missing = 0;
+  /** The records that this pass has queued. The rest of that queue can be weeks of work. */
+  readonly #toRepair: { ino: number }[] = [];
   /** What a target did not store. */
   #refusal: string | null = null;
   /** The first object of the catalog that a target did not let go. It has expired, and keeps no pack. */
@@ -317,10 +321,11 @@ class Pass {
     const newest = new NewestCopies(inventory, leaving);
     for await (const packs of inventory.editions()) {
       for (const pack of packs.filter(({ id }) => !dead.has(id))) {
-        await this.#attempt(
-          pack.id,
-          async () => this.#missing += await markMissing(inventory, pack),
-        );
+        await this.#attempt(pack.id, async () => {
+          const missing = await markMissing(inventory, pack);
+          if (missing > 0) this.#toRepair.push({ ino: pack.record!.ino });
+          this.#missing += missing;
+        });
       }
       newest.add(packs);
     }
@@ -329,8 +334,8 @@ class Pass {
 
   async #tendLiving({ judgement }: Plan): Promise<void> {
     const { inventory } = this, { records } = inventory.copies;
-    for (const pack of judgement.unrecorded) await records.add(pack.facts!);
-    if (judgement.unrecorded.length + this.#missing > 0) await mendIncomplete(this.agent);
+    for (const pack of judgement.unrecorded) this.#toRepair.push(await records.add(pack.facts!));
+    await mendIncomplete(this.agent, batchesOf(this.#toRepair, REPAIR_BATCH));
     for (const [pack, bytes] of judgement.lean) await records.setLean(pack.record!, bytes);
     for (const { from, to } of judgement.restampings) {
       await this.#attempt(to.id, () => restamp(inventory, from, to));

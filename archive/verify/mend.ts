@@ -231,16 +231,15 @@ export class Mending {
   }
 }
 
+type Inodes = readonly { readonly ino: number }[];
+
 /**
  * Makes the copies that are known to be missing or bad, and returns whether it has made any. A record that
  * is not understood fails it last. `records`: batches of the only ones to look at.
  */
 export async function mendIncomplete(
   agent: Agent,
-  records: AsyncIterable<readonly { readonly ino: number }[]> = INCOMPLETE.walk(
-    agent.volume,
-    FOREVER,
-  ),
+  records: AsyncIterable<Inodes> | Iterable<Inodes> = INCOMPLETE.walk(agent.volume, FOREVER),
 ): Promise<boolean> {
   const failing = new Set<string>();
   let failure: FsError | undefined, hasRepaired = false;

@@ -199,3 +199,16 @@ for (const [name, work] of Object.entries(REPAIRERS)) {
     assert.equal(steps.filter((what) => what.startsWith("a: read packs")).length, reads);
   });
 }
+
+Deno.test("reclaim repairs what it has found missing, and leaves the queue to the agent", async () => {
+  const y = await Yard.begin(["a", "b"]);
+  y.use("a", "b");
+  const old = [await y.pack("f"), await y.pack("g")], vanished = await y.pack("h");
+  await y.pack("newest");
+  await LOSSES["bad copies"](y, old);
+  for (const id of [...old, vanished]) y.places.b.objects.delete(y.keyOf(id));
+  await y.reclaim({ audits: true });
+  assert.deepEqual([...old, vanished].map((pack) => y.has(pack, "b")), [false, false, true]);
+  await repair(y);
+  assert.ok(old.every((pack) => y.has(pack, "b")));
+});
