@@ -20,11 +20,11 @@ procedureTest(
   ${shown("monitoring#what-has-failed", { until: "resolved", varies: /error: (\S+ waits: )?/g })}
 
   eventually 'archive status'; setting 'setle = "5m"'
-  ${shown("changing-the-configuration#how-an-agent-reloads", { until: "setle" })}
+  ${shown("changing-the-configuration#how-an-agent-reloads", { until: "alert.*setle" })}
   sed -i /^setle/d $TOML; eventually 'archive status'
 
   fill $MNT/film/river.mov 120M
-  ${shown("monitoring#what-the-agents-are-doing", { until: "B/s .*copying" })}
+  ${shown("monitoring#what-the-agents-are-doing", { until: "B/s( +-){3} +copying" })}
   (for i in $(seq 100); do fill $MNT/film/reel$i.mov 8M; done) & writer=$!
   ${shown("space#see-who-waits", { until: "reel", varies: /(?<=writers +)\w.*|(?<=reel)\d+/g })}
   kill $writer $(child_of $writer); wait $writer || true; stop_agent; rm -r $MNT/film; down
