@@ -3,10 +3,12 @@
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { adminTest } from "../../helpers/admin.ts";
+import { wipeLeaves } from "../../helpers/damage/wipe_leaf.ts";
 import type { VolumeOptions } from "../../helpers/volume.ts";
 import { type Example, examplesOf, mismatchOf } from "./examples.ts";
 
 const HOST = new URL("host.sh", import.meta.url).pathname;
+const SURGERY = import.meta.resolve("../../helpers/damage/wipe_leaf.ts");
 
 /** What a test knows about one command of an example. */
 export interface Step {
@@ -41,6 +43,10 @@ cp $printed ${file}; echo $exited >${file}.exit\n`;
 /** The part of a test's script that runs an example. `known` is for its commands, in their order. */
 export const shown = (name: string, ...known: Step[]): string =>
   examplesOf(name).map((example, i) => scriptOf(example, known[i])).join("");
+
+/** The part of a test's script that destroys an inode of the unmounted volume. */
+export const wipeInode = (ino: string): string =>
+  `"$DENO" eval -c $CHECKOUT/deno.json "(await import('${SURGERY}')).${wipeLeaves.name}('$META', ${ino})"`;
 
 type Options = VolumeOptions & {
   /** Texts of the pages that cannot stay, such as ports, with what takes their place. */

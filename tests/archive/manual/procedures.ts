@@ -9,3 +9,4 @@ import "./long/users.ts";
 import "./long/watching.ts";
 import "./long/importing.ts";
 import "./long/s3.ts";
+import "./long/filesystem.ts";

@@ -43,12 +43,18 @@ const AWAITED: readonly [command: RegExp, printed: RegExp][] = [
   [/\^keeper/, /pid/],
 ];
 
+/** Other pages show these commands too. */
+const REPEATED = [
+  "../filesystem/monitoring#is-all-well",
+  "../filesystem/fencing#test-it-before-you-need-it",
+].flatMap(examplesOf);
+
 /** Who leads, and the fingerprint of the key. */
 const VARYING = /host\d|keeper|mover|leader(?= )|member(?= )|leader: .*|\b[0-9a-f]{8}\b/g;
 
 Deno.test("three hosts go into production by the manual, and come back after a power cut", () =>
   withSite({ hosts: ["unit", "unit", "unit"], isBare: true }, async (site) => {
-    const mismatches: (string | null)[] = [];
+    const mismatches: (string | null)[] = [], unseen = new Set(REPEATED);
     async function follow(example: Example): Promise<void> {
       const name = example.prompt.slice(0, -1) || "host1";
       const awaited = AWAITED.find(([command]) => command.test(example.command))?.[1];
@@ -62,7 +68,10 @@ Deno.test("three hosts go into production by the manual, and come back after a p
             return awaited.test(printed);
           });
         }
-        mismatches.push(mismatchOf(example, printed, VARYING));
+        for (const one of [example, ...REPEATED.filter((e) => e.command === example.command)]) {
+          mismatches.push(mismatchOf(one, printed, VARYING));
+          unseen.delete(one);
+        }
       }
     }
 
@@ -79,5 +88,6 @@ Deno.test("three hosts go into production by the manual, and come back after a p
     for (const name of ["setting-up#start-the-agent", "setting-up#where-the-agent-logs"]) {
       for (const example of examplesOf(name)) await follow(example);
     }
+    assert.deepEqual([...unseen], []);
     assert.equal(mismatches.filter((text) => text !== null).join("\n"), "");
   }));

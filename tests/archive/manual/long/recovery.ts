@@ -1,8 +1,6 @@
 /** A volume that has gone back, that fsck has repaired, and that is lost with its configuration. */
 
-import { procedureTest, shown } from "../procedure.ts";
-
-const SURGERY = import.meta.resolve("../../../helpers/damage/wipe_leaf.ts");
+import { procedureTest, shown, wipeInode } from "../procedure.ts";
 
 /** Which files share the wiped block depends on when the mount has committed. */
 const varies = /\d[\d.]*( .?B)?/g;
@@ -18,7 +16,7 @@ procedureTest(
   OPTIONS+=,noatime,trim_metadata; lose_volume; targets main; archive init; mkdir $MNT/mail
   for i in $(seq 400); do echo $i >$MNT/mail/$i; done; archive run --once
   ino=$(stat -c %i $MNT/mail/200); fstrim $MNT; down
-  "$DENO" eval -c $CHECKOUT/deno.json "(await import('${SURGERY}')).wipeLeaf('$META', $ino)"
+  ${wipeInode("$ino")}
   fails 1 . scoutfs fsck -y $META $DATA; up; test ! -e $MNT/mail/200
   ${shown("recovery#after-fsck", { exit: 1, varies }, { varies }, { varies, before: COPY_AGAIN })}
   archive stage -r $MNT/mail; is "$(cat $MNT/mail/*)" "$(seq 400 | sort)"
