@@ -90,6 +90,11 @@ export class Mending {
     this.record = fresh;
     this.findings = current;
     await this.#checkEach();
+    // `verify` has logged the damage, and must not call all copies good.
+    for (const now of this.options.reads ? this.#with("good") : []) {
+      const { result, reason } = findings.find(({ target }) => target === now.target) ?? now;
+      if (result === "bad") Object.assign(now, { result: "repaired", reason });
+    }
     // Not after a repair: a copy that could not be recorded as bad would look repaired for ever.
     return !findings.some(isDrained) || await this.#followRecord();
   }
@@ -186,7 +191,8 @@ export class Mending {
   /** Returns whether the file has the whole pack. */
   async #fetch(file: SpoolFile, mayThaw: boolean): Promise<boolean> {
     const { agent, copies, record } = this;
-    const good = this.#with("good").filter(({ target }) => copies.isVerified(target, record));
+    const good = [...this.#with("good"), ...this.#with("repaired")]
+      .filter(({ target }) => copies.isVerified(target, record));
     const locations = copies.locationsOn(good.map(({ target }) => target), record);
     const failure = await new PackReader(copies).spool(
       { id: record.id, record, locations },

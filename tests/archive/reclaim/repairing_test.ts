@@ -212,3 +212,15 @@ Deno.test("reclaim repairs what it has found missing, and leaves the queue to th
   await repair(y);
   assert.ok(old.every((pack) => y.has(pack, "b")));
 });
+
+Deno.test("verify tells of a bad copy that another process has repaired before it could", async () => {
+  const y = await Yard.begin(["a", "b"]), told: string[] = [];
+  y.use("a", "b");
+  const id = await y.pack("f");
+  y.places.b.objects.delete(y.keyOf(id));
+  const archive = await y.open({ step: before(/^a: read packs/, () => repair(y), 2) });
+  await verify(archive, { dryRun: false }, ({ pack, target, result, reason }) => {
+    if (pack === id) told.push(`${target} ${result}: ${reason}`);
+  });
+  assert.deepEqual(told, ["a good: null", "b repaired: it is missing"]);
+});
