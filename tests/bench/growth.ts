@@ -145,6 +145,7 @@ async function real(site: Site, files: number, wants: { restic: boolean; all: bo
   if (wants.restic) withRestic(site);
   await site.newVolume();
   site.row("restore --all", ours("restore --all 2>&1"));
+  site.sh(ours("adopt"));
   site.row("first pass after that", once);
 }
 
