@@ -25,6 +25,8 @@ const MOST_LOST_TIPS = 1000;
 
 /** The chain ends, but no point is lost. */
 class Replaced extends DamageError {}
+/** The target was drained or taken out of the catalog, and is in use again. Nothing is wrong. */
+class Retired extends Replaced {}
 
 export class Chain {
   private constructor(
@@ -120,10 +122,9 @@ export class Chain {
       const { id, nr }: NonNullable<PointHead["previous"]> = wanted;
       const key = bases.findLast(({ order }) => order.id === id)?.key ?? POINTS.key(nr);
       const head: PointHead = await readHead(target, key);
+      if (head.merged?.retired) throw new Retired(`target ${target.name} is in use again`);
       const isSuperseded = bases.some(({ order }) => comparePoints(head, order) < 0);
-      if (
-        head.id !== id || (head.previous?.nr ?? 0) >= nr || isSuperseded || head.merged?.retired
-      ) {
+      if (head.id !== id || (head.previous?.nr ?? 0) >= nr || isSuperseded) {
         throw new Replaced(`target ${target.name}: ${POINTS.key(nr)} was replaced`);
       }
       yield head;
@@ -138,7 +139,8 @@ export class Chain {
     } catch (e) {
       if (!isLost(e)) throw e;
       const { archive, target: { name } } = this, { message: reason } = e as Error;
-      archive.monitor.log(`warning: ${reason}; the catalog is written anew`);
+      const level = e instanceof Retired ? "" : "warning: ";
+      archive.monitor.log(`${level}${reason}; the catalog is written anew`);
       if (!(e instanceof Replaced)) {
         const tips = [...await lostTipsOn(archive, name), this.tip!.id].slice(-MOST_LOST_TIPS);
         await noteLoss(archive, name, { reason, triedAt: 0, tips });

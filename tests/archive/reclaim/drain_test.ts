@@ -59,6 +59,18 @@ Deno.test("packs and points move without staging, and the target stays empty", a
   assert.ok(y.places.b.packs().length <= 2);
 });
 
+Deno.test("a drained target that is used again gets a whole catalog, without a warning", async () => {
+  const [y] = await begin();
+  await drained(y);
+  y.use("a");
+  y.log.length = 0;
+  await y.pack("z");
+  assert.deepEqual(y.log.filter((line) => /anew|^warning/.test(line)), [
+    "target a is in use again; the catalog is written anew",
+  ]);
+  assert.deepEqual(await y.textsAt(undefined, ["a", "b"]), textsOf("y", "z"));
+});
+
 Deno.test("a target that is in use, or no destination, is refused", async () => {
   const [y] = await begin();
   await assert.rejects(drained(y, { target: "b" }), /b is still in use/);
