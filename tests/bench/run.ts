@@ -22,6 +22,7 @@ import { benchCluster } from "./cluster.ts";
 import { benchMounts } from "./many_mounts.ts";
 import { benchGrowth } from "./growth.ts";
 import { benchDevices } from "./devices.ts";
+import { benchFsck } from "./fsck.ts";
 import { benchPopulation } from "./population.ts";
 import { benchTools } from "./tools.ts";
 import { printTable } from "./table.ts";
@@ -65,6 +66,7 @@ const OTHERS = new Map([
   ["cluster", benchCluster],
   ["mounts", benchMounts],
   ["devices", benchDevices],
+  ["fsck", benchFsck],
   ["population", benchPopulation],
   ["tools", benchTools],
 ]);
