@@ -10,6 +10,8 @@
 
 import assert from "node:assert/strict";
 import { parseArgs } from "node:util";
+import { IOC_STAT_MORE, IocStatMore } from "../../format/ioctl.ts";
+import { OpenPath } from "../helpers/raw_ioctl.ts";
 import { ensurePackages } from "../setup.ts";
 import { freePort, keepMemoryTouched, loopDevice, must, ROOT, serve, tmpfs } from "./beds.ts";
 import { benchBusy } from "./busy.ts";
@@ -45,6 +47,13 @@ const ENCRYPTED_WORK = {
 const printRow = (...cells: (string | number)[]) => console.log(`| ${cells.join(" | ")} |`);
 const median = (all: number[]) => all.toSorted((a, b) => a - b)[all.length >> 1];
 const pause = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
+
+function isOffline(path: string): boolean {
+  using file = new OpenPath(path);
+  const stat = IocStatMore.alloc();
+  file.ioctl(IOC_STAT_MORE, stat.bytes);
+  return stat.offlineBlocks > 0;
+}
 
 class Bench {
   /** Seconds of our last row. */
@@ -126,16 +135,19 @@ class Bench {
     this.#copyAndVerify(`${files} files of 4 KiB`);
     this.#export(`${files} files of 4 KiB`);
     this.#pass(files);
-    await this.#firstByte();
+    await this.#firstByte(files);
   }
 
-  async #firstByte(): Promise<void> {
-    const paths = Array.from({ length: FIRST_READS + 1 }, (_, i) => this.#path(i));
+  async #firstByte(files: number): Promise<void> {
+    // Far apart, since the agent would fetch neighbours ahead.
+    const stride = Math.floor(files / (FIRST_READS + 1));
+    const paths = Array.from({ length: FIRST_READS + 1 }, (_, i) => this.#path(i * stride));
     const contents = paths.map((path) => Deno.readFileSync(path)), times: number[] = [];
     this.sh(ours(`release ${paths.join(" ")}`));
     const args = [...PROGRAM, "archive", "run", "-c", "archive.toml"];
     await using _agent = new Deno.Command(Deno.execPath(), { args, cwd: this.store }).spawn();
     for (const [i, path] of paths.entries()) {
+      assert.ok(isOffline(path), `${path} was fetched before it was read`);
       const began = performance.now(), read = await Deno.readFile(path);
       // The first one waits for the agent's start.
       if (i > 0) times.push((performance.now() - began) / 1000);
