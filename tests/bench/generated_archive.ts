@@ -66,6 +66,8 @@ class Generator {
   /** The directories of the target that exist. */
   readonly #made = new Set<string>();
   #chars = 0;
+  /** Of the point that is being generated, in milliseconds. */
+  #time = 0;
   #point = { id: "", records: [] as Segment[], inodes: new InodeSet(), segments: 0 };
 
   constructor(
@@ -83,6 +85,7 @@ class Generator {
     for (let i = 0, doomed = 0; i < points; i++, nr++) {
       const id = hash(`point ${i}`).slice(0, 16), deleted = new InodeSet();
       this.#point = { id, records: [], inodes: new InodeSet(), segments: 0 };
+      this.#time = head.time + 1;
       if (doomed > 0) deleted.add(doomed);
       doomed = 0;
       while (this.#files < files / 2 * (1 + i / (points - 1))) {
@@ -95,7 +98,7 @@ class Generator {
       const [inodes, ended] = [this.#point.inodes, deleted]
         .map((set) => [...set.encode().map((plain) => this.#segment(plain))]);
       head = {
-        ...{ ...head, id, serial: head.serial + 1, time: head.time + 1, census: false },
+        ...{ ...head, id, serial: head.serial + 1, time: this.#time, census: false },
         ...{ previous: { nr, id: head.id }, records: this.#point.records },
         ...{ inodes: [...inodes, ...ended], deleted: ended.length },
       };
@@ -175,10 +178,12 @@ class Generator {
   /** Returns the new inode. Its line is put together as text, in a third of the time of an object. */
   #record(parent: number, name: string, mode: number, size: number, xattrs: string): number {
     const ino = this.#nextIno++, sec = this.#second, nsec = (ino - FIRST_INO) * 7919 % 8e8 | 0;
-    const made = `[${sec},${nsec}]`, written = `[${sec + 1},${nsec + 104_729_331}]`;
+    const read = `[${sec},${nsec}]`, written = `[${sec + 1},${nsec + 104_729_331}]`;
+    // A new inode that is older than the last point counts as restored, and has its pack's manifest read.
+    const made = `[${Math.floor(this.#time / 1000)},${this.#time % 1000 * 1e6 + nsec % 1e6}]`;
     const line =
       `{"ino":${ino},"mode":${mode},"uid":${1000 + nsec % 7},"gid":1000,"size":${size},` +
-      `"version":"${size > 0 ? 1 : 0}","atime":${made},"mtime":${written},"ctime":${written},` +
+      `"version":"${size > 0 ? 1 : 0}","atime":${read},"mtime":${written},"ctime":${made},` +
       `"crtime":${made},"links":[[${parent},"${name}"]],"xattrs":${xattrs}}\n`;
     this.#point.inodes.add(ino);
     this.#lines.push(line);
