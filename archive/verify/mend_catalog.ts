@@ -51,10 +51,18 @@ async function lossOfTips({ targets, id }: Archive, name: string, tips: readonly
   return lost === undefined ? null : `restore point ${lost} is lost`;
 }
 
+/** A tip that a drain has moved to other targets is not missed. */
+async function unlessRetired({ targets, id }: Archive, name: string, tip: string | null) {
+  if (tip === null) return null;
+  const { base } = await readShelf(targets.get(name)!, id);
+  return base?.head.merged?.retired && base.head.id === tip ? null : tip;
+}
+
 /** As `mendCatalog`, but it changes nothing. */
 export async function inspectCatalog(archive: Archive, name: string): Promise<Mended> {
   await requireOwned(archive, name);
-  const tip = await Chain.tipOf(archive, name), { left } = await mendSegments(archive, name, true);
+  const tip = await unlessRetired(archive, name, await Chain.tipOf(archive, name));
+  const { left } = await mendSegments(archive, name, true);
   const tips = (await lostTipsOn(archive, name)).concat(tip ?? []);
   const loss = await lossOfPoints(archive, name, left > 0) ?? await lossOfTips(archive, name, tips);
   return { wasWhole: loss === null && tip !== null, loss };
@@ -70,7 +78,8 @@ async function repair(archive: Archive, name: string) {
   if (point?.targets.includes(name) === false) {
     throw new TargetError(name, "unavailable", "it did not store the new restore point");
   }
-  const tips = (await lostTipsOn(archive, name)).concat(hasTip ? [] : tip ?? []);
+  const missed = hasTip ? null : await unlessRetired(archive, name, tip);
+  const tips = (await lostTipsOn(archive, name)).concat(missed ?? []);
   const copied = await mendHeads(archive, name, tips);
   return { wasWhole: hasTip && mended + copied === 0, hasBadSegments: left > 0, tips };
 }

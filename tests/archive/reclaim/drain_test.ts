@@ -8,6 +8,7 @@ import { DAY_MS } from "../../../archive/policy/units.ts";
 import { drain, type DrainRequest } from "../../../archive/reclaim/drain.ts";
 import { openArchive } from "../../../archive/state/home.ts";
 import { PackRecords } from "../../../archive/state/pack_records.ts";
+import { inspectCatalog, mendCatalog } from "../../../archive/verify/mend_catalog.ts";
 import { verify } from "../../../archive/verify/verify.ts";
 import { offlineBlocks } from "../model/disk.ts";
 import { rule } from "../model/site.ts";
@@ -69,6 +70,16 @@ Deno.test("a drained target that is used again gets a whole catalog, without a w
     "target a is in use again; the catalog is written anew",
   ]);
   assert.deepEqual(await y.textsAt(undefined, ["a", "b"]), textsOf("y", "z"));
+});
+
+Deno.test("verify misses no point on a drained target that is used again", async () => {
+  const [y] = await begin();
+  await drained(y);
+  y.use("a", "b");
+  for (const check of [inspectCatalog, mendCatalog]) {
+    assert.deepEqual(await check(await y.open(), "a"), { wasWhole: false, loss: null });
+  }
+  assert.deepEqual(await inspectCatalog(await y.open(), "a"), { wasWhole: true, loss: null });
 });
 
 Deno.test("a target that is in use, or no destination, is refused", async () => {
