@@ -31,10 +31,10 @@ export function inBackground<T extends ArchiveEnv>(env: T): T {
       const member: unknown = own[name as keyof Volume];
       if (typeof member !== "function") return member;
       if (!BATCH_CALLS.includes(name)) return member.bind(own);
-      return (items: readonly unknown[]) =>
+      return (items: readonly unknown[], ...rest: unknown[]) =>
         items.length < LEAST_BATCH
-          ? member.call(own, items)
-          : giveWay(env).then(() => member.call(own, items));
+          ? member.call(own, items, ...rest)
+          : giveWay(env).then(() => member.call(own, items, ...rest));
     },
   });
   const sleep = (ms: number) =>

@@ -90,7 +90,8 @@ export class Home {
 
   /** Read anew each time: other processes change it. */
   async get<K extends keyof HomeValues>(key: K): Promise<HomeValues[K] | null> {
-    const text = (await describeOne(this.volume, this.stateIno)).xattrs.get(PREFIX + key);
+    const name = PREFIX + key;
+    const text = (await describeOne(this.volume, this.stateIno, name)).xattrs.get(name);
     return text === undefined ? null : JSON.parse(text);
   }
 

@@ -13,8 +13,8 @@ export const isUnlinked = ({ ino, links }: InodeInfo): boolean =>
   links.length === 0 && ino !== ROOT_INO;
 export const millisecondsOf = ({ sec, nsec }: Time): number => sec * 1000 + Math.floor(nsec / 1e6);
 
-export async function describeOne(volume: Volume, ino: number): Promise<InodeInfo> {
-  const [info] = await volume.describe([ino]);
+export async function describeOne(volume: Volume, ino: number, xattr?: string): Promise<InodeInfo> {
+  const [info] = await volume.describe([ino], xattr);
   if (info instanceof FsError) throw info;
   return info!;
 }

@@ -74,7 +74,8 @@ export async function each<T, R>(
 }
 
 export const singleCalls = (inodes: InodeOpener, formatVersion: number): InodeCalls => ({
-  describe: (inos) => each(inos, WIDTH, (ino) => describe(inodes, formatVersion, ino)),
+  describe: (inos, xattr) =>
+    each(inos, WIDTH, (ino) => describe(inodes, formatVersion, ino, xattr)),
   measure: (inos) =>
     each(inos, WIDTH, async (ino) => {
       const info = await describe(inodes, formatVersion, ino);
@@ -90,6 +91,7 @@ async function describe(
   inodes: InodeOpener,
   formatVersion: number,
   ino: number,
+  xattr?: string,
 ): Promise<InodeInfo> {
   await using found = await inodes.locate(ino);
   await using opened = canOpen(found.stat) ? await found.file.reopen(O_NOATIME) : null;
@@ -97,8 +99,7 @@ async function describe(
   // meta_seq is read first, so that it never stands for a change that the rest lacks.
   const more = await opened?.attributes(formatVersion < 2 ? VERSION_1 : ATTRIBUTES);
   const { device: _device, exactIno: _ino, isMountRoot: _root, ...stat } = await file.stat();
-  const hidden = opened === null ? [] : await collect(opened.hiddenXattrNames());
-  for (const name of [...await file.xattrNames(), ...hidden]) {
+  for (const name of xattr === undefined ? await allXattrNames(file, opened) : [xattr]) {
     const value = await file.getXattr(name);
     if (value !== null) xattrs.set(name, value);
   }
@@ -113,6 +114,11 @@ async function describe(
     xattrs,
     target: (stat.mode & S_IFMT) === S_IFLNK ? await targetOf(file) : null,
   };
+}
+
+async function allXattrNames(file: LiveFile, opened: LiveFile | null): Promise<string[]> {
+  const hidden = opened === null ? [] : await collect(opened.hiddenXattrNames());
+  return [...await file.xattrNames(), ...hidden];
 }
 
 /** FIEMAP does not tell whether offline blocks have space. */

@@ -235,7 +235,8 @@ export interface Volume {
   totals(first: bigint, from: bigint, to: bigint): AsyncIterable<XattrTotal[]>;
 
   // One result for each element. ENOENT there: the inode does not exist. A lost mount rejects.
-  describe(inos: readonly number[]): Promise<(InodeInfo | FsError)[]>;
+  /** With `xattr`, all other extended attributes may be left out: each can cost a call. */
+  describe(inos: readonly number[], xattr?: string): Promise<(InodeInfo | FsError)[]>;
   /**
    * As `describe`, and it reads all extents. Where the mount can do that, it also finds the files that
    * have no name, and the space that offline blocks have.
